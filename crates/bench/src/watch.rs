@@ -11,9 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use prost::Message;
-use prost::encoding::decode_varint;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
@@ -25,7 +24,7 @@ const METHOD: &str = "/etcdserverpb.Watch/Watch";
 /// How often a thread that reads nothing looks whether it shall end.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Field `events` of a response, with its wire type.
-const EVENTS: u64 = 11 << 3 | 2;
+const EVENTS: u8 = 11 << 3 | 2;
 const READ_BYTES: usize = 1 << 18;
 
 /// The watchers.
@@ -92,8 +91,7 @@ struct Watching {
     endpoint: SocketAddr,
     socket: TcpStream,
     connection: Connection,
-    /// Events that came while the watchers were created.
-    early: u64,
+    counter: Counter,
 }
 
 impl Watching {
@@ -105,34 +103,25 @@ impl Watching {
             Ok(socket)
         };
         let socket = connect().map_err(|cause| Error::io(format!("{endpoint}"), cause))?;
-        let connection = Connection::new(&endpoint.to_string(), METHOD, true);
-        let mut watching = Self { endpoint, socket, connection, early: 0 };
+        let connection = Connection::new(&endpoint.to_string(), METHOD, false);
+        let mut watching = Self { endpoint, socket, connection, counter: Counter::default() };
         let mut buffer = vec![0; READ_BYTES];
         while !watching.connection.can_start() {
             watching.exchange(&mut buffer)?;
         }
         watching.connection.start(&requests(options), 0);
         // One response for each watcher says that it was created.
-        let mut responses = 0;
-        while responses < options.watchers {
+        while watching.counter.responses < options.watchers {
             watching.exchange(&mut buffer)?;
-            watching.connection.take_bodies(|body| {
-                let (count, events) = messages(body);
-                responses += count;
-                watching.early += events as u64;
-            });
         }
         Ok(watching)
     }
 
     fn count(&mut self, events: &AtomicU64, stop: &AtomicBool) -> Result<(), Error> {
-        events.fetch_add(self.early, Ordering::Relaxed);
         let mut buffer = vec![0; READ_BYTES];
         while !stop.load(Ordering::Relaxed) {
             self.exchange(&mut buffer)?;
-            self.connection.take_bodies(|body| {
-                events.fetch_add(messages(body).1 as u64, Ordering::Relaxed);
-            });
+            events.fetch_add(std::mem::take(&mut self.counter.events), Ordering::Relaxed);
         }
         Ok(())
     }
@@ -150,7 +139,9 @@ impl Watching {
             Err(error) => return Err(failed(error)),
         };
         let mut answers = Vec::new();
-        let received = self.connection.receive(&buffer[..count], 0, &mut answers);
+        let mut show = |piece: &[u8]| self.counter.pass(piece);
+        let received =
+            self.connection.receive_showing(&buffer[..count], 0, &mut answers, &mut show);
         received.map_err(|error| failed(std::io::Error::other(error)))?;
         match answers.pop() {
             Some(answer) => Err(Error::Server(format!("{METHOD}: {:?}", answer.outcome))),
@@ -180,36 +171,106 @@ fn requests(options: &Options) -> Vec<u8> {
     out
 }
 
-/// Takes whole messages off the front; returns how many there were, and the events in them.
-fn messages(body: &mut Vec<u8>) -> (usize, usize) {
-    let (mut at, mut count, mut events) = (0, 0, 0);
-    while let Some(prefix) = body[at..].first_chunk::<MESSAGE_PREFIX>() {
-        let [_, length @ ..] = *prefix;
-        let end = at + MESSAGE_PREFIX + u32::from_be_bytes(length) as usize;
-        let Some(message) = body.get(at + MESSAGE_PREFIX..end) else { break };
-        events += events_in(message);
-        count += 1;
-        at = end;
-    }
-    body.drain(..at);
-    (count, events)
+/// Counts responses and their events in pieces that were cut anywhere. It copies nothing and skips
+/// what is in an event, so that the clients leave the processors to the server.
+#[derive(Debug, Default)]
+struct Counter {
+    /// Responses whose prefix has passed.
+    responses: usize,
+    /// Events whose tag has passed.
+    events: u64,
+    next: Expected,
+    /// Bytes of the present message that are neither read nor in `skip`.
+    left: u64,
+    /// Bytes to pass over before `next`.
+    skip: u64,
+    /// The number that is being read, and how many of its bytes were.
+    number: u64,
+    number_bytes: u32,
 }
 
-/// Counts the events of a response without reading them.
-fn events_in(mut message: &[u8]) -> usize {
-    let mut events = 0;
-    // An error at the end of each message would cost an allocation.
-    while !message.is_empty()
-        && let Ok(tag) = decode_varint(&mut message)
-    {
-        let Ok(value) = decode_varint(&mut message) else { break };
-        if tag & 7 == 2 {
-            let length = usize::try_from(value).unwrap_or(usize::MAX);
-            message.advance(length.min(message.len()));
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Expected {
+    #[default]
+    Prefix,
+    Tag,
+    Varint,
+    Length,
+}
+
+impl Counter {
+    fn pass(&mut self, mut piece: &[u8]) {
+        loop {
+            if self.next == Expected::Tag && self.skip == 0 && self.number_bytes == 0 {
+                piece = self.pass_whole_events(piece);
+            }
+            let skipped = self.skip.min(piece.len() as u64);
+            self.skip -= skipped;
+            let Some((&byte, rest)) = piece[skipped as usize..].split_first() else { return };
+            piece = rest;
+            if let Some(number) = self.read(byte) {
+                self.take(number);
+            }
         }
-        events += usize::from(tag == EVENTS);
     }
-    events
+
+    /// Passes the events at the front that are whole and of a usual length. Returns the rest.
+    fn pass_whole_events<'a>(&mut self, piece: &'a [u8]) -> &'a [u8] {
+        let in_message = self.left.min(piece.len() as u64) as usize;
+        let (mut rest, mut events) = (&piece[..in_message], 0);
+        while let [EVENTS, low, high, ..] = *rest {
+            let bytes = match (low < 0x80, high < 0x80) {
+                (true, _) => 2 + usize::from(low),
+                (false, true) => 3 + (usize::from(low & 0x7f) | usize::from(high) << 7),
+                (false, false) => break,
+            };
+            // The last event of a message takes the general way, which ends the message.
+            let Some(after @ [_, ..]) = rest.get(bytes..) else { break };
+            (rest, events) = (after, events + 1);
+        }
+        let passed = in_message - rest.len();
+        self.events += events;
+        self.left -= passed as u64;
+        &piece[passed..]
+    }
+
+    /// Adds a byte to the number that is being read. Returns that when it is whole.
+    fn read(&mut self, byte: u8) -> Option<u64> {
+        let is_whole = if self.next == Expected::Prefix {
+            self.number = self.number << 8 | u64::from(byte);
+            self.number_bytes as usize + 1 == MESSAGE_PREFIX
+        } else {
+            self.number |= u64::from(byte & 0x7f) << (7 * self.number_bytes).min(63);
+            self.left -= 1;
+            byte < 0x80 || self.left == 0
+        };
+        self.number_bytes = if is_whole { 0 } else { (self.number_bytes + 1).min(10) };
+        is_whole.then(|| std::mem::take(&mut self.number))
+    }
+
+    fn take(&mut self, number: u64) {
+        self.next = match self.next {
+            Expected::Prefix => {
+                self.responses += 1;
+                self.left = number & u64::from(u32::MAX);
+                Expected::Tag
+            }
+            Expected::Tag => {
+                self.events += u64::from(number == u64::from(EVENTS));
+                // A response has no fields of other wire types.
+                if number & 7 == 2 { Expected::Length } else { Expected::Varint }
+            }
+            Expected::Varint => Expected::Tag,
+            Expected::Length => {
+                self.skip = number.min(self.left);
+                self.left -= self.skip;
+                Expected::Tag
+            }
+        };
+        if self.left == 0 {
+            self.next = Expected::Prefix;
+        }
+    }
 }
 
 #[cfg(test)]
@@ -221,11 +282,14 @@ mod tests {
 
     #[test]
     fn events_are_counted_in_any_pieces() {
-        let kv = Some(KeyValue { value: Bytes::from(vec![b'v'; 300]), ..KeyValue::default() });
-        let event = Event { kv, ..Event::default() };
+        // Their lengths take one, two and three bytes.
+        let events = [300, 1, 20_000, 300, 300].map(|bytes| {
+            let kv = KeyValue { value: Bytes::from(vec![EVENTS; bytes]), ..KeyValue::default() };
+            Event { kv: Some(kv), ..Event::default() }
+        });
         let header = Some(ResponseHeader { revision: 1 << 40, ..ResponseHeader::default() });
         let response =
-            WatchResponse { header, watch_id: 7, events: vec![event; 3], ..Default::default() };
+            WatchResponse { header, watch_id: 7, events: events.to_vec(), ..Default::default() };
         let mut whole = Vec::new();
         for _ in 0..4 {
             let message = response.encode_to_vec();
@@ -234,13 +298,9 @@ mod tests {
             whole.extend_from_slice(&message);
         }
         for length in [1, 7, 100, 1000, whole.len()] {
-            let (mut body, mut seen) = (Vec::new(), (0, 0));
-            for piece in whole.chunks(length) {
-                body.extend_from_slice(piece);
-                let (count, events) = messages(&mut body);
-                seen = (seen.0 + count, seen.1 + events);
-            }
-            assert_eq!((seen, body.len()), ((4, 12), 0), "pieces of {length}");
+            let mut counter = Counter::default();
+            whole.chunks(length).for_each(|piece| counter.pass(piece));
+            assert_eq!((counter.responses, counter.events), (4, 20), "pieces of {length}");
         }
     }
 }

@@ -227,6 +227,17 @@ impl Connection {
         now_ns: u64,
         answers: &mut Vec<Answer>,
     ) -> Result<(), ProtocolError> {
+        self.receive_showing(bytes, now_ns, answers, &mut |_| {})
+    }
+
+    /// The same, and shows each piece of a body as it arrives.
+    pub fn receive_showing(
+        &mut self,
+        bytes: &[u8],
+        now_ns: u64,
+        answers: &mut Vec<Answer>,
+        show: &mut impl FnMut(&[u8]),
+    ) -> Result<(), ProtocolError> {
         // Only the frame that was cut is put together. All others are handled where they are.
         let mut bytes = bytes;
         while !self.partial.is_empty() && !bytes.is_empty() {
@@ -235,23 +246,13 @@ impl Connection {
             let (missing, rest) =
                 bytes.split_at(bytes.len().min(HEADER_LEN + payload - frame.len()));
             frame.extend_from_slice(missing);
-            let used = self.parse(&frame, now_ns, answers)?;
+            let used = self.parse(&frame, now_ns, answers, show)?;
             frame.drain(..used);
             (self.partial, bytes) = (frame, rest);
         }
-        let used = self.parse(bytes, now_ns, answers)?;
+        let used = self.parse(bytes, now_ns, answers, show)?;
         self.partial.extend_from_slice(&bytes[used..]);
         Ok(())
-    }
-
-    /// Shows the bodies of all calls that are open, as far as they have arrived. What is removed
-    /// from one is not in the answer.
-    pub fn take_bodies(&mut self, mut each: impl FnMut(&mut Vec<u8>)) {
-        for id in self.streams.open_above(0) {
-            if let Some(stream) = self.streams.find(id) {
-                each(&mut stream.body);
-            }
-        }
     }
 
     /// Ends all calls that are still open, because the connection is gone.
@@ -268,6 +269,7 @@ impl Connection {
         input: &[u8],
         now_ns: u64,
         answers: &mut Vec<Answer>,
+        show: &mut impl FnMut(&[u8]),
     ) -> Result<usize, ProtocolError> {
         let mut rest = input;
         while let Some(header) = FrameHeader::parse(rest) {
@@ -276,7 +278,11 @@ impl Connection {
             }
             let end = HEADER_LEN + header.length as usize;
             let Some((bytes, after)) = rest.split_at_checked(end) else { break };
-            self.handle(header, &bytes[HEADER_LEN..], now_ns, answers)?;
+            let payload = &bytes[HEADER_LEN..];
+            self.handle(header, payload, now_ns, answers)?;
+            if header.kind == Kind::Data {
+                show(frame::content(&header, payload)?);
+            }
             rest = after;
         }
         Ok(input.len() - rest.len())
