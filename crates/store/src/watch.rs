@@ -17,12 +17,14 @@
 //! - A slice of work is bounded, however many events a revision has (`large`).
 //! - Many bytes of events that go to many streams are in memory once (`encoded`).
 //! - A revision in a progress notification is never newer than what has been queued before it.
-//! - What waits for clients is bounded ([`WatchLimits`]), up to one response beyond.
+//! - What waits for clients is bounded ([`WatchLimits`]), up to one response beyond. A stream that
+//!   catches up may have the events of one slice beside that, once for all its watchers.
 //!
 //! In reading order: `watcher`, `request` (what clients ask), `dispatch` (synced watchers),
 //! `catch_up` (unsynced ones), `large` (revisions that take more than a slice), `stream` (progress,
-//! and the end of a watcher); below them `matcher` and `intervals` (who wants a key), `batch` and
-//! `encoded` (events as bytes), `response` and `queue` (what waits on a stream).
+//! and the end of a watcher); below them `recipients`, `matcher` and `intervals` (who wants an
+//! event), `batch` and `encoded` (events as bytes), `response` and `queue` (what waits on a
+//! stream).
 //!
 //! Not here: gRPC, who may watch what, when a notification is due.
 
@@ -40,6 +42,7 @@ mod intervals;
 mod large;
 mod matcher;
 mod queue;
+mod recipients;
 mod request;
 mod response;
 mod slots;
@@ -254,10 +257,21 @@ impl WatchHub {
 
     /// Bytes that the stream can take before it has no room.
     fn room(&self, id: WatchStreamId) -> usize {
+        self.room_beside(id, self.streams[id.0].queue.bytes())
+    }
+
+    /// Returns true while a slice of catching up can queue more. Only copies count against the
+    /// stream: what its watchers share is in memory once, and the slice has bounded that.
+    fn has_room_for_copies(&self, id: WatchStreamId) -> bool {
+        self.room_beside(id, self.streams[id.0].queue.own_bytes()) > 0
+    }
+
+    /// Bytes that the stream can take if `counted` of its bytes count against its own limit.
+    fn room_beside(&self, id: WatchStreamId, counted: usize) -> usize {
         let bytes = self.streams[id.0].queue.bytes();
         let limits = &self.options.limits;
         let in_hub = limits.hub_bytes.saturating_sub(self.queued());
-        let in_stream = limits.stream_bytes.saturating_sub(bytes);
+        let in_stream = limits.stream_bytes.saturating_sub(counted);
         // Clients that do not read can fill what all streams share. Each stream has a little that
         // they cannot take, so that a client that reads still gets its events.
         in_stream.min(in_hub).max(limits.floor_bytes.saturating_sub(bytes))

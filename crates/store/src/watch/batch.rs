@@ -50,6 +50,10 @@ pub(super) struct Batch {
     delivered_events: usize,
     /// Bytes that sending all this takes, without the heads of responses.
     delivery_bytes: usize,
+    /// Those of them that will be copied because they are too few to be shared. The deliveries that
+    /// end with the last event are not counted: they may still grow.
+    copied_bytes: usize,
+    shared_min_bytes: usize,
 }
 
 /// Where the bytes of an event are.
@@ -143,6 +147,8 @@ impl Batch {
             last_deliveries: 0,
             delivered_events: 0,
             delivery_bytes: 0,
+            copied_bytes: 0,
+            shared_min_bytes,
         }
     }
 
@@ -199,6 +205,10 @@ impl Batch {
         {
             last.iter_mut().for_each(|delivery| delivery.last = number);
         } else {
+            let ended = self.deliveries[self.last_deliveries..].iter();
+            let lengths = ended.map(|delivery| self.length_of(*delivery));
+            let copied: usize = lengths.filter(|bytes| *bytes < self.shared_min_bytes).sum();
+            self.copied_bytes += copied;
             self.last_deliveries = self.deliveries.len();
             let new = recipients.iter().map(|&to| Delivery { to, first: number, last: number });
             self.deliveries.extend(new);
@@ -210,6 +220,11 @@ impl Batch {
     /// Bytes of encoded events, however many watchers want them.
     pub(super) fn encoded_bytes(&self) -> usize {
         self.plain.bytes() + self.with_previous.bytes()
+    }
+
+    /// About the memory that the events take once they are queued.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.encoded_bytes().max(self.copied_bytes)
     }
 
     /// Drops the events from `revision` on.
@@ -255,6 +270,7 @@ impl Batch {
         self.events.clear();
         self.deliveries.clear();
         (self.last_deliveries, self.delivered_events, self.delivery_bytes) = (0, 0, 0);
+        self.copied_bytes = 0;
     }
 
     /// No event follows: streams can share what there is.

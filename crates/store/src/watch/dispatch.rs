@@ -3,15 +3,16 @@
 use quoin_api::error::Error;
 
 use super::WatchHub;
-use super::batch::{Batch, Covered, Delivery, Recipient, by_watcher, singly};
+use super::batch::{Batch, Covered, Delivery, by_watcher, singly};
 use super::large::{LargeRevision, Progress};
-use super::matcher::{Matcher, Wanted};
+use super::matcher::Wanted;
 use super::queue::{EventsSize, Output};
+use super::recipients::Recipients;
 use super::response::{Grouping, ResponseHead, TOO_LARGE};
 use super::slots::Slot;
-use super::watcher::{CancelReason, WatchStreamId, WatcherOptions};
+use super::watcher::{CancelReason, WatchStreamId};
 use crate::revision::Revision;
-use crate::view::{Event, View};
+use crate::view::View;
 
 impl WatchHub {
     /// Offers a slice of the newest events to the synced watchers. Returns true if there is more.
@@ -158,14 +159,14 @@ impl WatchHub {
         let Wanted { among, to, bytes } = wanted;
         // The revision of the last event that was added. All before it are whole.
         let mut last = from.main;
-        let mut recipients = Vec::new();
+        let mut recipients = Recipients::new(among, &self.watchers);
         for (number, event) in view.events_at(from)?.enumerate() {
             let added = event.and_then(|event| {
                 let revision = event.revision.main;
                 if revision > to {
                     return Ok(Some(Covered::UpTo(to)));
                 }
-                let has_enough = revision > last && batch.delivery_bytes() >= bytes;
+                let has_enough = revision > last && batch.memory_bytes() >= bytes;
                 if number > 0 && (has_enough || self.is_slice_full(batch, number)) {
                     return Ok(Some(match revision > last {
                         true => Covered::UpTo(last),
@@ -173,8 +174,7 @@ impl WatchHub {
                     }));
                 }
                 last = revision;
-                self.find_recipients(&event, among, &mut recipients);
-                batch.add(view, &event, &recipients)?;
+                batch.add(view, &event, recipients.of(&event))?;
                 // An event for very many watchers ends the slice by itself, or the next event could
                 // double what is already too much.
                 if batch.delivered_events() < self.options.limits.slice_deliveries.saturating_mul(2)
@@ -207,19 +207,6 @@ impl WatchHub {
             || batch.delivery_bytes() >= limits.slice_bytes
     }
 
-    /// Finds the watchers among some that want an event and have not been offered it.
-    fn find_recipients(&self, event: &Event, among: &Matcher, recipients: &mut Vec<Recipient>) {
-        recipients.clear();
-        among.visit(&event.pair.key, &mut |slot| {
-            let watcher = &self.watchers[slot as usize];
-            let WatcherOptions { puts, deletes, previous, .. } = watcher.options;
-            let is_wanted = if event.is_delete { deletes } else { puts };
-            if watcher.next <= event.revision.main && is_wanted {
-                recipients.push(Recipient { slot, previous });
-            }
-        });
-    }
-
     /// Queues a watcher's events. An error is the first revision that its stream has no room for.
     pub(super) fn send(
         &mut self,
@@ -237,7 +224,11 @@ impl WatchHub {
         while let Some(first) = rest.first() {
             let watcher = &self.watchers[slot as usize];
             let (stream, watch_id) = (watcher.stream, watcher.id);
-            if !self.has_room(stream) {
+            let has_room = match grouping {
+                Grouping::CatchUp { .. } => self.has_room_for_copies(stream),
+                Grouping::EachRevision | Grouping::Burst => self.has_room(stream),
+            };
+            if !has_room {
                 return Err(batch.first_revision(*first));
             }
             let count = if is_one { rest.len() } else { response_len(batch, rest, limit) };

@@ -90,8 +90,8 @@ impl Intervals {
         found
     }
 
-    /// Calls `found` for each watcher of a range that contains `key`.
-    pub(super) fn visit(&self, key: &[u8], found: &mut impl FnMut(Slot)) {
+    /// Calls `found` with the watchers of each range that contains `key`.
+    pub(super) fn visit<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<Slot>)) {
         visit(&self.root, key, found);
     }
 
@@ -192,7 +192,7 @@ fn unlink(link: Link, from: &Bytes, end: &End) -> Link {
     Some(top)
 }
 
-fn visit(link: &Link, key: &[u8], found: &mut impl FnMut(Slot)) {
+fn visit<'a>(link: &'a Link, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<Slot>)) {
     let Some(node) = link.as_deref() else { return };
     // All ranges below have ended before the key.
     if !node.furthest.is_after(key) {
@@ -203,7 +203,7 @@ fn visit(link: &Link, key: &[u8], found: &mut impl FnMut(Slot)) {
     // after the key.
     if &node.from[..] <= key {
         if node.end.is_after(key) {
-            node.slots.iter().for_each(|slot| found(*slot));
+            found(&node.slots);
         }
         visit(&node.right, key, found);
     }

@@ -1,8 +1,8 @@
 //! Which watchers want the events of a key.
 //!
 //! Invariants:
-//! - A look-up costs the logarithm of the distinct keys and ranges and the watchers found, however
-//!   many watchers there are.
+//! - A look-up costs the logarithm of the distinct keys and ranges and those that are found,
+//!   however many watchers there are.
 //! - Watchers of the same key or range share one entry.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +47,7 @@ pub(super) struct Wanted<'a> {
     pub(super) among: &'a Matcher,
     /// The last revision.
     pub(super) to: i64,
-    /// After this many bytes for watchers, no further revision is begun.
+    /// Once the batch takes this many bytes of memory, no further revision is begun.
     pub(super) bytes: usize,
 }
 
@@ -95,10 +95,10 @@ impl Matcher {
         self.watchers -= 1;
     }
 
-    /// Calls `found` for each watcher that wants the events of `key`.
-    pub(super) fn visit(&self, key: &[u8], found: &mut impl FnMut(Slot)) {
+    /// Calls `found` with the watchers of `key`, and with those of each range that contains it.
+    pub(super) fn visit<'a>(&'a self, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<Slot>)) {
         if let Some(slots) = self.keys.get(key) {
-            slots.iter().for_each(|slot| found(*slot));
+            found(slots);
         }
         self.ranges.visit(key, found);
     }

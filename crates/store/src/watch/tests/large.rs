@@ -301,7 +301,7 @@ fn watchers_of_a_stream_catch_up_together() {
     // With the smaller room, not even one revision fits for all.
     for stream_bytes in [LIMITS.stream_bytes, LIMITS.floor_bytes] {
         let (mut store, mut hub) = (Store::new(), hub(WatchLimits { stream_bytes, ..LIMITS }));
-        (0..100).for_each(|_| put(&mut store, "k".to_owned(), Bytes::from(vec![b'v'; 1 << 10])));
+        (0..300).for_each(|_| put(&mut store, "k".to_owned(), Bytes::from(vec![b'v'; 1 << 10])));
         let stream = hub.open(store.view());
         let create = WatchCreateRequest { start_revision: 2, ..WatchCreateRequest::default() };
         (0..100).for_each(|_| watch_all(&mut hub, stream, create.clone()));
@@ -309,8 +309,9 @@ fn watchers_of_a_stream_catch_up_together() {
         for response in read(&mut hub, stream).0 {
             events[response.watch_id as usize] += response.events.len();
             let lead = events.iter().max().unwrap() - events.iter().min().unwrap();
-            assert!(lead <= 5, "{events:?}");
+            // The events of one slice at most.
+            assert!(lead <= (LIMITS.slice_bytes / 100).div_ceil(1 << 10), "{events:?}");
         }
-        assert_eq!(events, [100; 100]);
+        assert_eq!(events, [300; 100]);
     }
 }

@@ -30,7 +30,7 @@ fn check(seed: u64) {
         }
         let key = key(&mut random);
         let mut found = Vec::new();
-        matcher.visit(&key, &mut |slot| found.push(slot));
+        matcher.visit(&key, &mut |slots| found.extend(slots.iter().copied()));
         let expected: BTreeSet<u32> =
             list.iter().filter(|(keys, _)| contains(keys, &key)).map(|(_, slot)| *slot).collect();
         assert_eq!(found.len(), expected.len(), "seed {seed}, step {step}");

@@ -88,6 +88,31 @@ fn streams_share_what_may_wait() {
     assert_eq!(hub.queued(), 0);
 }
 
+/// What the watchers of a stream shared was counted for each of them. A hundred that were behind
+/// got a few events in a response, which were too short to be shared and were copied for each.
+#[test]
+fn watchers_that_catch_up_together_share_long_responses() {
+    const WATCHERS: usize = 100;
+    const PUTS: usize = 1000;
+    let limits = WatchLimits::default();
+    let (mut store, mut hub) = (Store::new(), hub(limits));
+    let stream = hub.open(store.view());
+    (0..WATCHERS).for_each(|_| watch(&mut hub, stream, b"a"));
+    (0..PUTS).for_each(|_| put(&mut store));
+    hub.publish(store.view());
+    while hub.dispatch() {}
+    assert_eq!(hub.stats().unsynced, WATCHERS);
+    let mut copied = 0;
+    for _ in 0..PUTS {
+        while hub.take(stream).is_some() {}
+        hub.catch_up(stream);
+        assert!(hub.queued() < 2 * limits.stream_bytes, "{} bytes wait", hub.queued());
+        copied += hub.own_queued;
+    }
+    assert_eq!(hub.stats().taken_events, (WATCHERS * PUTS) as u64);
+    assert!(copied < WATCHERS * PUTS * VALUE_BYTES / 10, "{copied} bytes were copied");
+}
+
 #[test]
 fn idle_streams_hold_no_bytes_and_no_view() {
     let (mut store, mut hub) = (Store::new(), hub(WatchLimits::default()));
