@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use quoin_log as log;
 use quoin_metrics::Metrics;
 use quoin_node::LogWork;
-use quoin_node::wal::{Spare, Wal};
+use quoin_node::wal::{Released, Spare, Wal};
 use quoin_vfs::FileSystem;
 
+use crate::background::yield_to_requests;
 use crate::inputs::Queued;
 use crate::peer_network::PeerNetwork;
 
@@ -81,7 +82,7 @@ impl LogThread {
         }
         match batch.iter().filter_map(|work| work.release).max() {
             Some(index) if !self.keeps_all => {
-                self.wal.release_to(index).map_err(|error| error.to_string())
+                self.wal.release_to(index).map(free_aside).map_err(|error| error.to_string())
             }
             Some(_) | None => Ok(()),
         }
@@ -121,6 +122,19 @@ impl LogThread {
             log::warn!("failed to prepare a log segment", "error" => error.to_string());
         }
     }
+}
+
+/// Frees the space of segments on a thread of its own, for which no write waits.
+fn free_aside(released: Released) {
+    if released.is_empty() {
+        return;
+    }
+    let free = move || {
+        yield_to_requests();
+        drop(released);
+    };
+    // Without a thread they are dropped here.
+    drop(thread::Builder::new().name("log-release".to_owned()).spawn(free));
 }
 
 /// Warns of a disk that is slow enough to cost this member its leadership soon.

@@ -40,8 +40,8 @@
 //! Beside the segments lies `synced`, a note of how far the log was durable (`mark.rs`). It
 //! lets damage be told from a torn write. etcd ignores it, and it may be deleted.
 //!
-//! Not here: threads (see [`SpareJob`]), the meaning of entries, the state that a snapshot record
-//! speaks of.
+//! Not here: threads (see [`SpareJob`], [`Released`]), the meaning of entries, the state that a
+//! snapshot record speaks of.
 
 use std::path::PathBuf;
 
@@ -73,7 +73,7 @@ pub use remains::{Remains, remains};
 pub use span::Span;
 pub use spare::{Spare, SpareJob};
 pub use tailer::{TailError, TailedEntry, Tailer};
-pub use wal::Wal;
+pub use wal::{Released, Wal};
 pub use wire::DecodeError;
 
 /// Whose log it is. Written into each segment, so that segments of different logs do not mix.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use quoin_raft::{Entry, HardState, Index, SnapshotMeta};
-use quoin_vfs::{FileSystem, Lock};
+use quoin_vfs::{File, FileSystem, Lock, OpenMode};
 
 use crate::Options;
 use crate::error::{Context, WalError};
@@ -53,6 +53,25 @@ pub(crate) struct SpareState {
     /// Where the tail ended when the last job for the next segment was handed out.
     asked_at: Option<u64>,
 }
+
+/// Segments that have lost their names and are still open.
+///
+/// Closing one frees its blocks and its cached pages, which takes about 40 ms. Whoever must not
+/// wait that long drops this on another thread.
+#[derive(Debug, Default)]
+pub struct Released(Vec<Box<dyn File>>);
+
+impl Released {
+    /// Returns true if there is nothing to free.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// Files that one release keeps open. Mostly it has one or two, but a log that was kept whole may
+/// have thousands.
+const RELEASED_MAX: usize = 8;
 
 /// Buffered records are written, without a sync, when there are more bytes than this.
 const BUFFER_BYTES: usize = 4 * 1024 * 1024;
@@ -160,27 +179,34 @@ impl Wal {
         self.segments_min = count;
     }
 
-    /// Removes the segments that are not needed to read entries after `index`.
+    /// Removes the segments that are not needed to read entries after `index`. Their space is freed
+    /// when the result is dropped.
     ///
     /// # Errors
     /// If a file cannot be removed, or the log failed before.
-    pub fn release_to(&mut self, index: Index) -> Result<(), WalError> {
+    pub fn release_to(&mut self, index: Index) -> Result<Released, WalError> {
         self.check_usable()?;
-        let Some(needed) = segment::position_of(&self.segments, index) else { return Ok(()) };
+        let mut released = Released::default();
+        let needed = segment::position_of(&self.segments, index).unwrap_or(0);
         let needed = needed.min(self.segments.len().saturating_sub(self.segments_min));
         if needed == 0 {
-            return Ok(());
+            return Ok(released);
         }
         // Oldest first, so that a crash leaves no gap.
         for _ in 0..needed {
             let path = self.segments[0].path(&self.dir);
+            // One that cannot be opened is freed at once, which only takes longer.
+            if released.0.len() < RELEASED_MAX {
+                released.0.extend(self.fs.open(&path, OpenMode::Read).ok());
+            }
             // This is no `attempt`: a file that cannot be removed costs space, and the log still
             // works.
             self.fs.remove(&path).context("remove", &path)?;
             self.segments.remove(0);
         }
         // After a failed sync nobody knows which names a power cut would leave.
-        self.attempt(|wal| wal.fs.sync_dir(&wal.dir).context("sync", &wal.dir))
+        self.attempt(|wal| wal.fs.sync_dir(&wal.dir).context("sync", &wal.dir))?;
+        Ok(released)
     }
 
     /// Returns the job of preparing the next segment, if that is missing and nobody is at it.

@@ -208,7 +208,7 @@ impl Member {
         // The segments before are then not in the log's way if a state is damaged.
         let keep = self.random.usize(..self.snapshots.len());
         self.snapshots.drain(..keep);
-        wal.release_to(self.snapshots[0].index)
+        wal.release_to(self.snapshots[0].index).map(drop)
     }
 
     /// Returns one of the snapshots that the log can be read from.

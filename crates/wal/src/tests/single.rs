@@ -55,9 +55,11 @@ fn segments_are_cut_when_full_and_released_when_not_needed() {
     let all = names(&fs);
     assert_eq!(all[1], "0000000000000001-0000000000000008.wal");
     assert!(all.len() > 4);
-    wal.release_to(Index(7)).unwrap();
+    assert!(wal.release_to(Index(7)).unwrap().is_empty());
     assert_eq!(names(&fs), all);
-    wal.release_to(Index(8)).unwrap();
+    // The name goes at once. The space goes with the result, so that the log need not wait for it.
+    let released = wal.release_to(Index(8)).unwrap();
+    assert!(!released.is_empty());
     assert_eq!(names(&fs), all[1..]);
     wal.release_to(Index(1_000)).unwrap();
     assert_eq!(names(&fs), all[all.len() - 1..]);
@@ -152,7 +154,7 @@ fn after_a_failed_write_or_sync_nothing_works_any_more() {
             wal.flush(),
             wal.append(None, &[]),
             wal.append_snapshot(&snapshot(1, 1)),
-            wal.release_to(Index(1)),
+            wal.release_to(Index(1)).map(drop),
         ];
         for result in results {
             assert!(matches!(result, Err(WalError::Failed)), "{kind:?}");
@@ -179,12 +181,14 @@ fn every_failing_operation_is_reported() {
     };
     let healthy = FaultFs::new(handle(&new_fs()));
     run(&healthy).unwrap();
+    let mut swallowed = 0;
     for n in 1..=healthy.count() {
         let faulty = FaultFs::new(handle(&new_fs()));
         faulty.fail_nth(n, Fault::Device);
-        run(&faulty).expect_err("the failure was swallowed");
+        swallowed += usize::from(run(&faulty).is_ok());
         assert_eq!(faulty.failed(), 1);
     }
+    assert_eq!(swallowed, 1, "only opening the segment that is released may fail in silence");
 }
 
 /// A member whose disk filled up must be able to start, to make room.
