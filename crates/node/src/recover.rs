@@ -423,7 +423,8 @@ fn node_of<C: Clients>(
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 /// Appends under way to one follower, as in etcd.
 const MESSAGES_IN_FLIGHT_MAX: usize = 512;
-/// Bytes of entries applied in one turn.
-const COMMITTED_BYTES_MAX: u64 = 16 << 20;
+/// Bytes of entries applied in one turn: a few hundred small writes. Their responses leave while
+/// the next ones are applied, so that the network threads do not stand idle meanwhile.
+const COMMITTED_BYTES_MAX: u64 = 128 << 10;
 /// Bytes of entries that may wait for their commit.
 const UNCOMMITTED_BYTES_MAX: u64 = 256 << 20;

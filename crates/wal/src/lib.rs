@@ -95,9 +95,9 @@ pub struct Options {
 }
 
 impl Default for Options {
-    /// etcd's segments of 64 MB, filled 4 MiB at a time.
+    /// etcd's segments of 64 MB, filled 1 MiB at a time.
     fn default() -> Self {
-        Self { segment_bytes: 64_000_000, fill_bytes: 4 * 1024 * 1024 }
+        Self { segment_bytes: 64_000_000, fill_bytes: 1024 * 1024 }
     }
 }
 

@@ -14,9 +14,9 @@ use crate::segment::write_zeros;
 /// The name of a segment that is not part of the log yet. etcd ignores files that end so.
 const FILE_NAME: &str = "spare.tmp";
 
-/// How much is written between two syncs. Small, so that the log's own syncs do not wait long for
-/// it.
-const SYNC_BYTES: u64 = 4 * 1024 * 1024;
+/// How much is written between two syncs. The log's own syncs wait behind it: 2 ms on a disk that
+/// writes 500 MB a second.
+const SYNC_BYTES: u64 = 1024 * 1024;
 
 /// Ties a job and its result to the log that wants them. It holds the lock of the directory, so
 /// that no other log can be opened while the job may still write there.

@@ -15,9 +15,9 @@ use crate::record::Record;
 
 /// Bytes that are written at once.
 const BLOCK_BYTES: usize = 128 * 1024;
-/// Bytes after which the file is synced, so that the last sync does not keep the disk busy for long
-/// while the log waits for it.
-const SYNC_BYTES: u64 = 4 << 20;
+/// Bytes after which the file is synced, so that no sync keeps the disk busy for long while the log
+/// waits for it: 2 ms on a disk that writes 500 MB a second.
+const SYNC_BYTES: u64 = 1 << 20;
 
 /// A segment that is being written.
 pub(crate) struct SegmentWriter {
