@@ -7,6 +7,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use quoin_log as log;
+
 use crate::batch::Batch;
 use crate::clock::Timestamp;
 use crate::error::Error;
@@ -88,7 +90,12 @@ impl<'a> Plan<'a> {
     fn within(repository: &Repository, timeline: &'a Timeline, to: Target) -> Result<Self, Error> {
         let (goal, complete) = match to {
             Target::Latest => {
-                let complete = timeline.batches.last().map(|batch| batch.end.time);
+                let last = timeline.batches.last();
+                // Anybody who can write to the store can make up a name, but not what is in it.
+                if let Some(name) = last.map(|batch| timeline.id.batch(*batch)) {
+                    Batch::decode(&name, repository.read(&name)?)?;
+                }
+                let complete = last.map(|batch| batch.end.time);
                 (Goal::Entry(timeline.end().index), complete)
             }
             Target::Revision(revision) => (Goal::Revision(revision), None),
@@ -122,20 +129,35 @@ fn newest(all: &[Timeline]) -> Result<Vec<&Timeline>, Error> {
              timeline with --timeline"
         )));
     }
+    let of_cluster = all.iter().filter(|it| it.id.cluster == id.cluster);
+    let founded = of_cluster.map(|it| it.id.began).fold(id.began, Timestamp::min);
     let is_current = |timeline: &&Timeline| {
         let time = timeline.end().time;
         // Another cluster that ran at the same time is never passed over, however long ago it
         // stopped: it is probably the one that needs a restore.
-        let is_close = end.time.since(time) <= CLOCK_SKEW_MAX || timeline.id.cluster != id.cluster;
-        timeline.id == id || (time >= id.began && is_close)
+        if timeline.id.cluster != id.cluster {
+            return time >= founded;
+        }
+        timeline.id == id || (time >= id.began && end.time.since(time) <= CLOCK_SKEW_MAX)
     };
     let found: Vec<&Timeline> =
         all.iter().filter(is_current).filter(|it| it.span().is_some()).collect();
-    if found.is_empty() {
+    let Some(furthest) =
+        found.iter().filter(|it| it.id.cluster == id.cluster).map(|it| it.end().index).max()
+    else {
         return Err(Error::Target(format!(
             "the newest timeline, {id}, reaches {end} but has no snapshot; choose an older one \
              with --timeline"
         )));
+    };
+    // Its member may have shipped its last entries late. But they may as well be those that
+    // --force-new-cluster gave up, which only the operator knows.
+    let has_more = |it: &&Timeline| {
+        it.id.cluster == id.cluster && it.end().time >= id.began && it.end().index > furthest
+    };
+    for other in all.iter().filter(has_more) {
+        log::warn!("a timeline that ends earlier has more entries; --timeline restores it",
+            "timeline" => other.id.to_string(), "end" => other.end().to_string());
     }
     Ok(found)
 }

@@ -33,22 +33,41 @@ pub(crate) fn prune(
     ids.retain(|id| id.cluster == own.cluster && id.began < cutoff);
     // The retention time of a timeline counts from when a successor began. Otherwise a cluster
     // that starts empty after a long stop would delete the only backup of its data at once.
-    let Some(successor) = ids.iter().rfind(|id| id.member == own.member) else {
+    let Some(successor) = newest_with_snapshot(repository, &ids, own.member)? else {
         return Ok(deleted);
     };
-    for id in ids.iter().filter(|id| **id != own && *id != successor) {
+    for id in ids.iter().filter(|id| **id != own && **id != successor) {
         // Those of live members are told by their snapshots, without listing their logs.
         if Timeline::list_snapshots(repository, *id)?.end().time >= cutoff {
             continue;
         }
         let ended = Timeline::list(repository, *id)?;
-        let is_superseded = *successor == own || ended.end().time < successor.began;
-        if ended.end().time < cutoff && is_superseded {
+        let end = ended.end();
+        // Of a timeline that ran beside this one, it counts from when this one had come as far.
+        let overtakes =
+            |it: &Point| end.time < it.time && it.time <= cutoff && end.index <= it.index;
+        let is_overtaken = successor == own && timeline.snapshots.iter().any(overtakes);
+        let is_superseded = end.time < successor.began || is_overtaken;
+        if end.time < cutoff && is_superseded {
             deleted += delete_before(repository, &ended, None)?;
             repository.remove_folders(*id);
         }
     }
     Ok(deleted)
+}
+
+/// The newest timeline of a member from which anything can be restored.
+fn newest_with_snapshot(
+    repository: &Repository,
+    ids: &[TimelineId],
+    member: u64,
+) -> Result<Option<TimelineId>, Error> {
+    for id in ids.iter().rev().filter(|id| id.member == member) {
+        if !Timeline::list_snapshots(repository, *id)?.snapshots.is_empty() {
+            return Ok(Some(*id));
+        }
+    }
+    Ok(None)
 }
 
 /// Deletes the parts that belong to none of these snapshots.
@@ -73,7 +92,9 @@ fn delete_before(
     let (old, kept): (Vec<Point>, Vec<Point>) =
         timeline.snapshots.iter().copied().partition(is_old);
     let verified = timeline.verified.iter().filter(|(snapshot, _)| is_old(snapshot));
-    let batches = timeline.batches.iter().filter(|batch| is_old(&batch.end));
+    // Only the last batch says how new the snapshots after it are (`Timeline::end`).
+    let last = base.and(timeline.batches.last());
+    let batches = timeline.batches.iter().filter(|it| is_old(&it.end) && Some(*it) != last);
     let mut deleted = repository.delete(verified.map(|(point, at)| id.verified(*point, *at)))?;
     deleted += repository.delete(old.iter().map(|snapshot| id.manifest(*snapshot)))?;
     deleted += delete_parts_except(repository, id, &kept)?;

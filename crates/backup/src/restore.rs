@@ -34,9 +34,40 @@ pub fn restore(
     scratch: &Scratch,
 ) -> Result<Store, Error> {
     let Plan { timeline, goal, .. } = *plan;
-    let usable = timeline.snapshots.iter().rev().filter(|it| goal.compare(**it).is_le());
+    let from = |snapshots: &[Point]| from_any(repository, timeline, scratch, goal, snapshots);
+    let mut usable = timeline.snapshots.clone();
+    usable.retain(|it| goal.compare(*it).is_le());
+    usable.reverse();
+    if let Goal::Entry(_) = goal {
+        return from(&usable);
+    }
+    // Changes of users, leases and keys of the v2 API make no revision. A snapshot that has the
+    // revision may have hours of them, so it is the last resort, and then the oldest one.
+    let (mut reached, before): (Vec<Point>, Vec<Point>) =
+        usable.into_iter().partition(|it| goal.compare(*it).is_eq());
+    reached.reverse();
+    match from(&before) {
+        Err(error @ Error::Damaged { .. }) if !reached.is_empty() => {
+            if !before.is_empty() {
+                log::warn!("trying a later snapshot of the same revision",
+                    "error" => format!("{error}"));
+            }
+            from(&reached)
+        }
+        restored => restored,
+    }
+}
+
+/// Replays from the first of some snapshots that is not damaged.
+fn from_any(
+    repository: &Repository,
+    timeline: &Timeline,
+    scratch: &Scratch,
+    goal: Goal,
+    snapshots: &[Point],
+) -> Result<Store, Error> {
     let mut failure = None;
-    for snapshot in usable {
+    for snapshot in snapshots {
         if let Some(error) = &failure {
             log::warn!("trying an older snapshot of the backup", "error" => format!("{error}"));
         }

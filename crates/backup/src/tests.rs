@@ -258,6 +258,90 @@ fn a_late_snapshot_of_an_old_state_supersedes_nothing() {
     assert_eq!(bucket.restore(Target::Latest).unwrap(), newer.digests[30]);
 }
 
+/// Without a quorum a member ships nothing and goes on taking snapshots. When they were old enough
+/// its last batch was pruned, which alone said how old their state was.
+#[test]
+fn a_member_without_a_quorum_never_comes_to_pass_for_the_latest() {
+    let bucket = Bucket::new();
+    let newer = bucket.member(1, 1, second(0)).run(2);
+    let mut stale = bucket.member(1, 2, second(0)).run(1);
+    for time in [1000, 2000, 3000, 4000] {
+        stale.at.time = second(time);
+        stale.snapshot();
+        prune(&bucket.repository, stale.id, second(time - 100)).unwrap();
+        assert_eq!(bucket.restore(Target::Latest).unwrap(), newer.digests[30], "at {time}");
+    }
+}
+
+/// A member that lagged was forced to go on alone after a long stop. Its first pruning deleted the
+/// only copy of the writes that it lacked.
+#[test]
+fn lost_members_keep_their_timelines_for_the_retention_time() {
+    let bucket = Bucket::new();
+    let lost = bucket.member(1, 1, second(0)).run(2).id;
+    let mut forced = bucket.member(1, 2, second(0)).run(1);
+    forced.at.time = second(1000);
+    let own = forced.run(3).id;
+    prune(&bucket.repository, own, second(900)).unwrap();
+    assert_eq!(bucket.repository.timelines().unwrap(), [lost, own]);
+    prune(&bucket.repository, own, second(1020)).unwrap();
+    assert_eq!(bucket.repository.timelines().unwrap(), [own]);
+}
+
+/// A timeline that never got a snapshot counted as the successor of the only one that had any,
+/// which a member that started empty then deleted at once.
+#[test]
+fn a_timeline_without_a_snapshot_supersedes_nothing() {
+    let bucket = Bucket::new();
+    bucket.member(1, 1, second(0)).run(1);
+    bucket.member(1, 1, second(20)).ship();
+    let own = bucket.member(1, 1, second(1000)).run(1).id;
+    assert_eq!(prune(&bucket.repository, own, second(999)).unwrap(), 0);
+}
+
+/// Deleting a user makes no revision. Once a snapshot had been taken after it, a restore to the
+/// revision before the mistake restored the mistake.
+#[test]
+fn a_revision_is_restored_without_the_entries_after_it() {
+    let bucket = Bucket::new();
+    let mut member = bucket.member(1, 1, second(0)).run(1);
+    member.store.apply(16, 1, EntryData::Normal(&Bytes::new())).unwrap();
+    member.at = Point { time: second(500), index: 16, ..member.at };
+    member.snapshot();
+    let applied = || {
+        let (timelines, scratch) = (bucket.timelines(), bucket.path("scratch"));
+        let plan = Plan::new(&bucket.repository, &timelines, Target::Revision(16)).unwrap();
+        restore(&bucket.repository, &plan, &Scratch::create(&scratch).unwrap()).unwrap().applied().0
+    };
+    assert_eq!(applied(), 15);
+    // Without the log, the snapshot is the best there is.
+    std::fs::remove_file(bucket.path(&member.id.batch(bucket.timelines()[0].batches[1]))).unwrap();
+    assert_eq!(applied(), 16);
+}
+
+/// A copy that ran beside a cluster began another timeline after that had died, and was restored
+/// in its place without a question.
+#[test]
+fn a_cluster_is_not_passed_over_for_a_later_timeline_of_its_copy() {
+    let bucket = Bucket::new();
+    bucket.member(1, 1, second(0)).run(2);
+    bucket.member(2, 1, second(10)).run(1);
+    bucket.member(2, 2, second(500)).run(1);
+    bucket.assert_refused(Target::Latest, "different histories");
+}
+
+/// A batch without entries is not replayed. An empty file with such a name made an old timeline the
+/// latest, and the restore said that it was complete up to the time in the name.
+#[test]
+fn a_made_up_name_does_not_make_a_timeline_the_latest() {
+    let bucket = Bucket::new();
+    let old = bucket.member(1, 1, second(0)).run(1);
+    bucket.member(1, 2, second(0)).run(2);
+    let name = old.id.batch(BatchId { start: old.at, end: Point { time: second(900), ..old.at } });
+    std::fs::write(bucket.path(&name), "").unwrap();
+    bucket.assert_refused(Target::Latest, &name);
+}
+
 #[test]
 fn scratch_space_is_exclusive_and_checked() {
     let bucket = Bucket::new();
