@@ -193,6 +193,9 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         if !self.json.is_empty() {
+            // Only transactions have lists, and one that was proposed is ended with its outcome
+            // whether or not its client waits.
+            self.shorten();
             self.submit("Abandoned");
         }
     }

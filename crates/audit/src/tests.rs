@@ -63,9 +63,11 @@ fn no_byte_of_a_key_breaks_the_line() {
 #[test]
 fn what_is_too_long_is_cut_and_says_so() {
     let (queue, key) = (queue(), "k".repeat(5000));
-    Record::begin(queue, "Txn", None).list("success", &[(); 20_000], |record, ()| {
+    let mut record = Record::begin(queue, "Txn", None);
+    record.list("success", &[(); 20_000], |record, ()| {
         record.text("key", &key);
     });
+    record.end("OK");
     let file = written(queue);
     assert!(file.len() < RECORD_BYTES_MAX + 2 * TEXT_BYTES_MAX);
     let lines = parse(&file);
@@ -94,6 +96,18 @@ fn padding_hides_no_operation_and_is_dropped_from_a_refusal() {
     let lines = parse(&written(queue));
     assert_eq!(lines[0]["success"], json!([{"key": "a"}]));
     assert_eq!(lines[1], json!({"op": "Txn", "user": "ann", "shortened": true, "result": "any"}));
+}
+
+/// Anybody could name a token that the member would wait for, and leave. A few hundred of such
+/// records pushed all others out of the files.
+#[test]
+fn padding_is_dropped_from_a_request_that_was_abandoned() {
+    let queue = queue();
+    Record::begin(queue, "Txn", None).list("compare", &[[1; 1024]; 128], |record, key| {
+        record.text("key", key);
+    });
+    let lines = parse(&written(queue));
+    assert_eq!(lines, [json!({"op": "Txn", "shortened": true, "result": "Abandoned"})]);
 }
 
 #[test]

@@ -141,10 +141,8 @@ fn describe_keys(record: &mut Record, request: &Request) {
     let compare = |record: &mut Record, compare: &Compare| {
         keys(record, &compare.key, &compare.range_end);
     };
-    let operation = |record: &mut Record, operation: &RequestOp| {
-        if let Some(request) = &operation.request {
-            describe_keys(record.text("op", name_of(request)), request);
-        }
+    let operation = |record: &mut Record, request: &&Request| {
+        describe_keys(record.text("op", name_of(request)), request);
     };
     match request {
         Request::RequestRange(range) => {
@@ -154,9 +152,21 @@ fn describe_keys(record: &mut Record, request: &Request) {
         Request::RequestDeleteRange(delete) => keys(record, &delete.key, &delete.range_end),
         Request::RequestTxn(txn) => record
             .list("compare", &txn.compare, compare)
-            .list("success", &txn.success, operation)
-            .list("failure", &txn.failure, operation),
+            .list("success", &on_keys(&txn.success).collect::<Vec<_>>(), operation)
+            .list("failure", &on_keys(&txn.failure).collect::<Vec<_>>(), operation),
     };
+}
+
+/// The operations that name a key. A transaction without any needs no user, and may have hundreds
+/// of thousands of empty ones in it.
+fn on_keys(operations: &[RequestOp]) -> impl Iterator<Item = &Request> {
+    operations.iter().filter_map(|it| it.request.as_ref()).filter(|request| names_key(request))
+}
+
+fn names_key(request: &Request) -> bool {
+    let Request::RequestTxn(txn) = request else { return true };
+    let mut inner = txn.success.iter().chain(&txn.failure).filter_map(|it| it.request.as_ref());
+    !txn.compare.is_empty() || inner.any(names_key)
 }
 
 fn keys<'a>(record: &'a mut Record, key: &[u8], range_end: &[u8]) -> &'a mut Record {
@@ -169,4 +179,23 @@ fn lease(record: &mut Record, id: i64) -> &mut Record {
 
 fn revision(record: &mut Record, header: Option<ResponseHeader>) -> &mut Record {
     record.number("revision", header.map_or(0, |header| header.revision))
+}
+
+#[cfg(test)]
+mod tests {
+    use quoin_api::etcdserverpb::{PutRequest, TxnRequest};
+
+    use super::*;
+
+    /// A client without a user got lines of 4 MB into the audit log with nothing but empty
+    /// transactions.
+    #[test]
+    fn transactions_without_a_key_are_left_out() {
+        let operation = |request| RequestOp { request: Some(request) };
+        let txn = |failure| Request::RequestTxn(TxnRequest { failure, ..TxnRequest::default() });
+        let empty = operation(txn(vec![operation(txn(Vec::new())); 3]));
+        let put = txn(vec![empty.clone(), operation(Request::RequestPut(PutRequest::default()))]);
+        let branch = [empty.clone(), operation(put.clone()), empty];
+        assert_eq!(on_keys(&branch).collect::<Vec<_>>(), [&put]);
+    }
 }
