@@ -177,20 +177,30 @@ fn tenants_cannot_lift_their_limits_or_use_up_those_of_others() {
         ("root get a/1", OK),
     ];
     check(&urls[0], &[&setup.map(|line| (line, OK))[..], &lines].concat());
-    // Outside all limited prefixes, forbidden writes once went through the log without any limit.
+    assert_nothing_forbidden_reaches_the_log(&urls);
+}
+
+/// Outside all limited prefixes, forbidden writes once went through the log without any limit.
+fn assert_nothing_forbidden_reaches_the_log(urls: &[String]) {
     let entries = || page(&urls[0]).value("etcd_server_proposals_committed_total", &[]);
     let before = entries();
-    assert_eq!(burst(&urls, "other/"), 0);
+    assert_eq!(burst(urls, "other/"), 0);
     // So did nested transactions that write nothing.
     let nested = RequestOp { request: Some(Request::RequestTxn(TxnRequest::default())) };
     let compare = vec![Compare { key: "other/".into(), ..Compare::default() }];
     let txn = TxnRequest { compare, success: vec![nested], failure: Vec::new() };
+    // And those without any key, and changes of users.
+    let keyless = TxnRequest { compare: Vec::new(), ..txn.clone() };
     load::runtime().block_on(async {
         let mut kv = rpc::kv(rpc::channel(&urls[0], PATIENCE));
         for _ in 0..20 {
             kv.txn(txn.clone()).await.expect_err("it has no user");
+            kv.txn(keyless.clone()).await.expect_err("it has no user");
         }
     });
+    let mut changes = vec![("- login bob x", OK)];
+    changes.extend([("- role-add r", "user name is empty"), ("bob role-add r", DENIED)].repeat(20));
+    check(&urls[0], &changes);
     assert!(entries() < before + 10.0);
 }
 

@@ -204,6 +204,7 @@ async fn ask(
     caller: &Caller,
     entry: InternalRaftRequest,
 ) -> Reply<(Option<ResponseHeader>, AuthReply)> {
+    services.allow_auth(caller, &entry)?;
     propose(services, services.signed(caller, entry)?).await
 }
 

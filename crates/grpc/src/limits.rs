@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use quoin_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest};
 use quoin_limits::{Permit, RULES_END, RULES_MAX, RULES_PREFIX, Rule};
 use quoin_store::{RequestUser, View, is_txn_readonly};
 use tonic::Status;
@@ -67,6 +67,8 @@ impl Services {
             table.user_permit(&user.name).charge(now)?;
             return Err(error.into());
         }
+        // A transaction without keys needs no permission, and no limit would count it.
+        self.check_somebody(caller)?;
         if permit.is_unlimited() && !changes_rules {
             return Ok(Allowance::default());
         }
@@ -96,6 +98,22 @@ impl Services {
             Some(lease) if view.access(&user).check_lease_write(&lease).is_ok() => Ok(()),
             Some(_) | None => self.allow_user(caller),
         }
+    }
+
+    /// Counts a request about users and roles for its user, unless that is root, and keeps a
+    /// forbidden one from the log.
+    pub(super) fn allow_auth(&self, caller: &Caller, entry: &InternalRaftRequest) -> Reply<()> {
+        if self.limiter.table().accounts().is_empty() {
+            return Ok(());
+        }
+        let view = self.member.peek();
+        let user = self.user_of(caller, view.auth())?;
+        let access = view.access(&user);
+        if access.check_root().is_ok() {
+            return Ok(());
+        }
+        self.allow_user(caller)?;
+        Ok(access.check_auth_entry(entry).map_err(|error| refusal(&view, &user, error))?)
     }
 
     fn changes_rules(&self, request: &Request) -> bool {
@@ -163,10 +181,13 @@ impl Allowance {
 
 /// Refuses now what would be refused when it is read or applied.
 fn check_permission(view: &View, user: &RequestUser, request: &Request) -> Result<(), Error> {
+    view.access(user).check_operation(request).map_err(|error| refusal(view, user, error))
+}
+
+/// What a user is told who lacks a permission in this view.
+fn refusal(view: &View, user: &RequestUser, error: Error) -> Error {
     // A signed token may be ahead of this member. Clients try again after this error.
-    let is_ahead = user.auth_revision > view.auth().revision();
-    let checked = view.access(user).check_operation(request);
-    checked.map_err(|error| if is_ahead { Error::AuthOldRevision } else { error })
+    if user.auth_revision > view.auth().revision() { Error::AuthOldRevision } else { error }
 }
 
 /// Whether a request goes through the log. Nested transactions do, even if they only read.

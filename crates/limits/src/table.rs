@@ -95,6 +95,11 @@ impl Table {
         let mut demands: Demands =
             walk.user.map(|at| (at, Demand::default())).into_iter().collect();
         walk.add(&mut demands, request);
+        // Empty transactions name no key, and there is room for a megabyte of them in one.
+        if let (Request::RequestTxn(_), Some(at)) = (request, walk.user) {
+            let written_bytes = &mut demands.entry(at).or_default().written_bytes;
+            *written_bytes = (*written_bytes).max(request.encoded_len() as u64);
+        }
         self.permit_of(demands)
     }
 
@@ -262,7 +267,8 @@ fn merge(
     for (account, other) in others {
         let Demand { operations, written_bytes, growth } = demands.entry(account).or_default();
         *operations = combine(*operations, other.operations);
-        *written_bytes = combine(*written_bytes, other.written_bytes);
+        // The branch that does not run goes through the log as well.
+        *written_bytes = written_bytes.saturating_add(other.written_bytes);
         growth.keys = combine(growth.keys, other.growth.keys);
         growth.bytes = combine(growth.bytes, other.growth.bytes);
     }

@@ -132,10 +132,15 @@ fn all_that_goes_through_the_log_counts_as_bandwidth() {
     for request in [
         Request::RequestTxn(TxnRequest { compare: vec![compare], ..TxnRequest::default() }),
         Request::RequestDeleteRange(DeleteRangeRequest { range_end: long(), ..Default::default() }),
+        txn(&[], &vec![txn(&[], &[]); 1000]),
     ] {
         let table = table(&[("user/alice", r#"{"bandwidth":1000}"#)]);
         assert_eq!(allowed(&table, &request, Instant::now()), 1);
     }
+    // Only one of these 1,024 puts runs.
+    let tree = (0..10).fold([put("a/1", 10)], |branch, _| [txn(&branch, &branch)]);
+    let table = table(&[("prefix/a/", r#"{"bandwidth":1000}"#)]);
+    assert_eq!(allowed(&table, &tree[0], Instant::now()), 1);
 }
 
 /// Writes that could never fit waited as long as any other was under way, in room that all share.

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
-use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use quoin_api::etcdserverpb::{
+    DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest,
+};
 
 use super::{Auth, AuthRequest, User};
 use crate::lease::{Lease, Leases};
@@ -179,6 +181,14 @@ impl<'a> Access<'a> {
             | AuthRequest::UserList
             | AuthRequest::RoleList => self.check_root(),
         }
+    }
+
+    /// Whether an entry about users and roles would be carried out.
+    ///
+    /// # Errors
+    /// If not.
+    pub fn check_auth_entry(&self, entry: &InternalRaftRequest) -> Result<(), Error> {
+        AuthRequest::of(entry.clone()).map_or(Ok(()), |request| self.check_auth(&request))
     }
 
     /// Whether any operation on keys may be run.
