@@ -21,7 +21,7 @@ use quoin_raft::{Entry, Index, SnapshotMeta, Term};
 use quoin_store::{
     Checkpoint, CheckpointError, ClusterReplay, DbImport, Fatal, ImportError, Loaded, SnapFile,
 };
-use quoin_vfs::{FileSystem, Lock, OpenMode};
+use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{Wal, WalError};
 use thiserror::Error;
 
@@ -54,7 +54,7 @@ pub enum TakeoverError {
     /// The checkpoint cannot be written.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// A file cannot be read or locked.
+    /// A file cannot be read.
     #[error("cannot {action} {path:?}: {source}")]
     Io {
         /// What was tried.
@@ -63,12 +63,6 @@ pub enum TakeoverError {
         path: PathBuf,
         /// Why.
         source: io::Error,
-    },
-    /// An etcd runs on the data-dir.
-    #[error("{path:?} is in use by another process")]
-    InUse {
-        /// The database.
-        path: PathBuf,
     },
     /// There is a database with data and no log.
     #[error(
@@ -131,9 +125,6 @@ pub(super) fn import(
         return Ok(None);
     }
     let takeover = Takeover { fs: fs.as_ref(), dir, database, max_learners };
-    // An etcd that still runs would go on in its own files, and there would be two members with one
-    // ID.
-    let _lock = takeover.lock()?;
     let Some((path, mut loaded)) = takeover.load()? else { return Ok(None) };
     let imported =
         Imported { database: path, index: loaded.index, revision: loaded.store.view().revision() };
@@ -154,18 +145,6 @@ struct Takeover<'a> {
 }
 
 impl Takeover<'_> {
-    /// etcd holds this lock while it runs.
-    fn lock(&self) -> Result<Box<dyn Lock>, TakeoverError> {
-        let path = self.database.clone();
-        self.fs.lock(&path).map_err(|source| {
-            if source.kind() == io::ErrorKind::WouldBlock {
-                TakeoverError::InUse { path }
-            } else {
-                TakeoverError::Io { action: "lock", path, source }
-            }
-        })
-    }
-
     /// Reads everything and lets it stand only if it fits together. None if etcd did no more than
     /// begin here: then the log has all there is.
     fn load(&self) -> Result<Option<(PathBuf, Loaded)>, TakeoverError> {

@@ -297,10 +297,6 @@ fn what_does_not_fit_together_is_refused() {
     write_log(&fs, &entries[..10], 10);
     let refused = import(&fs, &dir(), 1).unwrap_err();
     assert!(matches!(refused, TakeoverError::OutsideLog { index: 15, .. }), "{refused}");
-    let lock = fs.lock(&database()).unwrap();
-    let refused = import(&fs, &dir(), 1).unwrap_err();
-    assert!(matches!(refused, TakeoverError::InUse { .. }), "{refused}");
-    drop(lock);
     write(fs.as_ref(), &database(), b"not a database");
     let refused = import(&fs, &dir(), 1).unwrap_err();
     assert!(refused.to_string().contains("\"/d/member/snap/db\" is not a bbolt file"), "{refused}");
