@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::V2Node;
+use super::{V2Node, V2View};
 use crate::tree::Entry;
 
 /// A node without its path. The default is a directory that is there from the start.
@@ -30,6 +30,16 @@ impl Node {
     /// A directory above a new node.
     pub(super) fn directory(index: u64) -> Self {
         Self { created_index: index, modified_index: index, ..Self::default() }
+    }
+
+    /// The bytes that this node counts for at `key`; 0 unless it is below `/1` or `/2`.
+    pub(super) fn size(&self, key: &[u8]) -> usize {
+        match key {
+            [0, b'1' | b'2', 0, ..] => {
+                V2View::NODE_BYTES + key.len() + self.value.as_ref().map_or(0, Bytes::len)
+            }
+            _ => 0,
+        }
     }
 
     pub(super) fn is_directory(&self) -> bool {

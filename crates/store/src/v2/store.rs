@@ -61,13 +61,14 @@ impl V2Store {
         history: History,
     ) -> Self {
         let mut endings = Tree::default();
-        // Live are the nodes that end by themselves, so a store without any is not walked at all.
+        // Live are the nodes that end by themselves.
         for slot in nodes.iter().live_only() {
             if let Some(time_ns) = slot.value().expiration_ns {
                 endings.upsert(&ending(time_ns, &slot.key()), |()| ());
             }
         }
-        let state = V2View { nodes, index, stats, history: Arc::new(history) };
+        let size = nodes.iter().map(|slot| slot.value().size(&slot.key())).sum();
+        let state = V2View { nodes, size, index, stats, history: Arc::new(history) };
         Self { state, endings, notices: Vec::new() }
     }
 
@@ -108,7 +109,12 @@ impl V2Store {
     /// Puts a node in the place of the one that is there, or of none.
     pub(super) fn put(&mut self, key: &[u8], node: Node) {
         let new_ns = node.expiration_ns;
+        self.state.size += node.size(key);
+        let count = self.state.nodes.count().total;
         let old = self.state.nodes.upsert(key, |slot| std::mem::replace(slot, node));
+        if self.state.nodes.count().total == count {
+            self.state.size -= old.size(key);
+        }
         // Most changes leave the time as it is, and then the order of the endings stays untouched.
         if old.expiration_ns == new_ns {
             return;
@@ -137,6 +143,7 @@ impl V2Store {
         keys.extend(self.state.nodes.range(&from, Some(&end)).map(|slot| slot.key()));
         for key in &keys {
             if let Some(node) = self.state.nodes.remove(key) {
+                self.state.size -= node.size(key);
                 self.forget_ending(key, node.expiration_ns);
             }
         }

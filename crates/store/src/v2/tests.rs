@@ -108,3 +108,24 @@ pub(super) fn list(store: &V2Store, path: &str, recursive: bool) -> Vec<String> 
     let listing = store.view().get(path.as_bytes(), recursive).unwrap();
     std::iter::once(&listing.node).chain(&listing.below).map(node_line).collect()
 }
+
+#[test]
+fn the_size_follows_the_nodes_of_clients_and_survives_a_reload() {
+    let mut store = V2Store::new();
+    let node = super::V2View::NODE_BYTES;
+    for (line, size) in [
+        ("PUT /0/version val=3.7.0", 0),
+        ("PUT /1/d/k val=abc", 2 * node + 4 + 6 + 3),
+        ("PUT /1/d/k val=a", 2 * node + 4 + 6 + 1),
+        ("PUT /1/t val=ab exp=1", 3 * node + 4 + 6 + 1 + 4 + 2),
+        ("DELETE /1/d dir recursive", node + 4 + 2),
+        ("SYNC / time=2", 0),
+    ] {
+        store.apply(&parse(line)).unwrap();
+        let view = store.view();
+        assert_eq!(view.size(), size, "{line}");
+        let history = super::history::History::default();
+        let reloaded = V2Store::with_nodes(view.nodes, view.index, view.stats, history);
+        assert_eq!(reloaded.view().size(), size, "{line}");
+    }
+}

@@ -16,6 +16,8 @@ use crate::tree::Tree;
 pub struct V2View {
     /// The nodes by their keys. Every directory above a node is there.
     pub(super) nodes: Tree<Node>,
+    /// The sum of [`Node::size`] over `nodes`.
+    pub(super) size: usize,
     pub(super) index: u64,
     pub(super) stats: V2Stats,
     pub(super) history: Arc<History>,
@@ -29,6 +31,15 @@ impl std::fmt::Debug for V2View {
 }
 
 impl V2View {
+    /// The bytes that a node counts for besides its path and value.
+    pub const NODE_BYTES: usize = 64;
+
+    /// The bytes of keys, users and roles, which count for the quota. Membership is not included.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.size
+    }
+
     /// The index of the last change.
     #[must_use]
     pub fn index(&self) -> u64 {
