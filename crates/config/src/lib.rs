@@ -200,11 +200,12 @@ fn from_flags(
 
 /// Checks a configuration and completes what is to be logged.
 fn finish(
-    config: Config,
+    mut config: Config,
     args: &[String],
     mut notes: Notes,
     source: &Source<'_>,
 ) -> Result<Parsed, Box<Exit>> {
+    config.v2_is_explicit = config.enable_v2 && (source.is_given)("enable-v2");
     let log = match config.log_settings() {
         Ok(log) => log,
         Err(reason) => return Err(refuse(args, notes, None, &reason)),

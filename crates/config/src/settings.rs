@@ -60,11 +60,13 @@ macro_rules! settings {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Config {
             $( $( #[doc = $help] pub $field: $type, )* )*
+            /// Whether `enable-v2` was set to true explicitly, rather than by default.
+            pub v2_is_explicit: bool,
         }
 
         impl Default for Config {
             fn default() -> Self {
-                Self { $( $( $field: $default, )* )* }
+                Self { $( $( $field: $default, )* )* v2_is_explicit: false }
             }
         }
 
@@ -418,7 +420,8 @@ settings! {
     }
     "Legacy" {
         "enable-v2" enable_v2: bool = true,
-            "Whether the API of etcd 2 is served.";
+            "Whether the API of etcd 2 is served. If set explicitly, v2 keys are protected by v2 \
+             users only, even while v3 authentication is on.";
     }
     "Unsafe" {
         "force-new-cluster" force_new_cluster: bool = false,

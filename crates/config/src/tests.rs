@@ -867,6 +867,15 @@ fn documents_after_the_first_are_said_to_be_unread() {
 }
 
 #[test]
+fn v2_is_explicit_only_if_it_is_enabled_by_name() {
+    assert!(!config(&[]).v2_is_explicit);
+    assert!(!config(&["--enable-v2=false"]).v2_is_explicit);
+    assert!(config(&["--enable-v2"]).v2_is_explicit);
+    assert!(parse(&[], &["ETCD_ENABLE_V2=true"], None).unwrap().config.v2_is_explicit);
+    assert!(from_file("enable-v2: true\n").v2_is_explicit);
+}
+
+#[test]
 fn flags_of_older_releases_keep_their_meaning() {
     let given = config(&[
         "--experimental-initial-corrupt-check",
@@ -887,7 +896,7 @@ fn flags_of_older_releases_keep_their_meaning() {
     let mut expected = Config {
         max_learners: 3,
         corrupt_check_time: GoDuration::from_secs(60),
-        enable_v2: true,
+        v2_is_explicit: true,
         log_level: "debug".to_owned(),
         log_outputs: BTreeSet::from(["stdout".to_owned()]),
         ..Config::default()
