@@ -166,4 +166,16 @@ pub trait File: Send + Sync + fmt::Debug {
 }
 
 /// A lock taken by [`FileSystem::lock`], held until it is dropped.
-pub trait Lock: Send + Sync + fmt::Debug {}
+pub trait Lock: Send + Sync + fmt::Debug {
+    /// Overwrites the start of the locked file with `head`, if no name refers to it any more.
+    ///
+    /// Another process may have opened the file before it was replaced, and be waiting for its
+    /// lock. This keeps that process from using the obsolete file. The default does nothing, which
+    /// suits a file system that no other process can reach.
+    ///
+    /// # Errors
+    /// As the operating system reports them.
+    fn invalidate_if_unlinked(&self, _head: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -7,11 +7,13 @@ use std::path::Path;
 
 use crate::{File, FileSystem, Lock, OpenMode};
 
+mod lock;
+
 /// Only the owner may look into the directories and files of a member.
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// The file system of the operating system. Locks are `flock` locks.
+/// The file system of the operating system. Its locks exclude etcd as well.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsFs;
 
@@ -73,18 +75,7 @@ impl FileSystem for OsFs {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
-        // Opening for reading works for files and directories alike.
-        let file = match fs::File::open(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let mut options = fs::OpenOptions::new();
-                options.write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?
-            }
-            other => other?,
-        };
-        // The kernel drops the lock with the last descriptor, so a process that was killed leaves
-        // no lock that an operator would have to remove.
-        file.try_lock()?;
-        Ok(Box::new(OsLock { _file: file }))
+        Ok(Box::new(lock::OsLock::acquire(path)?))
     }
 }
 
@@ -117,11 +108,3 @@ impl File for OsFile {
         Ok(self.0.metadata()?.len())
     }
 }
-
-/// Closing the file ends the lock.
-#[derive(Debug)]
-struct OsLock {
-    _file: fs::File,
-}
-
-impl Lock for OsLock {}

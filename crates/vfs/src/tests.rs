@@ -7,10 +7,10 @@ use std::sync::Arc;
 use crate::{Fault, FaultFs, FileSystem, MemFs, OpKind, OpenMode, OsFs};
 
 /// A directory of the operating system that is removed at the end of a test.
-struct Scratch(PathBuf);
+pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
-    fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("quoin-vfs-{}-{name}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
         Self(path)

@@ -34,7 +34,10 @@ impl Wal {
     /// [`WalError::Locked`] if it is in use, and errors of the file system.
     pub fn lock(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Arc<dyn Lock>>, WalError> {
         // Locking what is not there would make a file of that name, where no log could be made.
-        if Self::exists(fs, dir)? { lock_dir(fs, dir).map(Some) } else { Ok(None) }
+        if !Self::exists(fs, dir)? {
+            return Ok(None);
+        }
+        Ok(Some(Arc::new(LogLock { _dir: lock_dir(fs, dir)?, _tail: lock_tail(fs, dir)? })))
     }
 
     /// Creates an empty log. It is made in a directory beside `dir` that is renamed when it is
@@ -66,10 +69,13 @@ impl Wal {
         let name = SegmentName { sequence: 0, first: Index::ZERO };
         let path = name.path(&draft);
         let file = fs.create(&path).context("create", &path)?;
+        let tail_lock = fs.lock(&path).context("lock", &path)?;
         let mut wal = Self {
             fs,
             dir: draft,
             lock,
+            tail_lock,
+            previous_lock: None,
             growth: options.into(),
             metadata: record::encode_metadata(metadata),
             segments: vec![name],
@@ -129,6 +135,7 @@ impl Wal {
         // The lock comes before the first read: what another process appends in between would be
         // cleared as the leftovers of a crash.
         let lock = lock_dir(&*fs, dir)?;
+        let tail_lock = lock_tail(&*fs, dir)?;
         let opened = Opened::read(&*fs, dir, from, OpenMode::ReadWrite, &|_| true)?;
         // Nothing was changed so far, so a log that is refused stays as it was found.
         opened.make_durable(&*fs, dir)?;
@@ -143,6 +150,8 @@ impl Wal {
             fs,
             dir: dir.to_owned(),
             lock,
+            tail_lock,
+            previous_lock: None,
             growth: options.into(),
             metadata: payload,
             segments,
@@ -311,12 +320,33 @@ fn check_there(
     Err(WalError::NoSegment { dir: dir.to_owned(), index })
 }
 
+/// The locks of a log that is not open.
+#[derive(Debug)]
+struct LogLock {
+    _dir: Arc<dyn Lock>,
+    _tail: Box<dyn Lock>,
+}
+
+impl Lock for LogLock {}
+
+/// Excludes quoin on the same machine, also while the directory has no segment.
 fn lock_dir(fs: &dyn FileSystem, dir: &Path) -> Result<Arc<dyn Lock>, WalError> {
-    match fs.lock(dir) {
+    lock_in(fs, dir, dir).map(Arc::from)
+}
+
+/// Excludes etcd, which always holds the lock of the last segment, and quoin on other NFS clients.
+fn lock_tail(fs: &dyn FileSystem, dir: &Path) -> Result<Box<dyn Lock>, WalError> {
+    let no_segment = || WalError::NoSegment { dir: dir.to_owned(), index: Index::ZERO };
+    let tail = segment::list(fs, dir)?.pop().ok_or_else(no_segment)?;
+    lock_in(fs, dir, &tail.path(dir))
+}
+
+fn lock_in(fs: &dyn FileSystem, dir: &Path, path: &Path) -> Result<Box<dyn Lock>, WalError> {
+    match fs.lock(path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(WalError::Locked { dir: dir.to_owned() })
         }
-        other => other.map(Arc::from).context("lock", dir),
+        other => other.context("lock", path),
     }
 }
 

@@ -23,6 +23,10 @@ pub struct Wal {
     pub(crate) fs: Arc<dyn FileSystem>,
     pub(crate) dir: PathBuf,
     pub(crate) lock: Arc<dyn Lock>,
+    /// etcd locks segments, not the directory.
+    pub(crate) tail_lock: Box<dyn Lock>,
+    /// Excludes a process that listed the segments just before the last cut.
+    pub(crate) previous_lock: Option<Box<dyn Lock>>,
     pub(crate) growth: Growth,
     /// The payload of the metadata record, as it was first written.
     pub(crate) metadata: Vec<u8>,
@@ -204,6 +208,10 @@ impl Wal {
             self.fs.remove(&path).context("remove", &path)?;
             self.segments.remove(0);
         }
+        if self.segments.len() == 1 {
+            // The lock would keep the space of the removed segment allocated.
+            self.previous_lock = None;
+        }
         // After a failed sync nobody knows which names a power cut would leave.
         self.attempt(|wal| wal.fs.sync_dir(&wal.dir).context("sync", &wal.dir))?;
         Ok(released)
@@ -329,6 +337,9 @@ impl Wal {
         self.encoder.buffer.clear();
         tail.file.sync_data().context("sync", &tail.path)?;
         let path = name.path(&self.dir);
+        // Before the rename, so that the last segment is never unlocked.
+        let lock = self.fs.lock(&tail.path).context("lock", &tail.path)?;
+        self.previous_lock = Some(std::mem::replace(&mut self.tail_lock, lock));
         self.fs.rename(&tail.path, &path).context("rename", &tail.path)?;
         // The name must be durable before a record follows the head: a power cut would otherwise
         // take acknowledged entries away with the name.

@@ -1,0 +1,129 @@
+//! File locks that exclude both quoin and etcd.
+//!
+//! etcd locks its database with `flock`, and its WAL segments with open file description (OFD)
+//! locks, or with `flock` where those are missing. On a local file system the two kinds do not see
+//! each other, so a regular file gets both. NFS grants them only on a file that is open for
+//! writing. The kernel releases both with the last descriptor, so a kill leaves no stale lock.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use super::FILE_MODE;
+use crate::Lock;
+
+/// Closing the file releases the lock.
+#[derive(Debug)]
+pub(super) struct OsLock(fs::File);
+
+impl OsLock {
+    pub(super) fn acquire(path: &Path) -> io::Result<Self> {
+        let mut options = fs::OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
+        let file = match options.open(path) {
+            Ok(file) => {
+                file.try_lock()?;
+                lock_description(&file)?;
+                file
+            }
+            // Tools also read from read-only mounts.
+            Err(error) if is_only_readable(&error) && path.exists() => {
+                let file = fs::File::open(path)?;
+                match file.try_lock() {
+                    Err(fs::TryLockError::WouldBlock) => return Err(ErrorKind::WouldBlock.into()),
+                    // NFS rejects this lock. A directory is protected by the locks of its files
+                    // there, and a caller that cannot write the file does no harm.
+                    Ok(()) | Err(fs::TryLockError::Error(_)) => file,
+                }
+            }
+            Err(error) => return Err(error),
+        };
+        // The holder may have replaced the file between the open and the lock. It then holds the
+        // lock of the new file.
+        let (locked, named) = (file.metadata()?, fs::metadata(path)?);
+        if (locked.dev(), locked.ino()) != (named.dev(), named.ino()) {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        Ok(Self(file))
+    }
+}
+
+impl Lock for OsLock {
+    fn invalidate_if_unlinked(&self, head: &[u8]) -> io::Result<()> {
+        // A remaining name may be a hard-linked backup.
+        if self.0.metadata()?.nlink() == 0 { self.0.write_all_at(head, 0) } else { Ok(()) }
+    }
+}
+
+fn is_only_readable(error: &io::Error) -> bool {
+    use ErrorKind::{IsADirectory, PermissionDenied, ReadOnlyFilesystem};
+    matches!(error.kind(), IsADirectory | PermissionDenied | ReadOnlyFilesystem)
+}
+
+/// Takes an OFD write lock on the whole file.
+#[cfg(target_os = "linux")]
+fn lock_description(file: &fs::File) -> io::Result<()> {
+    use nix::errno::Errno;
+    use nix::fcntl::{FcntlArg, fcntl};
+    use nix::libc;
+
+    let whole_file = libc::flock {
+        l_type: libc::F_WRLCK as libc::c_short,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    };
+    match fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file)) {
+        // EINVAL means that the kernel has no OFD locks. etcd uses `flock` then.
+        Ok(_) | Err(Errno::EINVAL) => Ok(()),
+        Err(Errno::EAGAIN | Errno::EACCES) => Err(ErrorKind::WouldBlock.into()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// etcd uses only `flock` on other systems.
+#[cfg(not(target_os = "linux"))]
+fn lock_description(_: &fs::File) -> io::Result<()> {
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::Scratch;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_lock_conflicts_with_both_kinds_that_etcd_takes() {
+        let scratch = Scratch::new("kinds");
+        let path = scratch.0.join("file");
+        drop(OsLock::acquire(&path).unwrap());
+        let flock = |file: &fs::File| file.try_lock().map_err(io::Error::from);
+        for take in [flock, lock_description] {
+            let other = fs::OpenOptions::new().write(true).open(&path).unwrap();
+            let ours = OsLock::acquire(&path).unwrap();
+            assert_eq!(take(&other).unwrap_err().kind(), ErrorKind::WouldBlock);
+            drop(ours);
+            take(&other).unwrap();
+            assert_eq!(OsLock::acquire(&path).unwrap_err().kind(), ErrorKind::WouldBlock);
+        }
+    }
+
+    #[test]
+    fn only_a_file_without_a_name_is_invalidated() {
+        let scratch = Scratch::new("unlinked");
+        let (path, link) = (scratch.0.join("file"), scratch.0.join("link"));
+        fs::write(&path, "data").unwrap();
+        fs::hard_link(&path, &link).unwrap();
+        let (lock, waiter) = (OsLock::acquire(&path).unwrap(), fs::File::open(&path).unwrap());
+        for (name, expected) in [(&path, b"data"), (&link, b"gone")] {
+            fs::remove_file(name).unwrap();
+            lock.invalidate_if_unlinked(b"gone").unwrap();
+            let mut found = [0; 4];
+            waiter.read_exact_at(&mut found, 0).unwrap();
+            assert_eq!(&found, expected);
+        }
+    }
+}
