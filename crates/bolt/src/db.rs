@@ -10,13 +10,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quoin_vfs::{File, FileSystem, OpenMode};
 
-use crate::BoltError;
 use crate::format::{
     BUCKET_BYTES, HEADER_BYTES, Header, META_BYTES, META_PAGES, Meta, PAGE_BYTES_MAX,
     PAGE_BYTES_MIN, u64_at,
 };
 use crate::page::{Kind, Page};
 use crate::pairs::{Pair, Pairs};
+use crate::{BoltError, Origin};
 
 /// Bytes of the longest run of a page and its overflow that is read into memory. The longest
 /// that bbolt itself would write holds a few of the largest requests.
@@ -55,6 +55,9 @@ impl Db {
     pub fn open(fs: &dyn FileSystem, path: &Path) -> Result<Self, BoltError> {
         let io = |action| move |source| BoltError::Io { action, path: path.to_owned(), source };
         let file = fs.open(path, OpenMode::Read).map_err(io("open"))?;
+        if Origin::of(file.as_ref()).map_err(io("read"))? == Origin::Marker {
+            return Err(BoltError::Marker { path: path.to_owned() });
+        }
         let bytes = file.len().map_err(io("measure"))?;
         let meta = newest_meta(file.as_ref(), bytes).map_err(io("read"))?;
         let meta = meta.map_err(|reason| BoltError::NoMeta { path: path.to_owned(), reason })?;

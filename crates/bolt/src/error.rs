@@ -24,6 +24,15 @@ pub enum BoltError {
         /// What is wrong with the first one.
         reason: &'static str,
     },
+    /// The file stands in for a database that the member does not keep.
+    #[error(
+        "{path:?} is a marker, not a database: the member keeps no copy of its data in this file. \
+         Use `etcdctl snapshot save` on a running member, or `etcdutl export` on a stopped one"
+    )]
+    Marker {
+        /// The file.
+        path: PathBuf,
+    },
     /// The end of the file is missing.
     #[error("{path:?} is cut off: it has {bytes} bytes, but should have {expected} or more")]
     CutOff {

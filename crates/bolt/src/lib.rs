@@ -38,6 +38,7 @@ mod db;
 mod error;
 mod format;
 mod layout;
+mod origin;
 mod page;
 mod pairs;
 #[cfg(test)]
@@ -49,5 +50,6 @@ pub use db::{Bucket, Db};
 pub use error::{BoltError, WriteError};
 pub use format::{KEY_BYTES_MAX, PAGE_BYTES, VALUE_BYTES_MAX};
 pub use layout::{Layout, Planner, Row};
+pub use origin::{Origin, Stamp};
 pub use pairs::{Pair, Pairs};
 pub use writer::Writer;

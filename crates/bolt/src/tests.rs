@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use quoin_vfs::{FileSystem, MemFs};
 
 use crate::format::{FLAG_BRANCH, Header};
-use crate::{BoltError, Db, Layout, PAGE_BYTES, Planner, Row, WriteError};
+use crate::{BoltError, Db, Layout, Origin, PAGE_BYTES, Planner, Row, Stamp, WriteError};
 
 mod hostile;
 
@@ -231,4 +231,26 @@ fn other_pairs_than_planned_are_refused() {
     assert_eq!(write(vec![row(2, 100), row(2, 100)]), Err(WriteError::Order));
     let failed = Err(WriteError::Key(7));
     assert_eq!(write(vec![row(1, 100), failed]), Err(WriteError::Key(7)));
+}
+
+#[test]
+fn the_head_of_a_file_identifies_its_writer() {
+    let fs = MemFs::new();
+    let file = fs.create(path()).unwrap();
+    let origin = || Origin::read(&fs, path()).unwrap();
+    assert_eq!(origin(), Origin::Other);
+    file.write_at(&encode(&Content::from([("meta".to_owned(), BTreeMap::new())])), 0).unwrap();
+    assert_eq!(origin(), Origin::Other);
+
+    let stamp = Stamp { index: 7, term: 2, written_ms: 1000 };
+    file.write_at(&stamp.encode(), Stamp::OFFSET).unwrap();
+    assert_eq!(origin(), Origin::Copy(stamp));
+    assert!(Db::open(&fs, path()).unwrap().bucket(b"meta").unwrap().is_some());
+    file.write_at(&[8], Stamp::OFFSET + 8).unwrap();
+    assert_eq!(origin(), Origin::Other);
+
+    file.write_at(&Origin::marker("No space."), 0).unwrap();
+    assert_eq!(origin(), Origin::Marker);
+    let error = Db::open(&fs, path()).unwrap_err().to_string();
+    assert!(error.starts_with("\"db\" is a marker") && error.contains("snapshot save"), "{error}");
 }
