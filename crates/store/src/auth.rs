@@ -6,7 +6,8 @@
 //! keys that all roles of a user give together (`ranges`).
 //!
 //! Invariants:
-//! - The ranges that are kept for a user are those of its roles.
+//! - The ranges that are kept for a role are those of its permissions. Nothing is derived per user,
+//!   so changing a role costs the same for any number of users.
 //! - The roles of a user, and the permissions of a role by their keys, are sorted.
 //!
 //! Not here: who a client is. Passwords are checked, and tokens given out, by the member that the
@@ -40,14 +41,19 @@ const FIRST_REVISION: u64 = 1;
 pub struct Auth {
     is_enabled: bool,
     revision: u64,
-    users: BTreeMap<Arc<str>, Arc<User>>,
-    roles: BTreeMap<Arc<str>, Arc<authpb::Role>>,
+    users: Arc<BTreeMap<Arc<str>, Arc<User>>>,
+    roles: Arc<BTreeMap<Arc<str>, Arc<Role>>>,
 }
 
-/// A user, and what its roles let it do.
 #[derive(Clone, Debug, PartialEq)]
 struct User {
     row: authpb::User,
+}
+
+/// A role, and the keys that its permissions cover.
+#[derive(Clone, Debug, PartialEq)]
+struct Role {
+    row: authpb::Role,
     reads: Ranges,
     writes: Ranges,
 }
@@ -81,14 +87,13 @@ impl Auth {
         let mut auth = Self { is_enabled, revision, ..Self::default() };
         for role in roles {
             let name = Arc::from(std::str::from_utf8(&role.name).ok()?);
-            if auth.roles.insert(name, Arc::new(role)).is_some() {
+            if Arc::make_mut(&mut auth.roles).insert(name, Arc::new(Role::new(role))).is_some() {
                 return None;
             }
         }
         for row in users {
             let name = Arc::from(std::str::from_utf8(&row.name).ok()?);
-            let user = Arc::new(auth.user_of(row));
-            if auth.users.insert(name, user).is_some() {
+            if Arc::make_mut(&mut auth.users).insert(name, Arc::new(User { row })).is_some() {
                 return None;
             }
         }
@@ -118,7 +123,7 @@ impl Auth {
     pub fn writable_ranges(&self, name: &str) -> Vec<(&[u8], &[u8])> {
         match self.users.get(name) {
             Some(user) if user.is_root() => vec![(b"\0", b"\0")],
-            Some(user) => user.writes.iter().collect(),
+            Some(user) => Ranges::union(self.roles_of(user).map(|role| &role.writes)),
             None => Vec::new(),
         }
     }
@@ -130,15 +135,19 @@ impl Auth {
 
     /// All roles, by name.
     pub(crate) fn roles(&self) -> impl Iterator<Item = &authpb::Role> {
-        self.roles.values().map(|role| &**role)
+        self.roles.values().map(|role| &role.row)
     }
 
-    /// Finds what the roles of a user let it do.
-    fn user_of(&self, row: authpb::User) -> User {
-        let roles = row.roles.iter().filter_map(|role| self.roles.get(role.as_str()));
-        let permissions = || roles.clone().flat_map(|role| &role.key_permission);
+    fn roles_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Role> + Clone {
+        user.row.roles.iter().filter_map(|role| self.roles.get(role.as_str())).map(|role| &**role)
+    }
+}
+
+impl Role {
+    fn new(row: authpb::Role) -> Self {
+        let permissions = || row.key_permission.iter();
         let (reads, writes) = (Ranges::reads(permissions()), Ranges::writes(permissions()));
-        User { row, reads, writes }
+        Self { row, reads, writes }
     }
 }
 

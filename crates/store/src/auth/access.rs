@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest,
 };
 
-use super::{Auth, AuthRequest, User};
+use super::{Auth, AuthRequest, Ranges, User};
 use crate::lease::{Lease, Leases};
 
 /// Who makes a request: the name, and the revision of users and roles at which the member that took
@@ -222,11 +222,11 @@ impl<'a> Access<'a> {
         self.check_revision()?;
         let user = self.auth.users.get(self.user.name.as_str());
         let may = |user: &User| {
-            let ranges = match way {
-                Use::Read => &user.reads,
-                Use::Write => &user.writes,
-            };
-            user.is_root() || ranges.contain(key, range_end)
+            let ranges = self.auth.roles_of(user).map(|role| match way {
+                Use::Read => &role.reads,
+                Use::Write => &role.writes,
+            });
+            user.is_root() || Ranges::cover(&ranges, key, range_end)
         };
         let is_allowed = user.is_some_and(|user| may(user));
         if is_allowed { Ok(()) } else { Err(Error::PermissionDenied) }

@@ -193,7 +193,8 @@ impl Auth {
         if self.is_enabled && name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
-        let user = self.users.remove(name.as_str()).ok_or(Error::UserNotFound)?;
+        let user =
+            Arc::make_mut(&mut self.users).remove(name.as_str()).ok_or(Error::UserNotFound)?;
         Ok(Some(AuthChange::UserDeleted(name, user.row.roles.clone())))
     }
 
@@ -258,7 +259,7 @@ impl Auth {
         if self.is_enabled && name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
-        self.roles.remove(name.as_str()).ok_or(Error::RoleNotFound)?;
+        Arc::make_mut(&mut self.roles).remove(name.as_str()).ok_or(Error::RoleNotFound)?;
         for mut row in self.users_with(&name) {
             row.roles.retain(|granted| *granted != name);
             self.set_user(row);
@@ -305,7 +306,7 @@ impl Auth {
     }
 
     fn permissions(&self, role: &str) -> Result<Vec<Permission>, Error> {
-        self.roles.get(role).map(|role| role.key_permission.clone()).ok_or(Error::RoleNotFound)
+        self.roles.get(role).map(|role| role.row.key_permission.clone()).ok_or(Error::RoleNotFound)
     }
 
     /// The users that have a role.
@@ -316,17 +317,12 @@ impl Auth {
 
     fn set_user(&mut self, row: User) {
         let name = String::from_utf8_lossy(&row.name).as_ref().into();
-        let user = Arc::new(self.user_of(row));
-        self.users.insert(name, user);
+        Arc::make_mut(&mut self.users).insert(name, Arc::new(super::User { row }));
     }
 
-    /// Sets a role, and what it lets its users do.
     fn set_role(&mut self, name: &str, key_permission: Vec<Permission>) {
         let role = Role { name: Bytes::copy_from_slice(name.as_bytes()), key_permission };
-        self.roles.insert(name.into(), Arc::new(role));
-        for row in self.users_with(name) {
-            self.set_user(row);
-        }
+        Arc::make_mut(&mut self.roles).insert(name.into(), Arc::new(super::Role::new(role)));
     }
 }
 

@@ -30,42 +30,43 @@ impl Ranges {
     }
 
     fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
-        let mut ranges: Vec<Range> = permissions.filter_map(Range::of).collect();
-        ranges.sort_by(|left, right| left.begin.cmp(&right.begin));
-        let mut merged: Vec<Range> = Vec::with_capacity(ranges.len());
-        for range in ranges {
-            match merged.last_mut() {
-                // A request may go from one to the next where they touch.
-                Some(last) if last.end.as_ref().is_none_or(|end| range.begin <= *end) => {
-                    if is_before(last.end.as_deref(), range.end.as_deref()) {
-                        last.end = range.end;
-                    }
-                }
-                _ => merged.push(range),
+        let ranges: Vec<Range> = permissions.filter_map(Range::of).collect();
+        let merged = merge(ranges.iter().map(|range| (&range.begin, range.end.as_ref())).collect());
+        let owned = |(begin, end): Borrowed<'_>| Range { begin: begin.clone(), end: end.cloned() };
+        Self(merged.into_iter().map(owned).collect())
+    }
+
+    /// The union of `sets` as disjoint ranges, each as `key` and `range_end` of a request.
+    pub(super) fn union<'a>(sets: impl Iterator<Item = &'a Self>) -> Vec<(&'a [u8], &'a [u8])> {
+        let ranges = sets.flat_map(|set| &set.0);
+        let merged = merge(ranges.map(|range| (&range.begin, range.end.as_ref())).collect());
+        merged.into_iter().map(|(begin, end)| (&begin[..], end.map_or(NO_END, |end| end))).collect()
+    }
+
+    /// Whether the union of `sets` has all keys that a request names. `range_end` is as in
+    /// requests: empty for one key, and a zero byte for no end.
+    pub(super) fn cover<'a>(
+        sets: &(impl Iterator<Item = &'a Self> + Clone),
+        key: &[u8],
+        range_end: &[u8],
+    ) -> bool {
+        // Each step moves to the end of another range, which bounds the loop.
+        let mut from = key;
+        while let Some(range) = sets.clone().find_map(|set| set.find(from)) {
+            // For one key, or for an end that names no key, the first key decides, as in etcd.
+            match range.end.as_deref() {
+                Some(end) if range_end == NO_END || end < range_end => from = end,
+                Some(_) | None => return true,
             }
         }
-        Self(merged)
+        false
     }
 
-    /// The ranges as `key` and `range_end` of requests.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.0.iter().map(|range| (&range.begin[..], range.end.as_deref().unwrap_or(NO_END)))
-    }
-
-    /// Whether all keys that a request names are in one range. `range_end` is as in requests: empty
-    /// for one key, and a zero byte for no end.
-    pub(super) fn contain(&self, key: &[u8], range_end: &[u8]) -> bool {
+    /// The range that contains a key.
+    fn find(&self, key: &[u8]) -> Option<&Range> {
         let after = self.0.partition_point(|range| range.begin <= *key);
-        let Some(range) = after.checked_sub(1).map(|at| &self.0[at]) else { return false };
-        let has_key = range.end.as_ref().is_none_or(|end| key < &end[..]);
-        has_key
-            && match range_end {
-                [] => true,
-                NO_END => range.end.is_none(),
-                // It names no key at all. As in etcd, the one where it begins decides.
-                end if end <= key => true,
-                end => range.end.as_ref().is_none_or(|last| end <= &last[..]),
-            }
+        let range = &self.0[after.checked_sub(1)?];
+        range.end.as_ref().is_none_or(|end| key < &end[..]).then_some(range)
     }
 }
 
@@ -83,6 +84,26 @@ impl Range {
     }
 }
 
+/// The beginning and the end of a [`Range`].
+type Borrowed<'a> = (&'a Bytes, Option<&'a Bytes>);
+
+/// Sorts ranges, and merges those that overlap or touch.
+fn merge(mut ranges: Vec<Borrowed<'_>>) -> Vec<Borrowed<'_>> {
+    ranges.sort_by_key(|(begin, _)| *begin);
+    let mut merged: Vec<Borrowed<'_>> = Vec::with_capacity(ranges.len());
+    for (begin, end) in ranges {
+        match merged.last_mut() {
+            Some((_, last)) if last.is_none_or(|last| begin <= last) => {
+                if is_before(*last, end) {
+                    *last = end;
+                }
+            }
+            _ => merged.push((begin, end)),
+        }
+    }
+    merged
+}
+
 /// Whether a permission is at least of a kind.
 fn is_of(permission: &Permission, kind: Type) -> bool {
     // A kind that is not known lets nobody do anything.
@@ -91,7 +112,7 @@ fn is_of(permission: &Permission, kind: Type) -> bool {
 }
 
 /// Whether one end comes before another, where none is the last.
-fn is_before(left: Option<&[u8]>, right: Option<&[u8]>) -> bool {
+fn is_before(left: Option<&Bytes>, right: Option<&Bytes>) -> bool {
     match (left, right) {
         (Some(left), Some(right)) => left < right,
         (Some(_), None) => true,

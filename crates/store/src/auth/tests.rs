@@ -223,3 +223,16 @@ fn who_asks_and_when_decides() {
     assert_eq!(check("u", 8), (Ok(()), Err(Error::PermissionDenied)));
     assert_eq!(check("v", 7), (Err(Error::PermissionDenied), Err(Error::UserNotFound)));
 }
+
+/// Every grant recomputed the ranges of every user of the role, and again at each replay.
+#[test]
+fn a_grant_changes_what_users_may_do_without_touching_them() {
+    let before = auth_with(&[(Type::Write, "a".into(), "b".into())]);
+    let mut auth = Arc::new(before.clone());
+    let (key, range_end) = ("b".into(), "c".into());
+    let perm = Some(Permission { perm_type: Type::Write.into(), key, range_end });
+    let grant = AuthRoleGrantPermissionRequest { name: "left".to_owned(), perm };
+    Auth::run(&mut auth, 1, AuthRequest::RoleGrantPermission(grant)).unwrap();
+    assert!(Arc::ptr_eq(&auth.users, &before.users));
+    assert_eq!(auth.writable_ranges("u"), [(&b"a"[..], &b"c"[..])]);
+}
