@@ -4,6 +4,9 @@
 use std::io;
 use std::path::PathBuf;
 
+/// The error number of a failed device. `io::ErrorKind` has no variant for it.
+const EIO: i32 = 5;
+
 /// A checkpoint cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
@@ -36,12 +39,14 @@ pub enum CheckpointError {
 }
 
 impl CheckpointError {
-    /// Returns true if a file is not what was written, or is gone.
+    /// Returns true if a file is not what was written, is gone, or fails with `EIO`.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Damaged { .. } => true,
-            Self::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,
+            Self::Io { source, .. } => {
+                source.kind() == io::ErrorKind::NotFound || source.raw_os_error() == Some(EIO)
+            }
             Self::Version { .. } => false,
         }
     }

@@ -25,6 +25,7 @@ mod compare;
 mod pending;
 mod pick;
 mod range;
+mod readable;
 mod reader;
 mod txn;
 mod write;
@@ -90,6 +91,8 @@ pub(crate) struct Kv {
     pub(crate) tally: Tally,
     garbage: Option<Garbage>,
     pub(crate) sums: KeySums,
+    /// See [`Store::replay_work`](crate::Store::replay_work).
+    pub(crate) work: u64,
 }
 
 impl Kv {
@@ -107,7 +110,7 @@ impl Kv {
     ) -> Self {
         let Indexed { index, sums } = indexed;
         let (records, tally) = (RecordEncoder::default(), Tally::default());
-        Self { index, history, records, revision, compacted, tally, garbage: None, sums }
+        Self { index, history, records, revision, compacted, tally, garbage: None, sums, work: 0 }
     }
 
     /// The state after the last request that was finished.

@@ -175,7 +175,10 @@ pub enum Fatal {
     },
     /// The history of this member cannot be read, or is damaged. The entry may have been applied
     /// in part.
-    #[error("entry {index} needs what this member has stored: {reason}")]
+    #[error(
+        "entry {index} needs a stored value that cannot be read: {reason}; replace this member, or \
+         run `etcdutl salvage` if no other member has the data"
+    )]
     Unreadable {
         /// Index of the entry.
         index: u64,
@@ -271,7 +274,7 @@ impl Store {
             history: self.kv.history.view().clone(),
             revision: self.kv.revision,
             compacted: self.kv.compacted,
-            size: self.kv.history.size(),
+            size: self.kv.history.size() + self.cluster.v2().view().size(),
             has_garbage: self.kv.has_garbage(),
             leases: self.leases.clone(),
             alarms: Arc::clone(&self.alarms),

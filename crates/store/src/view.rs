@@ -23,9 +23,11 @@ use crate::state_hash::{self, KeySums, Rest, StatePoint};
 use crate::v2::V2View;
 
 mod hash;
+mod kept;
 mod usage;
 
 pub use hash::{CompactionHash, HashKv};
+pub(crate) use kept::KeptRevisions;
 pub use usage::Usage;
 
 /// The state after one entry. Cloning it copies pointers.

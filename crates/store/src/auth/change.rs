@@ -22,6 +22,8 @@ use super::{Auth, AuthRequest, Password, ROOT, ranges};
 
 /// The work that the hash of a password takes if the entry has the password itself.
 const BCRYPT_COST: u32 = 10;
+/// The same in the units of [`Store::replay_work`](crate::Store::replay_work).
+const BCRYPT_WORK: usize = 50_000;
 
 /// The answer to a request about users and roles.
 #[derive(Clone, Debug, PartialEq)]
@@ -112,6 +114,33 @@ impl Auth {
             change => return Arc::make_mut(auth).change(index, change),
         };
         Ok((found, None))
+    }
+
+    /// Estimates what a request costs; see [`Store::replay_work`](crate::Store::replay_work).
+    pub(crate) fn work(&self, request: &AuthRequest) -> usize {
+        let permissions =
+            |role: &str| self.roles.get(role).map_or(0, |role| role.row.key_permission.len());
+        let hashing = |password: &str, hashed: &str| {
+            if password.is_empty() || !hashed.is_empty() { 0 } else { BCRYPT_WORK }
+        };
+        match request {
+            AuthRequest::UserAdd(it) => hashing(&it.password, &it.hashed_password),
+            AuthRequest::UserChangePassword(it) => hashing(&it.password, &it.hashed_password),
+            AuthRequest::RoleGrantPermission(request) => permissions(&request.name),
+            AuthRequest::RoleRevokePermission(request) => permissions(&request.role),
+            AuthRequest::RoleGet(request) => permissions(&request.role),
+            AuthRequest::RoleDelete(_) | AuthRequest::UserList => self.users.len(),
+            AuthRequest::RoleList => self.roles.len(),
+            AuthRequest::Enable
+            | AuthRequest::Disable
+            | AuthRequest::Status
+            | AuthRequest::Authenticate(_)
+            | AuthRequest::UserDelete(_)
+            | AuthRequest::UserGet(_)
+            | AuthRequest::UserGrantRole(_)
+            | AuthRequest::UserRevokeRole(_)
+            | AuthRequest::RoleAdd(_) => 0,
+        }
     }
 
     fn change(&mut self, index: u64, request: AuthRequest) -> Changed {

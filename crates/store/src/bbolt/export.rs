@@ -18,7 +18,9 @@ use crate::view::View;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {
     /// Stored bytes cannot be read or are damaged.
-    #[error(transparent)]
+    #[error(
+        "{0}: a stored record cannot be read; `etcdutl salvage` names its key and recovers the rest"
+    )]
     Read(#[from] Error),
     /// A row does not fit into the format.
     #[error("the state does not fit into a database file: {0}")]
@@ -76,7 +78,10 @@ impl DbExport {
     /// # Errors
     /// If stored bytes cannot be read.
     pub fn new(view: View, conf: &ConfState) -> Result<Self, ExportError> {
-        let rows = Rows::new(view, conf);
+        Self::of_rows(Rows::new(view, conf))
+    }
+
+    pub(super) fn of_rows(rows: Rows) -> Result<Self, ExportError> {
         let mut planner = Planner::new(&BUCKETS)?;
         // The first page of the file names the root page and says how many pages there are, and a
         // receiver is told the length before the first byte. All that is known only after the last

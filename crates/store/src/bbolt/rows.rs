@@ -59,6 +59,8 @@ pub(super) struct Rows {
     view: View,
     conf: ConfState,
     next: Next,
+    /// An additional row of the bucket `meta`.
+    pub(super) extra_meta: Option<(&'static [u8], Bytes)>,
 }
 
 /// What the next batch begins with.
@@ -74,7 +76,7 @@ enum Next {
 
 impl Rows {
     pub(super) fn new(view: View, conf: &ConfState) -> Self {
-        Self { view, conf: conf.clone(), next: Next::BeforeRecords }
+        Self { view, conf: conf.clone(), next: Next::BeforeRecords, extra_meta: None }
     }
 
     /// The next rows; none at the end.
@@ -172,6 +174,8 @@ impl Rows {
         let removed = membership.removed();
         rows.extend(removed.map(|id| row(MEMBERS_REMOVED, format!("{id:x}"), "removed")));
         rows.extend(self.meta());
+        let extra = self.extra_meta.clone();
+        rows.extend(extra.map(|(key, value)| Row { bucket: META, key: key.into(), value }));
         rows.sort_by(|left, right| (left.bucket, &left.key).cmp(&(right.bucket, &right.key)));
         rows
     }
@@ -216,7 +220,7 @@ impl Rows {
 
 /// The records that no compaction has made unreachable, in order.
 fn records(view: &View, from: Revision) -> impl Iterator<Item = Result<Record, Error>> + '_ {
-    let records = view.history.iter_from(from).map(|record| record.map_err(|_| Error::Corrupt));
+    let records = view.records_from(from).map(|record| record.map_err(|_| Error::Corrupt));
     records.filter(|record| record.as_ref().map_or(true, |record| view.is_kept(record)))
 }
 

@@ -5,17 +5,20 @@
 //! 2. The index is written and gets its name.
 //! 3. Files that no checkpoint names any more are removed.
 //!
+//! A live record that cannot be read stays where it is, and its segment stays listed.
+//!
 //! Until the index has its name, the older checkpoint and its segments are untouched. A job that
 //! fails before that leaves files that no checkpoint names, and tries to remove them. One job at a
 //! time has the lock of the directory, because the state that a leader sends is written by another
 //! thread.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use quoin_vfs::FileSystem;
 
 use super::files::{self, CheckpointId};
@@ -29,6 +32,7 @@ use crate::history::{
     Records, SegmentList, filled, read_locations,
 };
 use crate::record::Record;
+use crate::view::KeptRevisions;
 
 /// Bytes that one job copies out of old segments, which bounds what the disk holds twice.
 const COPIED_BYTES_MAX: u64 = 256 << 20;
@@ -105,6 +109,8 @@ pub(super) fn write(
         present,
         segments: SegmentList { by_number, next_number: begun },
         writer: None,
+        kept: KeptRevisions::of(&checkpoint.view),
+        stranded: BTreeMap::new(),
     };
     let path = match target {
         Target::Checkpoint => checkpoint.id().path(dir),
@@ -164,6 +170,9 @@ struct Job<'a> {
     /// The segments that the checkpoint will name.
     segments: SegmentList,
     writer: Option<SegmentWriter>,
+    kept: KeptRevisions<'a>,
+    /// Bytes of live records that cannot be read, by segment.
+    stranded: BTreeMap<u64, u64>,
 }
 
 impl Job<'_> {
@@ -218,7 +227,12 @@ impl Job<'_> {
             }
             chunks.push(after);
         }
-        rewritten.iter().for_each(|number| drop(self.segments.by_number.remove(number)));
+        for number in rewritten {
+            match self.stranded.get(&number).zip(self.segments.by_number.get(&number)) {
+                Some((bytes, listed)) => listed.segment.set_stranded_bytes(*bytes),
+                None => drop(self.segments.by_number.remove(&number)),
+            }
+        }
         Ok((HistoryView::new(chunks), moved))
     }
 
@@ -299,11 +313,11 @@ impl Job<'_> {
             }
             let old: Vec<_> = (from..end).map(|slot| before.location(slot)).collect();
             let wanted: Vec<_> = old.iter().filter(|location| moves(location)).copied().collect();
-            let read = if chunk.is_in_memory() { Vec::new() } else { read_locations(&wanted)? };
+            let read = if chunk.is_in_memory() { Vec::new() } else { self.read(&wanted)? };
             let mut read = read.into_iter();
             for (slot, location) in (from..end).zip(&old) {
                 let bytes = match moves(location) {
-                    true => chunk.bytes(slot).or_else(|| read.next()),
+                    true => chunk.bytes(slot).or_else(|| read.next().flatten()),
                     false => None,
                 };
                 let record = bytes.map(|bytes| location.record(bytes));
@@ -317,6 +331,34 @@ impl Job<'_> {
             from = end;
         }
         Ok(after.finish().expect("as many records as before"))
+    }
+
+    /// Reads records to copy them. One that is corrupt yields nothing.
+    fn read(&mut self, wanted: &[Location<'_>]) -> Result<Vec<Option<Bytes>>, CheckpointError> {
+        match read_locations(wanted) {
+            Ok(records) => return Ok(records.into_iter().map(Some).collect()),
+            // A database that is being imported is copied whole or not at all.
+            Err(error) if self.checkpoint.segments.by_number.is_empty() => return Err(error),
+            Err(_) => {}
+        }
+        let read_one = |location: &Location<'_>| {
+            let error = match read_locations(&[*location]) {
+                Ok(mut records) => return Ok(records.pop()),
+                Err(error) => error,
+            };
+            if self.kept.contains(location.revision) {
+                // The new index must name a file that a start can open.
+                let number = location.segment.number();
+                let can_stay =
+                    self.present.contains(&number) && self.segments.by_number.contains_key(&number);
+                if !can_stay || !error.is_damage() {
+                    return Err(error);
+                }
+                *self.stranded.entry(number).or_default() += location.stored_bytes();
+            }
+            Ok(None)
+        };
+        wanted.iter().map(read_one).collect()
     }
 
     fn append(&mut self, record: &Record) -> Result<Location<'_>, CheckpointError> {

@@ -1,4 +1,5 @@
 mod cache;
+mod corrupt;
 mod segments;
 mod twins;
 

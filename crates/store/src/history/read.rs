@@ -79,7 +79,8 @@ impl HistoryView {
             Some(_) => self.search(chunk, revision).unwrap_or_else(|slot| slot),
             None => 0,
         };
-        Walk { view: self, chunk, slot, batch: FIRST_BATCH, ready: Vec::new().into_iter() }
+        let ready = Vec::new().into_iter();
+        Walk { view: self, chunk, slot, batch: FIRST_BATCH, ready, singles: 0, failed: None }
     }
 }
 
@@ -126,24 +127,56 @@ pub(crate) struct Walk<'a> {
     /// How many records the next batch has at most.
     batch: usize,
     ready: vec::IntoIter<Record>,
+    /// How many records of a failed batch are still to be read one at a time.
+    singles: usize,
+    /// The revision of the record that could not be read.
+    failed: Option<Revision>,
 }
 
 impl Walk<'_> {
+    /// Skips unreadable records that are not needed, instead of ending at them.
+    pub(crate) fn needing(
+        mut self,
+        mut is_needed: impl FnMut(Revision) -> bool,
+    ) -> impl Iterator<Item = Result<Record, CheckpointError>> {
+        std::iter::from_fn(move || {
+            loop {
+                let next = self.next()?;
+                if self.failed.is_none_or(&mut is_needed) {
+                    return Some(next);
+                }
+                self.failed = None;
+            }
+        })
+    }
+
     /// Takes the next records of one chunk.
     fn fill(&mut self) -> Result<(), CheckpointError> {
         let filled = self.view.filled_len(self.chunk);
         let chunk = &self.view.chunks[self.chunk];
-        let (mut bytes, mut wanted) = (0, Wanted::with_capacity(self.batch));
-        while self.slot < filled && wanted.records.len() < self.batch && bytes < WALK_BYTES {
+        let limit = if self.singles > 0 { 1 } else { self.batch };
+        let (mut bytes, mut wanted) = (0, Wanted::with_capacity(limit));
+        let first = self.slot;
+        while self.slot < filled && wanted.records.len() < limit && bytes < WALK_BYTES {
             bytes += chunk.length(self.slot);
             wanted.push(chunk.find(self.slot));
             self.slot += 1;
         }
+        let (count, read) = (self.slot - first, wanted.read());
+        if read.is_err() {
+            if count > 1 {
+                // One bad record must not hide the others of its batch.
+                (self.slot, self.singles) = (first, count);
+                return Ok(());
+            }
+            self.failed = Some(chunk.revision(first));
+        }
+        self.singles = self.singles.saturating_sub(1);
         self.batch = (self.batch * 2).min(CHUNK_SLOTS);
         if self.slot >= filled {
             (self.chunk, self.slot) = (self.chunk + 1, 0);
         }
-        self.ready = wanted.read()?.into_iter();
+        self.ready = read?.into_iter();
         Ok(())
     }
 }
@@ -157,12 +190,11 @@ impl Iterator for Walk<'_> {
             if let Some(record) = self.ready.next() {
                 return Some(Ok(record));
             }
-            if self.chunk >= self.view.chunks.len() {
+            // A caller that continued after an error would miss a record.
+            if self.failed.is_some() || self.chunk >= self.view.chunks.len() {
                 return None;
             }
             if let Err(error) = self.fill() {
-                // A caller that went on after the error would miss the records of this batch.
-                self.chunk = self.view.chunks.len();
                 return Some(Err(error));
             }
         }

@@ -38,6 +38,7 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -71,6 +72,8 @@ pub(crate) struct Segment {
     form: Form,
     /// What was wrong when it was last read, if anything ever was.
     damage: OnceLock<String>,
+    /// Bytes of live records that the last rewrite could not read, and so left here.
+    stranded_bytes: AtomicU64,
 }
 
 /// What a checkpoint says about a segment that it names.
@@ -123,13 +126,16 @@ pub(crate) fn parse(name: &str) -> Option<u64> {
 
 impl Segment {
     fn own(number: u64, path: PathBuf, file: Box<dyn File>) -> Self {
-        Self { number, path, file: Arc::from(file), form: Form::Own, damage: OnceLock::new() }
+        Self::new(number, path, Arc::from(file), Form::Own)
+    }
+
+    fn new(number: u64, path: PathBuf, file: Arc<dyn File>, form: Form) -> Self {
+        Self { number, path, file, form, damage: OnceLock::new(), stranded_bytes: 0.into() }
     }
 
     /// The part of a database file from an offset on.
     pub(crate) fn of_database(path: &Path, file: Arc<dyn File>, start: u64) -> Self {
-        let form = Form::Database { start };
-        Self { number: DATABASE, path: path.to_owned(), file, form, damage: OnceLock::new() }
+        Self::new(DATABASE, path.to_owned(), file, Form::Database { start })
     }
 
     /// Opens a segment, which must be the one that its checkpoint describes. Its records are not
@@ -198,7 +204,15 @@ impl Segment {
         self.damage.get().map(String::as_str)
     }
 
-    fn noted(&self, error: CheckpointError) -> CheckpointError {
+    pub(crate) fn stranded_bytes(&self) -> u64 {
+        self.stranded_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_stranded_bytes(&self, bytes: u64) {
+        self.stranded_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn noted(&self, error: CheckpointError) -> CheckpointError {
         self.damage.get_or_init(|| error.to_string());
         error
     }
@@ -213,6 +227,15 @@ impl Location<'_> {
     /// The record with these bytes.
     pub(crate) fn record(&self, bytes: Bytes) -> Record {
         Record { revision: self.revision, tombstone: self.tombstone, bytes }
+    }
+
+    /// Whether the stored checksum is the one that a record with these bytes has here.
+    pub(crate) fn has_checksum_of(&self, bytes: &[u8]) -> bool {
+        let (begin, _) = self.span();
+        let is_stored = |head: Bytes| head[4..8] == record_head(self, bytes)[4..8];
+        matches!(self.segment.form, Form::Own)
+            && bytes.len() == self.length as usize
+            && self.segment.read(begin, begin + RECORD_HEAD_BYTES as u64).is_ok_and(is_stored)
     }
 
     /// Where in its file the record begins and ends.

@@ -34,7 +34,10 @@ impl ListedSegment {
     /// Whether so little of the segment is needed that a checkpoint copies that and removes the
     /// file.
     pub(crate) fn is_mostly_dead(&self) -> bool {
-        self.live_bytes.saturating_mul(LIVE_WHOLE) < self.length.saturating_mul(LIVE_PART)
+        // Rewriting a segment that has only unreadable records left would free nothing, forever.
+        let is_stranded = self.live_bytes > 0 && self.live_bytes == self.segment.stranded_bytes();
+        !is_stranded
+            && self.live_bytes.saturating_mul(LIVE_WHOLE) < self.length.saturating_mul(LIVE_PART)
     }
 }
 

@@ -9,14 +9,17 @@
 
 use std::cmp::Ordering;
 
+use bytes::Bytes;
 use quoin_api::etcdserverpb::Compare;
 use quoin_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
 use super::bound::{Bound, Halt};
 use super::reader::{Reader, Span};
 use super::{BATCH_BYTES, BATCH_KEYS};
+use crate::file_error::CheckpointError;
 use crate::index::{KeyState, Latest};
-use crate::record;
+use crate::record::{self, RecordEncoder};
+use crate::revision::Revision;
 use crate::tree::Slot;
 
 /// What became of the comparisons of a transaction.
@@ -121,25 +124,17 @@ fn by_value(
     // millions.
     let mut keys = reader.live(span_of(group)).peekable();
     while keys.peek().is_some() {
-        // Records that lie side by side are read at once. But what is in memory at a time stays
-        // small, whatever the range names.
-        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
-        while batch.len() < BATCH_KEYS && batch_bytes < BATCH_BYTES {
-            let Some(key) = keys.next() else { break };
-            bound.look(1)?;
-            let latest = key.latest();
-            let lengths = Lengths::of(reader, &key, &latest);
-            let is_open =
-                |compare: &Compare| is_by_value(compare) && lengths.decide(compare).is_none();
-            if group.iter().any(|(_, compare)| is_open(compare)) {
-                bound.take(lengths.record)?;
-                batch_bytes += lengths.record;
-                batch.push(latest.modified);
+        let batch = next_batch(reader, group, &mut keys, bound)?;
+        let values: Vec<Bytes> = match reader.pairs(&revisions(&batch)) {
+            Ok(pairs) => pairs.into_iter().map(|pair| pair.value).collect(),
+            Err(_) => {
+                let values = batch.iter().map(|key| stored_or_proven(reader, group, key));
+                values.collect::<Result<_, _>>()?
             }
-        }
-        for pair in reader.pairs(&batch)? {
+        };
+        for value in values {
             let fails = |compare: &Compare| {
-                is_by_value(compare) && !holds(compare, pair.value[..].cmp(value_of(compare)))
+                is_by_value(compare) && !holds(compare, value[..].cmp(value_of(compare)))
             };
             if let Some((position, _)) = group.iter().find(|(_, compare)| fails(compare)) {
                 return Ok(Some(*position));
@@ -147,6 +142,73 @@ fn by_value(
         }
     }
     Ok(None)
+}
+
+/// Reads every value that the comparisons may need, whichever of them fails first.
+pub(super) fn check_compared(
+    reader: Reader<'_>,
+    compares: &[Compare],
+) -> Result<(), CheckpointError> {
+    let mut numbered: Vec<Numbered<'_>> =
+        compares.iter().filter(|compare| is_by_value(compare)).enumerate().collect();
+    numbered.sort_by_key(|&(_, compare)| (&compare.key, &compare.range_end));
+    let mut bound = Bound::NONE;
+    for group in numbered.chunk_by(|(_, left), (_, right)| has_same_keys(left, right)) {
+        let mut keys = reader.live(span_of(group)).peekable();
+        while keys.peek().is_some() {
+            let batch = next_batch(reader, group, &mut keys, &mut bound);
+            reader.pairs(&revisions(&batch.expect("there is no bound")))?;
+        }
+    }
+    Ok(())
+}
+
+/// Takes the next keys whose values must be read. Neighboring records are read at once, but a batch
+/// stays small for any range.
+fn next_batch<'a>(
+    reader: Reader<'_>,
+    group: &[Numbered<'_>],
+    keys: &mut impl Iterator<Item = Slot<'a, KeyState>>,
+    bound: &mut Bound,
+) -> Result<Vec<Slot<'a, KeyState>>, Halt> {
+    let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+    while batch.len() < BATCH_KEYS && batch_bytes < BATCH_BYTES {
+        let Some(key) = keys.next() else { break };
+        bound.look(1)?;
+        let lengths = Lengths::of(reader, &key, &key.latest());
+        let is_open = |compare: &Compare| is_by_value(compare) && lengths.decide(compare).is_none();
+        if group.iter().any(|(_, compare)| is_open(compare)) {
+            bound.take(lengths.record)?;
+            batch_bytes += lengths.record;
+            batch.push(key);
+        }
+    }
+    Ok(batch)
+}
+
+fn revisions(keys: &[Slot<'_, KeyState>]) -> Vec<Revision> {
+    keys.iter().map(|key| key.latest().modified).collect()
+}
+
+/// The value of a key. If its record is corrupt but the stored checksum is that of a record with
+/// one of the operands, that operand was the value, with the same confidence as for any read. So a
+/// successful compare-and-swap can be replayed after the value that it replaced became corrupt.
+fn stored_or_proven(
+    reader: Reader<'_>,
+    group: &[Numbered<'_>],
+    key: &Slot<'_, KeyState>,
+) -> Result<Bytes, CheckpointError> {
+    let Latest { created, modified, version, lease, .. } = key.latest();
+    reader.pair(modified).map(|pair| pair.value).or_else(|error| {
+        let (name, mut encoder) = (key.key(), RecordEncoder::default());
+        let location = reader.history.location(modified);
+        let was_stored = |operand: &&[u8]| {
+            let record = encoder.put(&name, [created, modified.main, version, lease], operand);
+            location.is_some_and(|location| location.has_checksum_of(&record))
+        };
+        let mut operands = group.iter().map(|(_, compare)| value_of(compare));
+        operands.find(was_stored).map(Bytes::copy_from_slice).ok_or(error)
+    })
 }
 
 fn is_by_value(compare: &Compare) -> bool {

@@ -39,6 +39,7 @@ pub(crate) fn run_txn(
     // A read of its own in the metrics, because etcd compares in a transaction that is closed
     // before the operations run.
     write.note_compared(path.compared());
+    write.note_work(Bound::NONE.keys - bound.keys, Bound::NONE.bytes - bound.bytes);
     // All or nothing, before the first change. An etcd 3.5 or 3.6 refuses a transaction with a bad
     // range on the member that proposed it, while the others carry out its writes: from then on
     // they differ.
@@ -103,12 +104,15 @@ fn decide(reader: Reader<'_>, request: &TxnRequest, bound: &mut Bound) -> Result
 }
 
 /// Checks the operations that will run, in order.
-fn check(write: &Write<'_>, request: &TxnRequest, path: &Path) -> Result<(), Error> {
+fn check(write: &Write<'_>, request: &TxnRequest, path: &Path) -> Result<(), Failure> {
     let mut paths = path.inner.iter();
     for operation in branch(request, path) {
         match &operation.request {
             Some(Request::RequestRange(range)) => check_revision(write.reader(), range)?,
-            Some(Request::RequestPut(put)) => write.check_put(put)?,
+            Some(Request::RequestPut(put)) => {
+                write.check_put(put)?;
+                write.reader().check_put_readable(put)?;
+            }
             Some(Request::RequestTxn(inner)) => {
                 let path = paths.next().expect("every inner transaction has its path");
                 check(write, inner, path)?;

@@ -11,6 +11,9 @@ use crate::lease::Leases;
 use crate::revision::Revision;
 use crate::tally::Operations;
 
+/// Reading this many bytes costs about as much as changing one key.
+const BYTES_PER_WORK: usize = 1024;
+
 /// A request in progress.
 pub(crate) struct Write<'a> {
     kv: &'a mut Kv,
@@ -27,6 +30,7 @@ impl<'a> Write<'a> {
     /// Ends the request: its changes become the newest revision.
     pub(crate) fn finish(self) -> i64 {
         self.kv.tally.note_operations(self.operations);
+        self.kv.work += u64::from(self.changes);
         // A request that changed nothing takes no revision. If one member counted it, all later
         // revisions would differ there.
         self.kv.revision += i64::from(self.changes > 0);
@@ -41,6 +45,11 @@ impl<'a> Write<'a> {
     /// Notes reads that came before this request's first operation, as a request of their own.
     pub(crate) fn note_compared(&mut self, ranges: u64) {
         self.kv.tally.note_operations(Operations { ranges, ..Operations::default() });
+    }
+
+    /// Counts keys and bytes that this request has read as replay work.
+    pub(crate) fn note_work(&mut self, keys: usize, bytes: usize) {
+        self.kv.work += (keys + bytes / BYTES_PER_WORK) as u64;
     }
 
     /// The state as this request has changed it so far.
@@ -97,6 +106,7 @@ impl<'a> Write<'a> {
             Some(before) => Some(self.reader().pair(before.modified)?.value),
             None => None,
         };
+        self.note_work(0, kept.as_ref().map_or(0, |value| value.len()));
         let lease = match request.ignore_lease {
             true => before.as_ref().map_or(0, |before| before.lease),
             false => request.lease,

@@ -14,7 +14,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::raftpb::ConfChange;
 
 use super::pending::{Done, Found};
-use super::request::{Envelope, Request, is_known_to, read, read_of_cluster};
+use super::request::{Envelope, Request, is_known_to, may_read_values, read, read_of_cluster};
 use super::{Applied, COLLECT_PER_ENTRY, EntryData, Fatal, PendingReply, Store};
 use crate::auth::{Access, Auth, AuthRequest, RequestUser};
 use crate::cluster::Cluster;
@@ -76,6 +76,9 @@ impl Store {
         let is_wanted = is_awaited(request_id);
         // Noted before the request is carried out, which takes it apart.
         let (kind, lease_change) = (kind(&request), lease_change(&request));
+        if self.auth.is_enabled() {
+            self.note_lease_work(&user, &request);
+        }
         let result = match request {
             Request::ClusterVersion(_) | Request::MemberAttributes(_) | Request::Downgrade(_) => {
                 change_cluster(&mut self.cluster, index, request)?;
@@ -158,6 +161,46 @@ impl Store {
         }
     }
 
+    /// The response for a proposal that depends on a value which this member cannot read. Such an
+    /// entry must stay out of the log: applying it would stop the member at every start.
+    #[must_use]
+    pub fn refuse_unreadable(&self, entry: &Bytes) -> Option<Applied> {
+        if !may_read_values(entry) {
+            return None;
+        }
+        let Envelope { id, user, request } = read(entry).ok()?;
+        // Apply reads nothing for such a user either.
+        self.authorize(&user, &request).ok()?;
+        let readable = if let Request::Put(put) = &request {
+            self.kv.reader().check_put_readable(put)
+        } else if let Request::Txn(txn) = &request {
+            self.kv.reader().check_txn_readable(txn)
+        } else {
+            Ok(())
+        };
+        readable.is_err().then(|| Applied::new(id, Err(Error::Corrupt)))
+    }
+
+    /// An estimate of what replaying the entries applied by this store would cost beyond decoding
+    /// them. One unit is about the cost of changing one key. It is not replicated state.
+    #[must_use]
+    pub fn replay_work(&self) -> u64 {
+        self.kv.work
+    }
+
+    /// Counts the keys that authorizing a request walks: all those of each lease that it names.
+    fn note_lease_work(&mut self, user: &RequestUser, request: &Request) {
+        if Access::new(&self.auth, &self.leases, user).check_root().is_ok() {
+            return;
+        }
+        let keys = |id| self.leases.get(id).map_or(0, |lease| lease.key_count() as u64);
+        if let Request::Put(put) = request {
+            self.kv.work += keys(put.lease);
+        } else if let Request::Txn(txn) = request {
+            self.kv.work += largest_lease(txn, &keys);
+        }
+    }
+
     /// Refuses what the alarms that are raised do not let through.
     fn admit(&self, request: &Request) -> Result<(), Error> {
         let corrupt = self.alarms.corrupt();
@@ -222,6 +265,7 @@ impl Store {
         request: AuthRequest,
     ) -> Result<Found, Error> {
         Access::new(&self.auth, &self.leases, user).check_auth(&request)?;
+        self.kv.work += self.auth.work(&request) as u64;
         let (reply, change) = Auth::run(&mut self.auth, index, request)?;
         self.auth_changes.extend(change);
         Ok(Found::Done(self.kv.revision, Done::Auth(Box::new(reply))))
@@ -460,6 +504,16 @@ fn refusal(failure: Failure, index: u64) -> Result<Error, Fatal> {
         Failure::Refused(error) => Ok(error),
         Failure::Unreadable(error) => Err(Fatal::Unreadable { index, reason: error.to_string() }),
     }
+}
+
+/// The most keys of any lease that a transaction names.
+fn largest_lease(txn: &TxnRequest, keys: &impl Fn(i64) -> u64) -> u64 {
+    let of = |operation: &RequestOp| match &operation.request {
+        Some(Operation::RequestPut(put)) => keys(put.lease),
+        Some(Operation::RequestTxn(inner)) => largest_lease(inner, keys),
+        Some(Operation::RequestRange(_) | Operation::RequestDeleteRange(_)) | None => 0,
+    };
+    txn.success.iter().chain(&txn.failure).map(of).max().unwrap_or(0)
 }
 
 /// Whether some branch of a transaction puts a key.

@@ -22,6 +22,8 @@ use crate::membership::{ClusterVersion, read_attributes};
 
 mod common;
 
+pub(super) use common::may_read_values;
+
 /// What an entry asks for.
 pub(super) enum Request {
     ClusterVersion(ClusterVersionSetRequest),

@@ -75,7 +75,7 @@ impl View {
     /// Hashes the changes up to main revision `at`, at which a reader sees nothing if `empty`.
     fn hash_up_to(&self, at: i64, empty: bool) -> Result<HashKv, Error> {
         let mut hash = crc32c::crc32c(TABLE);
-        for record in self.history.iter_from(crate::Revision::first_of(0)) {
+        for record in self.records_from(crate::Revision::first_of(0)) {
             let record = record.map_err(|_| Error::Corrupt)?;
             if record.revision.main > at {
                 break;

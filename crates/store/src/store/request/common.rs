@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message;
-use quoin_api::etcdserverpb::compare::TargetUnion;
+use quoin_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -187,6 +187,49 @@ fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
         _ => return None,
     };
     Some(RequestOp { request: Some(request) })
+}
+
+/// Whether applying an entry may read stored values. Every proposal comes through here, so nothing
+/// is decoded or allocated. An entry that looks unusual counts as one that may.
+pub(in crate::store) fn may_read_values(entry: &Bytes) -> bool {
+    find_read(entry, 0..entry.len(), Part::Envelope).unwrap_or(true)
+}
+
+/// The messages that [`may_read_values`] looks into.
+#[derive(Clone, Copy)]
+enum Part {
+    Envelope,
+    Txn,
+    Compare,
+    Operation,
+    Put,
+}
+
+fn find_read(entry: &Bytes, range: Range<usize>, part: Part) -> Option<bool> {
+    let mut fields = Fields::of(entry, range);
+    while !fields.is_at_end() {
+        let tag = fields.number()?;
+        let reads = match (tag & 7, part, tag >> 3) {
+            (NUMBER, Part::Compare, 2) => fields.number()? as i32 == CompareTarget::Value as i32,
+            // `ignore_value`.
+            (NUMBER, Part::Put, 5) => fields.number()? != 0,
+            (NUMBER, ..) => fields.number().map(|_| false)?,
+            (BYTES, Part::Envelope, 4) | (BYTES, Part::Operation, 2) => {
+                find_read(entry, fields.bytes()?, Part::Put)?
+            }
+            (BYTES, Part::Envelope, 6) => find_read(entry, fields.bytes()?, Part::Txn)?,
+            (BYTES, Part::Txn, 1) => find_read(entry, fields.bytes()?, Part::Compare)?,
+            (BYTES, Part::Txn, 2 | 3) => find_read(entry, fields.bytes()?, Part::Operation)?,
+            // A nested transaction is left to the decoder, which bounds the depth.
+            (BYTES, Part::Operation, 4) => true,
+            (BYTES, ..) => fields.bytes().map(|_| false)?,
+            _ => return None,
+        };
+        if reads {
+            return Some(true);
+        }
+    }
+    Some(false)
 }
 
 /// Reads numbers and bytes one after the other; nothing where the message has none.
