@@ -101,6 +101,7 @@ pub(crate) mod tests;
 mod v2;
 
 pub use decode::Loaded;
+pub(crate) use decode::{load_head, load_unchecked};
 pub use encode::CheckpointStream;
 pub use files::CheckpointId;
 pub use job::{WriteOptions, Written};

@@ -13,7 +13,7 @@
 //! them), `check` (what a request may not ask), `view`, `store`, `state_hash` (by which members
 //! compare their states), `tally` (what it counts), `watch` (which client gets which changes),
 //! `checkpoint`, `bbolt` (the state as etcd's database file, both ways), `file_error` (why a file
-//! cannot be used).
+//! cannot be used), `salvage` (recovering keys from corrupt files).
 //!
 //! Not here: Raft, the WAL, when a lease expires, who a client is.
 
@@ -32,6 +32,7 @@ mod membership;
 mod record;
 mod refound;
 mod revision;
+pub mod salvage;
 mod state_hash;
 mod store;
 mod tally;

@@ -14,6 +14,7 @@ use crate::auth::Auth;
 use crate::cluster::Cluster;
 use crate::file_error::CheckpointError;
 use crate::history::History;
+use crate::history::segment::{Segment, SegmentEntry};
 use crate::index::{Change, IndexBuilder, Indexed, KeyState};
 use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
@@ -37,7 +38,49 @@ pub struct Loaded {
 
 /// Reads a file. It is refused as a whole if any part of it is wrong.
 pub(super) fn load(fs: &dyn FileSystem, path: &Path) -> Result<Loaded, CheckpointError> {
+    load_with(fs, path, Segment::open)
+}
+
+/// As [`load`], but accepts segments that are corrupt or missing.
+pub(crate) fn load_unchecked(fs: &dyn FileSystem, path: &Path) -> Result<Loaded, CheckpointError> {
+    load_with(fs, path, |fs, dir, entry| {
+        // A failed check is noted in the segment, for the report.
+        let checked = Segment::open(fs, dir, entry);
+        checked.or_else(|error| {
+            Segment::open_unchecked(fs, dir, entry.number).inspect(|it| drop(it.noted(error)))
+        })
+    })
+}
+
+/// Reads everything before the keys. The rest of the file may be corrupt.
+pub(crate) fn load_head(fs: &dyn FileSystem, path: &Path) -> Result<Store, CheckpointError> {
+    head(&mut Content::open(fs, path)?).map(|(loaded, _)| loaded.store)
+}
+
+fn load_with(
+    fs: &dyn FileSystem,
+    path: &Path,
+    open: fn(&dyn FileSystem, &Path, SegmentEntry) -> Result<Segment, CheckpointError>,
+) -> Result<Loaded, CheckpointError> {
     let mut content = Content::open(fs, path)?;
+    let (mut loaded, version) = head(&mut content)?;
+    let Store { kv, leases, .. } = &mut loaded.store;
+    let (index_of_keys, history) = if version % 2 == 0 {
+        // Segments are beside their index, whatever its name is.
+        let dir = path.parent().unwrap_or(Path::new(""));
+        decode_rows::read(&mut content, kv.revision, leases, |entry| open(fs, dir, entry))?
+    } else {
+        let (history, rows) = records(&mut content, kv.revision)?;
+        (build_index(rows, leases), history)
+    };
+    // The last block comes before anything is used: until then, the file may have been cut off.
+    content.finish()?;
+    *kv = Kv::restored(index_of_keys, history, kv.revision, kv.compacted);
+    Ok(loaded)
+}
+
+/// Reads the state without its keys, and the version of the format.
+fn head(content: &mut Content) -> Result<(Loaded, u32), CheckpointError> {
     if content.array()? != *MAGIC {
         return Err(content.damaged("not a checkpoint"));
     }
@@ -54,36 +97,26 @@ pub(super) fn load(fs: &dyn FileSystem, path: &Path) -> Result<Loaded, Checkpoin
     if revision < FIRST_REVISION || !(NEVER_COMPACTED..=revision).contains(&compacted) {
         return Err(content.damaged("revisions that cannot be"));
     }
-    let membership = membership(&mut content)?;
+    let membership = membership(content)?;
     let mut alarms = Alarms::default();
     for alarm in content.list(alarm)? {
         alarms.raise(alarm);
     }
     let auth = match version {
-        AUTH_SINCE.. => auth::read(&mut content)?,
+        AUTH_SINCE.. => auth::read(content)?,
         _ => Auth::default(),
     };
-    let mut leases = leases(&mut content)?;
+    let leases = leases(content)?;
     // Members are in the v2 store too, where clients of etcd's v2 API find them. Both must be there
     // before the first entry that changes one of them.
     let cluster = if version >= V2_SINCE {
-        Cluster::of_both(membership, v2::read(&mut content)?)
+        Cluster::of_both(membership, v2::read(content)?)
     } else {
         Cluster::of_members(membership)
     };
-    let (index_of_keys, history) = if version % 2 == 0 {
-        // Segments are beside their index, whatever its name is.
-        let dir = path.parent().unwrap_or(Path::new(""));
-        decode_rows::read(fs, dir, &mut content, revision, &mut leases)?
-    } else {
-        let (history, rows) = records(&mut content, revision)?;
-        (build_index(rows, &mut leases), history)
-    };
-    // The last block comes before anything is used: until then, the file may have been cut off.
-    content.finish()?;
-    let kv = Kv::restored(index_of_keys, history, revision, compacted);
+    let kv = Kv::restored(Indexed::default(), History::default(), revision, compacted);
     let store = Store::restored(index, term, kv, leases, alarms, auth, cluster);
-    Ok(Loaded { store, index, term, conf })
+    Ok((Loaded { store, index, term, conf }, version))
 }
 
 fn membership(content: &mut Content) -> Result<Membership, CheckpointError> {

@@ -1,9 +1,6 @@
 //! From the index of a checkpoint to the key index in memory and a history in files.
 
-use std::path::Path;
 use std::sync::Arc;
-
-use quoin_vfs::FileSystem;
 
 use super::blocks::Content;
 use super::format::{END, ROW};
@@ -17,13 +14,12 @@ use crate::tree::Entry;
 
 /// Reads what follows the leases in a checkpoint.
 pub(super) fn read(
-    fs: &dyn FileSystem,
-    dir: &Path,
     content: &mut Content,
     newest: i64,
     leases: &mut Leases,
+    open: impl Fn(SegmentEntry) -> Result<Segment, CheckpointError>,
 ) -> Result<(Indexed, History), CheckpointError> {
-    let segments = content.list(|content| listed(fs, dir, content))?;
+    let segments = content.list(|content| listed(content, &open))?;
     if segments.windows(2).any(|pair| pair[0].segment.number() >= pair[1].segment.number()) {
         return Err(content.damaged("segments out of order"));
     }
@@ -50,12 +46,11 @@ pub(super) fn read(
 }
 
 fn listed(
-    fs: &dyn FileSystem,
-    dir: &Path,
     content: &mut Content,
+    open: impl Fn(SegmentEntry) -> Result<Segment, CheckpointError>,
 ) -> Result<ListedSegment, CheckpointError> {
     let (number, length, checksum) = (content.u64()?, content.u64()?, content.u32()?);
-    let segment = Segment::open(fs, dir, SegmentEntry { number, length, checksum })?;
+    let segment = open(SegmentEntry { number, length, checksum })?;
     // The history counts what is live, when it has all locations.
     Ok(ListedSegment { segment: Arc::new(segment), length, checksum, live_bytes: 0 })
 }

@@ -48,6 +48,7 @@ use crate::file_error::CheckpointError;
 use crate::record::{self, Record};
 use crate::revision::Revision;
 
+mod scan;
 mod scrub;
 mod writer;
 

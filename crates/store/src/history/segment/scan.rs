@@ -1,0 +1,79 @@
+//! Reading segments that are corrupt, or that no intact checkpoint describes.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quoin_api::mvccpb::KeyValue;
+use quoin_vfs::{FileSystem, MemFs, OpenMode};
+
+use super::{
+    FOOT_BYTES, HEAD_BYTES, Location, RECORD_HEAD_BYTES, Segment, TOMBSTONE, path, record_head,
+};
+use crate::file_error::CheckpointError;
+use crate::record;
+use crate::revision::Revision;
+
+/// The unit in which a disk fails to read.
+const SECTOR: usize = 512;
+
+impl Segment {
+    /// Opens a segment without checking its head and foot. One that is missing or cannot be opened
+    /// for corruption reads as an empty file. Every record is still checked when it is read.
+    pub(crate) fn open_unchecked(
+        fs: &dyn FileSystem,
+        dir: &Path,
+        number: u64,
+    ) -> Result<Self, CheckpointError> {
+        let path = path(dir, number);
+        let io = |source| CheckpointError::Io { path: path.clone(), source };
+        let file = match fs.open(&path, OpenMode::Read).map_err(io) {
+            Err(error) if error.is_damage() => MemFs::new().create(Path::new("empty")).map_err(io),
+            opened => opened,
+        };
+        Ok(Self::own(number, path.clone(), file?))
+    }
+
+    /// Visits every intact record. Returns whether the file has nothing else.
+    pub(crate) fn scan(self: &Arc<Self>, mut visit: impl FnMut(Location<'_>, KeyValue)) -> bool {
+        let bytes = self.read_sectors();
+        let (mut at, mut skipped) = (HEAD_BYTES, 0);
+        while at < bytes.len() {
+            match self.record_at(&bytes, at) {
+                Some((location, pair)) => {
+                    at += RECORD_HEAD_BYTES + location.length as usize;
+                    visit(location, pair);
+                }
+                // The length may be what is corrupt, so the next record can begin anywhere.
+                None => (at, skipped) = (at + 1, skipped + 1),
+            }
+        }
+        skipped == FOOT_BYTES
+    }
+
+    /// The whole file, with zeros for the sectors that cannot be read.
+    fn read_sectors(&self) -> Bytes {
+        // Offsets of records have 32 bits.
+        let mut bytes = vec![0; self.file.len().unwrap_or(0).min(u32::MAX.into()) as usize];
+        if self.file.read_exact_at(&mut bytes, 0).is_err() {
+            for (offset, sector) in (0..).step_by(SECTOR).zip(bytes.chunks_mut(SECTOR)) {
+                self.file.read_exact_at(sector, offset).unwrap_or_else(|_| sector.fill(0));
+            }
+        }
+        bytes.into()
+    }
+
+    fn record_at(self: &Arc<Self>, bytes: &Bytes, at: usize) -> Option<(Location<'_>, KeyValue)> {
+        let head: &[u8; RECORD_HEAD_BYTES] = bytes[at..].first_chunk()?;
+        let word = u32::from_le_bytes(*head.first_chunk()?);
+        let main = i64::from_le_bytes(*head[8..].first_chunk()?);
+        let revision = Revision { main, sub: u32::from_le_bytes(*head.last_chunk()?) };
+        let (length, tombstone) = (word & !TOMBSTONE, word & TOMBSTONE != 0);
+        let begin = at + RECORD_HEAD_BYTES;
+        let body = bytes.slice_ref(bytes[begin..].get(..length as usize)?);
+        // Decoding rejects almost every wrong offset, and costs less than a checksum.
+        let pair = record::decode(&body).filter(|it| record::is_of(&body, it, main, tombstone))?;
+        let location = Location { segment: self, offset: at as u32, revision, tombstone, length };
+        (*head == record_head(&location, &body)).then_some((location, pair))
+    }
+}

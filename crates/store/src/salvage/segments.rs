@@ -1,0 +1,143 @@
+//! Rebuilds the keys from the segments alone, when the checkpoint that indexes them is lost.
+//!
+//! The newest intact record of a key is taken as its state. That is wrong if a later record is
+//! corrupt, or was a deletion that compaction has removed. Both leave a revision without a record,
+//! so every key older than such a revision is reported as uncertain.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use quoin_vfs::FileSystem;
+
+use super::{KeyLoss, Salvage};
+use crate::checkpoint;
+use crate::file_error::CheckpointError;
+use crate::history::segment::{self, Location, Segment};
+use crate::history::{Gathered, History, SegmentList};
+use crate::index::{Change, IndexBuilder, KeyState, Latest};
+use crate::kv::{FIRST_REVISION, Kv};
+use crate::store::Store;
+
+/// What the segments contain.
+#[derive(Default)]
+struct Records {
+    newest: BTreeMap<Vec<u8>, Newest>,
+    /// The main revisions that have a record.
+    revisions: Vec<i64>,
+    /// The segments with bytes that are no record.
+    corrupt: Vec<u64>,
+}
+
+/// The newest record of a key.
+struct Newest {
+    state: Latest,
+    segment: Arc<Segment>,
+    offset: u32,
+    length: u32,
+}
+
+impl Salvage {
+    /// The users, leases, members and revision at the start of a corrupt checkpoint, without keys.
+    #[must_use]
+    pub fn head_of(fs: &dyn FileSystem, checkpoint: &Path) -> Option<Store> {
+        checkpoint::load_head(fs, checkpoint).ok()
+    }
+
+    /// Starts from the records in the segments of `dir`, which belong to the checkpoint at log
+    /// entry `index`. Everything but the keys comes from `rest`, which may be an older state.
+    /// Returns nothing if there is no intact record.
+    ///
+    /// # Errors
+    /// If a file cannot be read for another reason than corruption.
+    pub fn of_segments(
+        fs: &dyn FileSystem,
+        dir: &Path,
+        index: u64,
+        rest: Store,
+    ) -> Result<Option<Self>, CheckpointError> {
+        // An interrupted checkpoint may have left records of later entries.
+        let known = (index > 0 && rest.applied.0 == index).then(|| rest.revision());
+        let mut records = Records::read(fs, dir, known.unwrap_or(i64::MAX))?;
+        let Some(&last) = records.revisions.last() else { return Ok(None) };
+        let revision = last.max(rest.revision());
+        let has_record = |main: &i64| records.revisions.binary_search(main).is_ok();
+        let missing = (FIRST_REVISION + 1..=revision).rev().find(|main| !has_record(main));
+        let certain_after = match records.corrupt.is_empty() {
+            true => missing.unwrap_or(0).max(rest.kv.compacted),
+            false => revision,
+        };
+        let mut salvage = Self::new(rest);
+        salvage.lose("no checkpoint is intact; the keys were rebuilt from the segments".to_owned());
+        for number in records.corrupt.drain(..) {
+            let path = segment::path(dir, number);
+            salvage.lose(format!("{} has corrupt records of unknown keys", path.display()));
+        }
+        salvage.replace_keys(records, revision, certain_after);
+        salvage.store.applied.0 = index;
+        Ok(Some(salvage))
+    }
+
+    fn replace_keys(&mut self, records: Records, revision: i64, certain_after: i64) {
+        // The leases stay, without the keys that they had.
+        let leases = std::mem::take(&mut self.store.leases);
+        for lease in leases.iter_from(i64::MIN) {
+            self.store.leases.restore(lease.id, lease.ttl_s, lease.remaining_ttl_s);
+        }
+        let (mut index, mut locations) = (IndexBuilder::new(), Gathered::default());
+        // Segments of another history could give one revision to two keys.
+        let mut taken = std::collections::BTreeSet::new();
+        for (key, Newest { state, segment, offset, length }) in records.newest {
+            let Latest { modified: revision, tombstone, created, version, lease } = state;
+            if tombstone {
+                continue;
+            }
+            if !taken.insert(revision) {
+                self.report.keys.insert(key, KeyLoss::Lost);
+                continue;
+            }
+            if revision.main <= certain_after {
+                self.report.keys.insert(key.clone(), KeyLoss::Uncertain);
+            }
+            self.assume_lease(lease);
+            self.store.leases.attach(lease, &key);
+            let mut state = KeyState::default();
+            state.restore(Change { revision, tombstone }, created, version, lease);
+            index.push(key, state);
+            locations.push(&Location { segment: &segment, offset, revision, tombstone, length });
+        }
+        let chunks = locations.finish().expect("each revision was pushed once");
+        let history = History::from_segments(chunks, SegmentList::default());
+        let compacted = self.store.kv.compacted;
+        self.store.kv = Kv::restored(index.finish(), history, revision, compacted);
+    }
+}
+
+impl Records {
+    fn read(fs: &dyn FileSystem, dir: &Path, revision_max: i64) -> Result<Self, CheckpointError> {
+        let names = fs.list(dir).map_err(|source| CheckpointError::Io { path: dir.into(), source });
+        let mut records = Self::default();
+        for number in names?.iter().filter_map(|name| segment::parse(name)) {
+            let segment = Arc::new(Segment::open_unchecked(fs, dir, number)?);
+            let is_intact = segment.scan(|location, pair| {
+                let Location { offset, revision: modified, tombstone, length, .. } = location;
+                if modified.main > revision_max {
+                    return;
+                }
+                records.revisions.push(modified.main);
+                let known = records.newest.get(&pair.key[..]);
+                // The empty key only marks a revision that a restore moved to.
+                if !pair.key.is_empty() && known.is_none_or(|it| it.state.modified < modified) {
+                    let (created, version, lease) =
+                        (pair.create_revision, pair.version, pair.lease);
+                    let state = Latest { modified, tombstone, created, version, lease };
+                    let newest = Newest { state, segment: Arc::clone(&segment), offset, length };
+                    records.newest.insert(pair.key.to_vec(), newest);
+                }
+            });
+            records.corrupt.extend((!is_intact).then_some(number));
+        }
+        records.revisions.sort_unstable();
+        Ok(records)
+    }
+}
