@@ -30,7 +30,7 @@ use super::encoded::{Answer, Answered};
 use super::slow::Slow;
 use super::stats::Stats;
 use super::{Caller, Services};
-use crate::quota::{put_cost, txn_cost};
+use crate::quota::{StoreSize, put_cost, txn_cost};
 
 mod large;
 
@@ -156,13 +156,27 @@ fn begin_allowed(
     // a client without a user could stop the writes of all.
     let is_nobody = view.auth().is_enabled() && user == RequestUser::default();
     let cost = if is_nobody { 0 } else { cost };
-    if !services.quota.charge(view.size(), cost) {
-        let services = Arc::clone(services);
-        return Next::Wait(Box::pin(async move {
-            services.raise_no_space().await;
-            stats.refuse(&services, request, Error::NoSpace)
-        }));
+    if services.quota.try_charge(cost, || StoreSize::of(&services.member)).is_ok() {
+        return begin_charged(services, stats, request, user, &caller, cost);
     }
+    let services = Arc::clone(services);
+    Next::Wait(Box::pin(async move {
+        if let Err(error) = services.await_space(cost, request.encoded_len()).await {
+            return stats.refuse(&services, request, error);
+        }
+        finish(&services, begin_charged(&services, stats, request, user, &caller, cost)).await
+    }))
+}
+
+/// Makes the proposal of a write that is charged to the quota.
+fn begin_charged(
+    services: &Arc<Services>,
+    stats: Stats,
+    request: Request,
+    user: RequestUser,
+    caller: &Caller,
+    cost: i64,
+) -> Next {
     let proposal = services.member.keys_proposal(request, user, caller.remote);
     let write = Write { stats, proposal, cost };
     match services.member.check_size(&write.proposal) {

@@ -67,7 +67,7 @@ use quoin_store::EntryReply;
 use tokio::sync::watch as watched;
 use tonic::Status;
 
-use crate::quota::{Charge, Quota};
+use crate::quota::{Charge, Quota, Shortage, StoreSize};
 
 /// Where clients of gRPC put their token.
 const TOKEN: &str = "token";
@@ -171,19 +171,40 @@ impl Services {
         Ok(response)
     }
 
-    /// Charges a write to the quota for as long as it is on its way.
-    async fn charge(&self, cost: i64) -> Result<Charge<'_>, Error> {
-        if let Some(charge) = self.quota.admit(self.member.peek().size(), cost) {
-            return Ok(charge);
+    /// Charges a write to the quota until the result is dropped.
+    ///
+    /// # Errors
+    /// If the write does not fit. NOSPACE is raised if the store is full.
+    pub async fn charge(&self, cost: i64) -> Result<Charge, Error> {
+        self.await_space(cost, usize::try_from(cost).unwrap_or(0)).await?;
+        Ok(Charge { quota: Arc::clone(&self.quota), cost })
+    }
+
+    /// Like [`Services::charge`], for a caller that calls [`Quota::release`] itself.
+    async fn await_space(&self, cost: i64, request_bytes: usize) -> Result<(), Error> {
+        let size = || StoreSize::of(&self.member);
+        if self.has_no_space_alarm() {
+            return self.quota.try_charge(cost, size).map_err(|_| Error::NoSpace);
         }
-        self.raise_no_space().await;
-        Err(Error::NoSpace)
+        let mut charged = self.quota.charge(cost, request_bytes, size).await;
+        // A lagging member may not have applied the compaction that made space.
+        if charged == Err(Shortage::Full) && self.member.linearize().await.is_ok() {
+            charged = self.quota.charge(cost, request_bytes, size).await;
+            if charged == Err(Shortage::Full) {
+                self.raise_no_space().await;
+            }
+        }
+        Ok(charged?)
+    }
+
+    fn has_no_space_alarm(&self) -> bool {
+        let raised = self.member.peek().alarms(AlarmType::Nospace);
+        raised.iter().any(|alarm| alarm.member_id == self.member.id)
     }
 
     /// Raises the alarm NOSPACE of this member, unless that is done.
     async fn raise_no_space(&self) {
-        let raised = self.member.view().alarms(AlarmType::Nospace);
-        if raised.iter().any(|alarm| alarm.member_id == self.member.id) {
+        if self.has_no_space_alarm() {
             return;
         }
         let (member_id, alarm) = (self.member.id, AlarmType::Nospace.into());

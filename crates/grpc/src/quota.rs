@@ -5,8 +5,8 @@
 //! refuses such writes on every member. What counts is the size of the records that are kept, so
 //! what a compaction frees counts at once.
 //!
-//! Writes that are on their way are charged too: a burst cannot pass the quota together, each
-//! having been checked alone.
+//! Writes in flight are charged too, so that a burst cannot exceed the quota. They never raise the
+//! alarm, because they may store nothing: a write that only they keep out waits for their outcome.
 //!
 //! Not here: what the alarm refuses (the store decides that, on every member alike).
 
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quoin_api::error::Error;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{
@@ -21,6 +22,7 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_log as log;
 use quoin_runtime::Member;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::MissedTickBehavior;
 
 #[cfg(test)]
@@ -39,6 +41,14 @@ const WARNINGS: [i64; 3] = [75, 85, 95];
 const DISARM_PERCENT: i64 = 90;
 /// The time between two looks at the size.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a write waits for space that may become free.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// How often the first waiting write checks. Polling keeps notifications off the fast path.
+const WAIT_POLL: Duration = Duration::from_millis(2);
+/// Bytes of the requests that wait. Further ones are rejected at once.
+const WAITING_BYTES_MAX: usize = 128 << 20;
+/// The memory of a waiting call in addition to its request.
+const CALL_BYTES: usize = 2 << 10;
 
 /// The quota of one member.
 #[derive(Debug)]
@@ -49,26 +59,70 @@ pub struct Quota {
     pending: AtomicI64,
     /// How many of [`WARNINGS`] the size has reached.
     warned: AtomicUsize,
+    /// One permit for each byte of a waiting request.
+    waiting: Semaphore,
+    /// Held by the first waiting write; the others queue for it.
+    first_waiter: Mutex<()>,
 }
 
-/// A write that was admitted; it is charged until this is dropped.
+/// An admitted write. It is charged to the quota until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Charge<'a> {
-    quota: &'a Quota,
-    cost: i64,
+pub struct Charge {
+    pub(crate) quota: Arc<Quota>,
+    pub(crate) cost: i64,
 }
 
-impl Drop for Charge<'_> {
+impl Drop for Charge {
     fn drop(&mut self) {
         self.quota.release(self.cost);
+    }
+}
+
+/// The size of the store at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoreSize {
+    bytes: usize,
+    /// Whether a compaction is still freeing records.
+    is_shrinking: bool,
+}
+
+impl StoreSize {
+    pub(crate) fn of(member: &Member) -> Self {
+        let view = member.peek();
+        Self { bytes: view.size(), is_shrinking: view.has_garbage() }
+    }
+}
+
+/// Why a write does not fit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shortage {
+    /// It would fit without the writes in flight.
+    InFlight,
+    /// The store is too large, but a compaction is still freeing records.
+    Compacting,
+    /// The store is too large. Only this justifies the alarm.
+    Full,
+}
+
+impl From<Shortage> for Error {
+    fn from(shortage: Shortage) -> Self {
+        match shortage {
+            Shortage::InFlight => Self::TooManyRequests,
+            Shortage::Compacting | Shortage::Full => Self::NoSpace,
+        }
     }
 }
 
 impl Quota {
     /// A quota of this many bytes; less than 0 means none.
     pub fn new(bytes: i64) -> Self {
-        let limit = (bytes >= 0).then_some(bytes);
-        Self { limit, pending: AtomicI64::new(0), warned: AtomicUsize::new(0) }
+        Self {
+            limit: (bytes >= 0).then_some(bytes),
+            pending: AtomicI64::new(0),
+            warned: AtomicUsize::new(0),
+            waiting: Semaphore::new(WAITING_BYTES_MAX),
+            first_waiter: Mutex::new(()),
+        }
     }
 
     /// Tells the operator, as etcd does.
@@ -85,29 +139,64 @@ impl Quota {
         }
     }
 
-    /// Admits a write of this cost to a store of this size, or returns none if it does not fit. A
-    /// write that costs nothing always fits.
-    pub(crate) fn admit(&self, size: usize, cost: i64) -> Option<Charge<'_>> {
-        self.charge(size, cost).then(|| Charge { quota: self, cost })
+    /// Charges a write if it fits; it must then be ended with [`Quota::release`]. A write that
+    /// costs nothing always fits.
+    pub(crate) fn try_charge(
+        &self,
+        cost: i64,
+        size: impl FnOnce() -> StoreSize,
+    ) -> Result<(), Shortage> {
+        let in_flight = self.pending.fetch_add(cost, Ordering::Acquire);
+        let Some(limit) = self.limit.filter(|_| cost > 0) else { return Ok(()) };
+        // Read second: a write that completes in between is then counted twice, not missed.
+        let StoreSize { bytes, is_shrinking } = size();
+        let stored = i64::try_from(bytes).unwrap_or(i64::MAX);
+        self.warn(stored, limit);
+        let alone = stored.saturating_add(cost);
+        if alone.saturating_add(in_flight) < limit {
+            return Ok(());
+        }
+        self.release(cost);
+        Err(match (alone < limit, is_shrinking) {
+            (true, _) => Shortage::InFlight,
+            (false, true) => Shortage::Compacting,
+            (false, false) => Shortage::Full,
+        })
     }
 
-    /// The same for a write that is ended with [`Quota::release`]. Returns false if it does not
-    /// fit; it is not charged then.
-    pub(crate) fn charge(&self, size: usize, cost: i64) -> bool {
-        let size = i64::try_from(size).unwrap_or(i64::MAX);
-        let before = self.pending.fetch_add(cost, Ordering::Relaxed);
-        let Some(limit) = self.limit.filter(|_| cost > 0) else { return true };
-        self.warn(size, limit);
-        let fits = size.saturating_add(before).saturating_add(cost) < limit;
-        if !fits {
-            self.release(cost);
+    /// Like [`Quota::try_charge`], but waits for a transient shortage to pass.
+    pub(crate) async fn charge(
+        &self,
+        cost: i64,
+        request_bytes: usize,
+        size: impl Fn() -> StoreSize,
+    ) -> Result<(), Shortage> {
+        let attempt = || self.try_charge(cost, &size);
+        let is_final = |result| !matches!(result, Err(Shortage::InFlight | Shortage::Compacting));
+        let mut result = attempt();
+        if is_final(result) {
+            return result;
         }
-        fits
+        let bytes = u32::try_from(request_bytes + CALL_BYTES).unwrap_or(u32::MAX);
+        let Ok(_permit) = self.waiting.try_acquire_many(bytes) else { return result };
+        let retry = async {
+            let _first = self.first_waiter.lock().await;
+            loop {
+                result = attempt();
+                if is_final(result) {
+                    return;
+                }
+                tokio::time::sleep(WAIT_POLL).await;
+            }
+        };
+        // After a timeout, the last shortage is the result.
+        tokio::time::timeout(WAIT_MAX, retry).await.ok();
+        result
     }
 
     /// Ends a write that was charged.
     pub(crate) fn release(&self, cost: i64) {
-        self.pending.fetch_sub(cost, Ordering::Relaxed);
+        self.pending.fetch_sub(cost, Ordering::Release);
     }
 
     /// Looks at the size of the store between writes: another member may serve them.

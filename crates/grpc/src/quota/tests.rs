@@ -29,33 +29,56 @@ fn costs_are_those_of_etcd() {
     assert_eq!(txn_cost(&TxnRequest { success: vec![delete], ..TxnRequest::default() }), 0);
 }
 
-#[test]
-fn a_write_must_leave_the_store_below_the_quota() {
-    let quota = Quota::new(1000);
-    assert!(quota.admit(900, 99).is_some());
-    assert!(quota.admit(900, 100).is_none());
-    assert!(quota.admit(900, 100).is_none(), "a refused write is not charged");
-    assert!(quota.admit(900, 99).is_some(), "a finished write is not charged");
+fn stored(bytes: usize) -> impl Fn() -> StoreSize {
+    move || StoreSize { bytes, is_shrinking: false }
 }
 
 #[test]
-fn writes_on_their_way_are_charged() {
+fn a_write_must_leave_the_store_below_the_quota() {
     let quota = Quota::new(1000);
-    let first = quota.admit(0, 600);
-    assert!(first.is_some());
-    assert!(quota.admit(0, 600).is_none());
-    drop(first);
-    assert!(quota.admit(0, 600).is_some());
+    assert_eq!(quota.try_charge(100, stored(900)), Err(Shortage::Full));
+    assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a rejected write is not charged");
+    quota.release(99);
+    assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a finished write is not charged");
+}
+
+/// Compare-and-swaps that stored nothing raised NOSPACE on an empty store while they were in flight.
+#[tokio::test(start_paused = true)]
+async fn a_write_waits_for_the_outcome_of_those_in_flight() {
+    for (size_after, expected) in [(0, Ok(())), (600, Err(Shortage::Full))] {
+        let (quota, size) = (Quota::new(1000), std::cell::Cell::new(0));
+        assert_eq!(quota.try_charge(600, stored(0)), Ok(()));
+        assert_eq!(quota.try_charge(600, stored(0)), Err(Shortage::InFlight));
+        let first = async {
+            tokio::time::sleep(WAIT_MAX / 2).await;
+            size.set(size_after);
+            quota.release(600);
+        };
+        let second = quota.charge(600, 600, || stored(size.get())());
+        assert_eq!(tokio::join!(second, first).0, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_is_bounded_and_never_reports_a_full_store() {
+    let (quota, began) = (Quota::new(1000), tokio::time::Instant::now());
+    assert_eq!(quota.try_charge(600, stored(0)), Ok(()));
+    assert_eq!(quota.charge(600, WAITING_BYTES_MAX, stored(0)).await, Err(Shortage::InFlight));
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert_eq!(quota.charge(600, 600, stored(0)).await, Err(Shortage::InFlight));
+    let compacting = || StoreSize { bytes: 2000, is_shrinking: true };
+    assert_eq!(quota.charge(1, 1, compacting).await, Err(Shortage::Compacting));
+    assert_eq!(quota.pending.load(Ordering::Relaxed), 600);
 }
 
 #[test]
 fn what_costs_nothing_always_fits() {
-    assert!(Quota::new(1000).admit(5000, 0).is_some());
+    assert_eq!(Quota::new(1000).try_charge(0, stored(5000)), Ok(()));
 }
 
 #[test]
 fn less_than_zero_is_no_quota() {
-    assert!(Quota::new(-5).admit(usize::MAX, i64::MAX).is_some());
+    assert_eq!(Quota::new(-5).try_charge(i64::MAX, stored(usize::MAX)), Ok(()));
 }
 
 #[test]
