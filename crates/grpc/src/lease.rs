@@ -42,10 +42,16 @@ pub(super) async fn revoke(
     request: LeaseRevokeRequest,
     caller: Caller,
 ) -> Reply<LeaseRevokeResponse> {
-    services.allow_revoke(&caller, request.id)?;
-    let lease_revoke = Some(request);
+    let (id, lease_revoke) = (request.id, Some(request));
     let request = InternalRaftRequest { lease_revoke, ..Default::default() };
-    services.propose(services.signed(&caller, request)?).await
+    let request = services.signed(&caller, request)?;
+    let is_exempt = services.allow_revoke(&caller, id)?;
+    let response = services.propose(request).await;
+    // Not a drop guard: the entry of a canceled call is still in flight.
+    if is_exempt {
+        services.limiter.end_revoke(id);
+    }
+    response
 }
 
 pub(super) async fn time_to_live(

@@ -86,18 +86,21 @@ impl Services {
         table.user_permit(&user.name).charge(Instant::now())
     }
 
-    /// The same for a revoke that will fail. One that succeeds is never limited: it frees locks,
-    /// and cannot be repeated.
-    pub(super) fn allow_revoke(&self, caller: &Caller, id: i64) -> Result<(), Error> {
+    /// The same for a revoke, unless it is the one that will succeed: that one frees locks and
+    /// cannot be repeated. Returns true if it is; the caller then ends it with
+    /// [`Limiter::end_revoke`].
+    pub(super) fn allow_revoke(&self, caller: &Caller, id: i64) -> Result<bool, Error> {
         if self.limiter.table().accounts().is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         let view = self.member.peek();
         let user = self.user_of(caller, view.auth())?;
-        match view.lease(id) {
-            Some(lease) if view.access(&user).check_lease_write(&lease).is_ok() => Ok(()),
-            Some(_) | None => self.allow_user(caller),
+        let access = view.access(&user);
+        let is_permitted = view.lease(id).is_some_and(|it| access.check_lease_write(&it).is_ok());
+        if is_permitted && self.limiter.begin_revoke(id) {
+            return Ok(true);
         }
+        self.allow_user(caller).map(|()| false)
     }
 
     /// Counts a request about users and roles for its user, unless that is root, and keeps a

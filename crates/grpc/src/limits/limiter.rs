@@ -2,7 +2,8 @@
 //!
 //! It looks at views and not at changes, so a snapshot from the leader is no special case.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
@@ -26,6 +27,10 @@ const PAUSE_FACTOR: u32 = 19;
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// What a waiting call takes beside its request.
 const CALL_BYTES: usize = 2 << 10;
+/// How long the revoke of a canceled call counts as in flight.
+const REVOKE_TIME_MAX: Duration = Duration::from_secs(10);
+/// Removed limits that a log line names.
+const LOGGED_KEYS_MAX: usize = 16;
 
 /// The limits of one member.
 #[derive(Debug)]
@@ -37,6 +42,8 @@ pub struct Limiter {
     /// When the last complete measurement began.
     measured: watch::Sender<Instant>,
     waiting: Semaphore,
+    /// Leases whose one unlimited revoke is in flight, and since when.
+    revoking: Mutex<HashMap<i64, Instant>>,
 }
 
 impl Limiter {
@@ -48,11 +55,29 @@ impl Limiter {
             loaded: Mutex::default(),
             measured: watch::Sender::new(Instant::now()),
             waiting: Semaphore::new(WAITING_BYTES_MAX),
+            revoking: Mutex::default(),
         }
     }
 
     pub(super) fn table(&self) -> Guard<Arc<Table>> {
         self.table.load()
+    }
+
+    /// Marks a lease as being revoked. Returns false if another revoke is in flight.
+    pub(super) fn begin_revoke(&self, id: i64) -> bool {
+        let mut revoking = self.revoking();
+        let is_first = !revoking.contains_key(&id);
+        revoking.entry(id).or_insert_with(Instant::now);
+        is_first
+    }
+
+    /// Removes that mark once the outcome of the revoke is known.
+    pub(crate) fn end_revoke(&self, id: i64) {
+        self.revoking().remove(&id);
+    }
+
+    fn revoking(&self) -> MutexGuard<'_, HashMap<i64, Instant>> {
+        self.revoking.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Follows the store. Never ends.
@@ -61,6 +86,7 @@ impl Limiter {
         loop {
             tokio::time::sleep(LOOK_INTERVAL).await;
             let began = Instant::now();
+            self.revoking().retain(|_, since| since.elapsed() < REVOKE_TIME_MAX);
             self.load_rules();
             let (table, entry) = (self.table.load_full(), Some(self.member.peek().applied()));
             let accounts = table.accounts();
@@ -93,6 +119,7 @@ impl Limiter {
         if keys == *loaded {
             return;
         }
+        warn_of_removed(&loaded, &keys, view.revision());
         let table = self.table().with_rules(keys.iter().filter_map(|(key, _)| read(&view, key)));
         let count = table.accounts().len();
         log::info!("loaded limits", "limits" => count);
@@ -143,6 +170,19 @@ impl Limiter {
                 family.sample(&[("reason", reason), ("subject", subject)], count as f64);
             }
         }
+    }
+}
+
+/// Logs the limits that are gone: a deletion of all keys removes them as a side effect. Both lists
+/// are sorted by key.
+fn warn_of_removed(before: &[(Bytes, i64)], now: &[(Bytes, i64)], revision: i64) {
+    let is_gone = |key: &&Bytes| now.binary_search_by_key(key, |(key, _)| key).is_err();
+    let removed: Vec<_> = before.iter().map(|(key, _)| key).filter(is_gone).collect();
+    if !removed.is_empty() {
+        let named = removed.iter().take(LOGGED_KEYS_MAX);
+        let keys: Vec<_> = named.map(|key| String::from_utf8_lossy(key).into_owned()).collect();
+        log::warn!("limits were deleted and are no longer enforced",
+            "limits" => removed.len(), "keys" => keys, "revision" => revision);
     }
 }
 
