@@ -38,7 +38,7 @@ use crate::namespace::Namespace;
 use crate::outbox::Outbox;
 use crate::upstream::Upstream;
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// The pause before a broken watch of the cluster is made again.
 const PAUSE: Duration = Duration::from_millis(100);
 /// A broadcast with more receivers is not merged into another, as in etcd.

@@ -1,7 +1,8 @@
 //! A stream of watches of one client.
 //!
 //! Before a watch begins, the cluster is asked for its keys with the token of the client: that says
-//! whether it may see them, and what "now" means.
+//! whether it may see them, and what "now" means. Watches are exempt from limits, so if a limit
+//! rejects that read, a short-lived watch answers both questions instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
 use http::uri::PathAndQuery;
 use quoin_api::error::Error as Known;
 use quoin_api::etcdserverpb as pb;
@@ -19,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 
-use crate::broadcasts::{NO_WATCH, Progress, Receiver, Watched};
+use crate::broadcasts::{NO_WATCH, Progress, Receiver, WATCH, Watched};
 use crate::cache::KeyRange;
 use crate::messages::{decode, encode};
 use crate::outbox::Outbox;
@@ -28,6 +30,8 @@ use crate::proxy::Proxy;
 const RANGE: &str = "/etcdserverpb.KV/Range";
 /// How long the leader may take to say what "now" is. Then the nearest member says it.
 const NOW_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a member may take to create a watch.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(10);
 /// When a question for progress is repeated. etcd ignores it while the watch catches up.
 const PROGRESS_REPEAT: Duration = Duration::from_millis(200);
 /// Watches of one stream.
@@ -186,7 +190,16 @@ impl WatchStream {
         };
         self.proxy.namespace.enter(&mut create.key, &mut create.range_end);
         let range = KeyRange { key: create.key, end: create.range_end };
-        let header = match self.ask_now(&range).await {
+        let now = match self.ask_now(&range).await {
+            Err(status) if status.message() == Known::TooManyRequests.message() => {
+                match self.probe(&range).await {
+                    Ok(created) if created.canceled => return Ok(Err(created.cancel_reason)),
+                    created => created.map(|created| created.header.unwrap_or_default()),
+                }
+            }
+            now => now,
+        };
+        let header = match now {
             Ok(header) => header,
             Err(status) => {
                 let error = Error::from(status.clone());
@@ -248,6 +261,23 @@ impl WatchStream {
             asked => asked?,
         };
         Ok(decode::<pb::RangeResponse>(&answer)?.header.unwrap_or_default())
+    }
+
+    /// Creates a watch of the range with the client's token, and returns the first response. The
+    /// watch is canceled when its stream is dropped.
+    async fn probe(&self, range: &KeyRange) -> Result<pb::WatchResponse, Status> {
+        let (key, range_end) = (range.key.clone(), range.end.clone());
+        let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
+        let request_union = Some(RequestUnion::CreateRequest(create));
+        let requests = stream::iter([encode(&pb::WatchRequest { request_union })]);
+        let path = PathAndQuery::from_static(WATCH);
+        let call = ForwardedCall { path, deadline: None, ..self.call.clone() };
+        let created = async {
+            let mut responses =
+                self.proxy.upstream.client().forward_stream(&call, requests).await?;
+            decode(&responses.next().await.ok_or(Known::WatchCanceled)??)
+        };
+        timeout(PROBE_TIME_MAX, created).await.map_err(|_| Known::Timeout)?
     }
 }
 
