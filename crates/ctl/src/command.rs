@@ -38,6 +38,7 @@ pub(crate) mod put;
 mod role;
 mod scan;
 mod snapshot;
+mod throttle;
 mod top;
 mod transaction;
 mod undo;

@@ -21,7 +21,7 @@ use quoin_client::{Client, prefix_end};
 use quoin_gotext::quote;
 
 use super::key::ZERO;
-use super::metric;
+use super::{metric, throttle};
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::{refused, unmade};
 use crate::globals::Globals;
@@ -178,8 +178,9 @@ pub(super) async fn datascale(invocation: &Invocation) -> Result<(), Exit> {
          {workers} concurrent clients].\n"
     ))?;
     let report = check.run(Pace::Count(keys), 512, 512).await?;
-    let after = check.memory(&endpoint, "after").await?;
+    let after = check.memory(&endpoint, "after").await;
     check.clean_up().await?;
+    let after = after?;
     if let Some(errors) = report.errors() {
         output::print(&errors)?;
         return Err(Exit::silent());
@@ -259,7 +260,9 @@ impl Check {
         let client = self.globals.patient_client().await.map_err(unmade)?;
         let (key, range_end) = self.keys();
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        let deleted = match tokio::time::timeout(CLEANUP, client.delete_range(request)).await {
+        // The load may have used up a rate limit.
+        let delete = throttle::retry(|| client.delete_range(request.clone()));
+        let deleted = match tokio::time::timeout(CLEANUP, delete).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("context deadline exceeded".to_owned()),

@@ -11,8 +11,8 @@ use quoin_cli::output;
 use quoin_client::Client;
 use quoin_gotext::{parse_bool, quote};
 
-use super::confirm;
 use super::key::{Keys, check_choice};
+use super::{confirm, limit};
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;
 use crate::globals::Globals;
@@ -66,7 +66,12 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let (request, is_unsure) = read(flags, &invocation.arguments)?;
     if flags.bool("dry-run") {
         let globals = Globals::read(invocation).await?;
-        let response = would_delete(&globals.client().await?, request).await?;
+        let client = globals.client().await?;
+        let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
+        let response = would_delete(&client, request).await?;
+        if limits > 0 {
+            output::complain(&format!("Warning: this includes {}.\n", limit::in_words(limits)));
+        }
         return output::with(|output| globals.printer.print(output, &response));
     }
     if is_unsure && !is_asked {
@@ -77,12 +82,21 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     if is_asked && !request.range_end.is_empty() {
         let counted = DeleteRangeRequest { prev_kv: false, ..request.clone() };
         let count = would_delete(&client, counted).await?.deleted;
-        let what = confirm::keys(u64::try_from(count).unwrap_or(0));
+        let mut what = confirm::keys(u64::try_from(count).unwrap_or(0));
+        let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
+        if limits > 0 {
+            what = format!("{what}, including {}", limit::in_words(limits));
+        }
         if count > 0 && !confirm::confirm(&format!("Delete {what}?")).await? {
             return Err(Exit::failure("nothing was deleted"));
         }
     }
+    let may_delete_limits = limit::may_contain_limits(&request.key, &request.range_end);
     let response = client.delete_range(request).await.map_err(refused)?;
+    if may_delete_limits && response.deleted > 0 {
+        let revision = response.header.unwrap_or_default().revision;
+        limit::warn_if_deleted(&client, revision - 1, revision).await;
+    }
     output::with(|output| globals.printer.print(output, &response))
 }
 

@@ -29,6 +29,8 @@ struct Change {
 pub(super) struct Fake {
     changes: RefCell<Vec<Change>>,
     compacted: Cell<i64>,
+    /// The leases that have not expired.
+    pub(super) leases: RefCell<Vec<i64>>,
     pub(super) requests: Cell<usize>,
     /// Keys in all responses.
     pub(super) keys_sent: Cell<usize>,
@@ -129,6 +131,10 @@ impl Store for Fake {
         let deletions = changes.iter().filter(|change| change.key == key && change.value.is_none());
         let revisions = deletions.map(|change| change.revision);
         Ok(revisions.filter(|revision| left.contains(revision)).collect())
+    }
+
+    async fn has_lease(&self, id: i64) -> Result<bool, Error> {
+        Ok(self.leases.borrow().contains(&id))
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {

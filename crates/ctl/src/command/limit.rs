@@ -6,6 +6,7 @@ use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
+use quoin_client::Client;
 use quoin_gotext::{parse_size, quote};
 use quoin_limits::{Limit, RULES_END, RULES_PREFIX, Rule, Subject};
 
@@ -105,6 +106,42 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
         rows.end(output, Object::new())
     })?;
     if faults.is_empty() { Ok(()) } else { Err(Exit::failure(faults.join("\n"))) }
+}
+
+/// Whether a range of keys may contain limits.
+pub(super) fn may_contain_limits(key: &[u8], range_end: &[u8]) -> bool {
+    key < RULES_END && (range_end == [0] || range_end > RULES_PREFIX)
+}
+
+/// Counts the limits in a range at a revision. Returns 0 if they cannot be read, because the count
+/// only serves warnings.
+pub(super) async fn count_in(client: &Client, key: &[u8], range_end: &[u8], revision: i64) -> i64 {
+    if !may_contain_limits(key, range_end) {
+        return 0;
+    }
+    let end = if range_end == [0] { RULES_END } else { range_end.min(RULES_END) };
+    let [key, range_end] = [key.max(RULES_PREFIX), end].map(|it| it.to_vec().into());
+    let request = RangeRequest { key, range_end, revision, count_only: true, ..Default::default() };
+    client.range(request).await.map_or(0, |response| response.count)
+}
+
+/// Warns if there are fewer limits at revision `after` (0 for the newest) than at `before`.
+pub(super) async fn warn_if_deleted(client: &Client, before: i64, after: i64) {
+    let count = |revision| count_in(client, RULES_PREFIX, RULES_END, revision);
+    let had = count(before).await;
+    let deleted = if had > 0 { had - count(after).await } else { 0 };
+    if deleted > 0 {
+        let prefix = String::from_utf8_lossy(RULES_PREFIX);
+        output::complain(&format!(
+            "Warning: this also deleted {}. To restore: etcdctl undo --prefix --rev={before} \
+             {prefix}\n",
+            in_words(deleted)
+        ));
+    }
+}
+
+pub(super) fn in_words(count: i64) -> String {
+    if count == 1 { "1 limit".to_owned() } else { format!("{count} limits") }
 }
 
 fn subject(invocation: &Invocation) -> Result<Subject, Exit> {

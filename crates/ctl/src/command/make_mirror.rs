@@ -6,11 +6,12 @@
 //! - The keys come from one revision, and the changes from the one after it: nothing is left out.
 //! - With `--resume-key`, each transaction also records where to continue, and holds only if nobody
 //!   else has written that key. So the position is never ahead of the data.
+//! - The limits of the destination change only if the prefixes ask for it.
 
 mod position;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,11 +25,13 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_cli::progress::{self, Measure, Progress};
-use quoin_client::{Client, Error};
+use quoin_client::Error;
+use quoin_limits::RULES_PREFIX;
 use tokio::time::interval;
 
 use super::key::{ZERO, is_at};
-use super::scan::{is_compacted, read_one};
+use super::scan::{Store as _, is_compacted, read_one};
+use super::throttle::Throttled;
 use super::user::one;
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::{refused, unmade};
@@ -62,7 +65,7 @@ const HELP: &str = "\
 Copies the keys of a cluster to another one, and then everything that changes.
 
 The command goes on until it is ended, and says every half minute how many keys it has written.
-Leases are not copied.
+Leases are not copied. Limits are copied only with --prefix=__quoin/limits/.
 
 With --resume-key, the same command continues where it stopped, as long as the source has not
 compacted that revision; --rev then counts only for the first start. A key of that name at the
@@ -93,8 +96,8 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         (_, _) => given,
     };
     let globals = Globals::read(invocation).await?;
-    let target = globals.destination(destination, None).await?;
-    let source = globals.patient_client().await.map_err(unmade)?;
+    let target = Throttled(globals.destination(destination, None).await?);
+    let source = Throttled(globals.patient_client().await.map_err(unmade)?);
     let ops_max = usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1);
     let written = Arc::default();
     let report = report(Arc::clone(&written));
@@ -125,8 +128,8 @@ async fn report(written: Arc<AtomicU64>) -> Result<(), Exit> {
 }
 
 struct Mirror {
-    source: Client,
-    target: Client,
+    source: Throttled,
+    target: Throttled,
     prefix: Bytes,
     /// What stands instead of the prefix at the destination.
     new_prefix: Bytes,
@@ -202,7 +205,7 @@ impl Mirror {
             let mut batch = Vec::new();
             let mut bytes = 0;
             let last = page.kvs.last().filter(|_| page.more).map(|pair| pair.key.clone());
-            page.kvs.retain(|pair| !self.is_resume_key(&pair.key));
+            page.kvs.retain(|pair| !self.is_skipped(&pair.key));
             for pair in page.kvs {
                 let size = pair.key.len() + pair.value.len();
                 if batch.len() == self.ops_max || (!batch.is_empty() && bytes + size > BATCH_BYTES)
@@ -236,7 +239,7 @@ impl Mirror {
             progress_notify,
             ..WatchCreateRequest::default()
         };
-        let mut watch = self.source.watcher().watch(request).await;
+        let mut watch = self.source.0.watcher().watch(request).await;
         let mut next = start_revision;
         while let Some(update) = watch.next().await {
             if let Some(error) = update.error {
@@ -249,7 +252,7 @@ impl Mirror {
             for event in response.events {
                 let is_deletion = event.r#type() == EventType::Delete;
                 let pair = event.kv.unwrap_or_default();
-                if self.is_resume_key(&pair.key) {
+                if self.is_skipped(&pair.key) {
                     continue;
                 }
                 let is_due = batch.len() == self.ops_max || pair.mod_revision != revision;
@@ -300,6 +303,21 @@ impl Mirror {
         progress::advance(count);
         self.written.fetch_add(count, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn is_skipped(&self, key: &[u8]) -> bool {
+        static WARNING: Once = Once::new();
+        let is_limit = self.renamed(key).starts_with(RULES_PREFIX);
+        if is_limit && !self.new_prefix.starts_with(RULES_PREFIX) {
+            WARNING.call_once(|| {
+                output::complain(
+                    "Warning: limits are not mirrored. To copy them, run another mirror with \
+                     --prefix=__quoin/limits/.\n",
+                );
+            });
+            return true;
+        }
+        self.is_resume_key(key)
     }
 
     /// Copying such a key would overwrite the position or, within one cluster, never end.

@@ -14,7 +14,8 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::watch_create_request::FilterType;
 use quoin_api::etcdserverpb::{
-    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
+    LeaseTimeToLiveRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    WatchCreateRequest,
 };
 use quoin_api::keys::prefix_range;
 use quoin_api::mvccpb::KeyValue;
@@ -43,6 +44,8 @@ pub(super) trait Store {
     /// Returns the revisions at which a key was deleted, up to one revision and as far as the
     /// history goes back.
     async fn deletions(&self, key: Bytes, until: i64) -> Result<Vec<i64>, Error>;
+    /// Whether a lease exists and has not expired.
+    async fn has_lease(&self, id: i64) -> Result<bool, Error>;
 }
 
 impl Store for Client {
@@ -57,6 +60,11 @@ impl Store for Client {
     async fn deletions(&self, key: Bytes, until: i64) -> Result<Vec<i64>, Error> {
         let found = timeout(DELETIONS_TIMEOUT, deletions(self, key, until)).await;
         found.unwrap_or(Err(Error::Deadline { unreachable: None }))
+    }
+
+    async fn has_lease(&self, id: i64) -> Result<bool, Error> {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        Ok(self.lease_time_to_live(request).await?.ttl >= 0)
     }
 }
 

@@ -2,11 +2,14 @@
 
 use std::io::BufRead;
 
-use quoin_api::etcdserverpb::TxnRequest;
+use quoin_api::etcdserverpb::request_op::Request;
+use quoin_api::etcdserverpb::response_op::Response;
+use quoin_api::etcdserverpb::{TxnRequest, TxnResponse};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 
+use super::limit;
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;
 use crate::globals::Globals;
@@ -48,8 +51,22 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let request = read(invocation.flags.bool("interactive"), &mut std::io::stdin().lock())?;
-    let response = client.txn(request).await.map_err(refused)?;
+    let response = client.txn(request.clone()).await.map_err(refused)?;
+    if may_have_deleted_limits(&request, &response) {
+        let revision = response.header.unwrap_or_default().revision;
+        limit::warn_if_deleted(&client, revision - 1, revision).await;
+    }
     output::with(|output| globals.printer.print(output, &response))
+}
+
+fn may_have_deleted_limits(request: &TxnRequest, response: &TxnResponse) -> bool {
+    let branch = if response.succeeded { &request.success } else { &request.failure };
+    branch.iter().zip(&response.responses).any(|(op, done)| match (&op.request, &done.response) {
+        (Some(Request::RequestDeleteRange(delete)), Some(Response::ResponseDeleteRange(done))) => {
+            done.deleted > 0 && limit::may_contain_limits(&delete.key, &delete.range_end)
+        }
+        _ => false,
+    })
 }
 
 fn read(interactive: bool, input: &mut dyn BufRead) -> Result<TxnRequest, Exit> {

@@ -4,27 +4,31 @@
 //! - Nothing is written before the user has seen the difference and agreed.
 //! - Each write holds only if the key is still as the difference showed it, so no newer change is
 //!   ever overwritten.
+//! - A key that had a lease does not become permanent unless the user asks for that.
 //!
 //! The difference is read twice, to be shown and to be applied, rather than kept: both times at the
 //! same two revisions. What is alike in both is left alone, so a second call continues where the
 //! first one ended.
 
-use std::collections::VecDeque;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use quoin_api::keys::prefix_range;
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_cli::progress::{self, Measure};
 
-use super::confirm;
 use super::diff::{Difference, Differences};
 use super::du::next_page_keys;
 use super::key::is_at;
 use super::scan::{Scan, Store, read_all, unreadable};
+use super::throttle::Throttled;
+use super::{confirm, limit};
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;
 use crate::globals::Globals;
@@ -36,6 +40,7 @@ static FLAGS: &[Flag] = &[
     Flag::bool("prefix", "take back all keys that begin with the key"),
     Flag::bool("dry-run", "only show what would change"),
     Flag::bool("yes", "do not ask"),
+    Flag::bool("restore-expired", "bring back keys whose lease has expired, without a lease"),
     Flag::int("max-txn-ops", "most keys to write at once").or("128"),
 ];
 
@@ -48,7 +53,10 @@ its old value, '-' before one that did not exist. Then the command asks; without
 
 No change that is newer than what was shown is overwritten: the command ends there and says so. Up
 to --max-txn-ops keys and 1 MiB are written at once, more of them in several transactions; if not
-all succeed, the same command continues. A key that comes back has no lease.
+all succeed, the same command continues.
+
+A key that had a lease keeps its current one, or else gets the old one back. A deleted key whose
+lease has expired or was revoked stays deleted, unless --restore-expired is set.
 
 $ undo --prefix --rev=5 /config/
 ";
@@ -81,9 +89,10 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let (dry_run, agreed) = (flags.bool("dry-run"), flags.bool("yes"));
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("changes", globals.printer)?;
-    let client = globals.client().await?;
+    let client = Throttled(globals.client().await?);
     let range = Range { key: Bytes::copy_from_slice(key), is_prefix: flags.bool("prefix") };
-    let mut undo = Undo { store: &client, range, revision, seen: 0, ops_max };
+    let leases = Leases { restores_expired: flags.bool("restore-expired"), ..Leases::default() };
+    let mut undo = Undo { store: &client, range, revision, seen: 0, ops_max, leases: &leases };
 
     let comparing = rows.progress("comparing", Measure::Time);
     let mut steps = undo.steps();
@@ -97,6 +106,13 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         next = steps.next().await?;
     }
     drop(comparing);
+    if steps.expired > 0 {
+        output::complain(&format!(
+            "Warning: skipped {} whose lease has expired or was revoked. Use `--restore-expired` \
+             to bring such keys back without a lease.\n",
+            confirm::keys(steps.expired)
+        ));
+    }
     let mut restored = 0;
     if total > 0 && !dry_run {
         let what = confirm::keys(total);
@@ -110,7 +126,12 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
             return Err(Exit::failure("nothing was changed"));
         }
         let _progress = rows.progress("restoring", Measure::KeysOf(total));
-        restored = undo.apply(total).await?;
+        let applied = undo.apply(total).await;
+        let (first, end) = prefix_range(key);
+        if undo.range.is_prefix && limit::may_contain_limits(&first, &end) {
+            limit::warn_if_deleted(&client.0, undo.seen, 0).await;
+        }
+        restored = applied?;
     }
     output::with(|output| {
         if !rows.is_json && !dry_run {
@@ -136,8 +157,43 @@ impl Range {
     }
 }
 
+/// Chooses the leases of restored keys.
+#[derive(Debug, Default)]
+struct Leases {
+    restores_expired: bool,
+    /// Each lease is looked up once, so that what is written is what was shown.
+    is_live: RefCell<BTreeMap<i64, bool>>,
+}
+
+impl Leases {
+    /// Returns the lease for a key that had lease `old` and has lease `now` (none if the key is
+    /// deleted). Returns none if the key must stay deleted.
+    async fn choose(
+        &self,
+        store: &impl Store,
+        old: i64,
+        now: Option<i64>,
+    ) -> Result<Option<i64>, Exit> {
+        match (old, now) {
+            (0, _) => return Ok(Some(0)),
+            // The owner of the key renews this lease, and relies on the key expiring with it.
+            (_, Some(now)) if now != 0 => return Ok(Some(now)),
+            _ => {}
+        }
+        let known = self.is_live.borrow().get(&old).copied();
+        let is_live = match known {
+            Some(is_live) => is_live,
+            None => store.has_lease(old).await.map_err(refused)?,
+        };
+        self.is_live.borrow_mut().insert(old, is_live);
+        // A lock or a registration that came back without a lease would never be released.
+        Ok(if is_live { Some(old) } else { (now.is_some() || self.restores_expired).then_some(0) })
+    }
+}
+
 struct Undo<'a, S> {
     store: &'a S,
+    leases: &'a Leases,
     range: Range,
     /// Where to go back to.
     revision: i64,
@@ -154,7 +210,8 @@ impl<'a, S: Store> Undo<'a, S> {
         let differences = Differences::new(old, new);
         let keys_max = (self.ops_max / 2).max(1);
         let (ready, keys) = (VecDeque::new(), FIRST_KEYS.min(keys_max));
-        Steps { store: self.store, revision: self.revision, differences, ready, keys, keys_max }
+        let Self { store, leases, revision, .. } = *self;
+        Steps { store, leases, revision, differences, ready, keys, keys_max, expired: 0 }
     }
 
     /// Does it, and returns for how many keys.
@@ -183,7 +240,13 @@ impl<'a, S: Store> Undo<'a, S> {
         let compare = batch.iter().map(Step::guard).collect();
         let success = batch.into_iter().map(Step::request).collect();
         let txn = TxnRequest { compare, success, failure: Vec::new() };
-        let response = self.store.txn(txn).await.map_err(refused)?;
+        let response = self.store.txn(txn).await.map_err(|error| {
+            output::complain(&format!(
+                "At least {done} of {total} keys are restored; run the command again to see what \
+                 is left.\n"
+            ));
+            refused(error)
+        })?;
         if !response.succeeded {
             return Err(Exit::failure(format!(
                 "keys have changed since revision {}, and no newer change was overwritten: \
@@ -242,6 +305,9 @@ impl Step {
 
 struct Steps<'a, S> {
     store: &'a S,
+    leases: &'a Leases,
+    /// Keys that stay deleted because their lease is gone.
+    expired: u64,
     revision: i64,
     differences: Differences<'a, S>,
     /// What was read ahead: one request for each value would take most of the time.
@@ -293,11 +359,12 @@ impl<S: Store> Steps<'_, S> {
             let (old, now) = (pairs.next().flatten(), pairs.next().flatten());
             let lost = || Exit::failure("the server lost a key of an earlier revision");
             let mut old = old.ok_or_else(lost)?;
-            // A lease that the key does not have any more may be over.
-            let lease = now.as_ref().map_or(0, |pair| pair.lease);
-            if old.lease != lease {
-                old.lease = 0;
-            }
+            let lease = now.as_ref().map(|pair| pair.lease);
+            let Some(lease) = self.leases.choose(self.store, old.lease, lease).await? else {
+                self.expired += 1;
+                continue;
+            };
+            old.lease = lease;
             // A key may have been written without a change, above all by a call before this.
             if now.is_some_and(|now| now.lease == old.lease && now.value == old.value) {
                 continue;
@@ -315,7 +382,8 @@ mod tests {
 
     fn undo<'a>(store: &'a Fake, prefix: &'static str, revision: i64) -> Undo<'a, Fake> {
         let range = Range { key: prefix.into(), is_prefix: true };
-        Undo { store, range, revision, seen: store.revision(), ops_max: 128 }
+        let leases = Box::leak(Box::default());
+        Undo { store, leases, range, revision, seen: store.revision(), ops_max: 128 }
     }
 
     async fn lines(undo: &Undo<'_, Fake>) -> String {
@@ -403,6 +471,38 @@ mod tests {
             assert!(left <= total + 1, "seed {seed}");
             assert_eq!(again.apply(left).await, Ok(left), "seed {seed}");
             assert_eq!(store.values(store.revision()), store.values(before), "seed {seed}");
+        }
+    }
+
+    /// A service registered again under a new lease, and `undo` made its key permanent.
+    #[tokio::test]
+    async fn a_key_with_a_lease_does_not_become_permanent() {
+        const GONE: i64 = 1;
+        const LIVE: i64 = 2;
+        const NEW: i64 = 3;
+        // The old lease, the current one, `--restore-expired`, and the result. None: no such key.
+        for (old, now, restores_expired, expected) in [
+            (GONE, Some(NEW), false, Some(NEW)),
+            (LIVE, Some(NEW), false, Some(NEW)),
+            (LIVE, Some(0), false, Some(LIVE)),
+            (LIVE, None, false, Some(LIVE)),
+            (GONE, None, false, None),
+            (GONE, None, true, Some(0)),
+            (0, Some(NEW), false, Some(0)),
+        ] {
+            let store = Fake::default();
+            store.leases.replace(vec![LIVE, NEW]);
+            store.put_with_lease("k", "old", old);
+            match now {
+                Some(lease) => store.put_with_lease("k", "new", lease),
+                None => store.delete("k"),
+            }
+            let leases = &Leases { restores_expired, ..Leases::default() };
+            Undo { leases, ..undo(&store, "k", 2) }.apply(1).await.unwrap();
+            let pair = store.at(store.revision()).into_values().next();
+            let expected = expected.map(|lease| (lease, "old".into()));
+            assert_eq!(pair.map(|pair| (pair.lease, pair.value)), expected, "{old} {now:?}");
+            assert_eq!(lines(&Undo { leases, ..undo(&store, "k", 2) }).await, "");
         }
     }
 

@@ -1,0 +1,65 @@
+//! Waits out rate limits and overload, for commands that would leave their work half done.
+//!
+//! `too many requests` means that the request had no effect, so even a write can be sent again.
+
+use std::sync::Once;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quoin_api::error::Error as Known;
+use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use quoin_cli::output;
+use quoin_client::{Client, Error};
+
+use super::scan::Store;
+
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Retries of one request: about ten minutes.
+const RETRIES_MAX: u32 = 600;
+
+/// A client that retries throttled requests.
+#[derive(Debug)]
+pub(super) struct Throttled(pub(super) Client);
+
+impl Store for Throttled {
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        retry(|| self.0.range(request.clone())).await
+    }
+
+    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        retry(|| self.0.txn(request.clone())).await
+    }
+
+    async fn deletions(&self, key: Bytes, until: i64) -> Result<Vec<i64>, Error> {
+        self.0.deletions(key, until).await
+    }
+
+    async fn has_lease(&self, id: i64) -> Result<bool, Error> {
+        retry(|| self.0.has_lease(id)).await
+    }
+}
+
+/// Repeats a request while the server responds with `too many requests`.
+pub(super) async fn retry<T, F>(request: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    static WARNING: Once = Once::new();
+    let mut pause = PAUSE_MIN;
+    for _ in 0..RETRIES_MAX {
+        match request().await {
+            Err(Error::Server(Known::TooManyRequests)) => {}
+            result => return result,
+        }
+        WARNING.call_once(|| {
+            output::complain(
+                "Warning: the server reports too many requests; continuing more slowly. See \
+                 `etcdctl limit list`.\n",
+            );
+        });
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+    request().await
+}
