@@ -20,6 +20,9 @@ pub(crate) const TEXT_BYTES_MAX: usize = 1 << 10;
 pub(crate) const RECORD_BYTES_MAX: usize = 16 << 20;
 /// Bytes of lists that are kept of a request that was refused.
 const REFUSED_LIST_BYTES_MAX: usize = 4 << 10;
+/// The length of a record from which text is written as base64 if that is shorter. An escape takes
+/// up to six bytes for one.
+const ESCAPED_BYTES_MAX: usize = 16 << 10;
 /// Most records fit in this.
 const USUAL_BYTES: usize = 256;
 
@@ -32,6 +35,7 @@ pub struct Record {
     json: Vec<u8>,
     /// From the first list to the end of the last.
     lists: Range<usize>,
+    has_user: bool,
 }
 
 impl Record {
@@ -40,7 +44,8 @@ impl Record {
         operation: &str,
         remote: Option<SocketAddr>,
     ) -> Self {
-        let mut record = Self { queue, json: Vec::with_capacity(USUAL_BYTES), lists: 0..0 };
+        let json = Vec::with_capacity(USUAL_BYTES);
+        let mut record = Self { queue, json, lists: 0..0, has_user: false };
         record.text("op", operation);
         match remote {
             Some(SocketAddr::V4(address)) => {
@@ -85,14 +90,39 @@ impl Record {
 
     fn unusual_text(&mut self, name: &str, whole: &[u8]) {
         let text = &whole[..whole.len().min(TEXT_BYTES_MAX)];
-        if str::from_utf8(text).is_ok() {
-            self.field(name, &json_string(text));
+        let is_compact = |json: &String| {
+            self.json.len() < ESCAPED_BYTES_MAX || json.len() <= text.len() * 4 / 3 + 8
+        };
+        if let Some(json) = str::from_utf8(text).ok().map(|_| json_string(text)).filter(is_compact)
+        {
+            self.field(name, &json);
         } else {
             self.field(&format!("{name}_base64"), &format!("\"{}\"", STANDARD.encode(text)));
         }
         if text.len() < whole.len() {
             self.field(&format!("{name}_length"), &whole.len().to_string());
         }
+    }
+
+    /// Adds the authenticated user, unless the name is empty or the record already has one.
+    #[inline]
+    pub fn user(&mut self, name: &str) -> &mut Self {
+        if self.has_user {
+            return self;
+        }
+        self.has_user = !name.is_empty();
+        self.text("user", name)
+    }
+
+    /// Whether the record names a user.
+    pub fn has_user(&self) -> bool {
+        self.has_user
+    }
+
+    /// Adds an empty list, where its absence would mean something else.
+    pub fn empty_list(&mut self, name: &'static str) -> &mut Self {
+        self.field(name, "[]");
+        self
     }
 
     /// Adds a number, unless it is 0.

@@ -8,6 +8,9 @@ use super::*;
 use crate::queue::{QUEUED_BYTES_MAX, Timestamps};
 use crate::record::{RECORD_BYTES_MAX, TEXT_BYTES_MAX};
 
+impl writer::Output for &mut Vec<u8> {}
+impl writer::Output for &Disk {}
+
 fn queue() -> &'static Queue {
     Box::leak(Box::default())
 }
@@ -162,4 +165,59 @@ fn after_a_full_disk_the_gap_is_reported_in_its_place() {
     let lost = json!({"op": "AuditLost", "records": 3});
     assert_eq!(parse(&disk.bytes.borrow()), [ok("a"), Value::Null, lost, ok("e")]);
     assert_eq!(queue.counts(), Counts { records: 5, lost: 3 });
+}
+
+#[test]
+fn escapes_do_not_multiply_a_large_record() {
+    let queue = queue();
+    let mut record = Record::begin(queue, "Txn", None);
+    record.list("success", &[[1; 1023]; 1000], |record, key| {
+        record.text("key", key);
+    });
+    record.end("OK");
+    let file = written(queue);
+    assert!(file.len() < 1_400_000, "{}", file.len());
+    assert_eq!(parse(&file)[0]["success"][999]["key_base64"], "AQEB".repeat(341));
+}
+
+/// After `rm audit.log`, records went to the deleted file and were not counted as lost.
+#[test]
+fn records_follow_the_path_or_are_counted_as_lost() {
+    let dir = std::env::temp_dir().join(format!("quoin-audit-moved-{}", std::process::id()));
+    let path = dir.join("audit.log");
+    let rotation = Rotation {
+        max_bytes: u64::MAX,
+        max_age_days: 0,
+        max_backups: 0,
+        uses_local_time: false,
+        compresses: false,
+    };
+    let file = RotatedFile::open(&path, rotation, Clock::system()).unwrap();
+    let (queue, mut writer) = (queue(), Writer::new(file, false));
+    let mut record = |operation| {
+        Record::begin(queue, operation, None).end("OK");
+        writer.drain(queue);
+        // An idle pass must not report a gap into a deleted file.
+        writer.drain(queue);
+    };
+    let operations = |path: &Path| -> Vec<Value> {
+        parse(&fs::read(path).unwrap()).iter().map(|line| line["op"].clone()).collect()
+    };
+    record("a");
+    fs::rename(&path, dir.join("renamed")).unwrap();
+    record("b");
+    assert_eq!(operations(&dir.join("renamed")), ["a"]);
+    assert_eq!(operations(&path), ["AuditReopen", "b"]);
+    fs::remove_dir_all(&dir).unwrap();
+    record("c");
+    assert_eq!(operations(&path), ["AuditReopen", "c"]);
+
+    fs::remove_file(&path).unwrap();
+    fs::create_dir(&path).unwrap();
+    record("d");
+    fs::remove_dir(&path).unwrap();
+    record("e");
+    assert_eq!(operations(&path), ["AuditReopen", "AuditLost", "e"]);
+    assert_eq!(queue.counts(), Counts { records: 5, lost: 1 });
+    fs::remove_dir_all(&dir).unwrap();
 }

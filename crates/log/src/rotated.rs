@@ -10,7 +10,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -67,6 +67,32 @@ impl RotatedFile {
         let bytes = file.metadata()?.len();
         let upkeep = Arc::default();
         Ok(Self { path: path.to_owned(), rotation, clock, file, bytes, renamed_at: None, upkeep })
+    }
+
+    /// Opens the path again if another program has removed, renamed or replaced the file. Returns
+    /// whether it did. A renamed file stays in use if the path cannot be opened.
+    ///
+    /// # Errors
+    /// If the file is deleted and cannot be created again, so that writes would be lost.
+    pub fn reopen_if_moved(&mut self) -> io::Result<bool> {
+        let open = self.file.metadata()?;
+        if !open.is_file() {
+            return Ok(false);
+        }
+        let is_same = |found: fs::Metadata| (found.dev(), found.ino()) == (open.dev(), open.ino());
+        if fs::metadata(&self.path).is_ok_and(is_same) {
+            // It may have been truncated.
+            self.bytes = open.len();
+            // A link such as /dev/stdout still leads to a deleted file.
+            let deleted = || io::Error::new(io::ErrorKind::NotFound, "the file was deleted");
+            return if open.nlink() > 0 { Ok(false) } else { Err(deleted()) };
+        }
+        match Self::open(&self.path, self.rotation.clone(), self.clock) {
+            Ok(Self { file, bytes, .. }) => (self.file, self.bytes) = (file, bytes),
+            Err(_) if open.nlink() > 0 => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        Ok(true)
     }
 
     /// Renames the file and begins another one.
