@@ -1,23 +1,29 @@
 //! What the audit log says of each call, including those of the JSON gateway.
 //!
-//! Invariant: only fields that are named here or in `calls` are recorded. No value, password or
-//! token is.
+//! Invariant: only fields that are named here, in `calls` or in `operations` are recorded. No
+//! value, password or token is.
 //!
 //! Not here: the form of a line, and the file (`quoin_audit`).
+
+use std::future::Future;
 
 use quoin_api::error::{Error, STATUS_NAMES};
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
-use quoin_api::etcdserverpb::{Compare, RequestOp, ResponseHeader, WatchRequest};
+use quoin_api::etcdserverpb::{LeaseGrantResponse, ResponseHeader, WatchRequest};
 use quoin_audit::Record;
-use quoin_store::{Effect, PendingReply};
+use quoin_runtime::{Outcome, Proposal, audit};
+use quoin_store::PendingReply;
 use tonic::{Code, Status};
 
 use super::encoded::Answered;
 use super::{Caller, Reply, Services};
 
 mod calls;
+mod operations;
+
+use operations::{describe_executed, describe_keys, name_of};
 
 /// The codes of requests that were invalid, forbidden or over a limit.
 const REFUSALS: [Code; 4] =
@@ -64,7 +70,7 @@ impl Audit {
 
     /// Looks up the user, and adds it if the caller has proved to be one.
     pub(super) fn identify(&mut self, services: &Services, caller: &Caller) {
-        if self.0.is_some()
+        if self.0.as_ref().is_some_and(|record| !record.has_user())
             && let Ok(user) = services.user_of(caller, services.member.peek().auth())
         {
             self.set_user(&user.name);
@@ -74,17 +80,53 @@ impl Audit {
     /// Adds a user that was looked up already.
     pub(super) fn set_user(&mut self, name: &str) {
         if let Some(record) = &mut self.0 {
-            record.text("user", name);
+            record.user(name);
         }
     }
 
+    /// Whether there is a record that has not ended.
+    pub(super) fn is_open(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Runs a handler, so that the record shows its user and the outcome of its entry.
+    pub(super) async fn track<T>(&mut self, handler: impl Future<Output = T>) -> T {
+        audit::track(&mut self.0, handler).await
+    }
+
+    /// Notes why the client of a write does not learn its outcome, if that is so.
+    pub(super) fn note_delivery(
+        &mut self,
+        proposal: &Proposal,
+        outcome: &Outcome,
+        is_awaited: bool,
+    ) {
+        let Some(record) = &mut self.0 else { return };
+        if outcome.is_unknown() {
+            audit::add_unknown_outcome(record, proposal.id());
+        }
+        if !is_awaited {
+            record.flag("abandoned", true);
+        }
+    }
+
+    /// Ends the record of a lease that was granted as a part of another call.
+    pub(super) fn end_grant(&mut self, granted: &Reply<LeaseGrantResponse>) {
+        if let (Some(record), Ok(granted)) = (&mut self.0, granted) {
+            lease(record, granted.id).number("ttl", granted.ttl);
+        }
+        self.end(granted);
+    }
+
     /// Ends the record of a write with what its entry did.
-    pub(super) fn end_write(&mut self, reply: &Result<PendingReply, Error>) {
+    pub(super) fn end_write(&mut self, proposal: &Proposal, reply: &Result<PendingReply, Error>) {
         if let (Some(record), Ok(reply)) = (&mut self.0, reply) {
-            let Effect { revision, deleted, succeeded } = reply.effect();
-            record.number("revision", revision).number("deleted", deleted);
-            if let Some(succeeded) = succeeded {
-                record.flag("succeeded", succeeded);
+            audit::add_effect(record, reply.effect());
+            let branches = reply.nested_branches();
+            if !branches.is_empty()
+                && let Some(Request::RequestTxn(txn)) = proposal.keys_request()
+            {
+                describe_executed(record, &txn, branches);
             }
         }
         self.end_with(reply.as_ref().err().copied());
@@ -128,47 +170,6 @@ impl Audit {
     }
 }
 
-fn name_of(request: &Request) -> &'static str {
-    match request {
-        Request::RequestRange(_) => "Range",
-        Request::RequestPut(_) => "Put",
-        Request::RequestDeleteRange(_) => "DeleteRange",
-        Request::RequestTxn(_) => "Txn",
-    }
-}
-
-fn describe_keys(record: &mut Record, request: &Request) {
-    let compare = |record: &mut Record, compare: &Compare| {
-        keys(record, &compare.key, &compare.range_end);
-    };
-    let operation = |record: &mut Record, request: &&Request| {
-        describe_keys(record.text("op", name_of(request)), request);
-    };
-    match request {
-        Request::RequestRange(range) => {
-            keys(record, &range.key, &range.range_end).number("at", range.revision)
-        }
-        Request::RequestPut(put) => lease(record.text("key", &put.key), put.lease),
-        Request::RequestDeleteRange(delete) => keys(record, &delete.key, &delete.range_end),
-        Request::RequestTxn(txn) => record
-            .list("compare", &txn.compare, compare)
-            .list("success", &on_keys(&txn.success).collect::<Vec<_>>(), operation)
-            .list("failure", &on_keys(&txn.failure).collect::<Vec<_>>(), operation),
-    };
-}
-
-/// The operations that name a key. A transaction without any needs no user, and may have hundreds
-/// of thousands of empty ones in it.
-fn on_keys(operations: &[RequestOp]) -> impl Iterator<Item = &Request> {
-    operations.iter().filter_map(|it| it.request.as_ref()).filter(|request| names_key(request))
-}
-
-fn names_key(request: &Request) -> bool {
-    let Request::RequestTxn(txn) = request else { return true };
-    let mut inner = txn.success.iter().chain(&txn.failure).filter_map(|it| it.request.as_ref());
-    !txn.compare.is_empty() || inner.any(names_key)
-}
-
 fn keys<'a>(record: &'a mut Record, key: &[u8], range_end: &[u8]) -> &'a mut Record {
     record.text("key", key).text("range_end", range_end)
 }
@@ -179,23 +180,4 @@ fn lease(record: &mut Record, id: i64) -> &mut Record {
 
 fn revision(record: &mut Record, header: Option<ResponseHeader>) -> &mut Record {
     record.number("revision", header.map_or(0, |header| header.revision))
-}
-
-#[cfg(test)]
-mod tests {
-    use quoin_api::etcdserverpb::{PutRequest, TxnRequest};
-
-    use super::*;
-
-    /// A client without a user got lines of 4 MB into the audit log with nothing but empty
-    /// transactions.
-    #[test]
-    fn transactions_without_a_key_are_left_out() {
-        let operation = |request| RequestOp { request: Some(request) };
-        let txn = |failure| Request::RequestTxn(TxnRequest { failure, ..TxnRequest::default() });
-        let empty = operation(txn(vec![operation(txn(Vec::new())); 3]));
-        let put = txn(vec![empty.clone(), operation(Request::RequestPut(PutRequest::default()))]);
-        let branch = [empty.clone(), operation(put.clone()), empty];
-        assert_eq!(on_keys(&branch).collect::<Vec<_>>(), [&put]);
-    }
 }

@@ -177,7 +177,8 @@ fn begin_charged(
     caller: &Caller,
     cost: i64,
 ) -> Next {
-    let proposal = services.member.keys_proposal(request, user, caller.remote);
+    let mut proposal = services.member.keys_proposal(request, user, caller.remote);
+    proposal.is_audited = stats.audit.is_open();
     let write = Write { stats, proposal, cost };
     match services.member.check_size(&write.proposal) {
         Ok(()) => Next::Propose(write),
@@ -234,7 +235,9 @@ impl Read {
     }
 
     /// Looks at the newest view, if the read was confirmed.
-    pub fn look(self, services: &Arc<Services>, confirmed: Result<(), Error>) -> Next {
+    pub fn look(mut self, services: &Arc<Services>, confirmed: Result<(), Error>) -> Next {
+        // A lagging member may have learned the token only while the read was being confirmed.
+        self.stats.audit.identify(services, &self.caller);
         let member = &services.member;
         let (mut bound, mut chosen) = (INLINE, None);
         let read = confirmed.and_then(|()| {
@@ -372,7 +375,8 @@ impl Write {
     /// Takes the outcome of the entry. `is_awaited` is false if the client has gone.
     ///
     /// This must not wait for the client, which may never read its response.
-    pub fn settle(self, services: &Services, outcome: Outcome, is_awaited: bool) -> Settled {
+    pub fn settle(mut self, services: &Services, outcome: Outcome, is_awaited: bool) -> Settled {
+        self.stats.audit.note_delivery(&self.proposal, &outcome, is_awaited);
         let applied = outcome.conclude(&services.member.metrics, is_awaited);
         self.settled(services, applied.and_then(|applied| applied.result))
     }
@@ -380,7 +384,7 @@ impl Write {
     fn settled(mut self, services: &Services, reply: Result<PendingReply, Error>) -> Settled {
         services.quota.release(self.cost);
         self.stats.allowance.settle(services);
-        self.stats.audit.end_write(&reply);
+        self.stats.audit.end_write(&self.proposal, &reply);
         Settled { write: self, reply }
     }
 

@@ -212,7 +212,9 @@ impl Services {
         let alarm = Some(AlarmRequest { action, member_id, alarm });
         let request = InternalRaftRequest { alarm, ..Default::default() };
         // The write is refused whether or not the others hear of it: the next one tries again.
-        if let Err(error) = self.propose::<AlarmResponse>(request).await {
+        // The alarm's entry is not the outcome of the call, so it stays out of the call's record.
+        let raised = self.propose::<AlarmResponse>(request);
+        if let Err(error) = quoin_runtime::audit::track(&mut None, raised).await {
             log::warn!("failed to raise the alarm", "alarm" => "NOSPACE",
                 "error" => error.message().to_owned());
         }

@@ -68,7 +68,9 @@ impl OwnClient {
         // As for a call of `LeaseGrant`: nobody looks when the entry is applied.
         self.services.check_somebody(&self.caller).map_err(|error| as_unknown(error.into()))?;
         let request = LeaseGrantRequest { ttl, id: 0 };
-        let granted = lease::grant(&self.services, request, self.caller()).await;
+        let mut audit = Audit::of_lease(&self.services, &self.caller, "LeaseGrant", 0);
+        let granted = audit.track(lease::grant(&self.services, request, self.caller())).await;
+        audit.end_grant(&granted);
         Ok(granted.map_err(as_unknown)?.id)
     }
 
@@ -76,7 +78,7 @@ impl OwnClient {
     pub(super) async fn revoke(&self, id: i64) -> Reply<()> {
         let request = LeaseRevokeRequest { id };
         let mut audit = Audit::of_lease(&self.services, &self.caller, "LeaseRevoke", id);
-        let revoked = lease::revoke(&self.services, request, self.caller()).await;
+        let revoked = audit.track(lease::revoke(&self.services, request, self.caller())).await;
         audit.end(&revoked);
         revoked.map(drop).map_err(as_unknown)
     }

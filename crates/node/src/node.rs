@@ -215,6 +215,11 @@ impl<C: Clients> Node<C> {
         self.checkpoints.tick(self.now, &self.store, self.upkeep.is_under_way());
         while let Some(expired) = self.writes.take_expired(self.now) {
             let failure = self.reason_of(&expired);
+            if expired.was_proposed
+                && let Some(late) = C::late_waiter(expired.id, &expired.waiter)
+            {
+                self.writes.wait_late(expired.id, late);
+            }
             self.answers.push(Answer::Write(expired.waiter, Err(failure)));
         }
         let expired = self.reads.take_expired(self.now);

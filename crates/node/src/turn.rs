@@ -127,6 +127,12 @@ pub trait Clients: Debug {
     type Lease: Debug;
     /// Waits for the list of all leases.
     type LeaseList: Debug;
+
+    /// Called when a proposed write times out. The returned waiter, if any, is answered only if the
+    /// entry is applied after all.
+    fn late_waiter(_id: u64, _timed_out: &Self::Write) -> Option<Self::Write> {
+        None
+    }
 }
 
 /// Nobody waits.

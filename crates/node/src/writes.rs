@@ -4,6 +4,8 @@
 //! - A proposal that is still here was never made, so its client can be told that for certain.
 //! - A waiter is answered exactly once: by its entry, by its deadline, or when the node stops.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::by_id::ById;
@@ -13,6 +15,8 @@ use crate::waiters::Waiters;
 const WAITING_MAX: usize = 64 * 1024;
 /// Bytes of proposals that may wait for a leader.
 const PROPOSALS_BYTES_MAX: usize = 64 << 20;
+/// Timed-out writes whose entry is still looked for. Beyond, the oldest is forgotten.
+const LATE_MAX: usize = 64 * 1024;
 
 /// Whether a write may take the places that are kept for what brings an overloaded cluster back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,11 +47,14 @@ pub(crate) struct Writes<W> {
     proposals: ById<Bytes>,
     proposals_bytes: usize,
     waiters: Waiters<W>,
+    /// Waiters without a deadline, for writes that timed out and may still commit.
+    late: BTreeMap<u64, W>,
 }
 
 /// A write whose deadline has come.
 #[derive(Debug)]
 pub(crate) struct Expired<W> {
+    pub(crate) id: u64,
     pub(crate) waiter: W,
     /// False if it was never made.
     pub(crate) was_proposed: bool,
@@ -55,7 +62,12 @@ pub(crate) struct Expired<W> {
 
 impl<W> Writes<W> {
     pub(crate) fn new() -> Self {
-        Self { proposals: ById::new(), proposals_bytes: 0, waiters: Waiters::new() }
+        Self {
+            proposals: ById::new(),
+            proposals_bytes: 0,
+            waiters: Waiters::new(),
+            late: BTreeMap::new(),
+        }
     }
 
     /// Whether there is no room for a proposal of so many bytes.
@@ -80,6 +92,14 @@ impl<W> Writes<W> {
         self.waiters.insert(id, deadline, waiter)
     }
 
+    /// Takes a waiter for the entry of a write that has timed out. It may never be answered.
+    pub(crate) fn wait_late(&mut self, id: u64, waiter: W) {
+        self.late.insert(id, waiter);
+        if self.late.len() > LATE_MAX {
+            self.late.pop_first();
+        }
+    }
+
     /// Whether a proposal waits for a leader.
     pub(crate) fn has_proposals(&self) -> bool {
         self.proposals.len() > 0
@@ -102,12 +122,12 @@ impl<W> Writes<W> {
 
     /// Whether somebody waits for this request.
     pub(crate) fn is_awaited(&self, id: u64) -> bool {
-        self.waiters.contains(id)
+        self.waiters.contains(id) || self.late.contains_key(&id)
     }
 
     /// Takes the waiter of a request that was applied.
     pub(crate) fn take(&mut self, id: u64) -> Option<W> {
-        self.waiters.take(id)
+        self.waiters.take(id).or_else(|| self.late.remove(&id))
     }
 
     /// Takes a write whose deadline has come. One that no leader has taken will never be proposed.
@@ -115,7 +135,7 @@ impl<W> Writes<W> {
         let (id, waiter) = self.waiters.take_expired(now)?;
         let proposal = self.proposals.remove(id);
         self.proposals_bytes -= proposal.as_ref().map_or(0, Bytes::len);
-        Some(Expired { waiter, was_proposed: proposal.is_none() })
+        Some(Expired { id, waiter, was_proposed: proposal.is_none() })
     }
 
     /// Takes all who wait, oldest first.
@@ -127,6 +147,15 @@ impl<W> Writes<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn late_waiters_are_found_once_and_are_bounded() {
+        let mut writes = Writes::new();
+        (0..=LATE_MAX as u64).for_each(|id| writes.wait_late(id, id));
+        assert!(!writes.is_awaited(0) && writes.is_awaited(1));
+        assert_eq!([writes.take(1), writes.take(1)], [Some(1), None]);
+        assert!(!writes.is_full(1, Urgency::Usual), "they do not hold up new writes");
+    }
 
     #[test]
     fn urgent_writes_have_places_when_all_others_are_taken() {

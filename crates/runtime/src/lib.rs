@@ -23,11 +23,13 @@
 //! compactions leave behind), `hash_turns` (hashes that are asked for), `background` (the pace of
 //! other jobs), `state_points` (by which members are compared), `damage` (what is found in files
 //! that were sound), `member_log_lines` and `raft_log_lines` (what the log says of it all),
-//! `admission` (whose write is next under overload).
+//! `admission` (whose write is next under overload), [`audit`] (the outcome of an entry in the
+//! audit log).
 //!
 //! Not here: what a request means, and who asks: gRPC, HTTP, peers.
 
 mod admission;
+pub mod audit;
 mod background;
 mod consensus_thread;
 mod damage;

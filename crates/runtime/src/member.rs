@@ -24,6 +24,7 @@ use quoin_store::{Applied, RequestUser, View};
 use tokio::sync::oneshot;
 
 use crate::admission::Demand;
+use crate::audit::{self, SharedRecord};
 use crate::damage::Damage;
 use crate::hashes::Hashes;
 use crate::inputs::{PeerQueuePermit, Queued};
@@ -249,7 +250,10 @@ impl Member {
     /// response is [`EntryReply::V2`](quoin_store::EntryReply::V2), or nothing for a request about
     /// members.
     pub async fn propose_v2(&self, request: V2Request) -> Result<Applied, Error> {
-        self.wait_for(Proposal::of_v2(self.ids.next(), request)).await
+        let is_read = request.method == "QGET";
+        let applied = self.wait_for(Proposal::of_v2(self.ids.next(), request));
+        // A read may precede the write of a call, and must not be recorded as its outcome.
+        if is_read { audit::track(&mut None, applied).await } else { applied.await }
     }
 
     /// Makes a proposal of a request that changes keys, and of who makes it from where.
@@ -268,7 +272,8 @@ impl Member {
     /// Proposes it. `then` is called once, with what became of it.
     pub fn propose_then(&self, proposal: &Proposal, then: impl FnOnce(Outcome) + Send + 'static) {
         let pending = proposal.begin(&self.metrics);
-        let waiter = Waiter::new(move |answer| then(Outcome { answer, pending }));
+        let mut waiter = Waiter::new(move |answer| then(Outcome { answer, pending }));
+        waiter.is_audited = proposal.is_audited;
         let (id, data, urgency) = (proposal.id, proposal.data.clone(), proposal.urgency());
         self.ask(Request::Propose { id, data, urgency, demand: proposal.demand, waiter });
     }
@@ -277,11 +282,14 @@ impl Member {
     ///
     /// # Errors
     /// If it was refused, or nobody knows what became of it.
-    pub async fn wait_for(&self, proposal: Proposal) -> Result<Applied, Error> {
+    pub async fn wait_for(&self, mut proposal: Proposal) -> Result<Applied, Error> {
         self.check_size(&proposal)?;
         let (sender, receiver) = oneshot::channel();
         let metrics = Arc::clone(&self.metrics);
+        let (id, record) = (proposal.id, SharedRecord::current());
+        proposal.is_audited = record.is_some();
         self.propose_then(&proposal, move |outcome| {
+            record.inspect(|record| record.conclude(id, &outcome.answer));
             let result = outcome.conclude(&metrics, !sender.is_closed());
             // A client that went away wants no answer.
             drop(sender.send(result));
@@ -297,7 +305,13 @@ impl Member {
     pub async fn change_members(&self, change: &MemberChange) -> Result<Applied, Failure> {
         let id = self.ids.next();
         let (sender, receiver) = oneshot::channel();
-        let waiter = Waiter::new(move |answer| drop(sender.send(answer)));
+        let record = SharedRecord::current();
+        let is_audited = record.is_some();
+        let mut waiter = Waiter::new(move |answer| {
+            record.inspect(|record| record.conclude(id, &answer));
+            drop(sender.send(answer));
+        });
+        waiter.is_audited = is_audited;
         let (data, promotes) = (change.encode(id), change.promotes());
         self.ask(Request::ChangeMembers { id, data, promotes, waiter });
         receiver.await.unwrap_or(Err(Failure::Stopped))

@@ -25,6 +25,8 @@ pub struct Proposal {
     pub(crate) demand: Demand,
     /// What it is measured as.
     kind: Option<RequestKind>,
+    /// Whether the call that makes it has an audit record.
+    pub is_audited: bool,
 }
 
 /// What became of a proposal. It is a result only once [`Outcome::conclude`] has measured it.
@@ -63,13 +65,12 @@ impl Proposal {
         let header = request.header.clone().unwrap_or_default();
         let header = Some(RequestHeader { id, ..header });
         let request = InternalRaftRequest { header, ..request };
-        Self { id, data: request.encode_to_vec().into(), demand: Demand::default(), kind }
+        Self::encoded(id, &request, kind)
     }
 
     /// A request of the v2 API.
     pub(crate) fn of_v2(id: u64, request: V2Request) -> Self {
-        let data = V2Request { id, ..request }.encode_to_vec().into();
-        Self { id, data, demand: Demand::default(), kind: None }
+        Self::encoded(id, &V2Request { id, ..request }, None)
     }
 
     /// A request that changes keys. A range is none.
@@ -92,7 +93,17 @@ impl Proposal {
             }
             Request::RequestRange(_) => None,
         };
-        Self { id, data: entry.encode_to_vec().into(), demand: Demand::default(), kind }
+        Self::encoded(id, &entry, kind)
+    }
+
+    fn encoded(id: u64, entry: &impl Message, kind: Option<RequestKind>) -> Self {
+        let data = entry.encode_to_vec().into();
+        Self { id, data, demand: Demand::default(), kind, is_audited: false }
+    }
+
+    /// Returns its request ID.
+    pub fn id(&self) -> u64 {
+        self.id
     }
 
     /// Returns the request on keys that this was made of, without a copy of its values.
@@ -134,6 +145,11 @@ impl Proposal {
 }
 
 impl Outcome {
+    /// Whether the entry was not applied here but may still commit.
+    pub fn is_unknown(&self) -> bool {
+        crate::audit::is_unknown(&self.answer)
+    }
+
     /// Ends the measurement, and returns what the entry did or why nobody knows. `is_awaited` is
     /// false if the client has not waited for it.
     pub fn conclude(self, metrics: &Metrics, is_awaited: bool) -> Result<Applied, Error> {

@@ -22,6 +22,7 @@ use quoin_store::Applied;
 use tokio::sync::Notify;
 
 use crate::admission::Ticket;
+use crate::audit;
 
 thread_local! {
     /// The queue of this thread. Without one, waiters are called by the consensus thread.
@@ -37,6 +38,10 @@ impl Clients for Waiters {
     type Read = Readers;
     type Lease = Waiter<Option<LeaseTime>>;
     type LeaseList = Waiter<Arc<[i64]>>;
+
+    fn late_waiter(id: u64, timed_out: &Self::Write) -> Option<Self::Write> {
+        timed_out.is_audited.then(|| audit::late_waiter(id))
+    }
 }
 
 /// What is done with an answer.
@@ -49,6 +54,8 @@ pub struct Waiter<T> {
     queue: Option<Arc<ResponseQueue>>,
     /// What its answer frees, if it waits for a write that was admitted.
     pub(crate) ticket: Ticket,
+    /// Whether the audit log needs the outcome of its write even after a timeout.
+    pub(crate) is_audited: bool,
 }
 
 /// Linearizable reads that share one confirmation of leadership.
@@ -59,7 +66,7 @@ impl<T> Waiter<T> {
     /// A waiter on this thread.
     pub(crate) fn new(then: impl FnOnce(Result<T, Failure>) + Send + 'static) -> Self {
         let queue = QUEUE.with_borrow(Clone::clone);
-        Self { then: Some(Box::new(then)), queue, ticket: Ticket::default() }
+        Self { then: Some(Box::new(then)), queue, ticket: Ticket::default(), is_audited: false }
     }
 
     /// Gives it the answer.

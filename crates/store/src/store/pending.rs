@@ -70,9 +70,9 @@ pub(super) enum Done {
 pub struct Effect {
     /// The revision after it.
     pub revision: i64,
-    /// The keys that a deletion outside a transaction removed.
+    /// The keys that it deleted.
     pub deleted: i64,
-    /// Whether the comparisons of a transaction held.
+    /// Whether the comparisons of a transaction held, or a v2 request was carried out.
     pub succeeded: Option<bool>,
 }
 
@@ -98,11 +98,23 @@ impl PendingReply {
                     Effect { deleted: delete.deleted, ..at(delete.revision) }
                 }
                 Pending::Txn { revision, succeeded, .. } => {
-                    Effect { succeeded: Some(*succeeded), ..at(*revision) }
+                    let deleted = deleted_by(&keys.0);
+                    Effect { succeeded: Some(*succeeded), deleted, ..at(*revision) }
                 }
             },
-            Found::Nothing | Found::Members(_) | Found::V2(_) => Effect::default(),
+            Found::V2(outcome) => Effect { succeeded: Some(outcome.is_ok()), ..Effect::default() },
+            Found::Nothing | Found::Members(_) => Effect::default(),
         }
+    }
+
+    /// Returns whether the comparisons held, for a transaction and then for each nested one that
+    /// ran, in the order of execution. Empty if no nested transaction ran.
+    pub fn nested_branches(&self) -> Vec<bool> {
+        let mut branches = Vec::new();
+        if let Found::Keys(keys) = &self.0 {
+            collect_branches(&keys.0, &mut branches);
+        }
+        if branches.len() > 1 { branches } else { Vec::new() }
     }
 
     /// Makes the reply. It says what its entry found, whenever this is called. An error means that
@@ -144,6 +156,21 @@ impl PendingReply {
             // place among the large reads.
             Found::Nothing | Found::Done(..) | Found::Members(_) | Found::V2(_) => Ok(0),
         }
+    }
+}
+
+fn deleted_by(pending: &Pending) -> i64 {
+    match pending {
+        Pending::Delete(delete) => delete.deleted,
+        Pending::Txn { operations, .. } => operations.iter().map(deleted_by).sum(),
+        Pending::Nothing | Pending::Range(_) | Pending::Put { .. } => 0,
+    }
+}
+
+fn collect_branches(pending: &Pending, branches: &mut Vec<bool>) {
+    if let Pending::Txn { succeeded, operations, .. } = pending {
+        branches.push(*succeeded);
+        operations.iter().for_each(|operation| collect_branches(operation, branches));
     }
 }
 

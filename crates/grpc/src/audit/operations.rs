@@ -1,0 +1,213 @@
+//! The keys and operations in the record of a KV request.
+//!
+//! Invariant: no padding hides an access. Every write is listed, and reads that are too many to
+//! list are summarized by a range that contains them all.
+
+use quoin_api::etcdserverpb::request_op::Request;
+use quoin_api::etcdserverpb::{Compare, RequestOp, TxnRequest};
+use quoin_audit::Record;
+
+use super::{keys, lease};
+
+/// Bytes of the comparisons and reads of a transaction that are listed one by one.
+const LISTED_READS_BYTES_MAX: usize = 64 << 10;
+/// What listing an operation takes in addition to its keys.
+const ITEM_BYTES: usize = 32;
+/// The `range_end` of a range without an end.
+const NO_END: &[u8] = &[0];
+
+/// Which operations of a transaction are listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Listed {
+    All,
+    Writes,
+}
+
+/// The comparisons and reads of a transaction, at any depth.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Reads<'a> {
+    count: i64,
+    bytes: usize,
+    first: &'a [u8],
+    /// The largest key or range end.
+    last: &'a [u8],
+    is_unbounded: bool,
+}
+
+pub(super) fn name_of(request: &Request) -> &'static str {
+    match request {
+        Request::RequestRange(_) => "Range",
+        Request::RequestPut(_) => "Put",
+        Request::RequestDeleteRange(_) => "DeleteRange",
+        Request::RequestTxn(_) => "Txn",
+    }
+}
+
+pub(super) fn describe_keys(record: &mut Record, request: &Request) {
+    let mut reads = Reads::default();
+    if let Request::RequestTxn(txn) = request {
+        reads.add_txn(txn);
+    }
+    if reads.bytes <= LISTED_READS_BYTES_MAX {
+        return describe(record, request, Listed::All);
+    }
+    record.list("reads", &[reads], |record, reads| {
+        keys(record, reads.first, &reads.range_end()).number("omitted", reads.count);
+    });
+    describe(record, request, Listed::Writes);
+}
+
+/// Lists the writes that ran, given the branch that each transaction took.
+pub(super) fn describe_executed(record: &mut Record, txn: &TxnRequest, branches: Vec<bool>) {
+    let mut writes = Vec::new();
+    collect_executed(txn, &mut branches.into_iter(), &mut writes);
+    if writes.is_empty() {
+        record.empty_list("executed");
+    }
+    record.list("executed", &writes, |record, write| describe_item(record, write, Listed::Writes));
+}
+
+fn collect_executed<'a>(
+    txn: &'a TxnRequest,
+    branches: &mut impl Iterator<Item = bool>,
+    writes: &mut Vec<&'a Request>,
+) {
+    let Some(succeeded) = branches.next() else { return };
+    for request in requests(if succeeded { &txn.success } else { &txn.failure }) {
+        match request {
+            Request::RequestTxn(nested) => collect_executed(nested, branches, writes),
+            Request::RequestPut(_) | Request::RequestDeleteRange(_) => writes.push(request),
+            Request::RequestRange(_) => {}
+        }
+    }
+}
+
+fn describe(record: &mut Record, request: &Request, listed: Listed) {
+    let compare = |record: &mut Record, compare: &Compare| {
+        keys(record, &compare.key, &compare.range_end);
+    };
+    let item = |record: &mut Record, request: &&Request| describe_item(record, request, listed);
+    match request {
+        Request::RequestRange(range) => {
+            keys(record, &range.key, &range.range_end).number("at", range.revision)
+        }
+        Request::RequestPut(put) => lease(record.text("key", &put.key), put.lease),
+        Request::RequestDeleteRange(delete) => keys(record, &delete.key, &delete.range_end),
+        Request::RequestTxn(txn) => record
+            .list("compare", if listed == Listed::All { &txn.compare } else { &[] }, compare)
+            .list("success", &listed.select(&txn.success), item)
+            .list("failure", &listed.select(&txn.failure), item),
+    };
+}
+
+fn describe_item(record: &mut Record, request: &Request, listed: Listed) {
+    describe(record.text("op", name_of(request)), request, listed);
+}
+
+fn requests(operations: &[RequestOp]) -> impl Iterator<Item = &Request> {
+    operations.iter().filter_map(|operation| operation.request.as_ref())
+}
+
+impl Listed {
+    fn select(self, operations: &[RequestOp]) -> Vec<&Request> {
+        requests(operations).filter(|request| self.includes(request)).collect()
+    }
+
+    /// A transaction without keys is never listed: it needs no user, and a request can hold
+    /// hundreds of thousands of them.
+    fn includes(self, request: &Request) -> bool {
+        match request {
+            Request::RequestPut(_) | Request::RequestDeleteRange(_) => true,
+            Request::RequestRange(_) => self == Self::All,
+            Request::RequestTxn(txn) => {
+                let mut inner = requests(&txn.success).chain(requests(&txn.failure));
+                (self == Self::All && !txn.compare.is_empty()) || inner.any(|it| self.includes(it))
+            }
+        }
+    }
+}
+
+impl<'a> Reads<'a> {
+    fn add_txn(&mut self, txn: &'a TxnRequest) {
+        txn.compare.iter().for_each(|compare| self.add(&compare.key, &compare.range_end));
+        for request in requests(&txn.success).chain(requests(&txn.failure)) {
+            match request {
+                Request::RequestRange(range) => self.add(&range.key, &range.range_end),
+                Request::RequestTxn(nested) => self.add_txn(nested),
+                Request::RequestPut(_) | Request::RequestDeleteRange(_) => {}
+            }
+        }
+    }
+
+    fn add(&mut self, key: &'a [u8], range_end: &'a [u8]) {
+        self.first = if self.count == 0 { key } else { self.first.min(key) };
+        self.last = self.last.max(key).max(range_end);
+        self.is_unbounded |= range_end == NO_END;
+        self.count += 1;
+        self.bytes += ITEM_BYTES + key.len() + range_end.len();
+    }
+
+    fn range_end(&self) -> Vec<u8> {
+        if self.is_unbounded { NO_END.to_vec() } else { [self.last, &[0]].concat() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoin_api::etcdserverpb::{PutRequest, RangeRequest};
+
+    use super::*;
+
+    fn operation(request: Request) -> RequestOp {
+        RequestOp { request: Some(request) }
+    }
+
+    fn put(key: &'static str) -> RequestOp {
+        operation(Request::RequestPut(PutRequest { key: key.into(), ..PutRequest::default() }))
+    }
+
+    fn get(key: &'static str, end: &'static str) -> RequestOp {
+        let (key, range_end) = (key.into(), end.into());
+        operation(Request::RequestRange(RangeRequest { key, range_end, ..Default::default() }))
+    }
+
+    fn txn(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
+        TxnRequest { compare: Vec::new(), success, failure }
+    }
+
+    fn nested(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
+        operation(Request::RequestTxn(txn(success, failure)))
+    }
+
+    /// A client without a user got lines of 4 MB into the audit log with nothing but empty
+    /// transactions.
+    #[test]
+    fn transactions_without_a_listed_key_are_left_out() {
+        let empty = nested(Vec::new(), vec![nested(Vec::new(), Vec::new()); 3]);
+        let writes = nested(Vec::new(), vec![empty.clone(), put("a")]);
+        let branch = [empty, writes, nested(vec![get("b", "")], Vec::new())];
+        assert!(requests(&branch[1..]).eq(Listed::All.select(&branch)));
+        assert!(requests(&branch[1..2]).eq(Listed::Writes.select(&branch)));
+    }
+
+    #[test]
+    fn the_summary_contains_every_read() {
+        for (end, expected) in [("", &b"x\0"[..]), ("y", b"y\0"), ("\0", b"\0")] {
+            let inner = nested(vec![get("b", end)], vec![put("a")]);
+            let txn = txn(vec![get("m", "n"), inner], vec![get("x", "")]);
+            let mut reads = Reads::default();
+            reads.add_txn(&txn);
+            assert_eq!((reads.count, reads.first), (3, &b"b"[..]));
+            assert_eq!(reads.range_end(), expected);
+        }
+    }
+
+    #[test]
+    fn only_the_branches_that_ran_are_executed() {
+        let first = nested(vec![nested(vec![put("a")], Vec::new())], vec![put("b")]);
+        let txn = txn(vec![first, get("c", ""), nested(vec![put("d")], vec![put("e")])], vec![]);
+        let mut writes = Vec::new();
+        collect_executed(&txn, &mut [true, false, true].into_iter(), &mut writes);
+        assert!(requests(&[put("b"), put("d")]).eq(writes));
+    }
+}

@@ -1,0 +1,151 @@
+//! Puts the outcome of a Raft entry into the audit log, even if the client never learns it.
+//!
+//! - If the client leaves, its record stays open until the entry is applied or times out.
+//! - If the entry times out, the record is written with `"outcome":"unknown"` and the ID of the
+//!   proposal. An `Outcome` record with the same ID follows if the entry is applied later.
+
+use std::future::Future;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quoin_api::error::Error;
+use quoin_audit::Record;
+use quoin_node::Failure;
+use quoin_store::{Applied, Effect, PendingReply};
+
+use crate::responses::{Waiter, error_of};
+
+tokio::task_local! {
+    /// The record of the call that this task is handling.
+    static CURRENT: Option<SharedRecord>;
+}
+
+/// A record that a call shares with the waiters of its proposals.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedRecord(Arc<Mutex<OpenRecord>>);
+
+#[derive(Debug)]
+struct OpenRecord {
+    /// None once the call has taken it back.
+    record: Option<Record>,
+    /// The result of the call's last proposal.
+    result: Option<Result<Effect, Error>>,
+    /// The ID of a proposal that may still commit.
+    unknown: Option<u64>,
+}
+
+/// Runs the handler of a call and attributes its proposals to `record`. If the returned future is
+/// dropped early, the record is written when its last proposal has an outcome.
+///
+/// With `None`, the proposals are attributed to no record, not even that of an enclosing call.
+pub async fn track<T>(record: &mut Option<Record>, handler: impl Future<Output = T>) -> T {
+    let shared = record.take().map(|record| {
+        let open = OpenRecord { record: Some(record), result: None, unknown: None };
+        SharedRecord(Arc::new(Mutex::new(open)))
+    });
+    let output = CURRENT.scope(shared.clone(), handler).await;
+    *record = shared.and_then(|shared| shared.lock().take());
+    output
+}
+
+/// Adds fields to the record of the enclosing [`track`], if there is one.
+pub fn update(fields: impl FnOnce(&mut Record) -> &mut Record) {
+    if let Some(shared) = SharedRecord::current() {
+        shared.lock().record.as_mut().map(fields);
+    }
+}
+
+/// Adds what an entry did.
+pub fn add_effect(record: &mut Record, effect: Effect) {
+    record.number("revision", effect.revision).number("deleted", effect.deleted);
+    if let Some(succeeded) = effect.succeeded {
+        record.flag("succeeded", succeeded);
+    }
+}
+
+/// Marks a record whose proposal may still commit.
+pub fn add_unknown_outcome(record: &mut Record, proposal_id: u64) {
+    record.text("outcome", "unknown").id("proposal", proposal_id);
+}
+
+/// Whether the entry of a proposal with this answer may still commit.
+pub(crate) fn is_unknown(answer: &Result<Applied, Failure>) -> bool {
+    let Err(failure) = answer else { return false };
+    match failure {
+        Failure::Timeout | Failure::LeaderFailed | Failure::LeaderChanged | Failure::Stopped => {
+            true
+        }
+        Failure::NeverProposed
+        | Failure::NotLeader
+        | Failure::ProposalDropped
+        | Failure::LearnerNotReady
+        | Failure::Overloaded => false,
+    }
+}
+
+/// Returns a waiter that writes the `Outcome` record of a proposal that has timed out.
+pub(crate) fn late_waiter(proposal_id: u64) -> Waiter<Applied> {
+    Waiter::new(move |answer| {
+        // A waiter that is forgotten gets a failure, and the outcome stays unknown.
+        if answer.is_ok()
+            && let Some(mut record) = quoin_audit::begin("Outcome", None)
+        {
+            record.id("proposal", proposal_id);
+            end(record, result_of(&answer));
+        }
+    })
+}
+
+impl SharedRecord {
+    pub(crate) fn current() -> Option<Self> {
+        CURRENT.try_with(Clone::clone).ok().flatten()
+    }
+
+    /// Notes the answer to a proposal of the call.
+    pub(crate) fn conclude(&self, proposal_id: u64, answer: &Result<Applied, Failure>) {
+        let mut open = self.lock();
+        open.result = Some(result_of(answer));
+        open.unknown = is_unknown(answer).then_some(proposal_id).or(open.unknown);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, OpenRecord> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl OpenRecord {
+    fn take(&mut self) -> Option<Record> {
+        let mut record = self.record.take()?;
+        if let Some(proposal_id) = self.unknown {
+            add_unknown_outcome(&mut record, proposal_id);
+        }
+        Some(record)
+    }
+}
+
+impl Drop for OpenRecord {
+    fn drop(&mut self) {
+        // Without a result nothing was proposed, and the record ends itself as `Abandoned`.
+        if let (Some(mut record), Some(result)) = (self.take(), self.result) {
+            record.flag("abandoned", true);
+            end(record, result);
+        }
+    }
+}
+
+fn result_of(answer: &Result<Applied, Failure>) -> Result<Effect, Error> {
+    let applied = answer.as_ref().map_err(|failure| error_of(*failure))?;
+    applied.result.as_ref().map(PendingReply::effect).map_err(|error| *error)
+}
+
+fn end(mut record: Record, result: Result<Effect, Error>) {
+    match result {
+        Ok(effect) => {
+            add_effect(&mut record, effect);
+            record.end("OK");
+        }
+        Err(error) => {
+            record.text("error", error.message());
+            record.end(&error.code().to_string());
+        }
+    }
+}
