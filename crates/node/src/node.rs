@@ -129,6 +129,10 @@ impl<C: Clients> Node<C> {
             self.answers.push(Answer::Write(waiter, Err(Failure::Overloaded)));
             return;
         }
+        if let Some(refused) = self.store.refuse_unreadable(&data) {
+            self.answers.push(Answer::Write(waiter, Ok(refused)));
+            return;
+        }
         let deadline = self.now.saturating_add(self.options.request_timeout_ticks);
         if let Some(old) = self.writes.push(id, data, deadline, waiter) {
             self.answers.push(Answer::Write(old, Err(Failure::Timeout)));
