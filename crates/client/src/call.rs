@@ -133,8 +133,11 @@ impl Client {
             if *attempt >= MAX_ATTEMPTS || !may_repeat {
                 // The server was told how long the call may take and gave up a moment before the
                 // client did. To the user both are the end of the call's own time.
-                let is_over = left < CHANGE_LEFT_MIN
-                    && failure.error == Error::Server(Known::ContextDeadlineExceeded);
+                let is_over = match failure.error {
+                    Error::Server(Known::ContextDeadlineExceeded) => left < CHANGE_LEFT_MIN,
+                    Error::Server(Known::Timeout) => left.is_zero(),
+                    _ => false,
+                };
                 let over = Error::Deadline { unreachable: None };
                 return Err(if is_over { over } else { failure.error });
             }

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - The call goes on behalf of the other client: with its token, and with none if it has none.
 //! - A request that changes something is passed on again only if it was never processed.
+//! - Such a request never fails with `DeadlineExceeded` or `Canceled`, which clientv3 retries.
 //!
 //! Not here: what the messages mean.
 
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt as _};
 use http::uri::PathAndQuery;
 use quoin_api::BytesCodec;
+use quoin_api::error::Error as Known;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Status};
@@ -45,6 +47,17 @@ impl Client {
     /// Returns what the server says, or that the time of the call is over.
     pub async fn forward(&self, call: &ForwardedCall, message: Bytes) -> Result<Bytes, Status> {
         self.check_size(&message)?;
+        self.forward_attempts(call, message).await.map_err(|status| match status.code() {
+            Code::DeadlineExceeded | Code::Cancelled if !call.is_read => Known::Timeout.into(),
+            _ => status,
+        })
+    }
+
+    async fn forward_attempts(
+        &self,
+        call: &ForwardedCall,
+        message: Bytes,
+    ) -> Result<Bytes, Status> {
         let deadline = call.deadline.unwrap_or_else(|| Instant::now() + FAR);
         let repeat = if call.is_read { Repeat::IfUnavailable } else { Repeat::IfRefused };
         let mut attempt = 0;

@@ -40,7 +40,7 @@ impl Client {
 
     /// Takes one alarm of one member back.
     pub async fn alarm_disarm(&self, alarm: pb::AlarmMember) -> Result<pb::AlarmResponse, Error> {
-        let method = Method::new(ALARM, Repeat::IfUnavailable);
+        let method = Method::new(ALARM, Repeat::IfRefused);
         let action = AlarmAction::Deactivate.into();
         let pb::AlarmMember { member_id, alarm } = alarm;
         self.unary(&self.pool, method, pb::AlarmRequest { action, member_id, alarm }).await

@@ -225,6 +225,27 @@ async fn a_server_that_gave_up_waiting_for_a_leader_is_asked_again() {
     assert!(!Repeat::IfRefused.allows(&error, 1, Duration::from_millis(50)));
 }
 
+/// clientv3 behind a proxy would send the write again after either code.
+#[tokio::test]
+async fn a_forwarded_write_never_fails_with_a_retryable_code() {
+    let plays = [Play::Fail(Code::DeadlineExceeded, "late"), Play::Fail(Code::Cancelled, "gone")];
+    for play in plays.into_iter().chain([Play::Hang]) {
+        let timeout = Duration::from_millis(if matches!(play, Play::Hang) { 50 } else { 60_000 });
+        let server = Server::start(vec![play]).await;
+        let call = crate::ForwardedCall {
+            path: http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Put"),
+            token: None,
+            deadline: Some(tokio::time::Instant::now() + timeout),
+            requires_leader: false,
+            is_read: false,
+        };
+        let client = connect(&[&server.endpoint]);
+        let status = client.forward(&call, Bytes::new()).await.unwrap_err();
+        assert_eq!(Error::from(status), Error::Server(Known::Timeout));
+        assert!(server.asked().len() <= 1);
+    }
+}
+
 #[tokio::test]
 async fn endpoints_that_are_down_are_passed_over() {
     let answers = || Play::message(&pb::PutResponse::default());

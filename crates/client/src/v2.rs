@@ -1,8 +1,8 @@
 //! Client of etcd's v2 API: HTTP and JSON, one request after the other.
 //!
 //! A call goes to the endpoint that worked last; if it fails there, to the others in turn. When all
-//! have failed, the error holds the reason of each. What the server may have done although no
-//! answer came is repeated at the next endpoint only if doing it twice does no harm.
+//! have failed, the error holds the reason of each. A write moves on to the next endpoint only
+//! if it was never sent: after a timeout or a server error it may still commit.
 //!
 //! Invariants:
 //! - Errors read as those of etcd's v2 client, because scripts look for their texts.
@@ -21,6 +21,7 @@ mod url;
 mod tests;
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base64::Engine;
@@ -86,7 +87,7 @@ pub type Deadline = Option<Instant>;
 /// Whether a call is tried at the next endpoint when one fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tries {
-    /// At every endpoint.
+    /// At every endpoint; a write only until it has been sent to one.
     All,
     /// At one alone, because the failed one may have done it.
     One,
@@ -182,7 +183,8 @@ impl Client {
         let mut errors = Vec::new();
         for step in 0..count {
             let index = (self.pinned + step) % count;
-            let error = match self.call_one(&self.endpoints[index], call, deadline).await {
+            let sent = AtomicBool::new(false);
+            let error = match self.call_one(&self.endpoints[index], call, deadline, &sent).await {
                 // A refusal is a response, too. Only a server that cannot answer sends the client
                 // on.
                 Ok(response) if response.status / 100 != 5 => {
@@ -198,6 +200,10 @@ impl Client {
                 return Err(error);
             }
             errors.push(error);
+            if call.method != "GET" && sent.into_inner() {
+                self.pinned = (index + 1) % count;
+                break;
+            }
         }
         Err(Error::Cluster(errors))
     }
@@ -208,6 +214,7 @@ impl Client {
         endpoint: &Url,
         call: &Call,
         deadline: Deadline,
+        sent: &AtomicBool,
     ) -> Result<Response, Error> {
         let limits = Limits {
             dial: self.dial_timeout,
@@ -227,10 +234,12 @@ impl Client {
                 waits: call.waits,
             };
             self.show(&request);
-            let response = round_trip(request, &name, limits).await?;
+            let response = round_trip(request, &name, limits, sent).await?;
             if response.status / 100 != 3 {
                 return Ok(response);
             }
+            // A server that redirects has not processed the request.
+            sent.store(false, Ordering::Relaxed);
             let location = response.header("location");
             if location.is_empty() {
                 return Err(Error::Text("location header not set".to_owned()));
@@ -283,7 +292,7 @@ pub async fn fetch_page(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<
     };
     let limits =
         Limits { dial: dial_timeout, header: None, deadline: None, body_bytes: MAX_PAGE_BYTES };
-    let response = round_trip(request, url, limits).await?;
+    let response = round_trip(request, url, limits, &AtomicBool::new(false)).await?;
     Ok(Page { date: response.header("date").to_owned(), body: response.body.to_vec() })
 }
 

@@ -19,6 +19,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, Response};
 use hyper::body::Incoming;
 use quoin_api::BytesCodec;
+use quoin_api::error::Error as Known;
 use quoin_client::{Error, ForwardedCall, Responses};
 use quoin_metrics::{Call, MethodId};
 use tokio::time::Instant;
@@ -166,9 +167,12 @@ async fn pass(
         let message = stream::once(std::future::ready(message));
         return proxy.upstream.client().forward_stream(&call, message).await;
     }
+    let is_range = call.path.path() == "/etcdserverpb.KV/Range";
     let response = proxy.unary(call, message).await?;
     drop(request_share);
-    let share = proxy.held.share(response.len())?;
+    // "Too many requests" promises that nothing was done, but a write has taken effect by now.
+    let share = proxy.held.share(response.len());
+    let share = share.map_err(|full| if is_range { full } else { Known::Timeout.into() })?;
     Ok(Box::pin(stream::unfold((Some(response), share), |(response, share)| async move {
         response.map(|response| (Ok(response), (None, share)))
     })))

@@ -3,7 +3,8 @@
 //!
 //! Codes and texts are those of etcd's gRPC library, because clients match them.
 //!
-//! Invariant: a call ends at the deadline that its client has set.
+//! Invariant: an RPC expires at its client's deadline and never earlier, with an error that no
+//! client takes as permission to send a write again ([`deadline_error`]).
 //!
 //! Not here: which path is which method, the limits of connections.
 
@@ -16,6 +17,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as HttpBody;
+use quoin_api::error::Error;
 use quoin_large as large;
 use quoin_metrics::{Call, Received};
 use tokio::time::Instant;
@@ -36,6 +38,20 @@ use super::requests::Requests;
 use super::stats::Stats;
 use super::unfinished::OnConnection;
 use super::{Caller, Services, counted};
+
+/// Marks a request of the JSON gateway. It reports every expired deadline as `DeadlineExceeded`, as
+/// etcd's gateway does, and its clients attach no retry rule to that code.
+#[derive(Clone, Copy, Debug)]
+pub struct FromGateway;
+
+/// Returns the error of an RPC whose deadline has passed.
+///
+/// clientv3 retries any RPC after `DeadlineExceeded` or `Canceled` while its own context is live,
+/// which it can still be if its timer is late or its clock is slower than ours. A write that may
+/// commit therefore fails with `Unavailable`, as in etcd.
+pub fn deadline_error(may_commit: bool) -> Error {
+    if may_commit { Error::Timeout } else { Error::ContextDeadlineExceeded }
+}
 
 /// Returns true for requests that are gRPC: others get an answer of plain HTTP.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
@@ -79,8 +95,11 @@ where
     };
     let received = rpc.as_ref().map(Call::received);
     let ends_at = deadline.and_then(|deadline| Instant::now().checked_add(deadline));
+    let may_commit = request.extensions().get::<FromGateway>().is_none()
+        && Method::of(request.uri().path()).is_ok_and(Method::must_not_repeat);
     let answered = answer(services, request, limit, encoding, received, ends_at);
-    let answered = within(deadline, answered).await;
+    let answered =
+        within(deadline, answered).await.map_err(|_| Status::from(deadline_error(may_commit)));
     let response = answered.flatten().unwrap_or_else(Status::into_http);
     large::pace(encoding::deflate(encoding, counted::count(rpc, response)))
 }

@@ -197,6 +197,34 @@ pub(super) enum Method {
 }
 
 impl Method {
+    /// Whether a second copy of the request could change the state again. This is the default for
+    /// unary methods.
+    pub(super) fn must_not_repeat(self) -> bool {
+        let Self::Unary(method) = self else { return false };
+        let is_read = matches!(
+            method,
+            Unary::Range
+                | Unary::LeaseTimeToLive
+                | Unary::LeaseLeases
+                | Unary::MemberList
+                | Unary::Status
+                | Unary::Hash
+                | Unary::HashKv
+                | Unary::AuthStatus
+                | Unary::UserGet
+                | Unary::UserList
+                | Unary::RoleGet
+                | Unary::RoleList
+                | Unary::HealthCheck
+                | Unary::HealthList
+                | Unary::Usage
+                | Unary::Watched
+                | Unary::Leader
+        );
+        // A lease has one key per lock or election, and a deadline is the usual end of the wait.
+        !is_read && !matches!(method, Unary::Authenticate | Unary::Lock | Unary::Campaign)
+    }
+
     /// Returns the method at a path, or the refusal of a path at which there is none.
     pub(super) fn of(path: &str) -> Result<Self, Status> {
         match path {

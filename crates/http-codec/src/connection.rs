@@ -289,7 +289,10 @@ impl Connection {
 
     fn write_go_away(&mut self, code: Code, reason: &[u8]) {
         let mut payload = Vec::with_capacity(8 + reason.len());
-        payload.extend_from_slice(&self.streams.highest().to_be_bytes());
+        // Clients retry every stream above this one, so it covers all that were dispatched. A
+        // second GOAWAY must not raise it.
+        let last_stream = self.last_stream.unwrap_or(self.streams.highest());
+        payload.extend_from_slice(&last_stream.to_be_bytes());
         payload.extend_from_slice(&code.number().to_be_bytes());
         payload.extend_from_slice(reason);
         frame::write_frame(self.output.buffer(), Kind::GoAway, 0, 0, &payload);

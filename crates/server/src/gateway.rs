@@ -94,7 +94,7 @@ async fn enter(
     let place = call::within(deadline, Arc::clone(places).acquire_owned()).await?;
     if let Some(left) = deadline.map(|deadline| deadline.saturating_sub(began.elapsed())) {
         // Eight digits are the most that it may have: more than a day.
-        let text = format!("{}m", left.as_millis().min(99_999_999));
+        let text = format!("{}m", left.as_nanos().div_ceil(1_000_000).min(99_999_999));
         headers.insert(TIMEOUT, HeaderValue::try_from(text).expect("digits and a letter"));
     }
     // The places are never closed.
@@ -134,6 +134,7 @@ where
     *call.headers_mut() = headers;
     let remote = head.extensions.get::<Caller>().and_then(|caller| caller.remote);
     call.extensions_mut().insert(Caller { remote, ..Caller::default() });
+    call.extensions_mut().insert(call::FromGateway);
     if let Some(connection) = connection {
         call.extensions_mut().insert(connection);
     }

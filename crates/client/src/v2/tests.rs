@@ -76,6 +76,21 @@ async fn all_reasons_are_told_and_what_may_be_done_is_not_repeated() {
     assert_eq!(error, Error::NoLeader(first));
 }
 
+/// A member that reports a timeout may still commit the write, so a second copy would queue the
+/// value twice.
+#[tokio::test]
+async fn a_write_moves_to_the_next_endpoint_only_if_it_was_never_sent() {
+    let (failing, _served) = server(&[NO_LEADER]).await;
+    let (good, _served) = server(&[FOUND]).await;
+    let mut first = client(&[failing.clone(), good.clone()]);
+    let error = first.create_in_order(b"queue", b"job", 0, None).await.unwrap_err();
+    assert_eq!(error, Error::Cluster(vec![Error::NoLeader(failing)]));
+
+    let (closed, served) = server(&[]).await;
+    served.await.unwrap();
+    client(&[closed, good]).create_in_order(b"queue", b"job", 0, None).await.unwrap();
+}
+
 #[tokio::test]
 async fn silence_ends_at_the_header_timeout_and_the_call_at_its_deadline() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -10,6 +10,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -74,17 +75,19 @@ pub(super) struct Limits {
 }
 
 /// Sends a request and returns the whole response. `endpoint` is what errors call the server.
+/// `sent` is set as soon as the server may have received the request.
 pub(super) async fn round_trip(
     request: Request,
     endpoint: &str,
     limits: Limits,
+    sent: &AtomicBool,
 ) -> Result<Response, Error> {
     let header_end = limits.header.filter(|_| !request.waits).map(|limit| Instant::now() + limit);
     let late = || {
         let is_over = limits.deadline.is_some_and(|deadline| deadline <= Instant::now());
         if is_over { Error::Deadline } else { Error::HeaderTimeout(endpoint.to_owned()) }
     };
-    let head = exchange(request, limits.dial);
+    let head = exchange(request, limits.dial, sent);
     let response = match header_end.into_iter().chain(limits.deadline).min() {
         None => head.await,
         // The timer counts milliseconds, in which a server nearby may have answered already.
@@ -101,7 +104,11 @@ pub(super) async fn round_trip(
 }
 
 /// Connects, sends the request and returns when the head of the response is there.
-async fn exchange(request: Request, dial: Duration) -> Result<http::Response<Incoming>, Error> {
+async fn exchange(
+    request: Request,
+    dial: Duration,
+    sent: &AtomicBool,
+) -> Result<http::Response<Incoming>, Error> {
     let url = &request.url;
     let handshake = match url.scheme.as_str() {
         "http" => None,
@@ -114,10 +121,12 @@ async fn exchange(request: Request, dial: Duration) -> Result<http::Response<Inc
     let (stream, address) = connect(url, dial).await?;
     let local = stream.local_addr().map_err(|error| Error::Text(error.to_string()))?;
     let Some(handshake) = handshake else {
+        sent.store(true, Ordering::Relaxed);
         return send(&request, stream, local, address).await;
     };
     let (host, _) = url.host_and_port();
     let secure = handshake.make(Socket::Tcp(stream), host.trim_matches(['[', ']'])).await;
+    sent.store(secure.is_ok(), Ordering::Relaxed);
     send(&request, secure.map_err(Error::Text)?, local, address).await
 }
 

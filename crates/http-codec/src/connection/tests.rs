@@ -531,6 +531,20 @@ fn a_stop_lets_calls_end() {
     assert!(client.connection.is_over());
 }
 
+/// Clients retry the streams above the one that a GOAWAY names, even if they are writes.
+#[test]
+fn every_go_away_names_the_last_dispatched_stream() {
+    let mut client = Client::new();
+    client.request(1, END_STREAM);
+    client.request(3, END_STREAM);
+    client.connection.shut_down();
+    assert!(client.request(5, END_STREAM).is_empty());
+    client.frame(Kind::GoAway, 0, 1, &[0; 8]).unwrap_err();
+    let go_aways = client.seen().into_iter().filter(|frame| frame.0 == Kind::GoAway);
+    let named: Vec<Vec<u8>> = go_aways.map(|(.., payload)| payload[..4].to_vec()).collect();
+    assert_eq!(named, [3_u32.to_be_bytes(); 2]);
+}
+
 #[test]
 fn output_that_nobody_reads_is_bounded() {
     let mut client = Client::new();

@@ -10,6 +10,7 @@
 //! - A call of which the client wants nothing more is dropped.
 //! - A call beyond the places for all calls is refused before anything of it is looked at, in the
 //!   way that lets a client try it again, here or elsewhere, whatever it does.
+//! - An RPC never expires before the client's deadline.
 //!
 //! In reading order: `keys` (calls on keys, which take no task), `call` (all others), `debug` (what
 //! heads say).
@@ -369,8 +370,8 @@ impl Http2Connection {
             Some(message) if is_end => {
                 let count = u32::try_from(body.len()).expect("a frame's content fits");
                 self.shared.lock().connection.release(stream, count);
-                let due = |deadline| now_ms.saturating_add(millis(deadline));
-                let place = begun.place.until(begun.keys.deadline.map(due));
+                let due_ms = begun.keys.deadline.map(|timeout| due_ms(now_ms, timeout));
+                let place = begun.place.until(due_ms, begun.keys.deadline_error());
                 KeysCall::begin(place, &begun.keys, message);
             }
             Some(_) => {
@@ -446,6 +447,13 @@ fn now_ms(began: Instant) -> u64 {
     millis(began.elapsed())
 }
 
+/// Returns when an RPC expires. `now_ms` is truncated, so both terms are rounded up: the client's
+/// deadline must have passed by then.
+fn due_ms(now_ms: u64, timeout: Duration) -> u64 {
+    let timeout_ms = u64::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+    now_ms.saturating_add(1).saturating_add(timeout_ms)
+}
+
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -453,4 +461,21 @@ fn millis(duration: Duration) -> u64 {
 fn at(began: Instant, at_ms: u64) -> Instant {
     // Beyond some decades, later is the same.
     began + Duration::from_millis(at_ms.min(1 << 40))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With both terms rounded down, an RPC expired up to 2 ms early, and clientv3 retried it.
+    #[test]
+    fn an_rpc_never_expires_before_its_deadline() {
+        for arrival_us in [0, 1, 999, 1000, 7999] {
+            for timeout_us in [0, 1, 999, 1000, 20_990] {
+                let due_us = 1000 * due_ms(arrival_us / 1000, Duration::from_micros(timeout_us));
+                let deadline_us = arrival_us + timeout_us;
+                assert!((deadline_us..deadline_us + 2000).contains(&due_us), "{deadline_us}");
+            }
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! One call of a connection: its request as it arrives, its answer as it leaves.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -46,8 +46,8 @@ pub(super) struct State {
     pub(super) arriving: BTreeMap<u32, Arriving>,
     /// Calls whose next part waits for room.
     waiting: BTreeMap<u32, Waker>,
-    /// When which client wants no answer any more, of calls that have no timer of their own.
-    deadlines: BTreeSet<(u64, u32)>,
+    /// The errors with which fast-path RPCs expire, by deadline and stream.
+    deadlines: BTreeMap<(u64, u32), Error>,
     /// Calls that have to wait and that the task has not taken over yet.
     joining: Vec<Running>,
     /// The task of the connection, while it sleeps.
@@ -78,7 +78,7 @@ impl Shared {
             connection,
             arriving: BTreeMap::new(),
             waiting: BTreeMap::new(),
-            deadlines: BTreeSet::new(),
+            deadlines: BTreeMap::new(),
             joining: Vec::new(),
             task: None,
             is_in_turn: false,
@@ -161,17 +161,17 @@ impl State {
 
     /// When the next client wants no answer any more.
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        self.deadlines.first().map(|(due_ms, _)| *due_ms)
+        self.deadlines.keys().next().map(|(due_ms, _)| *due_ms)
     }
 
     /// Answers the calls whose time is up.
     pub(super) fn expire(&mut self, now_ms: u64) {
-        while let Some(&(due_ms, stream)) = self.deadlines.first()
+        while let Some((&(due_ms, stream), &error)) = self.deadlines.first_key_value()
             && due_ms <= now_ms
         {
             self.deadlines.pop_first();
             if self.connection.is_awaited(stream) {
-                let exceeded = Status::from(Error::ContextDeadlineExceeded);
+                let exceeded = Status::from(error);
                 self.connection.send_head(stream, 200, exceeded.into_http::<()>().headers(), true);
                 self.gone(stream);
             }
@@ -271,11 +271,11 @@ impl Place {
         Self { shared: Arc::clone(shared), stream, due_ms: None }
     }
 
-    /// The same, with a time after which the client wants no answer.
-    pub(super) fn until(mut self, due_ms: Option<u64>) -> Self {
+    /// The same, for an RPC that fails with `error` at `due_ms`.
+    pub(super) fn until(mut self, due_ms: Option<u64>, error: Error) -> Self {
         self.due_ms = due_ms;
         if let Some(due_ms) = due_ms {
-            self.shared.lock().deadlines.insert((due_ms, self.stream));
+            self.shared.lock().deadlines.insert((due_ms, self.stream), error);
         }
         self
     }
@@ -306,7 +306,7 @@ impl Place {
 
     /// Returns why nobody waits for the answer any more.
     pub(super) fn given_up(&self) -> GrpcCode {
-        let is_due = |due_ms| !self.shared.lock().deadlines.contains(&(due_ms, self.stream));
+        let is_due = |due_ms| !self.shared.lock().deadlines.contains_key(&(due_ms, self.stream));
         if self.due_ms.is_some_and(is_due) {
             GrpcCode::DeadlineExceeded
         } else {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use quoin_grpc::encoded::{Answer, Answered, write_prefix};
@@ -105,6 +106,11 @@ impl KeysHead {
     pub(super) fn is_admitted(&self, router: &Router) -> bool {
         let member = &router.member;
         !member.is_learner() && (!self.needs_leader || member.leader() != 0)
+    }
+
+    /// The error with which the RPC fails at its deadline.
+    pub(super) fn deadline_error(&self) -> Error {
+        call::deadline_error(self.kind != Kind::Range)
     }
 
     fn decode(&self, message: &[u8]) -> Result<Request, Status> {

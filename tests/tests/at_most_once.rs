@@ -1,0 +1,168 @@
+//! No write is applied twice, whatever clientv3 retries.
+//!
+//! Members used to report `DeadlineExceeded` slightly before the client's deadline. clientv3 then
+//! sent the write to another endpoint, and both copies committed. `tests/go/once` is the client.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use quoin_tests::cluster::{Cluster, leader_known_to};
+use quoin_tests::frames::{DATA, END_STREAM, Frame, HEADERS, RawConnection};
+use quoin_tests::grpc_proxy::Proxy;
+use quoin_tests::install::{once, succeed};
+use quoin_tests::ports::free_port;
+use quoin_tests::programs::subject_etcd;
+use quoin_tests::server::{Launch, START_TIMEOUT, Server};
+use quoin_tests::temp_dir::TempDir;
+use rustix::process::Signal;
+
+/// How long a burst runs before a member is stopped, so that writes are in flight.
+const HEAD_START: Duration = Duration::from_millis(40);
+
+/// The Go program, which exits when its input is closed.
+struct Writer {
+    process: Child,
+    responses: BufReader<ChildStdout>,
+}
+
+impl Writer {
+    fn build() -> PathBuf {
+        let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("go");
+        let files = ["once/main.go", "go.mod", "go.sum"].map(|name| module.join(name));
+        let root = once("clients/go-once", &files.each_ref().map(PathBuf::as_path), |root| {
+            let mut go = Command::new("go");
+            go.env("CGO_ENABLED", "0").current_dir(&module).args(["build", "-o"]);
+            succeed(go.arg(root.join("once")).arg("./once"));
+        });
+        root.join("once")
+    }
+
+    fn start(program: &Path, clients: &[String]) -> Self {
+        let mut command = Command::new(program);
+        command.env_clear().args(clients).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = command.spawn().expect("the program was built");
+        let responses = BufReader::new(process.stdout.take().expect("it is piped"));
+        Self { process, responses }
+    }
+
+    /// Runs a command, and `fault` while it is in progress.
+    fn run_with(&mut self, command: &str, fault: impl FnOnce()) -> String {
+        let input = self.process.stdin.as_mut().expect("it is piped");
+        writeln!(input, "{command}").expect("the writer is running");
+        fault();
+        let mut response = String::new();
+        self.responses.read_line(&mut response).expect("a line of text");
+        assert!(!response.is_empty(), "the writer exited during {command}");
+        response
+    }
+
+    fn run(&mut self, command: &str) -> String {
+        self.run_with(command, || ())
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.process.kill().ok();
+        self.process.wait().ok();
+    }
+}
+
+async fn leader(cluster: &Cluster) -> usize {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        if let Some(leader) = leader_known_to(&cluster.endpoints(), 0).await {
+            return leader;
+        }
+        assert!(Instant::now() < deadline, "no leader\n{}", cluster.logs());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Starts `etcd gateway` and returns it with its URL.
+fn tcp_gateway(dir: &TempDir, endpoints: &[String]) -> (Server, String) {
+    let address = format!("127.0.0.1:{}", free_port());
+    let flags =
+        [format!("--endpoints={}", endpoints.join(",")), format!("--listen-addr={address}")];
+    let launch = Launch::new(&subject_etcd(), dir.path(), "gateway");
+    let launch = launch.args(&["gateway", "start", "--retry-delay=1s", &flags[0], &flags[1]]);
+    (Server::spawn(&launch), format!("http://{address}"))
+}
+
+#[tokio::test]
+async fn clientv3_applies_no_write_twice_while_leaders_stall_crash_and_stop() {
+    let program = Writer::build();
+    let mut cluster = Cluster::start(&subject_etcd(), 3, "at-most-once");
+    let (dir, endpoints) = (TempDir::new("at-most-once-proxies"), cluster.endpoints());
+    let proxy = Proxy::start(&subject_etcd(), &dir, &endpoints, &[]);
+    let (_gateway, gateway_url) = tcp_gateway(&dir, &endpoints);
+    let mut writer = Writer::start(&program, &[endpoints.join(","), proxy.url(), gateway_url]);
+    writer.run("settle");
+    writer.run("burst");
+
+    for _ in 0..3 {
+        writer.run("settle");
+        let leader = leader(&cluster).await;
+        cluster.server(leader).signal(Signal::STOP);
+        writer.run("burst");
+        cluster.server(leader).signal(Signal::CONT);
+    }
+    for signal in [Signal::KILL, Signal::TERM] {
+        writer.run("settle");
+        let leader = leader(&cluster).await;
+        writer.run_with("burst", || {
+            std::thread::sleep(HEAD_START);
+            cluster.server(leader).signal(signal);
+        });
+        cluster.server(leader).wait_exit(START_TIMEOUT).expect("the member exits");
+        cluster.kill(leader);
+        cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    }
+
+    writer.run("settle");
+    let counts: serde_json::Value = serde_json::from_str(&writer.run("check")).expect("JSON");
+    println!("{counts}");
+    assert!(counts["twice"] == 0 && counts["lost"] == 0, "{counts}");
+    assert!(counts["applied_after_error"] != 0, "no write had an unknown outcome: {counts}");
+}
+
+/// Makes an RPC with a 50 ms deadline, which the client itself does not enforce. Returns the
+/// response's header block.
+fn expire(url: &str, method: &str, message: &[u8]) -> String {
+    let mut head = Frame::call(1, &format!("/etcdserverpb.{method}"));
+    head.payload.extend(b"\0\x0cgrpc-timeout\x0650990u");
+    let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
+    let body = Frame::new(DATA, 1, &[&[0], &length[..], message].concat());
+    let request = [head.bytes(), Frame { flags: END_STREAM, ..body }.bytes()].concat();
+    let mut connection = RawConnection::open(url);
+    let sent = Instant::now();
+    connection.stream.write_all(&request).expect("the member is up");
+    loop {
+        let frame = connection.next(START_TIMEOUT).expect("a response").expect("a frame");
+        if frame.kind == HEADERS {
+            assert!(sent.elapsed() >= Duration::from_micros(50_990), "{method} expired early");
+            return String::from_utf8_lossy(&frame.payload).replace("%20", " ");
+        }
+    }
+}
+
+#[test]
+fn a_write_that_may_commit_never_expires_with_a_retryable_code() {
+    let mut cluster = Cluster::start(&subject_etcd(), 2, "expiry");
+    let url = cluster.endpoints().remove(0);
+    cluster.server(1).signal(Signal::STOP);
+    let (key, number) = (&b"\x0a\x01k"[..], &b"\x08\x3c"[..]);
+    for (method, message, error) in [
+        ("KV/Put", key, "request timed out"),
+        ("KV/DeleteRange", key, "request timed out"),
+        ("KV/Txn", &b"\x12\x05\x12\x03\x0a\x01k"[..], "request timed out"),
+        ("Lease/LeaseGrant", number, "request timed out"),
+        ("Auth/RoleAdd", key, "request timed out"),
+        ("KV/Range", key, "context deadline exceeded"),
+    ] {
+        let response = expire(&url, method, message);
+        assert!(response.contains(error), "{method}: {response:?}");
+    }
+}
