@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use quoin_log as log;
 use quoin_node::recover::data_of;
 use quoin_raft::Entry;
-use quoin_store::{Checkpoint, DEFAULT_MAX_LEARNERS, Store};
+use quoin_store::{Checkpoint, Store};
 use quoin_vfs::{FileSystem, OsFs};
 
 use crate::batch::Batch;
@@ -217,7 +217,7 @@ impl<'a> Replay<'a> {
         }
         // A checkpoint in another directory would refer to the segments here. It copies the
         // records only of a state that was loaded from a database.
-        let file = SnapshotFile::of_view(scratch, &store.view(), DEFAULT_MAX_LEARNERS)?;
+        let file = SnapshotFile::of_view(scratch, &store.view())?;
         drop(store);
         file.load().map_err(Error::Local)
     }

@@ -48,17 +48,15 @@ pub(crate) struct Manifest {
     /// The store of the v2 API as JSON; empty if the server does not hand it out.
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) v2_store: Bytes,
-    /// The one setting that applying entries depends on.
-    #[prost(uint64, tag = "5")]
-    max_learners: u64,
+    // Tag 5 is reserved: older manifests have a learner limit there.
 }
 
 impl SnapshotFile {
-    /// Writes the state of a member that allows so many learners.
+    /// Writes the state of a member.
     ///
     /// # Errors
     /// If the state cannot be read, or the file cannot be written.
-    pub fn of_view(scratch: &Scratch, view: &View, max_learners: usize) -> Result<Self, Error> {
+    pub fn of_view(scratch: &Scratch, view: &View) -> Result<Self, Error> {
         let (index, term) = view.applied();
         let point = Point { time: Timestamp::now(), index, revision: view.revision() };
         let export = DbExport::new(view.clone(), &view.conf()).map_err(Error::local)?;
@@ -68,7 +66,6 @@ impl SnapshotFile {
             term,
             digest: digest(view)?,
             v2_store: view.v2().to_json().into(),
-            max_learners: max_learners as u64,
         };
         let path = scratch.write(EXPORTED, export.map(|chunk| chunk.map_err(Error::local)))?;
         Ok(Self { path, point, manifest })
@@ -125,16 +122,15 @@ impl SnapshotFile {
 
     /// Returns the state, which reads its values from the file. The error says what is wrong.
     pub(crate) fn load(&self) -> Result<Store, String> {
-        let Manifest { term, v2_store, max_learners, .. } = &self.manifest;
+        let Manifest { term, v2_store, .. } = &self.manifest;
         let import = DbImport::read(&OsFs, &self.path).map_err(|error| error.to_string())?;
         let import = import.containing(self.point.index);
-        let mut store = if v2_store.is_empty() {
+        let store = if v2_store.is_empty() {
             import.into_loaded(*term).store
         } else {
             let beside = SnapFile { v2_store: v2_store.clone(), ..SnapFile::default() };
             import.into_loaded_with(*term, ClusterReplay::new(&beside)?).store
         };
-        store.set_max_learners(usize::try_from(*max_learners).unwrap_or(usize::MAX));
         let found = digest(&store.view()).map_err(|error| error.to_string())?;
         if found != self.manifest.digest || store.applied().0 != self.point.index {
             return Err("it differs from the state that was saved".to_owned());

@@ -120,7 +120,7 @@ impl Member<'_> {
 
     fn snapshot(&self) -> Point {
         let scratch = Scratch::create(&self.bucket.path("scratch")).unwrap();
-        let mut file = SnapshotFile::of_view(&scratch, &self.store.view(), 1).unwrap();
+        let mut file = SnapshotFile::of_view(&scratch, &self.store.view()).unwrap();
         file.point = self.at;
         file.upload(&self.bucket.repository, self.id).unwrap();
         self.at

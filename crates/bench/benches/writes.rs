@@ -155,7 +155,6 @@ fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::Options) -> (Node<Ids>
         snapshot_count: 10_000,
         memory_budget: 32 << 20,
         catchup_entries: 5000,
-        max_learners: 1,
         pre_vote: true,
         seed: 1,
         start_ms: 1,

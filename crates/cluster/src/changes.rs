@@ -6,6 +6,7 @@
 //!
 //! Not here: the forms of requests and responses, and what a change does to the store.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,7 +17,7 @@ use quoin_node::raft::NodeId;
 use quoin_node::{Failure, MemberChange};
 use quoin_peer::Transport;
 use quoin_runtime::{Input, Member, error_of};
-use quoin_store::{self as store, EntryReply, member_id};
+use quoin_store::{self as store, DEFAULT_MAX_LEARNERS, EntryReply, member_id};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::promotion;
@@ -28,6 +29,8 @@ const HEALTHY_SINCE: Duration = Duration::from_secs(5);
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
 /// The pause before the leader is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How often a member looks for deferred learners.
+const DEFERRED_POLL: Duration = Duration::from_millis(200);
 /// How often a leader looks for learners to promote.
 const AUTO_PROMOTE_PERIOD: Duration = Duration::from_secs(1);
 
@@ -59,6 +62,7 @@ pub struct MemberChanges {
     member: Arc<Member>,
     transport: Arc<Transport>,
     is_strict: bool,
+    max_learners: usize,
     election_timeout: Duration,
     /// How long the leader may be looked for.
     patience: Duration,
@@ -81,7 +85,8 @@ impl MemberChanges {
     ) -> Self {
         let election_timeout = Duration::from_millis(config.election_timeout as u64);
         let is_strict = config.strict_reconfig_check;
-        Self { member, transport, is_strict, election_timeout, patience }
+        let max_learners = usize::try_from(config.max_learners).unwrap_or(0);
+        Self { member, transport, is_strict, max_learners, election_timeout, patience }
     }
 
     /// Adds a member at these URLs, which has not started yet. Returns it, and all members.
@@ -99,8 +104,48 @@ impl MemberChanges {
             let safe = quorum::check_add(&self.voters(), is_learner);
             safe.inspect_err(|error| self.log_refusal(&ADD_REFUSED, id, *error))?;
         }
-        let members = self.propose(&MemberChange::Add(new.clone())).await?;
-        Ok((new, members))
+        if is_learner {
+            self.member.linearize().await?;
+            self.member.view().membership().validate_learner(&new, self.max_learners)?;
+        }
+        let change = if is_learner && self.max_learners > DEFAULT_MAX_LEARNERS {
+            MemberChange::AddCheckedLearner(new.clone())
+        } else {
+            MemberChange::Add(new.clone())
+        };
+        Ok((new, self.propose(&change).await?))
+    }
+
+    /// Admits the learners that etcd members accepted under a `--max-learners` above the default
+    /// and that apply deferred. etcd rejects the repeated addition as a duplicate. Never returns.
+    pub async fn admit_deferred_learners(self) {
+        // Each is judged once: a learner that was over the limit must not appear when a slot frees.
+        let mut judged = BTreeSet::new();
+        loop {
+            sleep(DEFERRED_POLL).await;
+            let deferred = self.member.view().membership().deferred_learners().to_vec();
+            judged.retain(|(id, _)| deferred.iter().any(|learner| learner.id == *id));
+            for learner in deferred {
+                let key = (learner.id, learner.name.is_empty());
+                if !judged.contains(&key) && self.admit(learner).await.is_ok() {
+                    judged.insert(key);
+                }
+            }
+        }
+    }
+
+    /// Adds a deferred learner if it qualifies. Returns an error if the caller should retry.
+    async fn admit(&self, learner: store::Member) -> Result<(), Error> {
+        // A learner that has published its name is running, so the cluster accepted it.
+        let limit = if learner.name.is_empty() { self.max_learners } else { usize::MAX };
+        if limit <= DEFAULT_MAX_LEARNERS {
+            return Ok(());
+        }
+        self.member.linearize().await?;
+        if self.member.view().membership().validate_learner(&learner, limit).is_ok() {
+            self.propose(&MemberChange::AddCheckedLearner(learner)).await?;
+        }
+        Ok(())
     }
 
     /// Removes a member for good. Returns those that stay.

@@ -13,6 +13,8 @@ use quoin_store::Member;
 pub enum MemberChange {
     /// A new member, which has not started yet.
     Add(Member),
+    /// A new learner that the proposer has checked against a limit above the default.
+    AddCheckedLearner(Member),
     /// The member with this ID leaves for good.
     Remove(u64),
     /// A member can be reached elsewhere.
@@ -32,7 +34,9 @@ impl MemberChange {
     pub fn promotes(&self) -> Option<NodeId> {
         match self {
             Self::Promote(id) => Some(NodeId(*id)),
-            Self::Add(_) | Self::Remove(_) | Self::Update { .. } => None,
+            Self::Add(_) | Self::AddCheckedLearner(_) | Self::Remove(_) | Self::Update { .. } => {
+                None
+            }
         }
     }
 
@@ -47,6 +51,11 @@ impl MemberChange {
             Self::Add(member) => {
                 (ConfChangeType::ConfChangeAddNode, member.id, member.to_json(None))
             }
+            Self::AddCheckedLearner(member) => (
+                ConfChangeType::ConfChangeAddLearnerNode,
+                member.id,
+                member.to_json_limit_checked(),
+            ),
             Self::Remove(id) => (ConfChangeType::ConfChangeRemoveNode, *id, String::new()),
             Self::Update { id, peer_urls } => {
                 let member = Member { peer_urls: peer_urls.clone(), ..named(*id) };

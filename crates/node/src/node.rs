@@ -89,7 +89,6 @@ impl<C: Clients> Node<C> {
     #[must_use]
     pub fn new(options: Options, raft: Raft, mut store: Store) -> Self {
         store.set_memory_budget(options.memory_budget);
-        store.set_max_learners(options.max_learners);
         let clock =
             Clock::new(options.tick_ms, options.min_lease_ttl_s(), options.lease_checkpoint_ticks);
         // No other life of any member begins its rounds of reads with this ID, so a late

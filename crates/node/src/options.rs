@@ -27,9 +27,6 @@ pub struct Options {
     pub memory_budget: usize,
     /// Applied entries kept in memory for followers.
     pub catchup_entries: u64,
-    /// Learners that the cluster may have. It decides what is applied, so all members must have the
-    /// same.
-    pub max_learners: usize,
     /// True to ask the others before campaigning.
     pub pre_vote: bool,
     /// Seed of everything random here.

@@ -216,7 +216,7 @@ pub fn recover_with<C: Clients>(
         return Err(RecoverError::Condemned { path, reason });
     }
     // Before the log is opened: what an etcd left must fit to its log as etcd left it.
-    let imported = import::import(fs, dir, options.max_learners)?;
+    let imported = import::import(fs, dir)?;
     let has_run = Wal::exists(fs.as_ref(), &dir.wal())?;
     if !has_run {
         // A disk that is not mounted looks like a new member. One that began again could vote a

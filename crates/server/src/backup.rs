@@ -21,7 +21,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Prepared {
     repository: Repository,
     settings: Settings,
-    max_learners: usize,
 }
 
 impl Prepared {
@@ -44,19 +43,17 @@ impl Prepared {
         Ok(Some(Self {
             repository: Repository::open(&config.backup_to, &config.backup_key_file)?,
             settings: settings.checked()?,
-            max_learners: usize::try_from(config.max_learners).unwrap_or(0),
         }))
     }
 
     pub(crate) fn start(self, member: &Arc<Member>) -> Result<Shipper, Error> {
-        let source = OwnMember { member: Arc::clone(member), max_learners: self.max_learners };
+        let source = OwnMember { member: Arc::clone(member) };
         Shipper::start(self.repository, Box::new(source), self.settings)
     }
 }
 
 struct OwnMember {
     member: Arc<Member>,
-    max_learners: usize,
 }
 
 impl OwnMember {
@@ -92,6 +89,6 @@ impl Source for OwnMember {
     }
 
     fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
-        SnapshotFile::of_view(scratch, &self.member.view(), self.max_learners)
+        SnapshotFile::of_view(scratch, &self.member.view())
     }
 }

@@ -155,7 +155,6 @@ fn recover_member(
         snapshot_count: config.snapshot_count,
         memory_budget: config.memory_budget_bytes,
         catchup_entries: config.snapshot_catchup_entries,
-        max_learners: usize::try_from(config.max_learners).unwrap_or(0),
         pre_vote: config.pre_vote,
         seed: now_ms(),
         start_ms: now_ms(),
@@ -499,6 +498,7 @@ impl Running {
         let period = config.downgrade_check_time.std();
         let mut tasks = vec![
             vital::spawn(publish::cluster_version(Arc::clone(peer_versions))),
+            vital::spawn(self.changes.clone().admit_deferred_learners()),
             vital::spawn(downgrade::watch(Arc::clone(peer_versions), period)),
             vital::spawn(rebuilding::watch(Arc::clone(&self.peers), comparison.dialer.clone())),
         ];

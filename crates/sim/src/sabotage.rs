@@ -43,8 +43,6 @@ sabotages! {
     PhantomRenewal,
     /// Responses to watchers get lost.
     LostEvents,
-    /// Members allow different numbers of learners, which decides what apply accepts.
-    LearnerLimits,
     /// A vote leaves before it is durable (robustmq 2039).
     VoteBeforeSync,
     /// A vote goes to a candidate whose log lacks entries (openraft 1220).
@@ -111,7 +109,6 @@ impl Sabotage {
                 network.late = network.late.max(100);
                 faults.crash = Some(SECOND);
             }
-            Self::LearnerLimits => faults.learner = Some(2 * SECOND),
             Self::DuplicateProposal => network.twice = network.twice.max(100),
             Self::VoteForStaleLog | Self::UncheckedAppend | Self::UnclampedCommit => {
                 faults.partition = Some(2 * SECOND);

@@ -68,6 +68,8 @@ const BUCKETS: [&str; 10] =
 const AUTH_ENABLED: &[u8] = b"authEnabled";
 const AUTH_REVISION: &[u8] = b"authRevision";
 const CLUSTER_VERSION: &[u8] = b"clusterVersion";
+/// Written only if there are deferred learners. etcd ignores the row.
+const DEFERRED_LEARNERS: &[u8] = b"deferredLearners";
 const DOWNGRADE: &[u8] = b"downgrade";
 const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 const TERM: &[u8] = b"term";

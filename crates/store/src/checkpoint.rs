@@ -25,7 +25,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 8 | `QUOINCKP` |
-//! | 4 | version of the format: 5 for a whole state, 6 for an index |
+//! | 4 | version of the format: 7 for a whole state, 8 for an index |
 //! | 8 + 8 | index and term of the last entry applied |
 //! | list, list | IDs of the voters and of the learners, 8 bytes each |
 //! | 8 + 8 | newest revision, compacted revision (-1: never) |
@@ -33,6 +33,7 @@
 //! | list | IDs that were removed, 8 bytes each |
 //! | 1 [+ 24] | 1 and the cluster version (3 x 8), or 0 |
 //! | 1 [+ text] | 1 and the target version of a downgrade, or 0 |
+//! | list | deferred learners, each as a member |
 //! | list | alarms: kind 4, member 8 |
 //! | 1 + 8 | 1 if requests need a user, or 0; revision of users and roles |
 //! | list, list | users and roles, each as in etcd's database |
@@ -45,7 +46,7 @@
 //! A node of the v2 store is its path, in events 1 for a directory or 0, 1 and its value or 0, 1
 //! and the end of its time (8, nanoseconds since the epoch) or 0, modified index 8, created index
 //! 8. Versions 1 and 2 have nothing of the v2 store: what it shows of the members is made from
-//! those. Versions 1 to 4 have no users and roles.
+//! those. Versions 1 to 4 have no users and roles, and 1 to 6 no deferred learners.
 //!
 //! A list is its length in 4 bytes and its elements; text and bytes are a length in 4 bytes and
 //! the bytes. Then, in a whole state:

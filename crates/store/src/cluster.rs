@@ -123,13 +123,10 @@ impl Cluster {
 
     /// Publishes what a member says of itself. A member that is gone is passed over.
     pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
-        // A member can be removed between the proposal of its name and this entry. Showing it would
-        // bring back a directory that all others have removed.
-        if self.membership.member(id).is_none() {
-            return;
-        }
         let membership = Arc::make_mut(&mut self.membership);
         membership.set_attributes(id, name, client_urls);
+        // A member can be removed between the proposal of its name and this entry. Showing it would
+        // bring back a directory that all others have removed.
         if let Some(member) = membership.member(id) {
             paths::show_attributes(&mut self.v2, member);
         }
@@ -145,13 +142,15 @@ impl Cluster {
     pub(crate) fn apply_conf_change(
         &mut self,
         change: &ConfChange,
-        max_learners: usize,
     ) -> Result<Result<(), Error>, BadChange> {
         let read = Change::read(change)?;
         let membership = Arc::make_mut(&mut self.membership);
+        if let Some(learner) = membership.admit_deferred(&read) {
+            paths::show_new_member(&mut self.v2, learner);
+        }
         // The membership decides. A change that it refuses must leave the v2 store alone, because
         // every change there takes an index that clients see.
-        if let Err(refused) = membership.apply(&read, max_learners) {
+        if let Err(refused) = membership.apply(&read) {
             return Ok(Err(refused));
         }
         match read {
@@ -172,8 +171,7 @@ impl Cluster {
         let version = self.membership.version();
         let downgrade = self.membership.downgrade().clone();
         let members = members.into_iter().map(|member| (member.id, member)).collect();
-        let removed = Membership::default().removed;
-        let membership = Membership { members, removed, version, downgrade };
+        let membership = Membership { members, version, downgrade, ..Membership::default() };
         // The v2 store counts what etcd's tool writes for a restored member, and nothing else: the
         // two may be members of one cluster.
         let mut v2 = V2Store::new();

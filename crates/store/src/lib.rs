@@ -58,14 +58,12 @@ pub use file_error::CheckpointError;
 pub use kv::{Bound, ChosenRange, RangeRead};
 pub use lease::{Lease, LeaseChange, MAX_LEASE_TTL_S};
 pub use membership::{
-    BadChange, ClusterVersion, ConfState, Downgrade, Member, Membership, cluster_id, member_id,
+    BadChange, ClusterVersion, ConfState, DEFAULT_MAX_LEARNERS, Downgrade, Member, Membership,
+    cluster_id, member_id,
 };
 pub use revision::Revision;
 pub use state_hash::{STATE_HASH_VERSION, STATE_POINT_EVERY, StatePoint};
-pub use store::{
-    Applied, DEFAULT_MAX_LEARNERS, Effect, EntryData, EntryReply, Fatal, PendingReply, SegmentUse,
-    Store,
-};
+pub use store::{Applied, Effect, EntryData, EntryReply, Fatal, PendingReply, SegmentUse, Store};
 pub use tally::{RequestKind, Tally};
 pub use v2::{
     V2Action, V2Delivery, V2Error, V2ErrorCode, V2Event, V2Listing, V2Node, V2Notice, V2Outcome,

@@ -18,11 +18,13 @@ use quoin_api::raftpb::{ConfChange, ConfChangeType};
 
 mod identity;
 mod json;
+mod learners;
 #[cfg(test)]
 mod tests;
 
 pub use identity::{cluster_id, member_id};
 pub(crate) use json::{read_attributes, read_member};
+pub use learners::DEFAULT_MAX_LEARNERS;
 
 /// One member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,6 +66,8 @@ pub struct Membership {
     pub(crate) removed: BTreeSet<u64>,
     pub(crate) version: Option<ClusterVersion>,
     pub(crate) downgrade: Downgrade,
+    /// See [`learners`].
+    pub(crate) deferred: Vec<Member>,
 }
 
 /// Who votes and who learns, at the entry that a checkpoint contains.
@@ -134,24 +138,27 @@ impl Membership {
         &self.downgrade
     }
 
-    /// Whether a change of members may be made now. The proposer asks before it proposes, and
-    /// apply asks again.
-    pub fn validate(&self, change: &ConfChange, max_learners: usize) -> Result<(), Error> {
-        match Change::read(change) {
-            Ok(read) => self.check(&read, max_learners),
-            // The server wrote the change itself, so only the URLs that a client gave can be wrong
-            // in it.
-            Err(_) => Err(Error::MemberBadUrls),
-        }
+    /// Checks a new learner before it is proposed, under the proposer's own limit.
+    pub fn validate_learner(&self, learner: &Member, max_learners: usize) -> Result<(), Error> {
+        self.check(&Change::Add { member: learner.clone(), is_limited: false })?;
+        // etcd 3.4 has no setting and rejects every learner beyond the default.
+        let has_setting = self.version.is_none_or(|it| (it.major, it.minor) >= (3, 5));
+        let limit = if has_setting { max_learners } else { max_learners.min(DEFAULT_MAX_LEARNERS) };
+        if self.learners() < limit { Ok(()) } else { Err(Error::TooManyLearners) }
     }
 
     /// Applies a change of members; the error says why it was refused.
-    pub(crate) fn apply(&mut self, change: &Change, max_learners: usize) -> Result<(), Error> {
+    pub(crate) fn apply(&mut self, change: &Change) -> Result<(), Error> {
         // Checked again although the proposer did: a change that was committed in between may have
-        // taken the ID, a URL or the last place for a learner.
-        self.check(change, max_learners)?;
+        // taken the ID or a URL.
+        self.check(change)?;
         match change {
-            Change::Add { member, .. } => {
+            Change::Add { member, is_limited } => {
+                if *is_limited && self.learners() >= DEFAULT_MAX_LEARNERS {
+                    self.defer(member);
+                    return Err(Error::TooManyLearners);
+                }
+                self.deferred.retain(|learner| learner.id != member.id);
                 self.members.insert(member.id, member.clone());
             }
             Change::Promote { id } => {
@@ -178,10 +185,12 @@ impl Membership {
     pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             (member.name, member.client_urls) = (name, client_urls);
+        } else if let Some(learner) = self.deferred_mut(id) {
+            (learner.name, learner.client_urls) = (name, client_urls);
         }
     }
 
-    fn check(&self, change: &Change, max_learners: usize) -> Result<(), Error> {
+    fn check(&self, change: &Change) -> Result<(), Error> {
         // Before all else, as in etcd: an ID that was removed cannot be added again either.
         if self.is_removed(change.id()) {
             return Err(Error::MemberNotFound);
@@ -189,16 +198,7 @@ impl Membership {
         let current = self.member(change.id());
         match change {
             Change::Add { .. } if current.is_some() => Err(Error::MemberExists),
-            Change::Add { member, as_learner } => {
-                self.check_peer_urls(member.id, &member.peer_urls)?;
-                // etcd limits learners only where both the kind of the change and the member say
-                // that it is one. All members have to count by the same rule.
-                let learners = self.members().filter(|member| member.is_learner).count();
-                if member.is_learner && *as_learner && learners >= max_learners {
-                    return Err(Error::TooManyLearners);
-                }
-                Ok(())
-            }
+            Change::Add { member, .. } => self.check_peer_urls(member.id, &member.peer_urls),
             Change::Promote { .. } => match current {
                 Some(member) if member.is_learner => Ok(()),
                 Some(_) => Err(Error::MemberNotLearner),
@@ -221,10 +221,21 @@ impl Membership {
 
 /// A change of members as it was read from the log.
 pub(crate) enum Change {
-    Add { member: Member, as_learner: bool },
-    Promote { id: u64 },
-    Remove { id: u64 },
-    Update { id: u64, peer_urls: Vec<String> },
+    /// `is_limited` is true for a learner whose entry has no mark; see [`learners`].
+    Add {
+        member: Member,
+        is_limited: bool,
+    },
+    Promote {
+        id: u64,
+    },
+    Remove {
+        id: u64,
+    },
+    Update {
+        id: u64,
+        peer_urls: Vec<String>,
+    },
 }
 
 impl Change {
@@ -248,7 +259,13 @@ impl Change {
                     // etcd promotes by adding a voter with a mark. Such a change describes no URLs,
                     // so it must not replace the member.
                     (_, true) => Self::Promote { id },
-                    (member, false) => Self::Add { member, as_learner },
+                    (member, false) => {
+                        // etcd limits learners only where both the kind of the change and the
+                        // member say that it is one.
+                        let is_learner = as_learner && member.is_learner;
+                        let is_limited = is_learner && !json::is_limit_checked(&change.context);
+                        Self::Add { member, is_limited }
+                    }
                 })
             }
             ConfChangeType::ConfChangeRemoveNode => Ok(Self::Remove { id }),
@@ -271,7 +288,13 @@ impl Member {
     /// The member as JSON, as it stands in a change that adds or updates it. A change that adds
     /// also says whether it only promotes a learner.
     pub fn to_json(&self, is_promote: Option<bool>) -> String {
-        json::write_member(self, is_promote)
+        json::write_member(self, is_promote, false)
+    }
+
+    /// The JSON of a new learner that the proposer has checked against its learner limit. etcd
+    /// ignores the additional field.
+    pub fn to_json_limit_checked(&self) -> String {
+        json::write_member(self, None, true)
     }
 }
 

@@ -37,9 +37,6 @@ mod tests;
 
 pub use pending::{Effect, PendingReply};
 
-/// Learners that a cluster may have unless it is set otherwise.
-pub const DEFAULT_MAX_LEARNERS: usize = 1;
-
 /// Keys that each entry looks at for garbage, and records of it that it drops, so that garbage
 /// shrinks also in a store that is never idle.
 const COLLECT_PER_ENTRY: usize = 4;
@@ -58,7 +55,6 @@ pub struct Store {
     pub(crate) applied: (u64, u64),
     /// Tells this store from another one that takes its place.
     pub(crate) lineage: Arc<()>,
-    max_learners: usize,
     /// The states right before the last compactions, until they are taken.
     pre_compaction_views: Vec<View>,
     /// What the last compaction leaves behind, until it is taken.
@@ -212,7 +208,6 @@ impl Store {
             cluster: Cluster::default(),
             applied: (0, 0),
             lineage: Arc::default(),
-            max_learners: DEFAULT_MAX_LEARNERS,
             compaction: None,
             auth_changes: Vec::new(),
             pre_compaction_views: Vec::new(),
@@ -232,12 +227,6 @@ impl Store {
     ) -> Self {
         let (applied, alarms, auth) = ((index, term), Arc::new(alarms), Arc::new(auth));
         Self { kv, leases, alarms, auth, cluster, applied, ..Self::new() }
-    }
-
-    /// Sets how many learners the cluster may have. It decides what apply accepts, so all members
-    /// must set the same, as they must in etcd.
-    pub fn set_max_learners(&mut self, max_learners: usize) {
-        self.max_learners = max_learners;
     }
 
     /// Index and term of the last entry applied.

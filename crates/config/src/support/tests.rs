@@ -181,7 +181,7 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     ),
     ("logger", "tests/tests/log.rs", "the_old_log_tells_of_a_lost_member"),
     ("max-concurrent-streams", "tests/tests/settings.rs", "streams_of_a_connection_are_limited"),
-    ("max-learners", "crates/node/src/recover/tests.rs", "max_learners"),
+    ("max-learners", "tests/tests/learners.rs", "a_restart_without_the_flag_keeps_all_voters"),
     ("max-request-bytes", "tests/tests/settings.rs", "requests_are_limited"),
     ("max-txn-ops", "tests/tests/settings.rs", "requests_are_limited"),
     ("max-wals", "tests/tests/settings.rs", "files_of_the_log_stay_if_all_shall"),

@@ -127,7 +127,6 @@ impl<C: Clients> Node<C> {
         self.senders.clear();
         self.store = store;
         self.store.set_memory_budget(self.options.memory_budget);
-        self.store.set_max_learners(self.options.max_learners);
         self.retention.clear();
         self.checkpoints.installed(meta.index);
         turn.log.adopt = Some(received_id(&meta));

@@ -16,7 +16,6 @@ use crate::check::shadow::Shadow;
 use crate::check::{Checked, Violation};
 use crate::coverage::Mark;
 use crate::member::{Flaws, Input, Member, Process, Requests};
-use crate::model::LEARNERS_MAX;
 use crate::plan::{DiskPlan, Limits, Settings};
 use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
@@ -505,9 +504,6 @@ impl Simulation {
             segment_bytes,
             fill_bytes,
         } = self.settings(member);
-        // As in etcd, this one decides what apply accepts: members that differ here must be found
-        // out.
-        let differs = self.plan.sabotage == Some(Sabotage::LearnerLimits) && member == 0;
         let options = Options {
             id: self.members[member].id,
             election_ticks,
@@ -520,7 +516,6 @@ impl Simulation {
             snapshot_count,
             memory_budget,
             catchup_entries,
-            max_learners: if differs { LEARNERS_MAX + 1 } else { LEARNERS_MAX },
             pre_vote,
             seed: self.rng.seed(),
             start_ms: self.clock_ms(member),

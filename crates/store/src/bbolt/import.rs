@@ -14,8 +14,8 @@ use super::replay::ClusterReplay;
 use super::rows::{ConfStateRow, DowngradeRow};
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
-    CONF_STATE, CONSISTENT_INDEX, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE, MEMBERS,
-    MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, TERM, is_of_old_cluster,
+    CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
+    MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, TERM, is_of_old_cluster,
 };
 use crate::alarm::Alarms;
 use crate::auth::Auth;
@@ -376,6 +376,16 @@ impl<'a> Source<'a> {
             membership.removed.insert(id);
         }
         membership.version = self.version(CLUSTER, CLUSTER_VERSION)?;
+        if let Some(lines) = self.value(CLUSTER, DEFERRED_LEARNERS)? {
+            for line in lines.split(|byte| *byte == b'\n') {
+                let (learner, _) =
+                    read_member(line).map_err(|_| self.bad(CLUSTER, "not a learner"))?;
+                // etcd does not update the row, so it can name a learner that was admitted since.
+                if membership.member(learner.id).is_none() && !membership.is_removed(learner.id) {
+                    membership.deferred.push(learner);
+                }
+            }
+        }
         if let Some(value) = self.value(CLUSTER, DOWNGRADE)? {
             // After a downgrade was cancelled, the row stays and says that it is not enabled.
             let row: DowngradeRow = serde_json::from_slice(&value)

@@ -38,30 +38,20 @@ impl ClusterReplay {
     }
 
     /// Applies what an entry does to the members and to the v2 store.
-    pub fn apply(
-        &mut self,
-        index: u64,
-        entry: EntryData<'_>,
-        max_learners: usize,
-    ) -> Result<(), Fatal> {
+    pub fn apply(&mut self, index: u64, entry: EntryData<'_>) -> Result<(), Fatal> {
         match entry {
             EntryData::Normal(entry) if entry.is_empty() => Ok(()),
             EntryData::Normal(entry) => Store::apply_to_cluster(&mut self.cluster, index, entry),
-            EntryData::ConfChange(entry) => self.apply_conf_change(index, entry, max_learners),
+            EntryData::ConfChange(entry) => self.apply_conf_change(index, entry),
         }
     }
 
-    fn apply_conf_change(
-        &mut self,
-        index: u64,
-        entry: &Bytes,
-        max_learners: usize,
-    ) -> Result<(), Fatal> {
+    fn apply_conf_change(&mut self, index: u64, entry: &Bytes) -> Result<(), Fatal> {
         // An entry that cannot be read may have changed the members elsewhere, so this ends the
         // start.
         let change = ConfChange::decode(entry.clone())
             .map_err(|error| Fatal::Undecodable { index, reason: error.to_string() })?;
-        let outcome = self.cluster.apply_conf_change(&change, max_learners);
+        let outcome = self.cluster.apply_conf_change(&change);
         // A change that was refused then is refused now.
         outcome.map(drop).map_err(|reason| Fatal::ConfChange { index, reason })
     }

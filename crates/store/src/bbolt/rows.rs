@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
-    CONF_STATE, CONSISTENT_INDEX, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE, MEMBERS,
-    MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, STORAGE_VERSION_SINCE, TERM,
-    is_of_old_cluster,
+    CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
+    MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, STORAGE_VERSION_SINCE,
+    TERM, is_of_old_cluster,
 };
 use crate::lease::Lease;
 use crate::membership::ConfState;
@@ -128,6 +128,10 @@ impl Rows {
         rows.extend(auth.users().map(|user| row(AUTH_USERS, &user.name, user.encode_to_vec())));
         if let Some(version) = membership.version() {
             rows.push(row(CLUSTER, CLUSTER_VERSION, version.to_string()));
+        }
+        if !membership.deferred.is_empty() {
+            let lines: Vec<_> = membership.deferred.iter().map(|it| it.to_json(None)).collect();
+            rows.push(row(CLUSTER, DEFERRED_LEARNERS, lines.join("\n")));
         }
         if let Some(target) = &membership.downgrade().target_version {
             let downgrade = DowngradeRow { target_version: target.clone(), enabled: true };

@@ -7,7 +7,7 @@ use quoin_api::etcdserverpb::AlarmMember;
 use quoin_vfs::FileSystem;
 
 use super::blocks::Content;
-use super::format::{AUTH_SINCE, DELETE, END, INDEX, LEASE, MAGIC, PUT, V2_SINCE};
+use super::format::{AUTH_SINCE, DEFERRED_SINCE, DELETE, END, INDEX, LEASE, MAGIC, PUT, V2_SINCE};
 use super::{auth, decode_rows, v2};
 use crate::alarm::Alarms;
 use crate::auth::Auth;
@@ -97,7 +97,10 @@ fn head(content: &mut Content) -> Result<(Loaded, u32), CheckpointError> {
     if revision < FIRST_REVISION || !(NEVER_COMPACTED..=revision).contains(&compacted) {
         return Err(content.damaged("revisions that cannot be"));
     }
-    let membership = membership(content)?;
+    let mut membership = membership(content)?;
+    if version >= DEFERRED_SINCE {
+        membership.deferred = content.list(member)?;
+    }
     let mut alarms = Alarms::default();
     for alarm in content.list(alarm)? {
         alarms.raise(alarm);

@@ -10,6 +10,7 @@ use super::state::Checkpoint;
 use super::v2::V2Rows;
 use crate::file_error::CheckpointError;
 use crate::lease::Leases;
+use crate::membership::Member;
 use crate::revision::Revision;
 
 /// The bytes of a whole state, in pieces of at most 64 KiB and a few bytes. The state stays in
@@ -132,13 +133,7 @@ pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, version: u32
     out.put_i64_le(view.revision);
     out.put_i64_le(view.compacted);
     let members: Vec<_> = view.membership.members().collect();
-    put_list(out, &members, |out, member| {
-        out.put_u64_le(member.id);
-        out.put_u8(u8::from(member.is_learner));
-        put_bytes(out, member.name.as_bytes());
-        put_list(out, &member.peer_urls, |out, url| put_bytes(out, url.as_bytes()));
-        put_list(out, &member.client_urls, |out, url| put_bytes(out, url.as_bytes()));
-    });
+    put_list(out, &members, |out, member| put_member(out, member));
     let removed: Vec<_> = view.membership.removed().collect();
     put_list(out, &removed, |out, id| out.put_u64_le(*id));
     out.put_u8(u8::from(view.membership.version.is_some()));
@@ -151,11 +146,20 @@ pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, version: u32
     if let Some(target) = &view.membership.downgrade.target_version {
         put_bytes(out, target.as_bytes());
     }
+    put_list(out, &view.membership.deferred, put_member);
     put_list(out, &view.alarms.of_kind(0), |out, alarm| {
         out.put_i32_le(alarm.alarm);
         out.put_u64_le(alarm.member_id);
     });
     auth::put(out, &view.auth);
+}
+
+fn put_member(out: &mut BytesMut, member: &Member) {
+    out.put_u64_le(member.id);
+    out.put_u8(u8::from(member.is_learner));
+    put_bytes(out, member.name.as_bytes());
+    put_list(out, &member.peer_urls, |out, url| put_bytes(out, url.as_bytes()));
+    put_list(out, &member.client_urls, |out, url| put_bytes(out, url.as_bytes()));
 }
 
 /// Appends leases from an ID on. If that makes a block, the ID to continue from is returned.

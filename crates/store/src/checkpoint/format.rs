@@ -5,13 +5,15 @@ use bytes::{BufMut, BytesMut};
 
 pub(super) const MAGIC: &[u8; 8] = b"QUOINCKP";
 /// The version of a whole state. All of these are odd.
-pub(super) const WHOLE: u32 = 5;
+pub(super) const WHOLE: u32 = 7;
 /// The version of an index, which is one more.
-pub(super) const INDEX: u32 = 6;
+pub(super) const INDEX: u32 = 8;
 /// The first version with a v2 store. Earlier ones are still read.
 pub(super) const V2_SINCE: u32 = 3;
 /// The first version with users and roles.
 pub(super) const AUTH_SINCE: u32 = 5;
+/// The first version with deferred learners.
+pub(super) const DEFERRED_SINCE: u32 = 7;
 /// The longest payload of a block.
 pub(super) const BLOCK_BYTES: usize = 64 * 1024;
 /// The length and the checksum before a payload.

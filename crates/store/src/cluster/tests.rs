@@ -17,7 +17,7 @@ fn change(kind: ConfChangeType, id: u64, member: Option<&Member>) -> ConfChange 
 
 fn add(cluster: &mut Cluster, member: &Member) {
     let change = change(ConfChangeType::ConfChangeAddNode, member.id, Some(member));
-    assert_eq!(cluster.apply_conf_change(&change, 1), Ok(Ok(())));
+    assert_eq!(cluster.apply_conf_change(&change), Ok(Ok(())));
 }
 
 fn version(minor: u64) -> ClusterVersion {
@@ -48,7 +48,7 @@ fn the_tree_shows_the_members() {
     cluster.set_version(version(4));
     let changed = Member { peer_urls: vec!["http://other:1".to_owned()], ..member(11) };
     let update = change(ConfChangeType::ConfChangeUpdateNode, 11, Some(&changed));
-    assert_eq!(cluster.apply_conf_change(&update, 1), Ok(Ok(())));
+    assert_eq!(cluster.apply_conf_change(&update), Ok(Ok(())));
     assert_eq!(
         shown(&cluster),
         [
@@ -61,10 +61,10 @@ fn the_tree_shows_the_members() {
     // A refused change takes no index; etcd counts the others like this.
     assert_eq!(cluster.v2().index(), 5);
     let refused = change(ConfChangeType::ConfChangeRemoveNode, 12, None);
-    assert!(cluster.apply_conf_change(&refused, 1).unwrap().is_err());
+    assert!(cluster.apply_conf_change(&refused).unwrap().is_err());
     assert_eq!(cluster.v2().index(), 5);
     let remove = change(ConfChangeType::ConfChangeRemoveNode, 11, None);
-    assert_eq!(cluster.apply_conf_change(&remove, 1), Ok(Ok(())));
+    assert_eq!(cluster.apply_conf_change(&remove), Ok(Ok(())));
     assert_eq!(cluster.v2().index(), 7);
     assert_eq!(shown(&cluster)[2..], ["/0/removed_members/b=", "/0/version=3.4.0"]);
 

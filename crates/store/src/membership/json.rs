@@ -23,6 +23,8 @@ struct Row {
     client_urls: Vec<String>,
     #[serde(rename = "isPromote", skip_serializing_if = "Option::is_none")]
     is_promote: Option<bool>,
+    #[serde(rename = "limitChecked", skip_serializing_if = "is_false")]
+    limit_checked: bool,
 }
 
 /// What a member publishes of itself in the old form.
@@ -39,19 +41,28 @@ struct Attributes {
 pub(crate) fn read_member(json: &[u8]) -> Result<(Member, bool), BadChange> {
     let row: Row =
         serde_json::from_slice(json).map_err(|error| BadChange::Context(error.to_string()))?;
-    let Row { id, peer_urls, is_learner, name, client_urls, is_promote } = row;
+    let Row { id, peer_urls, is_learner, name, client_urls, is_promote, .. } = row;
     // `null` is the empty list to Go.
     let peer_urls = peer_urls.unwrap_or_default();
     let member = Member { id, peer_urls, is_learner, name, client_urls };
     Ok((member, is_promote.unwrap_or(false)))
 }
 
+/// Returns true if the proposer marked a new learner as within its limit.
+pub(super) fn is_limit_checked(json: &[u8]) -> bool {
+    serde_json::from_slice::<Row>(json).is_ok_and(|row| row.limit_checked)
+}
+
 /// Writes a member.
-pub(super) fn write_member(member: &Member, is_promote: Option<bool>) -> String {
+pub(super) fn write_member(
+    member: &Member,
+    is_promote: Option<bool>,
+    limit_checked: bool,
+) -> String {
     let Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
     // Go writes `null` for a list that was never set, as in the change that promotes a learner.
     let peer_urls = Some(peer_urls).filter(|urls| !urls.is_empty());
-    let row = Row { id, peer_urls, is_learner, name, client_urls, is_promote };
+    let row = Row { id, peer_urls, is_learner, name, client_urls, is_promote, limit_checked };
     serde_json::to_string(&row).expect("a member has only strings, numbers and lists")
 }
 

@@ -10,7 +10,9 @@ const REMOVE: ConfChangeType = ConfChangeType::ConfChangeRemoveNode;
 const UPDATE: ConfChangeType = ConfChangeType::ConfChangeUpdateNode;
 
 fn apply(membership: &mut Membership, change: &ConfChange) -> Result<Result<(), Error>, BadChange> {
-    Ok(membership.apply(&Change::read(change)?, 1))
+    let change = Change::read(change)?;
+    membership.admit_deferred(&change);
+    Ok(membership.apply(&change))
 }
 
 fn member(id: u64, url: &str) -> Member {
@@ -53,8 +55,8 @@ fn grown(changes: &[ConfChange]) -> Membership {
 
 fn check_refused(membership: &Membership, change: &ConfChange, expected: Error) {
     let mut after = membership.clone();
-    assert_eq!(after.validate(change, 1), Err(expected));
     assert_eq!(apply(&mut after, change), Ok(Err(expected)));
+    after.deferred.clear();
     assert_eq!(after, *membership, "a refused change changes nothing");
 }
 
@@ -149,8 +151,39 @@ fn what_is_refused() {
     refused(remove(9), Error::MemberNotFound);
     refused(update(&member(9, "http://d:1")), Error::MemberNotFound);
     refused(update(&member(1, "http://b:1")), Error::PeerUrlExists);
-    assert_eq!(membership.validate(&update(&member(1, "http://a:1")), 1), Ok(()));
-    assert_eq!(membership.validate(&add(&learner(4, "http://d:1")), 2), Ok(()));
+    assert_eq!(apply(&mut membership.clone(), &update(&member(1, "http://a:1"))), Ok(Ok(())));
+}
+
+#[test]
+fn the_proposer_checks_its_own_learner_limit() {
+    let mut membership = grown(&[add(&member(1, "http://a:1")), add(&learner(2, "http://b:1"))]);
+    let new = learner(3, "http://c:1");
+    assert_eq!(membership.validate_learner(&new, 1), Err(Error::TooManyLearners));
+    assert_eq!(membership.validate_learner(&new, 2), Ok(()));
+    let same_url = learner(3, "http://b:1");
+    assert_eq!(membership.validate_learner(&same_url, 2), Err(Error::PeerUrlExists));
+    membership.version = "3.4.0".parse().ok();
+    assert_eq!(membership.validate_learner(&new, 2), Err(Error::TooManyLearners));
+}
+
+/// An etcd member proposes a second learner. The entry does not say whether etcd accepts it.
+#[test]
+fn a_deferred_learner_is_admitted_by_a_later_entry() {
+    let mut deferred = grown(&[add(&member(1, "http://a:1")), add(&learner(2, "http://b:1"))]);
+    let new = learner(3, "http://c:1");
+    assert_eq!(apply(&mut deferred, &add(&new)), Ok(Err(Error::TooManyLearners)));
+    assert_eq!((deferred.member(3), deferred.deferred_learners()), (None, &[new.clone()][..]));
+    let after = |change: &ConfChange| {
+        let mut membership = deferred.clone();
+        assert_eq!(apply(&mut membership, change), Ok(Ok(())));
+        membership
+    };
+    let checked = after(&change(ADD_LEARNER, 3, new.to_json_limit_checked()));
+    assert_eq!((checked.member(3), checked.deferred_learners()), (Some(&new), &[][..]));
+    assert_eq!(after(&promote(3)).conf().voters, [1, 3]);
+    assert!(after(&remove(3)).is_removed(3));
+    // If etcd rejected it, its URL is free.
+    assert_eq!(after(&add(&member(4, "http://c:1"))).conf().voters, [1, 4]);
 }
 
 #[test]

@@ -401,7 +401,7 @@ impl Store {
     ) -> Result<Applied, Fatal> {
         let mut change = ConfChange::decode(entry.clone())
             .map_err(|error| Fatal::Undecodable { index, reason: error.to_string() })?;
-        let outcome = self.cluster.apply_conf_change(&change, self.max_learners);
+        let outcome = self.cluster.apply_conf_change(&change);
         let refused = outcome.map_err(|reason| Fatal::ConfChange { index, reason })?;
         let is_wanted = is_awaited(change.id);
         let found = Found::Members(Arc::clone(self.cluster.membership()));

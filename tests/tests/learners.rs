@@ -1,0 +1,74 @@
+//! `--max-learners` is checked before a change is proposed. It never decides what apply accepts.
+
+use std::time::{Duration, Instant};
+
+use quoin_tests::cluster::Member;
+use quoin_tests::growing::{Growing, when_possible};
+use quoin_tests::programs::{reference_etcd, subject_etcd};
+use quoin_tests::server::Server;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn member(cluster: &Growing, name: &str, max_learners: &str) -> Member {
+    let mut member = Member::alone(cluster.dir(), name);
+    member.settings.push(("max-learners", max_learners.to_owned()));
+    member
+}
+
+/// Waits until all members list the same `count` members, and returns that list.
+fn agreed_list(cluster: &Growing, count: usize) -> String {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let list = |position| cluster.ctl(position).run(&["member", "list"]).stdout;
+        let lists: Vec<String> = (0..cluster.members.len()).map(list).collect();
+        if lists.iter().all(|list| *list == lists[0] && list.lines().count() == count) {
+            return lists[0].clone();
+        }
+        assert!(Instant::now() < deadline, "{lists:#?}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// The restarted member replayed its log under the default limit, lost a voter and led alone.
+#[test]
+fn a_restart_without_the_flag_keeps_all_voters() {
+    let program = subject_etcd();
+    let mut cluster = Growing::found(&program, &[("max-learners", "2")]);
+    let ids = ["m2", "m3"].map(|name| {
+        let learner = member(&cluster, name, "2");
+        cluster.join(learner, &program, &["--learner"])
+    });
+    let third = ["member", "add", "m4", "--learner", "--peer-urls=http://127.0.0.1:1"];
+    assert!(cluster.ctl(0).run(&third).stderr.contains("too many learner members"));
+    for id in &ids {
+        when_possible(&cluster.ctl(0), &["member", "promote", id]);
+    }
+    let before = agreed_list(&cluster, 3);
+    let dir = cluster.dir().to_owned();
+    let (restarted, server) = &mut cluster.members[1];
+    server.kill();
+    restarted.settings.retain(|(key, _)| *key != "max-learners");
+    *server = Server::start(&restarted.launch(&program, &dir)).unwrap();
+    assert_eq!(agreed_list(&cluster, 3), before);
+}
+
+/// etcd proposes a learner without a check, and each of its members applies its own limit.
+#[test]
+fn a_mixed_cluster_agrees_on_the_learners() {
+    // The member that is asked, 0 for etcd and 1 for quoin, and the limit of both.
+    for (asked, limit) in [(0, 1), (0, 2), (1, 2)] {
+        let setting = limit.to_string();
+        let settings = [("max-learners", setting.as_str()), ("strict-reconfig-check", "false")];
+        let mut cluster = Growing::found(&reference_etcd(), &settings);
+        let mut ours = member(&cluster, "m2", &setting);
+        ours.settings.push(("strict-reconfig-check", "false".to_owned()));
+        cluster.join(ours, &subject_etcd(), &[]);
+        for number in 1..=3 {
+            let url = format!("--peer-urls=http://127.0.0.1:{number}");
+            let outcome = cluster.ctl(asked).run(&["member", "add", "new", "--learner", &url]);
+            let is_refused = outcome.stderr.contains("too many learner members");
+            assert_eq!(is_refused, number > limit, "{asked} {limit} {number}: {outcome:?}");
+            agreed_list(&cluster, 2 + number.min(limit));
+        }
+    }
+}
