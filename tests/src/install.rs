@@ -48,6 +48,21 @@ pub fn from_conda_forge(name: &str) -> PathBuf {
     root.join("programs/bin")
 }
 
+/// Returns the folder with the `etcd`, `etcdctl` and `etcdutl` that `tests/upstream` pins.
+///
+/// # Panics
+/// If they cannot be built.
+pub fn upstream_etcd() -> PathBuf {
+    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream");
+    once("upstream", &[&module.join("go.mod"), &module.join("go.sum")], |root| {
+        let mut go = Command::new("go");
+        go.args(["install", "tool"]).env("GOBIN", root).env("CGO_ENABLED", "0");
+        succeed(go.current_dir(&module));
+        // Go names a program after its module.
+        std::fs::rename(root.join("server"), root.join("etcd")).expect("go installed the server");
+    })
+}
+
 /// Installs the packages that are locked in the folder `project`, and returns their `NODE_PATH`.
 ///
 /// # Panics

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::install;
+
 /// The version of etcd that a program speaks, as far as tests need to tell versions apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
@@ -27,15 +29,14 @@ pub fn subject_etcdutl() -> PathBuf {
     chosen("QUOIN_ETCDUTL", built("etcdutl"))
 }
 
-/// The official offline tool; none if this machine has none, because Debian's etcd 3.4 comes
-/// without it.
-pub fn reference_etcdutl() -> Option<PathBuf> {
-    std::env::var_os("QUOIN_REFERENCE_ETCDUTL").map(PathBuf::from).or_else(|| on_path("etcdutl"))
+/// Upstream `etcdutl`.
+pub fn reference_etcdutl() -> PathBuf {
+    upstream("QUOIN_REFERENCE_ETCDUTL", "etcdutl")
 }
 
-/// The etcd server whose answers are right.
+/// Upstream `etcd`, in the version that `tests/upstream/go.mod` pins.
 pub fn reference_etcd() -> PathBuf {
-    chosen("QUOIN_REFERENCE_ETCD", on_path("etcd"))
+    upstream("QUOIN_REFERENCE_ETCD", "etcd")
 }
 
 /// The etcd server whose answers about the v2 API are right: Debian's 3.4, whichever version the
@@ -49,9 +50,9 @@ pub fn reference_v2_etcdctl() -> PathBuf {
     chosen("QUOIN_REFERENCE_V2_ETCDCTL", on_path("etcdctl"))
 }
 
-/// The official tool.
+/// Upstream `etcdctl`.
 pub fn reference_etcdctl() -> PathBuf {
-    chosen("QUOIN_REFERENCE_ETCDCTL", on_path("etcdctl"))
+    upstream("QUOIN_REFERENCE_ETCDCTL", "etcdctl")
 }
 
 /// The program that checks a server of HTTP/2, where `.ci/run` installs it unless it is elsewhere.
@@ -98,6 +99,12 @@ fn chosen(variable: &str, default: Option<PathBuf>) -> PathBuf {
     let path = path.unwrap_or_else(|| panic!("{variable} is not set and nothing is on the PATH"));
     assert!(path.is_file(), "{variable}: there is no {}", path.display());
     path
+}
+
+/// Returns the program that `variable` names, or else the pinned one, which is built on first use.
+fn upstream(variable: &str, name: &str) -> PathBuf {
+    let pinned = || install::upstream_etcd().join(name);
+    chosen(variable, std::env::var_os(variable).is_none().then(pinned))
 }
 
 fn built(name: &str) -> Option<PathBuf> {

@@ -1,32 +1,21 @@
 //! `etcdutl backup` of what a real etcd left, of what a member of ours left, and a real etcd that
 //! begins a new cluster on the copy. Keys of both APIs must be there again.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::slice::from_ref;
 
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::metrics::fetch;
-use quoin_tests::programs::{self, Version};
+use quoin_tests::programs;
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 use serde_json::Value;
 
-/// An etcd that has the v2 API; none if the reference is newer.
-fn reference_with_v2() -> Option<PathBuf> {
-    let reference = programs::reference_etcd();
-    let version = programs::etcd_version(&reference);
-    if version >= (Version { major: 3, minor: 6 }) {
-        println!("skipped: the reference is {version:?}, which has no v2 API");
-        return None;
-    }
-    Some(reference)
-}
-
 /// The reference's tool for the v2 API.
 fn v2(member: &Member, args: &[&str]) {
-    let mut command = Command::new(programs::reference_etcdctl());
+    let mut command = Command::new(programs::reference_v2_etcdctl());
     command.env("ETCDCTL_API", "2").arg("--endpoints").arg(&member.client_url).args(args);
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     assert!(output.status.success(), "{command:?}: {output:?}");
@@ -34,7 +23,7 @@ fn v2(member: &Member, args: &[&str]) {
 
 /// Keys of both APIs, on both sides of a snapshot if the member makes one every ten entries.
 fn fill_v3(member: &Member, compacted: &str) {
-    let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+    let ctl = Etcdctl::new(&programs::reference_v2_etcdctl(), from_ref(&member.client_url));
     for number in 0..14 {
         ctl.ok(&["put", &format!("k{}", number % 5), &number.to_string()]);
     }
@@ -72,7 +61,7 @@ fn collect(node: &Value, found: &mut Vec<(String, Option<String>)>) {
 
 /// Hash of the history and revision.
 fn v3_hash(member: &Member) -> (u64, i64) {
-    let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+    let ctl = Etcdctl::new(&programs::reference_v2_etcdctl(), from_ref(&member.client_url));
     let answer = ctl.ok(&["endpoint", "hashkv", "-w", "json"]);
     let answer: Value = serde_json::from_str(&answer).expect("JSON was asked for");
     let hash = &answer[0]["HashKV"];
@@ -116,7 +105,7 @@ const RESTARTED: &[(&str, &str)] = &[("enable-v2", "true")];
 fn check_copy(reference: &Path, member: &Member, expected: &Content) {
     let mut server = start_on_copy(reference, member, FORCED);
     assert_eq!(content(member), *expected);
-    let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
+    let ctl = Etcdctl::new(&programs::reference_v2_etcdctl(), from_ref(&member.client_url));
     let list = ctl.ok(&["member", "list"]);
     assert_eq!(list.lines().count(), 1, "{list}");
     assert!(list.contains(&format!(", {}, http://localhost:2380, ", member.name)), "{list}");
@@ -143,7 +132,7 @@ fn messages(log: &str) -> Vec<String> {
 /// is all there is.
 #[test]
 fn a_cluster_of_etcd_begins_anew() {
-    let Some(reference) = reference_with_v2() else { return };
+    let reference = programs::reference_v2_etcd();
     for snapshot_count in ["10", "100000"] {
         let settings = [("enable-v2", "true"), ("snapshot-count", snapshot_count)];
         let mut cluster = Cluster::start_with(&reference, 3, "backup-etcd", &settings);
@@ -172,7 +161,7 @@ fn empty_v3() -> (u64, i64) {
 
 /// The official tool says the same of the same directory.
 fn compare_log(source: &Path, target: &Path, with_v3: bool, log: &str) {
-    let mut command = Command::new(programs::reference_etcdctl());
+    let mut command = Command::new(programs::reference_v2_etcdctl());
     command.env("ETCDCTL_API", "2").arg("backup").arg("--data-dir").arg(source);
     command.arg("--backup-dir").arg(target).args(with_v3.then_some("--with-v3"));
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
@@ -191,7 +180,7 @@ fn start(program: &Path, member: &Member) -> Server {
 /// Both APIs come from an etcd into a member of ours, and from there into a directory of etcd.
 #[test]
 fn a_member_of_ours_moves_to_an_etcd() {
-    let Some(reference) = reference_with_v2() else { return };
+    let reference = programs::reference_v2_etcd();
     let dir = TempDir::new("backup-ours");
     let mut member = Member::alone(dir.path(), "m1");
     member.settings = vec![("enable-v2", "true".to_owned())];
@@ -217,7 +206,7 @@ fn a_member_of_ours_moves_to_an_etcd() {
 /// The copy is of one member, so it needs no force to start here; and it can be copied again.
 #[test]
 fn a_copy_starts_here() {
-    let Some(reference) = reference_with_v2() else { return };
+    let reference = programs::reference_v2_etcd();
     let dir = TempDir::new("backup-here");
     for snapshot_count in ["10", "100000"] {
         let mut member = Member::alone(dir.path(), &format!("m{snapshot_count}"));

@@ -4,7 +4,7 @@
 //! and no acknowledged write is lost.
 //!
 //! Members talk over TLS; with `SLOW_TESTS=1` there is a second round without it.
-//! `QUOIN_REFERENCE_ETCD` names another etcd than the one on the PATH.
+//! `QUOIN_REFERENCE_ETCD` names another etcd than the pinned one.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -262,9 +262,6 @@ fn a_put_is_answered_however_its_frames_come() {
 
 #[test]
 fn connections_that_say_nothing_end() {
-    if !programs::slow_tests() {
-        return;
-    }
     let dir = TempDir::new("silent");
     let subject = start(&programs::subject_etcd(), &dir, "subject", &[]);
     let openings: [&[u8]; 4] = [b"", b"PR", b"PRI * HTTP/2.0\r\n\r\n", b"GET / HT"];

@@ -302,8 +302,5 @@ fn a_leader_of_the_past_answers_only_for_itself() {
 
 #[test]
 fn etcd_answers_the_same_when_it_lags_alone() {
-    let reference = reference_etcd();
-    if programs::is_original(&reference) {
-        check(&reference, false);
-    }
+    check(&reference_etcd(), false);
 }

@@ -529,9 +529,6 @@ fn the_same_changes_of_members_print_the_same() {
 /// it, in the words of gRPC. It waits for as long as it was told to.
 #[test]
 fn without_a_quorum_a_command_waits_for_as_long_as_it_was_told() {
-    if !programs::slow_tests() {
-        return;
-    }
     const TOLD: Duration = Duration::from_secs(9);
     let mut cluster = Cluster::start(&programs::subject_etcd(), 2, "ctl-quorum");
     let endpoints = cluster.endpoints();

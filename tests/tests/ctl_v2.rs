@@ -6,20 +6,17 @@
 //! addresses, times, what only the official tool says about a terminal that is none, and the words
 //! of the help.
 //!
-//! Servers after etcd 3.5 have no v2 API; with such a reference these tests do nothing.
+//! The reference is etcd 3.4, because newer versions have no v2 API.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::ports::free_port;
-use quoin_tests::programs::{self, Version};
+use quoin_tests::programs;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
-
-/// The last version whose server and tool have the v2 API.
-const LAST: Version = Version { major: 3, minor: 4 };
 
 /// One command; `''` is an empty argument, `~` a space. `ENDPOINT` stands for the server's URL.
 struct Case {
@@ -460,25 +457,13 @@ fn names(line: &str) -> &str {
     &line[..end.unwrap_or(line.len())]
 }
 
-/// The official server, if it has the v2 API.
-fn reference() -> Option<PathBuf> {
-    let server = programs::reference_etcd();
-    let version = programs::etcd_version(&server);
-    if version > LAST {
-        println!("no v2 API in {version:?}");
-        return None;
-    }
-    Some(server)
-}
-
 #[test]
 fn the_same_commands_print_the_same() {
-    let Some(server) = reference() else {
-        return;
-    };
+    let server = programs::reference_v2_etcd();
     let dir = TempDir::new("ctl-v2");
     let twin = Member::alone(dir.path(), "twin");
-    let reference = Side::start(&server, &programs::reference_etcdctl(), &twin, &dir, "reference");
+    let reference =
+        Side::start(&server, &programs::reference_v2_etcdctl(), &twin, &dir, "reference");
     let subject = Side::start(&server, &programs::subject_etcdctl(), &twin, &dir, "subject");
     let mut differences = Vec::new();
     for case in CASES {
@@ -507,7 +492,7 @@ fn compare(lines: &[String], env: &[(&str, &str)]) {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         normal(ctl.run(&args), "nothing")
     };
-    let (official, ours) = (programs::reference_etcdctl(), programs::subject_etcdctl());
+    let (official, ours) = (programs::reference_v2_etcdctl(), programs::subject_etcdctl());
     std::thread::scope(|scope| {
         let running: Vec<_> = lines
             .iter()
@@ -522,9 +507,7 @@ fn compare(lines: &[String], env: &[(&str, &str)]) {
 
 #[test]
 fn without_a_leader_reads_succeed_and_the_rest_fails_alike() {
-    let Some(server) = reference() else {
-        return;
-    };
+    let server = programs::reference_v2_etcd();
     let settings = [("enable-v2", "true")];
     let mut cluster = Cluster::start_with(&server, 2, "ctl-v2-leaderless", &settings);
     let url = cluster.members[0].client_url.clone();
@@ -567,9 +550,6 @@ fn without_a_leader_reads_succeed_and_the_rest_fails_alike() {
 
 #[test]
 fn variables_name_the_servers() {
-    if reference().is_none() {
-        return;
-    }
     let nowhere =
         [free_port(), free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
     let [endpoints, endpoint, peers] = &nowhere;

@@ -58,21 +58,18 @@ fn check_healthy(endpoints: &[String]) {
     assert!(said.contains("\"gaps\": []"), "{said}");
 }
 
-/// Returns the arguments of `unshare` with which a command succeeds in a new namespace. Some
-/// containers allow none, and then the test says that it was not run; in CI it fails.
-fn unshare_args(namespace: &'static str, probe: &[&str]) -> Option<Vec<&'static str>> {
+/// Returns the arguments of `unshare` with which a command succeeds in a new namespace.
+fn unshare_args(namespace: &'static str, probe: &[&str]) -> Vec<&'static str> {
     let mut refusal = String::new();
     for args in [vec![namespace], vec!["--user", "--map-root-user", namespace]] {
         let output = Command::new("unshare").args(&args).args(probe).output().expect("unshare");
         if output.status.success() {
-            return Some(args);
+            return args;
         }
         refusal = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_ne!(output.status.code(), Some(127), "a program is missing: {refusal}");
     }
-    assert!(std::env::var_os("CI").is_none(), "CI must allow {probe:?}: {refusal}");
-    println!("NOT RUN: this machine allows no {probe:?}: {refusal}");
-    None
+    panic!("this machine does not allow {probe:?}: {refusal}");
 }
 
 /// Clients that write without a pause, until this value goes.
@@ -193,9 +190,7 @@ fn disks_that_are_slow_or_hang() {
 
 #[test]
 fn a_disk_that_another_program_fills() {
-    let Some(unshare) = unshare_args("--mount", &["mount", "-t", "tmpfs", "none", "/tmp"]) else {
-        return;
-    };
+    let unshare = unshare_args("--mount", &["mount", "-t", "tmpfs", "none", "/tmp"]);
     let dir = TempDir::new("diagnose-full");
     let member = Member::alone(dir.path(), "m1");
     let etcd = member.launch_by_flags(&programs::subject_etcd(), dir.path());
@@ -220,9 +215,8 @@ fn a_disk_that_another_program_fills() {
 #[test]
 fn packets_that_are_lost_between_members() {
     if !links::is_inside() {
-        if unshare_args("--net", &["nft", "add table ip probe"]).is_some() {
-            assert!(links::run_inside("packets_that_are_lost_between_members"));
-        }
+        unshare_args("--net", &["nft", "add table ip probe"]);
+        assert!(links::run_inside("packets_that_are_lost_between_members"));
         return;
     }
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "diagnose-loss");

@@ -127,9 +127,8 @@ fn rows() -> Vec<String> {
 #[test]
 fn flags_are_taken_and_refused_as_by_etcd() {
     let reference = programs::reference_etcd();
-    let has_table = programs::etcd_version(&reference) == TABLE_OF;
+    assert_eq!(programs::etcd_version(&reference), TABLE_OF, "the table is that of etcd 3.7");
     if std::env::var("FLAGS_TABLE").is_ok_and(|value| value == "write") {
-        assert!(has_table, "the table is that of etcd 3.7");
         let rows = table_of(&reference, &flags_of(&reference));
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/flags/table.txt");
         std::fs::write(file, rows.join("\n") + "\n").expect("the table is ours");
@@ -148,8 +147,6 @@ fn flags_are_taken_and_refused_as_by_etcd() {
         }
     };
     compare("quoin", &programs::subject_etcd(), &INTENDED);
-    if has_table {
-        compare("etcd", &reference, &[]);
-    }
+    compare("etcd", &reference, &[]);
     assert!(different.is_empty(), "{}", different.join("\n"));
 }

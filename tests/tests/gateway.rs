@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use quoin_tests::certificates::Authority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ports::free_port;
-use quoin_tests::programs::{self, etcd_version, reference_etcd, subject_etcd};
+use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::rng::Rng;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
@@ -59,7 +59,7 @@ fn post(path: &str, json: &str) -> Request {
 }
 
 /// What an answer says, without what belongs to a cluster or to the moment.
-fn said(response: &Response, is_new: bool) -> String {
+fn said(response: &Response) -> String {
     fn strip(value: &mut Value) {
         match value {
             Value::Object(fields) => {
@@ -89,11 +89,6 @@ fn said(response: &Response, is_new: bool) -> String {
             }
             Err(_) => said.push_str(&format!("{line}\n")),
         }
-    }
-    if !is_new {
-        // Other codes had other statuses, and the text came twice.
-        let class = response.head.status / 100;
-        return format!("{} {said}", if class == 2 { "answered" } else { "refused" });
     }
     let header = |name| response.head.header(name).unwrap_or_default();
     let names = ["Content-Type", "Grpc-Metadata-Content-Type", "Location", "WWW-Authenticate"];
@@ -285,27 +280,23 @@ const PECULIAR: &[(&str, &str, &str)] = &[
 #[test]
 fn every_request_is_answered_as_by_etcd() {
     let program = reference_etcd();
-    let is_new = programs::is_original(&program) && etcd_version(&program).minor >= 7;
     let mut reference = Alone::start(&program, &[]);
     let mut subject = Alone::start(&subject_etcd(), &[]);
     let mut rng = Rng::new(Rng::seed_of_run("gateway"));
     let mut answered = 0;
     for number in 0..REQUESTS {
-        let (path, json) = draw(&mut rng, is_new && number % 2 == 1);
+        let (path, json) = draw(&mut rng, number % 2 == 1);
         let expected = reference.post(path, &json);
         answered += usize::from(expected.head.status == 200);
-        let found = said(&subject.post(path, &json), is_new);
-        assert_eq!(found, said(&expected, is_new), "{number}: {path} {json}");
+        let found = said(&subject.post(path, &json));
+        assert_eq!(found, said(&expected), "{number}: {path} {json}");
     }
     // Most of them must get as far as the store.
     assert!(answered > REQUESTS / 3, "{answered} of {REQUESTS}");
-    if !is_new {
-        return;
-    }
     for &(method, target, json) in PECULIAR {
         let request = Request::new(method, target).body("application/json", json);
-        let expected = said(&reference.send(&request), true);
-        assert_eq!(said(&subject.send(&request), true), expected, "{method} {target} {json}");
+        let expected = said(&reference.send(&request));
+        assert_eq!(said(&subject.send(&request)), expected, "{method} {target} {json}");
     }
     let range = |name, value| post("kv/range", "{\"key\":\"YQ==\"}").header(name, value);
     for (name, value) in [
@@ -316,14 +307,14 @@ fn every_request_is_answered_as_by_etcd() {
         ("X-HTTP-Method-Override", "GET"),
     ] {
         let request = range(name, value);
-        let expected = said(&reference.send(&request), true);
-        assert_eq!(said(&subject.send(&request), true), expected, "{name}: {value}");
+        let expected = said(&reference.send(&request));
+        assert_eq!(said(&subject.send(&request)), expected, "{name}: {value}");
     }
     // Beyond the length of a request, and beyond that of a message.
     for bytes in [1_800_000, 3_000_000] {
         let json = format!("{{\"key\":\"YQ==\",\"value\":\"{}\"}}", "AAAA".repeat(bytes / 3));
-        let expected = said(&reference.post("kv/put", &json), true);
-        assert_eq!(said(&subject.post("kv/put", &json), true), expected, "{bytes} bytes");
+        let expected = said(&reference.post("kv/put", &json));
+        assert_eq!(said(&subject.post("kv/put", &json)), expected, "{bytes} bytes");
     }
 }
 
@@ -405,10 +396,7 @@ fn a_websocket_carries_both_sides_of_a_watch() {
 /// The gateway of etcd makes its calls on one connection, which has its limit as any other.
 #[test]
 fn calls_beyond_the_limit_of_streams_wait() {
-    let mut programs = vec![subject_etcd()];
-    let reference = reference_etcd();
-    programs.extend((etcd_version(&reference).minor >= 7).then_some(reference));
-    for program in programs {
+    for program in [subject_etcd(), reference_etcd()] {
         let mut member = Alone::start(&program, &[("max-concurrent-streams", "2")]);
         let mut watches = [Connection::new(&member.url), Connection::new(&member.url)];
         for watch in &mut watches {
@@ -521,10 +509,7 @@ fn the_gateway_speaks_every_protocol() {
 
 #[test]
 fn the_gateway_can_be_turned_off() {
-    let mut programs = vec![subject_etcd()];
-    let reference = reference_etcd();
-    programs.extend((etcd_version(&reference).minor >= 7).then_some(reference));
-    for program in programs {
+    for program in [subject_etcd(), reference_etcd()] {
         let mut member = Alone::start(&program, &[("enable-grpc-gateway", "false")]);
         for path in ["/v3/kv/range", "/v3/", "/v3"] {
             let answer = member.send(&Request::new("POST", path));
@@ -536,10 +521,7 @@ fn the_gateway_can_be_turned_off() {
 /// `--listen-client-http-urls` was refused as not built.
 #[test]
 fn http_can_have_urls_of_its_own() {
-    let mut programs = vec![subject_etcd()];
-    let reference = reference_etcd();
-    programs.extend((etcd_version(&reference).minor >= 7).then_some(reference));
-    for program in programs {
+    for program in [subject_etcd(), reference_etcd()] {
         let http = format!("http://127.0.0.1:{}", free_port());
         let mut member = Alone::start(&program, &[("listen-client-http-urls", &http)]);
         let status = Connection::new(&http).send(&post("maintenance/status", "{}"));

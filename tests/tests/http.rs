@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use quoin_tests::cluster::Member;
-use quoin_tests::programs::{self, etcd_version, reference_etcd, subject_etcd};
+use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
@@ -82,13 +82,6 @@ fn start(program: &std::path::Path, settings: &[&str]) -> (Server, String, TempD
     (server, member.client_url, dir)
 }
 
-/// A real etcd of 3.7, whose answers are right.
-fn reference() -> Option<std::path::PathBuf> {
-    let program = reference_etcd();
-    let is_new = programs::is_original(&program) && etcd_version(&program).minor >= 7;
-    is_new.then_some(program)
-}
-
 /// Errors went out without `X-Content-Type-Options: nosniff`, so that a browser might run what an
 /// error quotes; `/livez`, `/readyz` and `/debug/vars`, which probes and monitors ask, were not
 /// there.
@@ -108,8 +101,7 @@ fn every_method_and_path_is_answered_as_by_etcd() {
     let gzip = ask(&url, "GET", "/metrics", "h", &[("Accept-Encoding", "br, gzip;q=0.5")]);
     assert_eq!(gzip.headers.get("content-encoding").map(String::as_str), Some("gzip"));
 
-    let Some(program) = reference() else { return };
-    let (_reference, reference_url, _reference_dir) = start(&program, &[]);
+    let (_reference, reference_url, _reference_dir) = start(&reference_etcd(), &[]);
     for path in PATHS {
         for method in METHODS {
             let mut expected = ask(&reference_url, method, path, "h", &[]);
@@ -142,8 +134,7 @@ fn only_hosts_and_origins_that_are_named_are_answered() {
     assert_eq!(origin("http://a:1").as_deref(), Some("http://a:1"));
     assert_eq!(origin("http://b:1"), None);
 
-    let Some(program) = reference() else { return };
-    let (_reference, reference_url, _reference_dir) = start(&program, &settings);
+    let (_reference, reference_url, _reference_dir) = start(&reference_etcd(), &settings);
     let hosts =
         ["h", "h:2379", "H", "evil", "evil:2379", "[::1]", "[::1]:2379", "::1", "h:1:2", ""];
     for host in hosts {

@@ -13,7 +13,7 @@ use quoin_api::etcdserverpb::{
     StatusRequest,
 };
 use quoin_tests::cluster::{Cluster, leader_known_to};
-use quoin_tests::programs::{self, Version};
+use quoin_tests::programs;
 use quoin_tests::rpc;
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
@@ -22,8 +22,6 @@ use tonic::{Request, Status};
 
 /// A client gives up on an answer after this long.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The oldest etcd that understands what our members say about themselves.
-const IN_ONE_CLUSTER: Version = Version { major: 3, minor: 5 };
 /// What must happen soon has happened after this long.
 const SOON: Duration = Duration::from_secs(20);
 
@@ -155,10 +153,6 @@ fn every_member_renews_and_tells_the_time() {
 #[test]
 fn members_of_etcd_and_ours_serve_leases_together() {
     let (subject, reference) = (programs::subject_etcd(), programs::reference_etcd());
-    if programs::etcd_version(&reference) < IN_ONE_CLUSTER {
-        println!("skipped: {} is too old for a cluster with ours", reference.display());
-        return;
-    }
     all_members_serve_leases(&[subject.clone(), reference, subject], "lease-mixed");
 }
 

@@ -111,11 +111,9 @@ fn families_are_those_of_etcd() {
     let original = page(&original_url);
     let ours = page(&url);
     check_read(&ours, READ_BY_ALERTS);
-    if programs::etcd_version(&reference) == OF_THE_TABLE {
-        for (name, family) in original.families.iter().filter(|(name, _)| !name.starts_with("go_"))
-        {
-            assert_eq!(kind_in_table(name), Some(family.kind.as_str()), "the table: {name}");
-        }
+    assert_eq!(programs::etcd_version(&reference), OF_THE_TABLE);
+    for (name, family) in original.families.iter().filter(|(name, _)| !name.starts_with("go_")) {
+        assert_eq!(kind_in_table(name), Some(family.kind.as_str()), "the table: {name}");
     }
     for (name, family) in &ours.families {
         if name.starts_with("quoin_") || name.starts_with("go_") {

@@ -17,15 +17,13 @@ use quoin_tests::cluster::Member;
 use quoin_tests::compare::Session;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::generate::{Generator, splits_old_members};
-use quoin_tests::programs::{self, Version};
+use quoin_tests::programs;
 use quoin_tests::rng::Rng;
 use quoin_tests::rpc;
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 use serde_json::Value;
 
-/// The first etcd without the v2 API.
-const WITHOUT_V2: Version = Version { major: 3, minor: 6 };
 /// What one try of a writer may take; a member that is being replaced does not answer.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Random requests under each leader.
@@ -152,7 +150,7 @@ impl Mixed {
     fn move_back(&mut self, member: usize) {
         self.stop(member);
         self.export(member, None);
-        self.spawn(member, &programs::reference_etcd());
+        self.spawn(member, &programs::reference_v2_etcd());
         self.wait_ready(member);
     }
 
@@ -355,12 +353,8 @@ fn load_keys(url: &str) -> (BTreeSet<u64>, BTreeSet<u64>) {
 /// to start beside one. Now it writes what a 3.4 would write, as long as one is there.
 #[test]
 fn a_cluster_is_moved_member_by_member_and_back_under_load() {
-    let reference = programs::reference_etcd();
+    let reference = programs::reference_v2_etcd();
     let version = programs::etcd_version(&reference);
-    if version >= WITHOUT_V2 {
-        println!("skipped: the reference is {version:?}");
-        return;
-    }
     let target = format!("{}.{}", version.major, version.minor);
     let mut cluster = Mixed::prepare("mixed-v2");
     cluster.start_all(&reference);
@@ -463,11 +457,6 @@ fn random_requests_leave_members_of_both_alike() {
 #[test]
 fn v2_requests_wait_while_an_etcd_without_them_is_a_member() {
     let (reference, subject) = (programs::reference_etcd(), programs::subject_etcd());
-    let version = programs::etcd_version(&reference);
-    if version < WITHOUT_V2 {
-        println!("skipped: the reference is {version:?}");
-        return;
-    }
     let mut cluster = Mixed::prepare("refused-v2");
     // An etcd of this age does not know the setting.
     cluster.members[2].settings.retain(|(key, _)| *key != "enable-v2");

@@ -21,7 +21,7 @@ use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use quoin_api::etcdserverpb::PutRequest;
 use quoin_tests::cluster::Member;
-use quoin_tests::programs::{self, Version, etcd_version};
+use quoin_tests::programs;
 use quoin_tests::rpc::{self, http_get};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
@@ -32,11 +32,8 @@ use tonic::{Request, Response, Status};
 const READY: &str = "ready to serve client requests";
 const SOON: Duration = Duration::from_secs(60);
 
-/// The subject, and a real etcd if it has the settings of this page by these names.
-fn programs() -> Vec<PathBuf> {
-    let reference = programs::reference_etcd();
-    let is_new = etcd_version(&reference) >= Version { major: 3, minor: 7 };
-    [programs::subject_etcd()].into_iter().chain(is_new.then_some(reference)).collect()
+fn programs() -> [PathBuf; 2] {
+    [programs::subject_etcd(), programs::reference_etcd()]
 }
 
 fn start(program: &Path, dir: &TempDir, settings: &[(&'static str, String)]) -> (Server, String) {

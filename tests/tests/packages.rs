@@ -86,12 +86,6 @@ fn upgrade(dir: &Path) {
         command.args([&view, &dir.join("packages")]);
         command
     };
-    // Some containers may not mount anything.
-    let tried = run(VIEW).output().expect("there is `unshare`");
-    if !tried.status.success() {
-        println!("not installed: {}", String::from_utf8_lossy(&tried.stderr));
-        return;
-    }
     printed(&mut run(&[VIEW, UPGRADE].concat()));
 }
 

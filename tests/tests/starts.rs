@@ -9,14 +9,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quoin_tests::ports::free_port;
-use quoin_tests::programs::{self, Version};
+use quoin_tests::programs;
 use quoin_tests::server::{Launch, READY, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(10);
-/// The etcd from which on the texts are those of the table.
-const TEXTS_SINCE: Version = Version { major: 3, minor: 6 };
 
 /// How a start ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -361,12 +359,9 @@ fn outcome(program: &Path, start: &Start) -> (End, String) {
     (end, log)
 }
 
-/// Checks the table against ours, and against etcd where its texts are those of the table.
+/// Checks the table against quoin and etcd.
 fn check(starts: &[Start]) {
-    let reference = programs::reference_etcd();
-    let has_texts = programs::etcd_version(&reference) >= TEXTS_SINCE;
-    let mut all = vec![("quoin", programs::subject_etcd())];
-    all.extend(has_texts.then_some(("etcd", reference)));
+    let all = [("quoin", programs::subject_etcd()), ("etcd", programs::reference_etcd())];
     let mut wrong = Vec::new();
     for (number, start) in starts.iter().enumerate() {
         for (whose, program) in &all {

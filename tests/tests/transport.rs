@@ -12,7 +12,7 @@ use quoin_api::healthpb::health_check_response::ServingStatus;
 use quoin_api::healthpb::health_client::HealthClient;
 use quoin_api::healthpb::{HealthCheckRequest, HealthListRequest};
 use quoin_tests::cluster::Member;
-use quoin_tests::programs::{self, etcd_version, reference_etcd, subject_etcd};
+use quoin_tests::programs::{reference_etcd, subject_etcd};
 use quoin_tests::rpc;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
@@ -20,16 +20,10 @@ use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 
 const SOON: Duration = Duration::from_secs(10);
-/// The first minor release of etcd 3 that this is compared with: 3.4 has no decompressor.
-const GZIP_SINCE: u32 = 5;
 
-/// The server under test, and a real etcd if there is one that is new enough.
-fn servers(label: &str, since: u32) -> Vec<(Server, String, TempDir)> {
-    let mut programs = vec![subject_etcd()];
-    let reference = reference_etcd();
-    if programs::is_original(&reference) && etcd_version(&reference).minor >= since {
-        programs.push(reference);
-    }
+/// The server under test, and upstream etcd.
+fn servers(label: &str) -> Vec<(Server, String, TempDir)> {
+    let programs = [subject_etcd(), reference_etcd()];
     let start = |program: &std::path::PathBuf| {
         let dir = TempDir::new(label);
         let member = Member::alone(dir.path(), "m");
@@ -44,7 +38,7 @@ fn servers(label: &str, since: u32) -> Vec<(Server, String, TempDir)> {
 /// in Python) was refused with `Unimplemented` at its first call, and its watch with `Internal`.
 #[tokio::test]
 async fn a_client_that_compresses_is_served_and_gets_compressed_answers() {
-    for (_server, url, _dir) in servers("gzip", GZIP_SINCE) {
+    for (_server, url, _dir) in servers("gzip") {
         let channel = rpc::streams(&url);
         let mut kv = KvClient::new(channel.clone()).send_compressed(Gzip).accept_compressed(Gzip);
         let value = "compressible ".repeat(20_000);
@@ -87,8 +81,7 @@ async fn a_client_that_compresses_is_served_and_gets_compressed_answers() {
 /// not known, and `Watch` of one ended instead of saying so.
 #[tokio::test]
 async fn the_health_service_answers_as_etcd() {
-    const LIST_SINCE: u32 = 7;
-    for (mut server, url, _dir) in servers("health", LIST_SINCE) {
+    for (mut server, url, _dir) in servers("health") {
         let mut health = HealthClient::new(rpc::streams(&url));
         let of = |service: &str| HealthCheckRequest { service: service.to_owned() };
         let answer = health.check(of("")).await.unwrap().into_inner();

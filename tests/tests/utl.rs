@@ -178,10 +178,7 @@ const LINES: &[&str] = &[
 
 #[test]
 fn the_same_commands_print_the_same() {
-    let Some(reference) = programs::reference_etcdutl() else {
-        println!("there is no etcdutl to compare with");
-        return;
-    };
+    let reference = programs::reference_etcdutl();
     let saved = saved("utl-compare");
     let mut differences = Vec::new();
     for line in LINES {

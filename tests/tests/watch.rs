@@ -12,7 +12,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::mvccpb::KeyValue;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::grpc_proxy::Proxy;
-use quoin_tests::programs::{self, Version};
+use quoin_tests::programs;
 use quoin_tests::rpc::{self, Kv};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
@@ -262,15 +262,12 @@ fn responses_equal_those_of_etcd() {
     let twin = Member::alone(dir.path(), "twin");
     let golden = golden();
     let reference = programs::reference_etcd();
-    // Older ones have other rules for IDs in use and for progress.
-    if programs::etcd_version(&reference) >= (Version { major: 3, minor: 7 }) {
-        let (_server, url) = start(&reference, &twin, &dir, "reference");
-        let answers = runtime().block_on(answers(&url));
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            std::fs::write(&golden, &answers).expect("the golden file can be written");
-        }
-        assert_eq!(answers, read(&golden), "the golden file is not what etcd answers");
+    let (_reference, url) = start(&reference, &twin, &dir, "reference");
+    let expected = runtime().block_on(answers(&url));
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(&golden, &expected).expect("the golden file can be written");
     }
+    assert_eq!(expected, read(&golden), "the golden file is not what etcd answers");
     let (_server, url) = start(&programs::subject_etcd(), &twin, &dir, "subject");
     let answers = runtime().block_on(answers(&url));
     assert_eq!(answers, read(&golden));
