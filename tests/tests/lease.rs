@@ -156,6 +156,31 @@ fn members_of_etcd_and_ours_serve_leases_together() {
     all_members_serve_leases(&[subject.clone(), reference, subject], "lease-mixed");
 }
 
+/// etcd obeyed quoin's checkpoint of a lease and never cleared it, so renewals were cut short. The
+/// next quoin leader then trusted the same checkpoint although etcd had renewed the lease.
+#[test]
+fn a_renewal_under_etcd_lasts_its_whole_ttl() {
+    let (subject, reference) = (programs::subject_etcd(), programs::reference_etcd());
+    let cluster = Cluster::start_mixed(&[subject.clone(), reference, subject], "lease-renewal");
+    let urls = cluster.endpoints();
+    runtime().block_on(async {
+        for from in (leader(&urls, 0).await..3).filter(|from| *from > 0) {
+            move_leader(&urls, from).await;
+        }
+        grant(&urls[0], 1, 60).await.expect("a grant");
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        move_leader(&urls, 0).await;
+        let renewed = Instant::now();
+        assert_eq!(renew(&urls[1], &[1]).await.expect("a response"), [60]);
+        for leads in [1, 2] {
+            let left = time(&urls[leads], 1).await.expect("a response").ttl;
+            let least = 58 - i64::try_from(renewed.elapsed().as_secs()).unwrap();
+            assert!(left >= least, "member {leads} reports {left} s, expected {least} s");
+            move_leader(&urls, leads).await;
+        }
+    });
+}
+
 fn all_members_serve_leases(programs: &[PathBuf], label: &str) {
     let cluster = Cluster::start_mixed(programs, label);
     let urls = cluster.endpoints();

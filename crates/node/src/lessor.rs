@@ -96,9 +96,11 @@ impl Lessor {
             // before may have said nothing since. What it has renewed meanwhile it has cleared
             // first.
             let marked = lease.left_s > 0;
-            let left_s = if marked { lease.left_s } else { ttl_s };
+            let left_s = if marked { lease.left_s.min(ttl_s) } else { ttl_s };
             let deadline = clock.deadline(now.saturating_add(extension), left_s);
-            let checkpoint_at = clock.next_checkpoint(now, ttl_s, deadline);
+            // The next leader trusts only checkpoints of this term, so inherited ones are due now.
+            let checkpoint_at =
+                if marked { now } else { clock.next_checkpoint(now, ttl_s, deadline) };
             let marked_at = marked.then_some(0);
             (lease.id, Timer { ttl_s, deadline, due_at: deadline, checkpoint_at, marked_at })
         };

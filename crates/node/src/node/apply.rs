@@ -2,7 +2,7 @@
 //! answered.
 
 use quoin_api::raftpb::ConfChange;
-use quoin_raft::{ConfChangeKind, Entry, EntryKind};
+use quoin_raft::{ConfChangeKind, Entry, EntryKind, Term};
 use quoin_store::{EntryData, V2Changes};
 
 use super::Node;
@@ -72,6 +72,7 @@ impl<C: Clients> Node<C> {
                 return Err(format!("entry {index} is a joint change, which no etcd proposes"));
             }
         };
+        let previous = Term(self.store.applied().1);
         // Where nobody waits, nothing is kept for a reply: a replay would keep it for every entry.
         let is_awaited = |id| self.writes.is_awaited(id);
         let applied = self.store.apply_for(entry.index.0, entry.term.0, data, is_awaited);
@@ -83,7 +84,7 @@ impl<C: Clients> Node<C> {
         if let Some(change) = applied.conf_change.take() {
             self.apply_conf_change(&change, turn);
         }
-        self.applied_to_leases(entry, &applied);
+        self.applied_to_leases(entry, previous, &applied);
         if let Some(waiter) = self.writes.take(applied.request_id) {
             turn.answers.push(Answer::Write(waiter, Ok(applied)));
         }

@@ -23,6 +23,7 @@ use crate::lessor::{Clock, Grant, Lessor, Renewal};
 use crate::{Answer, Clients, Failure, Node};
 
 mod propose;
+mod remaining;
 #[cfg(test)]
 mod tests;
 
@@ -267,10 +268,10 @@ impl<C: Clients> Node<C> {
         self.answers.extend(answers);
     }
 
-    /// Takes note of an entry that was applied.
-    pub(super) fn applied_to_leases(&mut self, entry: &Entry, applied: &Applied) {
+    /// Takes note of an entry that was applied. `previous` is the term of the entry before it.
+    pub(super) fn applied_to_leases(&mut self, entry: &Entry, previous: Term, applied: &Applied) {
         if self.leases.lessor.is_none() {
-            self.promote(entry);
+            self.promote(entry, previous);
             return;
         }
         self.note_lease_change(entry.index, applied.lease_change.as_ref());
@@ -279,7 +280,7 @@ impl<C: Clients> Node<C> {
 
     /// Begins to count the time of leases once this leader has applied an entry of its term, and so
     /// everything that leaders before it have committed.
-    fn promote(&mut self, entry: &Entry) {
+    fn promote(&mut self, entry: &Entry, previous: Term) {
         let term = self.raft.term();
         // Renewals of the leader before are in entries before the first one of this term, if they
         // are anywhere.
@@ -292,7 +293,7 @@ impl<C: Clients> Node<C> {
         let grants = self.store.leases().map(|lease| Grant {
             id: lease.id,
             ttl_s: lease.ttl_s,
-            left_s: lease.remaining_ttl_s,
+            left_s: remaining::inherited(lease.remaining_ttl_s, previous),
         });
         let lessor = Lessor::promoted(self.leases.clock, self.now, extension, grants);
         self.leases.lessor = Some((term, lessor));
@@ -312,8 +313,8 @@ impl<C: Clients> Node<C> {
                 }
             }
             Some(LeaseChange::Checkpointed(checkpoints)) => {
-                for (id, left_s) in checkpoints {
-                    lessor.checkpointed(*id, *left_s, index.0, now);
+                for (id, value) in checkpoints {
+                    lessor.checkpointed(*id, remaining::seconds(*value), index.0, now);
                 }
             }
         }

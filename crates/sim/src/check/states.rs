@@ -159,7 +159,8 @@ pub(crate) fn describe(view: &View) -> Result<String, Violation> {
     let leases: Vec<_> = view
         .leases()
         .map(|lease| {
-            (lease.id, lease.ttl_s, lease.remaining_ttl_s, lease.keys().collect::<Vec<_>>())
+            // Snapshots omit the negative values, which are only hints for the next leader.
+            (lease.id, lease.ttl_s, lease.remaining_ttl_s.max(0), lease.keys().collect::<Vec<_>>())
         })
         .collect();
     let (applied, alarms) = (view.applied(), view.alarms(AlarmType::None));

@@ -318,7 +318,8 @@ impl<'a> Source<'a> {
             if key != lease.id.to_be_bytes().as_slice() || lease.id == 0 {
                 return Err(self.bad(LEASE, "a lease under another ID"));
             }
-            leases.restore(lease.id, lease.ttl, lease.remaining_ttl);
+            // etcd stores the negative values that it finds in the log; see the export.
+            leases.restore(lease.id, lease.ttl, lease.remaining_ttl.max(0));
         }
         Ok(leases)
     }

@@ -162,7 +162,8 @@ impl Rows {
                 self.next = Next::Leases(id as u64);
                 return rows;
             }
-            let lease = leasepb::Lease { id, ttl: ttl_s, remaining_ttl: remaining_ttl_s };
+            // A negative value names a term of this log, and a restore starts terms again.
+            let lease = leasepb::Lease { id, ttl: ttl_s, remaining_ttl: remaining_ttl_s.max(0) };
             rows.push(row(LEASE, id.to_be_bytes(), lease.encode_to_vec()));
         }
         self.next = Next::AfterLeases;

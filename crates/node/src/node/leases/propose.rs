@@ -9,10 +9,10 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
-use quoin_raft::Index;
+use quoin_raft::{Index, Term};
 use quoin_store::Applied;
 
-use super::{CHECKPOINTS_SINCE, Confirmation, Reader};
+use super::{CHECKPOINTS_SINCE, Confirmation, Reader, remaining};
 use crate::{Clients, Node};
 
 /// Ends of leases that may be proposed and not applied.
@@ -129,7 +129,7 @@ impl<C: Clients> Node<C> {
         if taken.is_empty() {
             return;
         }
-        let proposed = self.propose_here(vec![checkpoint_entry(&taken)]);
+        let proposed = self.propose_here(vec![checkpoint_entry(&taken, self.raft.term())]);
         self.leases.checkpoint = proposed;
         if let (Some(index), Some((_, lessor))) = (proposed, &mut self.leases.lessor) {
             lessor.checkpoint_proposed(&taken, index.0);
@@ -145,7 +145,8 @@ impl<C: Clients> Node<C> {
         // A holder that lost its patience asks again, and one entry clears for all who ask.
         ids.sort_unstable();
         ids.dedup();
-        let entries: Vec<Bytes> = ids.chunks(CHECKPOINT_LEASES_MAX).map(checkpoint_entry).collect();
+        let entry = |ids| checkpoint_entry(ids, self.raft.term());
+        let entries: Vec<Bytes> = ids.chunks(CHECKPOINT_LEASES_MAX).map(entry).collect();
         let last = entries.len() as u64 - 1;
         if let Some(first) = self.propose_here(entries) {
             let parked = std::mem::take(&mut self.leases.to_clear);
@@ -205,9 +206,11 @@ impl<C: Clients> Node<C> {
     }
 }
 
-fn checkpoint_entry(left: &[(i64, i64)]) -> Bytes {
-    let checkpoint =
-        |(id, left_s): &(i64, i64)| LeaseCheckpoint { id: *id, remaining_ttl: *left_s };
+fn checkpoint_entry(left: &[(i64, i64)], term: Term) -> Bytes {
+    let checkpoint = |(id, left_s): &(i64, i64)| LeaseCheckpoint {
+        id: *id,
+        remaining_ttl: remaining::encode(*left_s, term),
+    };
     let checkpoints = left.iter().map(checkpoint).collect();
     let lease_checkpoint = Some(LeaseCheckpointRequest { checkpoints });
     entry(InternalRaftRequest { lease_checkpoint, ..InternalRaftRequest::default() })

@@ -1,0 +1,67 @@
+//! Encodes a lease's remaining TTL so that only the next quoin leader uses it.
+//!
+//! Without the `LeaseCheckpoint` feature gate, etcd obeys a positive remaining TTL but never clears
+//! it, so every later renewal would be cut short. Checking that all members are quoin is not
+//! enough, because etcd can replace a member later and replay its log. etcd ignores a negative
+//! value, so a checkpoint is written as:
+//!
+//! | bits of the negated value | content |
+//! |---|---|
+//! | 0 to 33 | remaining seconds |
+//! | 34 to 62 | low bits of the leader's term |
+//!
+//! A new leader trusts only the checkpoints of the term directly before its own in the log. Any
+//! leader in between may have renewed the lease without clearing the checkpoint.
+
+use quoin_raft::Term;
+
+/// Enough for the longest TTL, 9,000,000,000 s.
+const SECONDS_BITS: u32 = 34;
+const SECONDS_MASK: i64 = (1 << SECONDS_BITS) - 1;
+const TERM_MASK: u64 = (1 << (63 - SECONDS_BITS)) - 1;
+
+/// Returns the value that the leader of `term` writes. Zero seconds clear a checkpoint.
+pub(super) fn encode(left_s: i64, term: Term) -> i64 {
+    match left_s {
+        ..=0 => 0,
+        _ => -(tag(term) << SECONDS_BITS | left_s.min(SECONDS_MASK)),
+    }
+}
+
+/// Returns the seconds in a value of any leader.
+pub(super) fn seconds(value: i64) -> i64 {
+    if value < 0 { value.wrapping_neg() & SECONDS_MASK } else { value }
+}
+
+/// Returns the seconds that a leader inherits from the leader of `previous`, or 0 for the full TTL.
+///
+/// A positive value comes from etcd or an older release and may be stale. It yields `i64::MAX`: the
+/// lease gets its full TTL, and the leader clears the value because etcd members would obey it.
+pub(super) fn inherited(value: i64, previous: Term) -> i64 {
+    match value {
+        1.. => i64::MAX,
+        _ if value.wrapping_neg() >> SECONDS_BITS == tag(previous) => seconds(value),
+        _ => 0,
+    }
+}
+
+fn tag(term: Term) -> i64 {
+    (term.0 & TERM_MASK).cast_signed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_is_negative_and_valid_for_one_term() {
+        for (left_s, term) in [(1, 2), (9_000_000_000, 7), (30, u64::MAX - 1)] {
+            let value = encode(left_s, Term(term));
+            assert!(value < 0, "etcd obeys {value}");
+            assert_eq!((seconds(value), inherited(value, Term(term))), (left_s, left_s));
+            assert_eq!(inherited(value, Term(term + 1)), 0);
+        }
+        assert_eq!(encode(0, Term(2)), 0);
+        assert_eq!([0, 9, i64::MIN].map(|value| inherited(value, Term(2))), [0, i64::MAX, 0]);
+    }
+}
