@@ -19,7 +19,7 @@ use quoin_log as log;
 use quoin_node::DataDir;
 use quoin_node::recover::rebuild;
 use quoin_node::wal;
-use quoin_store::Checkpoint;
+use quoin_store::{Checkpoint, CheckpointError};
 use quoin_vfs::FileSystem;
 
 use crate::background::yield_to_requests;
@@ -115,46 +115,95 @@ pub(crate) fn scrub(
                     log::info!("read all stored data; no damage", "took" => began.elapsed(),
                     "segments" => files)
                 }
-                Err(what) => return damage.report(what),
+                Err(ScrubError::Corrupt(what)) => return damage.report(what),
+                Err(ScrubError::Incomplete(what)) => {
+                    log::warn!("failed to read stored data", "error" => what);
+                }
             }
         }
     };
     scrubber.spawn(run).map(drop)
 }
 
+/// Why a scrub did not find everything intact.
+#[derive(Debug, PartialEq, Eq)]
+enum ScrubError {
+    /// A file is corrupt, missing, or fails with `EIO`.
+    Corrupt(String),
+    /// A file could not be checked, for example for lack of file descriptors.
+    Incomplete(String),
+}
+
+impl ScrubError {
+    fn new(error: &impl ToString, is_corruption: bool) -> Self {
+        let what = error.to_string();
+        if is_corruption { Self::Corrupt(what) } else { Self::Incomplete(what) }
+    }
+}
+
 /// Reads the newest checkpoint with its segments, and the log behind it. Returns how many segments
 /// there were.
-fn scrub_once(fs: &dyn FileSystem, dir: &DataDir) -> Result<usize, String> {
-    let newest = || Checkpoint::list(fs, &dir.store()).ok().and_then(|ids| ids.last().copied());
-    while let Some(id) = newest() {
+fn scrub_once(fs: &dyn FileSystem, dir: &DataDir) -> Result<usize, ScrubError> {
+    let failed = |error: CheckpointError| ScrubError::new(&error, error.is_damage());
+    let newest = || Checkpoint::list(fs, &dir.store()).map(|ids| ids.last().copied());
+    while let Some(id) = newest().map_err(failed)? {
         let pace = &mut |bytes: usize| {
             thread::sleep(Duration::from_micros(bytes as u64 * 1_000_000 / SCRUB_BYTES_PER_S));
         };
         match Checkpoint::scrub(fs, &dir.store(), id, pace) {
             Ok(files) => return scrub_log(fs, dir).map(|()| files),
             // The next checkpoint has removed what was being read.
-            Err(_) if newest() != Some(id) => {}
-            Err(error) if error.is_damage() => return Err(error.to_string()),
-            Err(error) => {
-                log::warn!("failed to read stored data", "error" => error.to_string());
-                return Ok(0);
-            }
+            Err(_) if newest().is_ok_and(|newest| newest != Some(id)) => {}
+            Err(error) => return Err(failed(error)),
         }
     }
     scrub_log(fs, dir).map(|()| 0)
 }
 
-fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), String> {
-    let read = || match wal::snapshots(fs, &dir.wal()) {
-        Err(error @ wal::WalError::Corrupt { .. }) => Err(error.to_string()),
-        // Segments come and go while they are read.
-        Ok(_) | Err(_) => Ok(()),
+fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
+    let read = || {
+        wal::snapshots(fs, &dir.wal()).map_err(|error| ScrubError::new(&error, error.is_damage()))
     };
     let Err(first) = read() else { return Ok(()) };
-    // It may have been a record that was just being written.
+    // A record may have been half written, or a segment just removed.
     thread::sleep(SECOND_LOOK);
     match read() {
+        Ok(_) => Ok(()),
         Err(second) if second == first => Err(second),
-        Ok(()) | Err(_) => Ok(()),
+        Err(ScrubError::Corrupt(what) | ScrubError::Incomplete(what)) => {
+            Err(ScrubError::Incomplete(what))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use quoin_store::{ConfState, Store};
+    use quoin_vfs::{Fault, FaultFs, MemFs, OpKind};
+
+    use super::*;
+
+    /// A scrub whose reads failed with `EIO` logged that it had found no damage.
+    #[test]
+    fn a_scrub_that_cannot_read_never_reports_success() {
+        for has_checkpoint in [false, true] {
+            let (fs, dir) = (FaultFs::new(Arc::new(MemFs::new())), DataDir::new(Path::new("/d")));
+            fs.create_dir_all(&dir.store()).unwrap();
+            let (metadata, options) = Default::default();
+            drop(wal::Wal::create(Arc::new(fs.clone()), &dir.wal(), &metadata, &options).unwrap());
+            if has_checkpoint {
+                Store::new().checkpoint(ConfState::default()).write(&fs, &dir.store()).unwrap();
+            }
+            assert_eq!(scrub_once(&fs, &dir), Ok(0));
+            fs.count_only(&[OpKind::Read]);
+            fs.fail_after(0, Fault::Device);
+            assert!(matches!(scrub_once(&fs, &dir), Err(ScrubError::Corrupt(_))));
+            if has_checkpoint {
+                fs.fail_after(0, Fault::NoSpace);
+                assert!(matches!(scrub_once(&fs, &dir), Err(ScrubError::Incomplete(_))));
+            }
+        }
     }
 }

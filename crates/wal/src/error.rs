@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use quoin_raft::{Index, Term};
 
+/// The error number of a failed device. `io::ErrorKind` has no variant for it.
+const EIO: i32 = 5;
+
 /// Why the log cannot be created, opened, or written.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
@@ -55,7 +58,8 @@ pub enum WalError {
     #[error(
         "{path:?} is damaged at offset {offset}: {reason}; nothing was changed; put back an \
          intact copy of the log, or remove this member from the cluster and add it again with an \
-         empty directory, or restore a snapshot if it is the only member"
+         empty directory, or restore a snapshot if it is the only member; `etcdutl salvage` \
+         recovers the intact keys"
     )]
     Corrupt {
         /// The segment.
@@ -147,11 +151,10 @@ impl WalError {
             | Self::SnapshotMissing { .. }
             | Self::StaleSnapshot { .. }
             | Self::CommitBeyondLog { .. } => true,
-            Self::Io { .. }
-            | Self::Failed
-            | Self::Locked { .. }
-            | Self::Exists { .. }
-            | Self::TooLarge { .. } => false,
+            Self::Io { source, .. } => source.raw_os_error() == Some(EIO),
+            Self::Failed | Self::Locked { .. } | Self::Exists { .. } | Self::TooLarge { .. } => {
+                false
+            }
         }
     }
 }
