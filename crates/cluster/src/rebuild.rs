@@ -31,6 +31,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Members wait for different times after they were in each other's way: up to so many pauses.
 const TURNS: u64 = 7;
 
+/// The longest time between two leadership transfers of a corrupted member. The time doubles up to
+/// this, so that two corrupted members do not keep the cluster busy with transfers.
+const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(64);
+
 /// Returns once the others are known to do without this member. `urls` are peer URLs of them.
 ///
 /// # Errors
@@ -80,7 +84,7 @@ pub async fn others_go_on(dialer: &Dialer, urls: &[String], own: &Metadata) -> R
 pub async fn watch(peers: Arc<Peers>, dialer: Dialer) {
     let Peers { member, fs, dir, .. } = &*peers;
     let own = Metadata { node: NodeId(member.id), cluster: member.cluster_id };
-    let (mut has_told, mut has_handed_over) = (false, false);
+    let (mut has_told, mut transfers) = (false, Transfers::default());
     // Once: what is raised after that has another reason.
     let mut may_have_alarm = true;
     loop {
@@ -100,11 +104,11 @@ pub async fn watch(peers: Arc<Peers>, dialer: Dialer) {
             whole = whole_others(&dialer, &voters, &own).await;
         }
         match whole.first() {
-            // It may be asked for a state that it cannot read. Only once: two damaged members would
-            // pass the lead to each other for ever.
-            Some(other) if member.is_leader() && !has_handed_over => {
-                has_handed_over = true;
-                member.input(Input::TransferLeader(NodeId(*other))).ok();
+            // A corrupted leader cannot send a snapshot, so no other member could be rebuilt. A
+            // transfer can fail, and this member can win a later election.
+            Some(_) if member.is_leader() && transfers.is_due(Instant::now()) => {
+                let target = transfers.next_target(&whole, Instant::now());
+                member.input(Input::TransferLeader(NodeId(target))).ok();
             }
             Some(_) if whole.len() > voters.len() / 2 => {
                 begin_again(fs.as_ref(), dir, &reason);
@@ -118,6 +122,28 @@ pub async fn watch(peers: Arc<Peers>, dialer: Dialer) {
         }
         member.damage.set_leaving(false);
         sleep(PAUSE * u32::try_from(member.id % TURNS).unwrap_or(0)).await;
+    }
+}
+
+/// The leadership transfers of a corrupted member.
+#[derive(Default)]
+struct Transfers {
+    count: u32,
+    not_before: Option<Instant>,
+}
+
+impl Transfers {
+    fn is_due(&self, now: Instant) -> bool {
+        self.not_before.is_none_or(|at| now >= at)
+    }
+
+    /// Takes the candidates in turn, since one of them may be corrupted too.
+    fn next_target(&mut self, candidates: &[u64], now: Instant) -> u64 {
+        let target = candidates[self.count as usize % candidates.len()];
+        self.count = self.count.saturating_add(1);
+        let pause = PAUSE.saturating_mul(2_u32.saturating_pow(self.count));
+        self.not_before = Some(now + pause.min(TRANSFER_PAUSE_MAX));
+        target
     }
 }
 
@@ -194,6 +220,19 @@ mod tests {
             let url = serve(&response.body(body.to_owned()).unwrap(), 9).await;
             let is_whole = async |cluster| is_whole(&Dialer::default(), &url, cluster).await;
             assert_eq!((is_whole(0x1f).await, is_whole(7).await), (status.is_success(), false));
+        }
+    }
+
+    /// A corrupted leader transferred leadership once per process. When it was elected again, a
+    /// member that needed a snapshot waited forever.
+    #[test]
+    fn leadership_is_transferred_again_and_to_each_candidate() {
+        let (mut transfers, mut now) = (Transfers::default(), Instant::now());
+        for round in 0..100 {
+            assert!(transfers.is_due(now));
+            assert_eq!(transfers.next_target(&[0, 1], now), round % 2);
+            assert!(!transfers.is_due(now + PAUSE));
+            now += TRANSFER_PAUSE_MAX;
         }
     }
 
