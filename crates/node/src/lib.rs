@@ -36,6 +36,7 @@ mod received_snapshots;
 pub mod recover;
 pub mod request_id;
 mod retention;
+pub mod salvage;
 mod senders;
 mod turn;
 mod upkeep;

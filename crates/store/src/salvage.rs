@@ -79,6 +79,30 @@ impl Report {
     }
 }
 
+impl Salvaged {
+    /// Whether every key that has the same revision in both states has the same record. A database
+    /// of etcd has no checksums, and may be of another history.
+    #[must_use]
+    pub fn agrees_with(&self, other: &Self) -> bool {
+        let (own, other) = (self.store.kv.reader(), other.store.kv.reader());
+        other.index.iter().live_only().all(|key| {
+            let revision = key.latest().modified;
+            own.index.find(&key.key()).is_none_or(|it| it.latest().modified != revision)
+                || own.pair(revision).ok() == other.pair(revision).ok()
+        })
+    }
+
+    /// Takes the v2 keys from another recovery of the same member.
+    pub fn take_v2_of(&mut self, other: Self) {
+        if other.store.v2().is_used() {
+            self.store.cluster = other.store.cluster;
+            if !other.report.losses.is_empty() {
+                self.report.losses.push("writes of v2 keys may be missing".to_owned());
+            }
+        }
+    }
+}
+
 impl Salvage {
     /// Starts from an intact state.
     #[must_use]

@@ -53,7 +53,7 @@ impl Salvage {
     pub fn of_segments(
         fs: &dyn FileSystem,
         dir: &Path,
-        index: u64,
+        (index, term): (u64, u64),
         rest: Store,
     ) -> Result<Option<Self>, CheckpointError> {
         // An interrupted checkpoint may have left records of later entries.
@@ -74,7 +74,7 @@ impl Salvage {
             salvage.lose(format!("{} has corrupt records of unknown keys", path.display()));
         }
         salvage.replace_keys(records, revision, certain_after);
-        salvage.store.applied.0 = index;
+        salvage.store.applied = (index, term);
         Ok(Some(salvage))
     }
 

@@ -1,0 +1,312 @@
+//! Recovers the intact keys of a data directory whose files are corrupt or missing.
+//!
+//! The sources, best first:
+//!
+//! 1. The newest checkpoint and the log after it.
+//! 2. Another state from which the log is complete (an older checkpoint, the empty state of a new
+//!    cluster, or `member/snap/db`), or a `member/snap/db` that is newer than the checkpoint. This
+//!    also recovers values that are corrupt in a segment.
+//! 3. The records in the segments, and the log after them.
+//! 4. `member/snap/db` or the empty state, and what is left of the log.
+//!
+//! Entries that are not known to be committed are applied too, as `--force-new-cluster` does: a
+//! client may have seen them acknowledged.
+//!
+//! Invariants:
+//! - No file is written.
+//! - Only corruption is worked around. Any other failure, such as missing permissions, is an error.
+
+use std::path::PathBuf;
+
+use quoin_raft::{Entry, EntryKind, Index, SnapshotMeta, Term};
+use quoin_store::salvage::Salvage;
+pub use quoin_store::salvage::{KeyLoss, Report, Salvaged};
+use quoin_store::{Checkpoint, CheckpointError, DbImport, ReceivedId, StatePoint, Store};
+use quoin_vfs::FileSystem;
+use quoin_wal::{SalvagedLog, WalError};
+use thiserror::Error;
+
+use crate::DataDir;
+use crate::recover::data_of;
+
+#[cfg(test)]
+mod tests;
+
+const DATABASE: &str = "member/snap/db";
+const NO_USERS: &str = "users, roles, leases and v2 keys are lost, except those in the log; \
+                        check `etcdctl auth status` before clients connect";
+
+/// Why nothing was recovered.
+#[derive(Debug, Error)]
+pub enum SalvageError {
+    /// The log cannot be read, and corruption is not the reason.
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    /// The same for a checkpoint or a segment.
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+    /// No file has anything intact.
+    #[error("found no intact data in {store:?} or {wal:?}; check --data-dir and --wal-dir")]
+    Nothing {
+        /// The checkpoints.
+        store: PathBuf,
+        /// The log.
+        wal: PathBuf,
+    },
+}
+
+/// Recovers what is intact in the directory of a stopped member.
+///
+/// # Errors
+/// As the type says.
+pub fn salvage(fs: &dyn FileSystem, dir: &DataDir) -> Result<Salvaged, SalvageError> {
+    let mut source = Source::read(fs, dir)?;
+    let mut salvaged = source.best()?;
+    if salvaged.store.applied().0 == 0 && salvaged.store.view().keys() == 0 {
+        return Err(SalvageError::Nothing { store: dir.store(), wal: dir.wal() });
+    }
+    salvaged.report.notes.splice(..0, source.notes);
+    let aside = dir.store().with_extension("damaged");
+    if fs.exists(&aside).unwrap_or(false) {
+        salvaged.report.losses.push(format!(
+            "a rebuild of this member did not finish, and {aside:?} may hold more: give the \
+             .damaged directories their old names in a copy, and salvage that too"
+        ));
+    }
+    Ok(salvaged)
+}
+
+struct Source<'a> {
+    fs: &'a dyn FileSystem,
+    dir: &'a DataDir,
+    log: SalvagedLog,
+    /// The checkpoint files by index, newest first.
+    checkpoints: Vec<(u64, PathBuf)>,
+    notes: Vec<String>,
+}
+
+impl<'a> Source<'a> {
+    fn read(fs: &'a dyn FileSystem, dir: &'a DataDir) -> Result<Self, SalvageError> {
+        let (log, store) = (quoin_wal::salvage(fs, &dir.wal())?, dir.store());
+        let mut source = Self { fs, dir, log, checkpoints: Vec::new(), notes: Vec::new() };
+        let own = source.unless_corrupt(Checkpoint::list(fs, &store))?;
+        let Some(own) = own else { return Ok(source) };
+        source.checkpoints.extend(own.into_iter().map(|id| (id.index, id.path(&store))));
+        // A state from the leader counts once the log names it.
+        for id in ReceivedId::list(fs, &store)? {
+            let names = |it: &SnapshotMeta| (it.index.0, it.term.0) == (id.index, id.term);
+            if source.log.snapshots.iter().any(names) {
+                source.checkpoints.push((id.index, store.join(id.to_string())));
+            }
+        }
+        source.checkpoints.sort_unstable_by(|left, right| right.cmp(left));
+        Ok(source)
+    }
+
+    fn best(&mut self) -> Result<Salvaged, SalvageError> {
+        let newest = self.checkpoints.first().cloned();
+        let loaded = newest.as_ref().map(|(_, path)| Salvage::of_checkpoint(self.fs, path));
+        if let Some(base) = self.unless_corrupt(loaded.transpose())?.flatten() {
+            let point = base.store().view().state_point();
+            return Ok(self.improve(self.replay(base), Some(point)));
+        }
+        let logged = self.log.snapshots.iter().map(|it| it.index.0).max().unwrap_or(0);
+        if newest.is_none() && logged > 0 {
+            let store = self.dir.store();
+            self.notes.push(format!("the checkpoint of entry {logged} is missing in {store:?}"));
+        }
+        let index = newest.as_ref().map_or(logged, |(index, _)| *index);
+        let head = newest.and_then(|(_, path)| Salvage::head_of(self.fs, &path));
+        let base = self.without_checkpoint(index, head)?;
+        Ok(self.improve(self.replay(base), None))
+    }
+
+    /// The best state for log entry `index` when its checkpoint is lost, except for its `head`.
+    fn without_checkpoint(
+        &mut self,
+        index: u64,
+        head: Option<Store>,
+    ) -> Result<Salvage, SalvageError> {
+        // Without any checkpoint so far, segments are the leftovers of an interrupted one.
+        let is_young = index == 0 && self.log.entries.contains_key(&Index(1));
+        if is_young && self.intact_log(&Store::new()).is_ok() {
+            return Ok(Salvage::new(Store::new()));
+        }
+        let has_head = head.is_some();
+        let rest = head.or_else(|| self.database()).unwrap_or_default();
+        let rest_index = rest.applied().0;
+        let is_superseded = !has_head && rest_index >= index && rest_index > 0;
+        if !is_young && !is_superseded {
+            let term = self.logged_term(index).unwrap_or(rest.applied().1);
+            let base = Salvage::of_segments(self.fs, &self.dir.store(), (index, term), rest);
+            if let Some(mut base) = self.unless_corrupt(base)?.flatten() {
+                match (has_head, rest_index) {
+                    (true, _) => {}
+                    (false, 0) => base.lose(NO_USERS.to_owned()),
+                    (false, _) => base.lose(format!(
+                        "users, roles and leases are those of {DATABASE} (entry {rest_index}), \
+                         and the v2 keys before entry {index} are lost"
+                    )),
+                }
+                return Ok(base);
+            }
+        }
+        Ok(match self.database() {
+            Some(database) => {
+                let mut base = Salvage::new(database);
+                if !is_young {
+                    base.lose(format!("started from {DATABASE}, which has no v2 keys"));
+                }
+                base
+            }
+            None => {
+                let mut base = Salvage::new(Store::new());
+                if index > 0 {
+                    base.lose(format!("the keys of the checkpoint of entry {index} are lost"));
+                    base.lose(NO_USERS.to_owned());
+                }
+                base
+            }
+        })
+    }
+
+    /// Replaces an incomplete result by a better one from another state, if there is one. `newest`
+    /// is the state of the newest checkpoint, if that is known.
+    fn improve(&self, partial: Salvaged, newest: Option<StatePoint>) -> Salvaged {
+        if partial.report.is_complete() {
+            return partial;
+        }
+        let older = self.checkpoints.iter().skip(1).filter_map(|(_, path)| {
+            Some((path.display().to_string(), Salvage::of_checkpoint(self.fs, path).ok()?))
+        });
+        let empty = self.begins_empty().then(Store::new);
+        let empty = empty.map(|store| ("the first entry".to_owned(), Salvage::new(store)));
+        // Last, because it has no checksums.
+        let database = std::iter::once_with(|| self.database()).flatten();
+        let database = database.map(|store| (DATABASE.to_owned(), Salvage::new(store)));
+        for (name, base) in older.chain(empty).chain(database) {
+            let result = match newest {
+                Some(point) if base.store().applied().0 > point.index => Some(self.replay(base)),
+                Some(_) | None => self.replay_through(base, newest),
+            };
+            let is_better = |it: &Salvaged| {
+                let reaches = it.store.applied().0 >= partial.store.applied().0;
+                reaches && it.report.keys.len() <= partial.report.keys.len()
+            };
+            let Some(mut result) = result.filter(|it| is_better(it) && it.agrees_with(&partial))
+            else {
+                continue;
+            };
+            // The corruption that was worked around is still worth reporting.
+            result.report.notes.retain(|note| !partial.report.notes.contains(note));
+            result.report.notes.splice(..0, partial.report.notes.clone());
+            result.report.notes.push(format!("replayed the log from {name}"));
+            if name == DATABASE && newest.is_some() {
+                result.take_v2_of(partial);
+            } else if name == DATABASE {
+                result
+                    .report
+                    .notes
+                    .push(format!("{DATABASE} has no v2 keys; any before it are lost"));
+            }
+            return result;
+        }
+        partial
+    }
+
+    /// Applies an intact log. Returns nothing unless it passes through `point` and loses no key.
+    fn replay_through(&self, mut base: Salvage, point: Option<StatePoint>) -> Option<Salvaged> {
+        let entries = self.intact_log(base.store()).ok()?;
+        let before = point.map_or(0, |it| entries.partition_point(|e| e.index.0 <= it.index));
+        entries[..before].iter().for_each(|entry| apply(&mut base, entry));
+        if point.is_some_and(|point| point != base.store().view().state_point()) {
+            return None;
+        }
+        entries[before..].iter().for_each(|entry| apply(&mut base, entry));
+        Some(base.finish()).filter(|it| it.report.is_complete())
+    }
+
+    /// Whether the log describes the whole state. That of a restored cluster does not: it has only
+    /// the entries that add the members, and then a snapshot.
+    fn begins_empty(&self) -> bool {
+        let is_request = |entry: &&Entry| entry.kind == EntryKind::Normal;
+        let first = self.log.entries.values().find(is_request).map(|entry| entry.index);
+        let is_restore = |it: &SnapshotMeta| it.index.0 > 0 && first.is_none_or(|at| it.index < at);
+        !self.log.snapshots.iter().any(is_restore)
+    }
+
+    /// The state in etcd's database, if it is intact and has any entry.
+    fn database(&self) -> Option<Store> {
+        let import = DbImport::read(self.fs, &self.dir.snap().join("db")).ok()?;
+        let term = import.term().or(self.logged_term(import.index())).unwrap_or(0);
+        (import.index() > 0).then(|| import.into_loaded(term).store)
+    }
+
+    fn logged_term(&self, index: u64) -> Option<u64> {
+        let snapshot = self.log.snapshots.iter().rfind(|it| it.index.0 == index).map(|it| it.term);
+        snapshot.or(self.log.entries.get(&Index(index)).map(|it| it.term)).map(|term| term.0)
+    }
+
+    /// The entries after a state, if the log is intact from there on.
+    fn intact_log(&self, store: &Store) -> Result<Vec<Entry>, WalError> {
+        let (index, term) = store.applied();
+        let from = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
+        let from = Some(&from).filter(|_| index > 0);
+        quoin_wal::read(self.fs, &self.dir.wal(), from).map(|replay| replay.entries)
+    }
+
+    /// Applies what the log has after a state.
+    fn replay(&self, mut base: Salvage) -> Salvaged {
+        let error = match self.intact_log(base.store()) {
+            Ok(entries) => {
+                entries.iter().for_each(|entry| apply(&mut base, entry));
+                return base.finish();
+            }
+            Err(error @ WalError::SnapshotMismatch { .. }) => {
+                base.lose(format!("ignored the log: {error}"));
+                return base.finish();
+            }
+            Err(error) => error.to_string(),
+        };
+        let start = Index(base.store().applied().0);
+        for entry in self.log.entries.range(start.next()..).map(|(_, entry)| entry) {
+            self.skip_to(&mut base, entry.index.0 - 1);
+            apply(&mut base, entry);
+        }
+        self.skip_to(&mut base, self.log.commit.0);
+        let last = base.store().applied().0;
+        // The advice after the cause is for a member that cannot start.
+        let cause = error.split("; ").next().unwrap_or_default();
+        base.lose(format!("writes after log entry {last} may be missing: {cause}"));
+        base.finish()
+    }
+
+    fn skip_to(&self, base: &mut Salvage, last: u64) {
+        let applied = base.store().applied().0;
+        if applied < last {
+            let unverified = self.log.unverified.range(Index(applied + 1)..=Index(last));
+            base.skip_to(last, unverified.map(|(_, data)| data));
+        }
+    }
+
+    /// Notes corruption and returns nothing for it. Other errors stay errors.
+    fn unless_corrupt<T>(
+        &mut self,
+        read: Result<T, CheckpointError>,
+    ) -> Result<Option<T>, CheckpointError> {
+        match read {
+            Err(error) if error.is_damage() => {
+                self.notes.push(error.to_string());
+                Ok(None)
+            }
+            read => read.map(Some),
+        }
+    }
+}
+
+fn apply(base: &mut Salvage, entry: &Entry) {
+    match data_of(entry) {
+        Ok(data) => base.apply(entry.index.0, entry.term.0, data),
+        Err(_) => base.skip_to(entry.index.0, std::iter::empty()),
+    }
+}
