@@ -25,6 +25,7 @@ pub(crate) enum Action {
     Help,
     Migrate,
     Restore,
+    Salvage,
     SnapshotRestore,
     SnapshotStatus,
     Version,

@@ -11,6 +11,7 @@ mod hashkv;
 mod migrate;
 mod restore;
 mod restore_from;
+mod salvage;
 mod status;
 
 use quoin_cli::exit::Exit;
@@ -44,6 +45,7 @@ pub(crate) static ROOT: Command = Command {
         migrate::COMMAND,
         export::COMMAND,
         restore_from::COMMAND,
+        salvage::COMMAND,
         HELP,
         about::MANUAL,
     ],
@@ -79,6 +81,7 @@ pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
         Action::Help => program::help(&ROOT, &invocation.arguments),
         Action::Migrate => migrate::run(invocation),
         Action::Restore => restore_from::run(invocation),
+        Action::Salvage => salvage::run(invocation),
         Action::SnapshotRestore => restore::run(invocation),
         Action::SnapshotStatus => status::run(invocation),
         Action::Version => about::version(),

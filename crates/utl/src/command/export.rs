@@ -10,6 +10,7 @@ use quoin_node::DataDir;
 use quoin_node::export::{Exported, export};
 use quoin_store::ClusterVersion;
 
+use super::salvage::with_remedy;
 use crate::action::{Action, Command, Invocation};
 use crate::files::{check_exists, create_dir_durably, path_of};
 use crate::version::{self, Version};
@@ -64,7 +65,8 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     }
     let target = path_of(flags.text("output-dir").as_bytes());
     create_dir_durably(invocation.fs.as_ref(), &target).map_err(Exit::failure)?;
-    let exported = export(&invocation.fs, &source, &target, version).map_err(Exit::failure)?;
+    let exported = export(&invocation.fs, &source, &target, version);
+    let exported = exported.map_err(|error| Exit::failure(with_remedy(&error)))?;
     let Exported { metadata, index, revision, version, is_v2_used, .. } = exported;
     let refuses_v2 = |version: ClusterVersion| {
         Version { major: version.major, minor: version.minor } >= WITHOUT_V2

@@ -21,6 +21,7 @@ use super::Backup;
 use super::database::{self, Database};
 use super::entries;
 use super::snap;
+use crate::command::salvage::with_remedy;
 use crate::files::{failed, wait_for_lock};
 
 /// What the copy gets.
@@ -39,7 +40,7 @@ impl Contents {
         backup: &Backup,
     ) -> Result<Self, String> {
         if is_ours(fs.as_ref(), source)? {
-            let settled = settled(fs, source).map_err(|error| error.to_string())?;
+            let settled = settled(fs, source).map_err(|error| with_remedy(&error))?;
             return Self::of_member(settled, backup);
         }
         Self::of_etcd(fs.as_ref(), source, backup)

@@ -1,0 +1,147 @@
+//! `salvage`: a snapshot of the intact keys in a corrupt data directory, and a list of the others.
+//!
+//! Invariants:
+//! - The source is only read.
+//! - The snapshot gets its name when it is complete and durable, and never replaces a file.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use quoin_cli::exit::Exit;
+use quoin_cli::flags::Flag;
+use quoin_cli::output;
+use quoin_gotext::quote;
+use quoin_node::DataDir;
+use quoin_node::export::ExportDirError;
+use quoin_node::salvage::{KeyLoss, Report, Salvaged, salvage};
+use quoin_store::{DbExport, Store};
+use quoin_vfs::{FileSystem, Lock};
+use sha2::{Digest as _, Sha256};
+
+use crate::action::{Action, Command, Invocation};
+use crate::files::{check_exists, failed, parent_of, path_of, sync_dir, write_file};
+
+const HELP: &str = "\
+Recovers the intact keys of a stopped member whose files are corrupt or missing.
+
+Use it when no other member has the data. The directory is only read. With --output the result is
+written as a snapshot, for `etcdutl snapshot restore`. The report has these lines:
+
+  lost key       the value cannot be read; the key is not in the snapshot
+  uncertain key  a write or a deletion of the key may be missing
+  loss           a loss that may affect more than the listed keys
+  note           what was found corrupt, and how it was worked around
+
+The exit code is 0 if every key was recovered, and 3 if not; the snapshot is written in both cases.
+";
+
+static FLAGS: &[Flag] = &[
+    Flag::text("data-dir", "directory of a member that is not running (required)"),
+    Flag::text("wal-dir", "directory of its log (below the data-dir if not given)"),
+    Flag::text("output", "snapshot file to create (only the report is printed if not given)"),
+];
+
+pub(super) const COMMAND: Command = Command {
+    short: "Recovers the intact keys of a member whose files are corrupt",
+    long: HELP,
+    flags: FLAGS,
+    ..Command::new("salvage", Action::Salvage)
+};
+
+/// The exit code when something is lost.
+const INCOMPLETE: u8 = 3;
+
+pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
+    invocation.require(&["data-dir"])?;
+    let fs = invocation.fs.as_ref();
+    let path = |flag| Some(invocation.flags.text(flag)).filter(|text| !text.is_empty());
+    let path = |flag| path(flag).map(|text| path_of(text.as_bytes()));
+    let (root, target) = (path("data-dir").unwrap_or_default(), path("output"));
+    check_exists(fs, &root).map_err(Exit::failure)?;
+    let mut source = DataDir::new(&root);
+    if let Some(wal) = path("wal-dir") {
+        check_exists(fs, &wal).map_err(Exit::failure)?;
+        source = source.with_wal(&wal);
+    }
+    if let Some(path) = target.clone().filter(|path| fs.exists(path).unwrap_or(false)) {
+        return Err(Exit::failure(ExportDirError::Exists { path }));
+    }
+    let _lock = lock(fs, &source.wal()).map_err(Exit::failure)?;
+    let Salvaged { store, report } = salvage(fs, &source).map_err(Exit::failure)?;
+    output::print(&describe(&report, &store))?;
+    if let Some(path) = &target {
+        write_snapshot(fs, path, &store).map_err(Exit::failure)?;
+        output::print(&format!("Snapshot saved at {}\n", path.display()))?;
+    }
+    if report.is_complete() {
+        return Ok(());
+    }
+    let advice = "Not everything was recovered. Restore with --bump-revision and --mark-compacted, \
+                  so that clients drop what they have cached.\n";
+    Err(Exit::of(INCOMPLETE, advice.to_owned()))
+}
+
+/// Describes why a member cannot be read, and points to this command if corruption is the reason.
+pub(super) fn with_remedy(error: &ExportDirError) -> String {
+    let text = error.to_string();
+    let is_corruption = matches!(error, ExportDirError::Source(source) if source.is_damage())
+        || matches!(error, ExportDirError::Wal(source) if source.is_damage());
+    match is_corruption && !text.contains("etcdutl salvage") {
+        true => format!("{text}; `etcdutl salvage` recovers the intact keys"),
+        false => text,
+    }
+}
+
+/// Excludes a running member. A log that is missing or on a read-only disk cannot have one.
+fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Option<Box<dyn Lock>>, ExportDirError> {
+    match fs.lock(wal) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(ExportDirError::InUse { path: wal.to_owned() })
+        }
+        lock => Ok(lock.ok()),
+    }
+}
+
+fn describe(report: &Report, store: &Store) -> String {
+    let mut lines: Vec<String> = report.notes.iter().map(|it| format!("note: {it}")).collect();
+    lines.extend(report.losses.iter().map(|it| format!("loss: {it}")));
+    let mut list = |wanted: KeyLoss, name: &str| {
+        let keys = report.keys.iter().filter(|(_, loss)| **loss == wanted);
+        lines.extend(keys.clone().map(|(key, _)| format!("{name} key: {}", quote(key))));
+        keys.count()
+    };
+    let (uncertain, lost) = (list(KeyLoss::Uncertain, "uncertain"), list(KeyLoss::Lost, "lost"));
+    let (keys, revision) = (store.view().keys(), store.revision());
+    let history = if report.is_history_dropped { ", without history" } else { "" };
+    lines.push(format!(
+        "Recovered {keys} keys at revision {revision}{history}; {lost} lost, {uncertain} uncertain"
+    ));
+    lines.join("\n") + "\n"
+}
+
+/// Writes a database and its checksum, as `etcdctl snapshot save` does.
+fn write_snapshot(fs: &dyn FileSystem, path: &Path, store: &Store) -> Result<(), String> {
+    let mut draft = path.as_os_str().to_owned();
+    draft.push(".part");
+    let draft = PathBuf::from(draft);
+    let view = store.view();
+    let conf = view.conf();
+    let mut export = DbExport::new(view, &conf).map_err(|error| error.to_string())?;
+    let mut hash = Some(Sha256::new());
+    let chunks = std::iter::from_fn(|| match export.next() {
+        Some(Ok(chunk)) => {
+            hash.as_mut()?.update(&chunk);
+            Some(Ok(chunk))
+        }
+        Some(Err(error)) => Some(Err(error.to_string())),
+        None => hash.take().map(|hash| Ok(Bytes::copy_from_slice(&hash.finalize()))),
+    });
+    let written = write_file(fs, &draft, chunks)
+        .and_then(|()| fs.rename(&draft, path).map_err(|error| failed("rename", &draft, &error)));
+    if written.is_err() {
+        // The failure above is the one to report.
+        fs.remove(&draft).ok();
+    }
+    written.and_then(|()| sync_dir(fs, &parent_of(path)))
+}
