@@ -137,13 +137,14 @@ where
     match method {
         Method::ServerStream(method) => {
             let requires_leader = requires_leader(&head.headers);
-            let opened = method.answer(&services, request, caller, requires_leader, deadline).await;
+            let opened = method.answer(&services, request, caller, requires_leader, deadline);
+            let opened = audit.track(opened).await;
             audit.end(&opened);
             opened
         }
         Method::Unary(method) => {
             let stats = Stats::begin(&caller);
-            let answered = method.answer(Arc::clone(&services), request, caller).await;
+            let answered = audit.track(method.answer(Arc::clone(&services), request, caller)).await;
             audit.end_unary(method, &answered);
             // Calls on keys have a line that says more.
             if !method.is_on_keys() {
