@@ -58,6 +58,24 @@ impl Services {
         self.admit(caller, Need::Root).await
     }
 
+    /// Returns the user that a caller's token or certificate names.
+    ///
+    /// # Errors
+    /// If authentication is on and the caller is anonymous, or its token is invalid.
+    pub async fn authenticated(&self, caller: &Caller) -> Result<RequestUser, Error> {
+        self.admit(caller, Need::User).await?;
+        self.user_of(caller, self.member.peek().auth())
+    }
+
+    /// Counts a request of another API against the rate limit of an authenticated user.
+    ///
+    /// # Errors
+    /// If the user is over the limit.
+    pub fn throttle(&self, user: &RequestUser) -> Result<(), Error> {
+        let common_name = Some(user.name.as_str().into());
+        self.allow_user(&Caller { common_name, ..Caller::default() })
+    }
+
     /// Refuses a caller of whom nothing is known.
     pub(super) fn check_somebody(&self, caller: &Caller) -> Result<(), Error> {
         let view = self.member.peek();
@@ -71,13 +89,16 @@ impl Services {
         if !auth.is_enabled() {
             return Ok(RequestUser::default());
         }
-        match (&caller.token, &caller.common_name) {
+        let user = match (&caller.token, &caller.common_name) {
             (Some(token), _) => self.auth.user_of(token, auth),
             (None, Some(name)) => {
                 Ok(RequestUser { name: name.to_string(), auth_revision: auth.revision() })
             }
             (None, None) => Ok(RequestUser::default()),
-        }
+        }?;
+        // The audit record names the user that the call was authorized as.
+        quoin_runtime::audit::update(|record| record.user(&user.name));
+        Ok(user)
     }
 
     /// Checks a read on the view from which it is answered.

@@ -9,6 +9,7 @@ mod listen;
 mod log_level;
 mod profiles;
 mod responses;
+mod v2_guards;
 mod vars;
 
 pub(crate) use listen::Listening;
@@ -36,6 +37,7 @@ use tokio::sync::Semaphore;
 use tonic::body::Body;
 
 use self::responses::{failure, json, method_not_allowed, text};
+use self::v2_guards::V2Guards;
 use crate::exporter::Exporter;
 use crate::gateway::{self, Calls};
 use quoin_v2::{self as v2, Usual, V2};
@@ -116,7 +118,7 @@ where
                 Some(answer) => answer.map(Body::new),
                 None => {
                     let remote = request.extensions().get().and_then(|it: &Caller| it.remote);
-                    v2.handle(&path, remote, request).await
+                    v2.handle(&V2Guards(services), &path, remote, request).await
                 }
             },
         }
@@ -148,18 +150,20 @@ pub(crate) fn without_beta(path: Vec<u8>) -> Vec<u8> {
 /// done if it is not.
 pub(crate) async fn answer_usual(
     v2: &V2,
-    config: &Config,
+    services: &Services,
     caller: &Caller,
     method: &Method,
     target: &Uri,
     headers: &HeaderMap,
     body: &[u8],
 ) -> Option<Usual> {
+    let config = &services.config;
     let is_usual = config.cors.admits_all() && config.host_whitelist.admits(host(target, headers));
     if !is_usual {
         return None;
     }
-    let mut answer = v2.answer_usual(caller.remote, method, target, headers, body).await?;
+    let guards = V2Guards(services);
+    let mut answer = v2.answer_usual(&guards, caller.remote, method, target, headers, body).await?;
     if let Usual::Response(response) = &mut answer {
         v2::allow_origins(config, None, response.headers_mut());
     }

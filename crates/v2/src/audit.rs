@@ -2,38 +2,19 @@
 //! values and passwords are.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
 
-use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use quoin_audit::Record;
+pub(crate) use quoin_runtime::audit::{track, update};
 use tonic::body::Body;
 
 use crate::answer::ETCD_INDEX;
-
-/// A record that travels with its request, so that handlers can add what they learn.
-type Attached = Arc<Mutex<Record>>;
 
 /// Begins the record of a request, if there is an audit log.
 pub(crate) fn begin(method: &Method, path: &[u8], remote: Option<SocketAddr>) -> Option<Record> {
     let mut record = quoin_audit::begin("V2", remote)?;
     record.text("method", method.as_str()).text("path", path);
     Some(record)
-}
-
-pub(crate) fn attach(parts: &mut Parts, record: Record) {
-    parts.extensions.insert(Attached::new(Mutex::new(record)));
-}
-
-/// Adds fields to the record of a request, if it has one.
-pub(crate) fn add(parts: &Parts, fields: impl FnOnce(&mut Record) -> &mut Record) {
-    if let Some(record) = parts.extensions.get::<Attached>() {
-        fields(&mut record.lock().unwrap_or_else(PoisonError::into_inner));
-    }
-}
-
-pub(crate) fn detach(parts: &mut Parts) -> Option<Record> {
-    Arc::into_inner(parts.extensions.remove::<Attached>()?)?.into_inner().ok()
 }
 
 /// Ends a record with what the head of the response says.

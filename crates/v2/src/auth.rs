@@ -83,7 +83,7 @@ impl V2 {
         Some(Json::parse(&value) == Ok(Json::Bool(true)))
     }
 
-    /// Whether this request may change members, users and roles.
+    /// Whether the v2 users allow this request to change members, users and roles.
     pub(super) async fn has_root_access(&self, parts: &Parts) -> bool {
         if !self.is_auth_enabled() {
             return true;
@@ -98,7 +98,7 @@ impl V2 {
         has_root
     }
 
-    /// Whether this request may read or write a key.
+    /// Whether the v2 users allow this request to read or write a key.
     pub(super) async fn may_access_key(&self, parts: &Parts, key: &[u8], recursive: bool) -> bool {
         if !self.is_auth_enabled() {
             return true;
@@ -136,7 +136,7 @@ impl V2 {
             log::warn!("malformed basic auth encoding");
             return None;
         };
-        audit::add(parts, |record| record.text("name", &name));
+        audit::update(|record| record.text("name", &name));
         let user = self.user(&name, Read::Local).await.ok()?;
         let hash = user.password.clone();
         let checked = self.hashed(move || bcrypt::verify(password, &hash).unwrap_or(false)).await;
@@ -145,7 +145,7 @@ impl V2 {
             log::warn!("incorrect password", "user-name" => name);
             return None;
         }
-        audit::add(parts, |record| record.text("user", &name));
+        audit::update(|record| record.user(&String::from_utf8_lossy(&name)));
         Some(user)
     }
 
@@ -462,12 +462,12 @@ fn put_request(path: Vec<u8>, value: Vec<u8>, exists: bool) -> Request {
     }
 }
 
-fn authorization(parts: &Parts) -> &[u8] {
+pub(super) fn authorization(parts: &Parts) -> &[u8] {
     parts.headers.get(AUTHORIZATION).map(|value| value.as_bytes()).unwrap_or_default()
 }
 
 /// Reads name and password of HTTP's basic authorization.
-fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+pub(super) fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     const SCHEME: &[u8] = b"Basic ";
     let (scheme, encoded) = header.split_at_checked(SCHEME.len())?;
     if !scheme.eq_ignore_ascii_case(SCHEME) {

@@ -10,6 +10,7 @@ use quoin_store::push_json_string;
 use tonic::body::Body;
 
 use super::auth::AuthError;
+use super::guards::{Effect, Guards, REJECTED};
 use super::json::Json;
 use super::service::V2;
 use super::users::{Role, User, is_empty};
@@ -69,6 +70,7 @@ impl From<AuthError> for Refusal {
 /// Answers a request below `/v2/auth`.
 pub(super) async fn handle<B>(
     v2: &Arc<V2>,
+    guards: &dyn Guards,
     path: &[u8],
     parts: &Parts,
     body: Pin<&mut B>,
@@ -86,9 +88,11 @@ where
     if !allowed.split(',').any(|method| parts.method == method) {
         return answer::method_not_allowed(allowed);
     }
-    // Whether users and roles count may be asked by everybody.
-    let is_public = matches!(resource, Resource::Enabled) && parts.method == Method::GET;
-    if !is_public && !v2.has_root_access(parts).await {
+    let is_allowed = match (&resource, &parts.method) {
+        (Resource::Enabled, &Method::GET) => v2.may_inspect(guards, parts).await,
+        _ => v2.may_manage_users(guards, parts).await,
+    };
+    if !is_allowed {
         return no_access();
     }
     let body = match parts.method {
@@ -97,6 +101,16 @@ where
             Err(error) => return error.into_response(),
         },
         _ => Bytes::new(),
+    };
+    let effect = match (&resource, &parts.method) {
+        (Resource::User(_) | Resource::Role(_), &Method::PUT) => Effect::Store(body.len()),
+        (Resource::User(_) | Resource::Role(_), &Method::DELETE) => Effect::Delete,
+        // No alarm keeps an operator from switching authentication on or off.
+        _ => Effect::None,
+    };
+    let _charge = match v2.admit(guards, effect).await {
+        Ok(charge) => charge,
+        Err(error) => return answer::message(REJECTED, error.message().as_bytes()),
     };
     let answered = match resource {
         Resource::Users => users(v2).await,

@@ -31,6 +31,8 @@ pub(super) enum Code {
     RefreshTtlRequired,
     /// The request was not replicated.
     RaftInternal,
+    /// An alarm, the quota or a limit rejected the write before it was proposed.
+    Rejected,
 }
 
 /// An error about a key.
@@ -81,6 +83,7 @@ impl Code {
             Self::RefreshTtlRequired => {
                 (212, Status::BAD_REQUEST, "A TTL must be provided on refresh")
             }
+            Self::Rejected => (300, super::guards::REJECTED, "Raft Internal Error"),
             Self::RaftInternal => (300, Status::INTERNAL_SERVER_ERROR, "Raft Internal Error"),
         }
     }
@@ -100,6 +103,11 @@ impl KeyError {
             other => other,
         };
         Self::request(Code::RaftInternal, error.message())
+    }
+
+    /// A write that an alarm, the quota or a limit rejected.
+    pub(super) fn rejected(error: Error) -> Self {
+        Self::request(Code::Rejected, error.message())
     }
 
     /// The same error without the prefix that clients of keys do not know.

@@ -3,7 +3,7 @@
 //! A request is checked in etcd's order, so that of several faults the same one is named. What
 //! changes something, and a quorum read, is proposed; other reads look at the view of this member.
 //!
-//! Not here: what a request does (`store::v2`), who may do it (`auth`), waiting (`watch`).
+//! Not here: what a request does (`store::v2`), who may do it (`guards`), waiting (`watch`).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use tonic::body::Body;
 use super::answer;
 use super::error::{Code, KeyError};
 use super::form::Form;
+use super::guards::{Effect, Guards, KeyDenial};
 use super::listing::Reading;
 use super::path::KEYS_PREFIX;
 use super::render::now_ns;
@@ -44,6 +45,7 @@ pub(super) struct KeyRequest {
 /// Answers a request for a key. `path` is decoded.
 pub(super) async fn handle<B>(
     v2: &Arc<V2>,
+    guards: &dyn Guards,
     path: &[u8],
     parts: &Parts,
     body: Pin<&mut B>,
@@ -55,7 +57,7 @@ where
     if !METHODS.split(',').any(|method| parts.method == method) {
         return answer::method_not_allowed(METHODS);
     }
-    let answered = answer_request(v2, path, parts, body).await;
+    let answered = answer_request(v2, guards, path, parts, body).await;
     let mut response = answered.unwrap_or_else(KeyError::into_response);
     answer::set_cluster(&mut response, v2.member.cluster_id);
     response
@@ -63,6 +65,7 @@ where
 
 async fn answer_request<B>(
     v2: &Arc<V2>,
+    guards: &dyn Guards,
     path: &[u8],
     parts: &Parts,
     body: Pin<&mut B>,
@@ -75,10 +78,11 @@ where
     let key = path.get(URL_PREFIX.len()..).unwrap_or_default();
     let KeyRequest { request, no_value_on_success } = parse(&parts.method, key, &form, now_ns())?;
     let recursive = request.recursive;
-    audit::add(parts, |record| record.flag("recursive", recursive).flag("wait", request.wait));
-    if !v2.may_access_key(parts, key, recursive).await {
-        return Err(KeyError::request(Code::Unauthorized, "Insufficient credentials"));
-    }
+    audit::update(|record| record.flag("recursive", recursive).flag("wait", request.wait));
+    v2.authorize_key(guards, parts, key, recursive).await.map_err(|denial| match denial {
+        KeyDenial::Credentials => KeyError::request(Code::Unauthorized, "Insufficient credentials"),
+        KeyDenial::Limit(error) => KeyError::rejected(error),
+    })?;
     check_created_paths(&request)?;
     let done = if matches!(request.method.as_str(), "GET" | "HEAD") {
         if request.wait {
@@ -87,12 +91,22 @@ where
         }
         v2.read_listed(&request.path, recursive).await.map(Done::Read)
     } else {
-        v2.carry_out(request).await
+        write(v2, guards, request).await
     };
     match done.map_err(KeyError::without_prefix)? {
         Done::Event(event) => Ok(event_response(v2, &event, no_value_on_success)),
         Done::Read(reading) => listing_response(v2, reading).await,
     }
+}
+
+/// Proposes a request for a key, unless an alarm or the quota rejects it.
+pub(super) async fn write(
+    v2: &V2,
+    guards: &dyn Guards,
+    request: Request,
+) -> Result<Done, KeyError> {
+    let _charge = v2.admit(guards, Effect::of(&request)).await.map_err(KeyError::rejected)?;
+    v2.carry_out(request).await
 }
 
 /// Reads a request for a key; none if it is refused.

@@ -2,8 +2,9 @@
 //!
 //! In reading order: `path` and `form` (what a request says), `keys`, `usual` and `listing`
 //! (requests for keys), `watch` (clients that wait), `members`, `stats`, `auth_http` (the other
-//! paths), `auth` and `users` (who may do what), `sync` (the clock of the store), `render`, `json`,
-//! `answer` and `error` (the forms of it all), `audit`; [`service`](V2) is what they share.
+//! paths), `guards`, `auth` and `users` (who may do what), `sync` (the clock of the store),
+//! `render`, `json`, `answer` and `error` (the forms of it all), `audit`; [`service`](V2) is what
+//! they share.
 //!
 //! Invariants:
 //! - Status, headers and body are those of etcd 3.4, also for what is malformed.
@@ -17,6 +18,7 @@ mod auth;
 mod auth_http;
 mod error;
 mod form;
+mod guards;
 mod json;
 mod keys;
 mod listing;
@@ -44,6 +46,7 @@ use tonic::body::Body;
 
 pub use self::answer::{bad_request, no_path, not_found, options, redirect};
 use self::form::{ContentType, Form};
+pub use self::guards::{Guards, QuotaCharge, Verdict};
 pub use self::path::{decode as decode_path, redirect as clean_location};
 pub use self::service::V2;
 pub use self::usual::{KeyAnswer, Usual};
@@ -53,6 +56,7 @@ impl V2 {
     /// Answers a request whose path is decoded and clean.
     pub async fn handle<B>(
         self: &Arc<Self>,
+        guards: &dyn Guards,
         path: &[u8],
         remote: Option<SocketAddr>,
         request: Request<B>,
@@ -64,15 +68,12 @@ impl V2 {
         if !self.config.enable_v2 {
             return not_found();
         }
-        let (mut parts, body) = request.into_parts();
-        let mut body = pin!(body);
-        if path.starts_with(b"/v2/")
-            && let Some(record) = audit::begin(&parts.method, path, remote)
-        {
-            audit::attach(&mut parts, record);
-        }
-        let response = self.route(path, &parts, body.as_mut()).await;
-        if let Some(record) = audit::detach(&mut parts) {
+        let (parts, body) = request.into_parts();
+        let body = pin!(body);
+        let is_v2 = path.starts_with(b"/v2/");
+        let mut record = is_v2.then(|| audit::begin(&parts.method, path, remote)).flatten();
+        let response = audit::track(&mut record, self.route(guards, path, &parts, body)).await;
+        if let Some(record) = record {
             audit::end_with(record, &response);
         }
         response
@@ -80,6 +81,7 @@ impl V2 {
 
     async fn route<B>(
         self: &Arc<Self>,
+        guards: &dyn Guards,
         path: &[u8],
         parts: &Parts,
         body: Pin<&mut B>,
@@ -91,15 +93,26 @@ impl V2 {
         let is_below = |prefix: &[u8]| {
             path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest[0] == b'/')
         };
-        match path {
-            b"/v2/machines" => members::machines(self, parts),
-            b"/v2/stats/store" => stats::store(self, parts),
-            b"/v2/stats/self" => stats::own(self, parts),
-            b"/v2/stats/leader" => stats::leader(self, parts),
-            _ if is_below(keys::URL_PREFIX) => keys::handle(self, path, parts, body).await,
-            _ if is_below(b"/v2/members") => members::handle(self, path, parts, body).await,
-            _ if is_below(b"/v2/auth") => auth_http::handle(self, path, parts, body).await,
-            _ => not_found(),
+        let page = match path {
+            b"/v2/machines" => members::machines,
+            b"/v2/stats/store" => stats::store,
+            b"/v2/stats/self" => stats::own,
+            b"/v2/stats/leader" => stats::leader,
+            _ if is_below(keys::URL_PREFIX) => {
+                return keys::handle(self, guards, path, parts, body).await;
+            }
+            _ if is_below(b"/v2/members") => {
+                return members::handle(self, guards, path, parts, body).await;
+            }
+            _ if is_below(b"/v2/auth") => {
+                return auth_http::handle(self, guards, path, parts, body).await;
+            }
+            _ => return not_found(),
+        };
+        if self.may_inspect(guards, parts).await {
+            page(self, parts)
+        } else {
+            auth_http::no_access()
         }
     }
 }

@@ -15,6 +15,7 @@ use quoin_store::{Member as Listed, push_json_string};
 use tonic::body::Body;
 
 use super::answer;
+use super::guards::Guards;
 use super::json::Json;
 use super::service::V2;
 
@@ -63,6 +64,7 @@ pub(super) fn machines(v2: &V2, parts: &Parts) -> Response<Body> {
 /// Answers `/v2/members` and what is below it.
 pub(super) async fn handle<B>(
     v2: &Arc<V2>,
+    guards: &dyn Guards,
     path: &[u8],
     parts: &Parts,
     body: Pin<&mut B>,
@@ -71,12 +73,12 @@ where
     B: hyper::body::Body<Data = Bytes>,
     B::Error: std::fmt::Display,
 {
-    let write = match parts.method {
-        Method::GET => false,
-        Method::POST | Method::DELETE | Method::PUT => true,
+    let is_allowed = match parts.method {
+        Method::GET => v2.may_inspect(guards, parts).await,
+        Method::POST | Method::DELETE | Method::PUT => v2.may_change_members(guards, parts).await,
         _ => return answer::method_not_allowed("GET,POST,DELETE,PUT"),
     };
-    if write && !v2.has_root_access(parts).await {
+    if !is_allowed {
         return super::auth_http::no_access();
     }
     let path = path.get(URL_PREFIX.len()..).unwrap_or_default();

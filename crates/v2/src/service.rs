@@ -3,8 +3,8 @@
 //! Not here: what a path asks for.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
 use http::Method;
@@ -50,6 +50,7 @@ pub struct V2 {
     /// Held while a directory is listed.
     pub(crate) listing: Arc<Semaphore>,
     pub(crate) has_auth_directories: AtomicBool,
+    pub(crate) exemption_warning: Once,
 }
 
 /// Reads that were answered by this member alone, which the store does not count.
@@ -78,7 +79,7 @@ impl V2 {
         changes: MemberChanges,
         room: Arc<ResponseBudget>,
     ) -> Self {
-        Self {
+        let v2 = Self {
             member: Arc::clone(&peer_versions.member),
             peer_versions,
             config,
@@ -90,7 +91,11 @@ impl V2 {
             hashing: Semaphore::new(auth::HASHES_AT_ONCE),
             listing: Arc::new(Semaphore::new(listing::LISTINGS_AT_ONCE)),
             has_auth_directories: AtomicBool::new(false),
-        }
+            exemption_warning: Once::new(),
+        };
+        // Logs the warning at startup, before any client relies on the exemption.
+        v2.requires_v3_login();
+        v2
     }
 
     /// Reads the fields of a request.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::Request;
+use quoin_api::etcdserverpb::{AlarmType, Request};
 use quoin_cluster::PeerVersions;
 use quoin_log as log;
 
@@ -23,7 +23,9 @@ pub async fn run(peer_versions: Arc<PeerVersions>) {
         if !member.is_leader() || !member.view().v2().has_expiring() {
             continue;
         }
-        if peer_versions.refusal().is_some() {
+        // Expiry is a delete, which CORRUPT stops, as it does for leases.
+        let is_corrupt = !member.view().alarms(AlarmType::Corrupt).is_empty();
+        if is_corrupt || peer_versions.refusal().is_some() {
             continue;
         }
         let request = Request { method: "SYNC".to_owned(), time: now_ns(), ..Request::default() };

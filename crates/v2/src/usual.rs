@@ -12,6 +12,7 @@ use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use tonic::body::Body;
 
 use super::form::{FORM, Form};
+use super::guards::Guards;
 use super::keys::{self, KeyRequest, URL_PREFIX};
 use super::render::{self, now_ns};
 use super::service::{Done, V2};
@@ -52,6 +53,7 @@ impl V2 {
     /// Answers a request if it is usual. Nothing has been done if it is not.
     pub async fn answer_usual(
         &self,
+        guards: &dyn Guards,
         remote: Option<SocketAddr>,
         method: &Method,
         target: &Uri,
@@ -61,7 +63,8 @@ impl V2 {
         let key = plain_key(target)?;
         let setting = self.auth_setting();
         let is_open = setting != Some(true) && !headers.contains_key(AUTHORIZATION);
-        if !is_open || !self.config.enable_v2 {
+        let needs_login = self.requires_v3_login() && method != Method::GET;
+        if !is_open || needs_login || !self.config.enable_v2 {
             return None;
         }
         let begin_record = || audit::begin(method, target.path().as_bytes(), remote);
@@ -71,8 +74,8 @@ impl V2 {
                 let form = Form::parse(Some(body), None).ok()?;
                 let request = keys::parse(method, key, &form, now_ns()).ok()?;
                 keys::check_created_paths(&request.request).ok()?;
-                let record = begin_record();
-                (self.set(request).await, record)
+                let mut record = begin_record();
+                (audit::track(&mut record, self.set(guards, request)).await, record)
             }
             _ => return None,
         };
@@ -98,9 +101,9 @@ impl V2 {
         Some(self.key_answer(StatusCode::OK, view.v2().index(), body))
     }
 
-    async fn set(&self, request: KeyRequest) -> Usual {
+    async fn set(&self, guards: &dyn Guards, request: KeyRequest) -> Usual {
         let KeyRequest { request, no_value_on_success } = request;
-        let refused = match self.carry_out(request).await {
+        let refused = match keys::write(self, guards, request).await {
             Ok(Done::Event(event)) => {
                 let (status, body) = keys::event_body(&event, no_value_on_success);
                 return Usual::Key(self.key_answer(status, event.index(), body));

@@ -31,7 +31,24 @@ where
         return response;
     }
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
-    if let Err(error) = services.admit_root(&caller.with_token_of(&head.headers)).await {
+    let caller = caller.with_token_of(&head.headers);
+    let record = quoin_audit::begin("LogLevel", caller.remote);
+    let user = services.authenticated(&caller).await.unwrap_or_default();
+    let response = change(services, &caller, body).await;
+    if let Some(mut record) = record {
+        let status = response.status();
+        record.text("user", &user.name);
+        record.end(if status.is_success() { "OK" } else { status.as_str() });
+    }
+    response
+}
+
+async fn change<B>(services: &Services, caller: &Caller, body: B) -> Response<Full<Bytes>>
+where
+    B: hyper::body::Body<Data = Bytes>,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    if let Err(error) = services.admit_root(caller).await {
         return failure(StatusCode::FORBIDDEN, &format!("{error}\n"));
     }
     let body = Limited::new(body, BODY_BYTES_MAX).collect().await.ok();

@@ -195,10 +195,10 @@ impl Connection {
         self.input.drain(..*decoded.as_ref().unwrap_or(&0));
         let is_whole = decoder.is_end() && !is_asked_for;
         if is_whole && keeps_alive && version == http::Version::HTTP_11 {
-            let Router { v2, config, .. } = &*self.router;
+            let Router { v2, services, .. } = &*self.router;
             let usual = endpoints::answer_usual(
                 v2,
-                config,
+                services,
                 &self.caller,
                 &method,
                 &target,

@@ -1,0 +1,40 @@
+//! Gives the v2 API the users, quota and limits of the gRPC services.
+
+use http::request::Parts;
+use quoin_api::error::Error;
+use quoin_grpc::{Caller, Services};
+use quoin_store::RequestUser;
+use quoin_v2::{Guards, QuotaCharge, Verdict};
+
+pub(super) struct V2Guards<'a>(pub(super) &'a Services);
+
+impl Guards for V2Guards<'_> {
+    fn log_in<'a>(
+        &'a self,
+        request: &'a Parts,
+        password: Option<(String, String)>,
+    ) -> Verdict<'a, RequestUser> {
+        let services = self.0;
+        Box::pin(async move {
+            if let Some((name, password)) = password {
+                let view = services.member.view();
+                let checked = services.auth.check_password(view.auth(), &name, &password).await;
+                return checked.map(|auth_revision| RequestUser { name, auth_revision });
+            }
+            let caller = request.extensions.get::<Caller>().cloned().unwrap_or_default();
+            services.authenticated(&caller.with_token_of(&request.headers)).await
+        })
+    }
+
+    fn throttle(&self, user: &RequestUser) -> Result<(), Error> {
+        self.0.throttle(user)
+    }
+
+    fn charge(&self, bytes: i64) -> Verdict<'_, QuotaCharge<'_>> {
+        let services = self.0;
+        Box::pin(async move {
+            let charge: QuotaCharge<'_> = Box::new(services.charge(bytes).await?);
+            Ok(charge)
+        })
+    }
+}

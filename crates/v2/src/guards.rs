@@ -1,0 +1,230 @@
+//! The v3 guards that also cover the v2 API: authentication, alarms, the quota and rate limits.
+//!
+//! While v3 authentication is on, a request needs:
+//!
+//! | request | by default | with an explicit `--enable-v2` |
+//! |---|---|---|
+//! | read or watch keys | what v2 users allow, or v3 root | what v2 users allow |
+//! | write keys | v3 root | what v2 users allow |
+//! | list members, read statistics | a v3 user | nothing |
+//! | manage v2 users and roles | v3 root | v3 root, or v2 root if v2 authentication is on |
+//! | change members | v3 root | v3 root |
+//!
+//! All checks run before the proposal, because etcd applies v2 entries unconditionally.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use http::request::Parts;
+use http::{Method, StatusCode};
+use quoin_api::error::Error;
+use quoin_api::etcdserverpb::{AlarmType, Request};
+use quoin_log as log;
+use quoin_store::{RequestUser, V2View};
+
+use super::audit;
+use super::auth::{authorization, credentials};
+use super::service::V2;
+
+/// The status of a write that a guard rejects. v2 clients would hide the reason of a 5xx response
+/// and send the write to the next member.
+pub(crate) const REJECTED: StatusCode = StatusCode::FORBIDDEN;
+
+/// The pending result of a guard.
+pub type Verdict<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+
+/// Bytes that are charged to the quota until this is dropped.
+pub type QuotaCharge<'a> = Box<dyn Send + 'a>;
+
+/// The member's v3 users, quota and limits.
+pub trait Guards: Sync {
+    /// Authenticates a request by a user name and password, or else by its token or certificate.
+    fn log_in<'a>(
+        &'a self,
+        request: &'a Parts,
+        password: Option<(String, String)>,
+    ) -> Verdict<'a, RequestUser>;
+
+    /// Counts a request against the rate limit of a v3 user.
+    ///
+    /// # Errors
+    /// If the user is over the limit.
+    fn throttle(&self, user: &RequestUser) -> Result<(), Error>;
+
+    /// Charges `bytes` to the quota until the result is dropped.
+    fn charge(&self, bytes: i64) -> Verdict<'_, QuotaCharge<'_>>;
+}
+
+/// The effect of a request on the store, which decides the alarms that stop it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// A read or a TTL refresh. No alarm stops it, as none stops a lease renewal.
+    None,
+    Delete,
+    /// Stores up to this many bytes.
+    Store(usize),
+}
+
+impl Effect {
+    pub(crate) fn of(request: &Request) -> Self {
+        let only_refreshes = request.refresh == Some(true) && request.prev_exist != Some(false);
+        match request.method.as_str() {
+            "PUT" if only_refreshes => Self::None,
+            "PUT" | "POST" => Self::Store(request.path.len() + request.val.len()),
+            "DELETE" => Self::Delete,
+            _ => Self::None,
+        }
+    }
+}
+
+/// Why a request for a key is rejected.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum KeyDenial {
+    Credentials,
+    Limit(Error),
+}
+
+impl V2 {
+    /// Checks a write against the alarms and the quota. Hold the result until it is applied.
+    pub(crate) async fn admit<'a>(
+        &self,
+        guards: &'a dyn Guards,
+        effect: Effect,
+    ) -> Result<Option<QuotaCharge<'a>>, Error> {
+        let bytes = match effect {
+            Effect::None => return Ok(None),
+            _ if self.is_raised(AlarmType::Corrupt) => return Err(Error::Corrupt),
+            Effect::Delete => return Ok(None),
+            Effect::Store(_) if self.is_raised(AlarmType::Nospace) => return Err(Error::NoSpace),
+            Effect::Store(bytes) => bytes + V2View::NODE_BYTES,
+        };
+        guards.charge(i64::try_from(bytes).unwrap_or(i64::MAX)).await.map(Some)
+    }
+
+    fn is_raised(&self, alarm: AlarmType) -> bool {
+        !self.member.peek().alarms(alarm).is_empty()
+    }
+
+    /// Whether v3 authentication covers keys and listings. Warns once if the flag exempts them.
+    pub(crate) fn requires_v3_login(&self) -> bool {
+        let is_enabled = self.has_v3_auth();
+        if is_enabled && self.config.v2_is_explicit {
+            self.exemption_warning.call_once(|| {
+                log::warn!(
+                    "--enable-v2 exempts v2 keys from v3 authentication; enable v2 \
+                     authentication, or remove the flag"
+                );
+            });
+            return false;
+        }
+        is_enabled
+    }
+
+    fn has_v3_auth(&self) -> bool {
+        self.member.peek().auth().is_enabled()
+    }
+
+    pub(crate) async fn authorize_key(
+        &self,
+        guards: &dyn Guards,
+        parts: &Parts,
+        key: &[u8],
+        recursive: bool,
+    ) -> Result<(), KeyDenial> {
+        if self.requires_v3_login() {
+            if !matches!(parts.method, Method::GET | Method::HEAD) {
+                let root = self.require_root(guards, parts).await.ok_or(KeyDenial::Credentials)?;
+                return guards.throttle(&root).map_err(KeyDenial::Limit);
+            }
+            if self.auth_setting() == Some(true) && self.try_root(guards, parts).await {
+                return Ok(());
+            }
+        }
+        let is_allowed = self.may_access_key(parts, key, recursive).await;
+        if is_allowed { Ok(()) } else { Err(KeyDenial::Credentials) }
+    }
+
+    /// Whether a request may list members and read statistics.
+    pub(crate) async fn may_inspect(&self, guards: &dyn Guards, parts: &Parts) -> bool {
+        !self.requires_v3_login() || self.require_user(guards, parts).await.is_some()
+    }
+
+    pub(crate) async fn may_change_members(&self, guards: &dyn Guards, parts: &Parts) -> bool {
+        if self.has_v3_auth() {
+            return self.require_root(guards, parts).await.is_some();
+        }
+        self.has_root_access(parts).await
+    }
+
+    pub(crate) async fn may_manage_users(&self, guards: &dyn Guards, parts: &Parts) -> bool {
+        if !self.has_v3_auth() {
+            return self.has_root_access(parts).await;
+        }
+        // Without v2 authentication, `has_root_access` admits every client.
+        if !self.requires_v3_login() && self.auth_setting() == Some(true) {
+            return self.try_root(guards, parts).await || self.has_root_access(parts).await;
+        }
+        self.require_root(guards, parts).await.is_some()
+    }
+
+    async fn require_user(&self, guards: &dyn Guards, parts: &Parts) -> Option<RequestUser> {
+        let user = log_in(guards, parts).await;
+        record(parts, user.as_ref());
+        user
+    }
+
+    async fn require_root(&self, guards: &dyn Guards, parts: &Parts) -> Option<RequestUser> {
+        self.require_user(guards, parts).await.filter(|user| self.is_root(user))
+    }
+
+    /// Whether the request is from v3 root. If not, the caller checks it against the v2 users.
+    async fn try_root(&self, guards: &dyn Guards, parts: &Parts) -> bool {
+        // The password of a v2 user should not cost a second hash.
+        if let Some((name, _)) = password(parts)
+            && !self.is_root(&RequestUser { name, auth_revision: 0 })
+        {
+            return false;
+        }
+        let root = log_in(guards, parts).await.filter(|user| self.is_root(user));
+        root.inspect(|root| record(parts, Some(root))).is_some()
+    }
+
+    fn is_root(&self, user: &RequestUser) -> bool {
+        self.member.peek().access(user).check_root().is_ok()
+    }
+}
+
+async fn log_in(guards: &dyn Guards, parts: &Parts) -> Option<RequestUser> {
+    guards.log_in(parts, password(parts)).await.ok()
+}
+
+fn password(parts: &Parts) -> Option<(String, String)> {
+    let (name, password) = credentials(authorization(parts))?;
+    Some((String::from_utf8(name).ok()?, String::from_utf8(password).ok()?))
+}
+
+/// Adds the claimed name and the authenticated user to the audit record.
+fn record(parts: &Parts, user: Option<&RequestUser>) {
+    let claimed = password(parts).map(|(name, _)| name).unwrap_or_default();
+    let user = user.map_or("", |user| &user.name);
+    audit::update(|record| record.text("name", &claimed).user(user));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refresh_is_exempt_only_if_it_cannot_create_a_node() {
+        let refresh = |method: &str, prev_exist| {
+            let (method, path) = (method.to_owned(), "/1/a".into());
+            let refresh = Some(true);
+            Effect::of(&Request { method, path, refresh, prev_exist, ..Request::default() })
+        };
+        assert_eq!(refresh("PUT", None), Effect::None);
+        assert_eq!(refresh("PUT", Some(true)), Effect::None);
+        assert_eq!(refresh("PUT", Some(false)), Effect::Store(4));
+        assert_eq!(refresh("POST", None), Effect::Store(4));
+        assert_eq!(refresh("DELETE", None), Effect::Delete);
+    }
+}
