@@ -21,7 +21,7 @@ pub struct Request {
     pub method: String,
     /// Path and query, with their escapes.
     pub target: String,
-    /// Headers beside `Host` and `Content-Length`.
+    /// Headers beside `Content-Length`. `Host` has a default.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,
@@ -55,7 +55,10 @@ impl Request {
     }
 
     fn bytes(&self) -> Vec<u8> {
-        let mut head = format!("{} {} HTTP/1.1\r\nHost: etcd.test\r\n", self.method, self.target);
+        let mut head = format!("{} {} HTTP/1.1\r\n", self.method, self.target);
+        if self.headers.iter().all(|(name, _)| name != "Host") {
+            head.push_str("Host: etcd.test\r\n");
+        }
         for (name, value) in &self.headers {
             head.push_str(&format!("{name}: {value}\r\n"));
         }

@@ -1,0 +1,184 @@
+//! The guard matrix: every method, through every entry point, against every guard.
+//!
+//! `guards/table.txt` has the expected results. The methods come from the protocol files, so a
+//! new one fails here until it has a row. `rights.rs` covers permissions on keys in depth.
+
+#[path = "guards/entry.rs"]
+mod entry;
+#[path = "guards/stack.rs"]
+mod stack;
+#[path = "guards/table.rs"]
+mod table;
+#[path = "guards/v2.rs"]
+mod v2;
+
+use std::time::{Duration, Instant};
+
+use entry::{EMPTY_STREAM, Entry, PATIENCE};
+use quoin_api::error::Error;
+use quoin_api::etcdserverpb::AlarmType;
+use serde_json::Value;
+use stack::Stack;
+use table::{GRPC_PATHS, Guard, Row, rows};
+
+/// Calls after which a limit of one per second must have rejected one, on the slowest machine.
+const LIMITED_CALLS_MAX: usize = 50;
+/// Calls that would exceed that limit if they counted.
+const UNLIMITED_CALLS: usize = 3;
+
+#[test]
+fn every_method_has_a_row() {
+    let mut missing: Vec<&str> = GRPC_PATHS.iter().map(String::as_str).collect();
+    for row in rows() {
+        missing.retain(|&path| row.grpc_path != Some(path));
+    }
+    assert!(missing.is_empty(), "add rows to guards/table.txt for {missing:?}");
+}
+
+/// Whether a response is the rejection of a guard.
+fn is_rejection(guard: Guard, response: &str) -> bool {
+    let error = match guard {
+        Guard::Authentication => Error::UserEmpty,
+        Guard::Authorization => Error::PermissionDenied,
+        Guard::NoSpace | Guard::Quota => Error::NoSpace,
+        Guard::Corrupt => Error::Corrupt,
+        Guard::RateLimit => Error::TooManyRequests,
+        Guard::Audit => unreachable!("the audit log rejects nothing"),
+    };
+    let is_access = matches!(guard, Guard::Authentication | Guard::Authorization);
+    // `Observe` ends without a status, as in etcd.
+    response.contains(error.message())
+        || response == EMPTY_STREAM
+        || is_access && response.contains("Insufficient credentials")
+}
+
+fn is_not_offered(response: &str) -> bool {
+    ["Unimplemented", "does not pass this call on", "page not found"]
+        .iter()
+        .any(|text| response.contains(text))
+}
+
+/// Makes every call as `user`, and returns the cells that differ from the table.
+async fn check(stack: &mut Stack, guard: Guard, user: Option<&str>) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for row in rows() {
+        let is_expected = row.has(guard);
+        let calls = match guard {
+            Guard::RateLimit if is_expected => LIMITED_CALLS_MAX,
+            Guard::RateLimit => UNLIMITED_CALLS,
+            _ => 1,
+        };
+        for entry in Entry::offering(&row) {
+            let mut response = String::new();
+            for _ in 0..calls {
+                response = stack.call(entry, &row, user).await;
+                if is_rejection(guard, &response) {
+                    break;
+                }
+            }
+            if is_rejection(guard, &response) != is_expected || is_not_offered(&response) {
+                let response: String = response.chars().take(200).collect();
+                wrong.push(format!("{guard:?}, {entry:?}, {}: {response:?}", row.name));
+            }
+            if guard == Guard::Quota {
+                // Otherwise the alarm would reject the next write in place of the quota.
+                stack.set_alarm(AlarmType::Nospace, false).await;
+            }
+            if row.name == "Auth/AuthDisable" && user == Some("root") {
+                stack.enable_auth().await;
+            }
+        }
+    }
+    wrong
+}
+
+#[track_caller]
+fn assert_none(wrong: &[String]) {
+    assert!(wrong.is_empty(), "cells that differ from guards/table.txt:\n{}", wrong.join("\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn authentication_authorization_and_both_alarms() {
+    let mut stack = Stack::start(&[]).await;
+    let mut wrong = check(&mut stack, Guard::Authentication, None).await;
+    wrong.extend(check(&mut stack, Guard::Authorization, Some("stranger")).await);
+    for (guard, alarm) in
+        [(Guard::Corrupt, AlarmType::Corrupt), (Guard::NoSpace, AlarmType::Nospace)]
+    {
+        stack.set_alarm(alarm, true).await;
+        wrong.extend(check(&mut stack, guard, Some("root")).await);
+        stack.set_alarm(alarm, false).await;
+    }
+    assert_none(&wrong);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_quota() {
+    let mut stack = Stack::start(&[("quota-backend-bytes", "1")]).await;
+    assert_none(&check(&mut stack, Guard::Quota, Some("root")).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rate_limits() {
+    let mut stack = Stack::start(&[]).await;
+    stack.etcdctl("limit set user tenant --rate 1");
+    assert_none(&check(&mut stack, Guard::RateLimit, Some("tenant")).await);
+}
+
+/// Whether an audit record describes the call of a row, made by `user`.
+fn describes(record: &Value, row: &Row, user: &str) -> bool {
+    let is_call = match row.name.split_once(':') {
+        Some((_, "/config/local/log")) => record["op"] == "LogLevel",
+        Some((method, target)) => {
+            record["method"] == method && target.split('?').next() == record["path"].as_str()
+        }
+        // The proxy authorizes a watcher by reading its keys.
+        None if row.name == "Watch/Watch" && record["op"] == "Range" => {
+            user == "GrpcProxy" && record["key"] == "a/1"
+        }
+        None => row.name.split('/').nth(1) == record["op"].as_str(),
+    };
+    is_call && record["user"] == user
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_log() {
+    let mut stack = Stack::start(&[]).await;
+    let mut wrong = Vec::new();
+    for entry in Entry::ALL {
+        // A user for each entry point tells their records apart.
+        let user = format!("{entry:?}");
+        stack.add_user(&user).await;
+        let mut missing = rows();
+        missing.retain(|row| row.has(Guard::Audit) && entry.offers(row));
+        assert!(!missing.is_empty(), "{entry:?} offers nothing");
+        for row in &missing {
+            stack.call(entry, row, Some(&user)).await;
+        }
+        let deadline = Instant::now() + PATIENCE;
+        while !missing.is_empty() && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let records = stack.audit_records();
+            missing.retain(|row| !records.iter().any(|record| describes(record, row, &user)));
+        }
+        wrong.extend(missing.iter().map(|row| format!("Audit, {entry:?}, {}", row.name)));
+    }
+    assert_none(&wrong);
+}
+
+/// A method that an entry point starts to offer must not escape the matrix.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_proxy_and_the_console_forward_no_other_method() {
+    let stack = Stack::start(&[]).await;
+    for row in rows().iter().filter(|row| row.grpc_path.is_some()) {
+        if !Entry::Console.offers(row) && Entry::Json.offers(row) {
+            let response = stack.call(Entry::Console, row, Some("root")).await;
+            assert!(is_not_offered(&response), "{}: {response}", row.name);
+        }
+        if !Entry::GrpcProxy.offers(row) {
+            let response = stack.call(Entry::GrpcProxy, row, Some("root")).await;
+            let is_own = response.contains(&stack.proxy.address);
+            assert!(is_own || is_not_offered(&response), "{}: {response}", row.name);
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The entry points, and how each makes a call. A call returns its first response or its error as
+//! text.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use prost::bytes::Bytes;
+use quoin_api::BytesCodec;
+use quoin_tests::v2::http::{Connection, Framing, Request};
+use tokio_stream::StreamExt as _;
+use tonic::client::Grpc;
+use tonic::transport::Channel;
+use tungstenite::WebSocket;
+use tungstenite::protocol::Role;
+
+use crate::table::Row;
+
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// The result of a stream that ends without a message or an error.
+pub(crate) const EMPTY_STREAM: &str = "";
+
+/// The proxy answers `MemberList` with its own address, and does not implement the others.
+const NOT_PROXIED: [&str; 4] = ["Cluster/MemberList", "KV/RangeStream", "Health/", "Inspect/"];
+const CONSOLE_METHODS: [&str; 13] = [
+    "Auth/Authenticate",
+    "Auth/RoleGet",
+    "Auth/RoleList",
+    "Auth/UserGet",
+    "Auth/UserList",
+    "Cluster/MemberList",
+    "KV/Range",
+    "KV/Txn",
+    "Lease/LeaseLeases",
+    "Lease/LeaseRevoke",
+    "Lease/LeaseTimeToLive",
+    "Maintenance/Status",
+    "Watch/Watch",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Entry {
+    Grpc,
+    Json,
+    WebSocket,
+    GrpcProxy,
+    /// `etcdctl console`. The page that a member serves uses the JSON gateway.
+    Console,
+    /// The v2 API and the other plain HTTP routes.
+    Http,
+}
+
+impl Entry {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Grpc, Self::Json, Self::WebSocket, Self::GrpcProxy, Self::Console, Self::Http];
+
+    pub(crate) fn offering(row: &Row) -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(|entry| entry.offers(row))
+    }
+
+    pub(crate) fn offers(self, row: &Row) -> bool {
+        match self {
+            Self::Grpc => row.grpc_path.is_some(),
+            Self::Json | Self::WebSocket => row.gateway_path().is_some(),
+            Self::GrpcProxy => {
+                row.grpc_path.is_some() && !NOT_PROXIED.iter().any(|it| row.name.starts_with(it))
+            }
+            Self::Console => CONSOLE_METHODS.contains(&row.name),
+            Self::Http => row.grpc_path.is_none(),
+        }
+    }
+}
+
+pub(crate) async fn grpc(channel: &Channel, row: &Row, json: &str, token: Option<&str>) -> String {
+    let request = Bytes::from(row.encode(json));
+    // A request stream stays open.
+    let rest = tokio_stream::pending().take(usize::from(row.is_client_streaming()));
+    let mut request = tonic::Request::new(tokio_stream::once(request).chain(rest));
+    if let Some(token) = token {
+        request.metadata_mut().insert("token", token.parse().expect("plain text"));
+    }
+    let path = row.grpc_path.expect("a gRPC method").parse().expect("a path");
+    let response = async {
+        let mut client = Grpc::new(channel.clone());
+        client.ready().await.expect("the channel is open");
+        client.streaming(request, path, BytesCodec).await?.into_inner().message().await
+    };
+    match tokio::time::timeout(PATIENCE, response).await {
+        Ok(Ok(Some(message))) => format!("OK: {}", String::from_utf8_lossy(&message)),
+        Ok(Ok(None)) => EMPTY_STREAM.to_owned(),
+        Ok(Err(status)) => format!("{:?}: {}", status.code(), status.message()),
+        Err(_) => panic!("{}: no response", row.name),
+    }
+}
+
+pub(crate) fn http(url: &str, request: Request, token: Option<&str>) -> String {
+    let request = match token {
+        Some(token) => request.header("Authorization", token),
+        None => request,
+    };
+    let (mut connection, deadline) = (Connection::new(url), Instant::now() + PATIENCE);
+    let mut first_line = || -> Result<String, String> {
+        let head = connection.open(&request, deadline)?;
+        let mut body = Vec::new();
+        if head.framing != Framing::Chunked {
+            body = connection.read_body(&head, deadline)?;
+        } else {
+            while !connection.take_chunks(&mut body)? && !body.contains(&b'\n') {
+                if !connection.poll()? || Instant::now() > deadline {
+                    return Err("no response".to_owned());
+                }
+            }
+        }
+        if body.is_empty() && request.target.ends_with("/observe") {
+            return Ok(EMPTY_STREAM.to_owned());
+        }
+        Ok(format!("{}: {}", head.status, String::from_utf8_lossy(&body)))
+    };
+    first_line().unwrap_or_else(|error| panic!("{request:?}: {error}"))
+}
+
+pub(crate) fn websocket(url: &str, path: &str, json: &str, token: Option<&str>) -> String {
+    let address = url.strip_prefix("http://").expect("a plain URL");
+    let mut stream = TcpStream::connect(address).expect("the member listens");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout that is not zero");
+    let cookie = token.map(|token| format!("Cookie: token={token}\r\n")).unwrap_or_default();
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n{cookie}\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).expect("the member is up");
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).expect("a response");
+        head.extend(byte);
+    }
+    assert!(head.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&head));
+    let mut socket = WebSocket::from_raw_socket(stream, Role::Client, None);
+    socket.send(tungstenite::Message::text(json)).expect("the socket is open");
+    match socket.read().unwrap_or_else(|error| panic!("{path}: {error}")) {
+        tungstenite::Message::Close(_) => EMPTY_STREAM.to_owned(),
+        message => message.to_string(),
+    }
+}

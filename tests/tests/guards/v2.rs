@@ -1,0 +1,121 @@
+//! The rules of the v2 API that the matrix does not reach: passwords, v2 users, `--enable-v2`, the
+//! fast path and the size of v2 keys.
+
+use quoin_api::error::Error;
+use quoin_tests::cluster::Cluster;
+use quoin_tests::ctl::Etcdctl;
+use quoin_tests::programs::{subject_etcd, subject_etcdctl};
+use quoin_tests::v2::auth::base64;
+use quoin_tests::v2::http::Request;
+
+use crate::LIMITED_CALLS_MAX;
+use crate::entry::http;
+use crate::stack::Stack;
+
+const V3_ROOT: &str = "root:secret";
+const V2_ROOT: &str = "root:old";
+const ANONYMOUS: &str = "";
+const CREATE_ROOT: &str = r#"PUT /v2/auth/users/root {"user":"root","password":"old"}"#;
+const WARNING: &str = "--enable-v2 exempts v2 keys from v3 authentication";
+
+/// Sends `METHOD TARGET [BODY]` with `user:password`.
+fn send(url: &str, credentials: &str, line: &str) -> String {
+    let request = match line.split(' ').collect::<Vec<_>>()[..] {
+        [method, target] => Request::new(method, target),
+        [method, target, json] if json.starts_with('{') => {
+            Request::new(method, target).body("application/json", json)
+        }
+        [method, target, form] => Request::new(method, target).form(form),
+        _ => panic!("not a request: {line}"),
+    };
+    let basic = format!("Basic {}", base64(credentials.as_bytes()));
+    http(url, request, (credentials != ANONYMOUS).then_some(&basic))
+}
+
+#[track_caller]
+fn check(url: &str, steps: &[(&str, &str, u16)]) {
+    for (credentials, line, status) in steps {
+        let response = send(url, credentials, line);
+        assert!(response.starts_with(&format!("{status}:")), "{credentials:?}, {line}: {response}");
+    }
+}
+
+/// Anonymous clients used to remove members, write keys and create v2's root.
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_v2_users_cannot_replace_a_v3_login() {
+    let mut stack = Stack::start(&[]).await;
+    let forbid_guests =
+        r#"PUT /v2/auth/roles/guest {"role":"guest","revoke":{"kv":{"read":["/*"]}}}"#;
+    let steps = [
+        (ANONYMOUS, "PUT /v2/keys/a value=1", 401),
+        ("root:wrong", "PUT /v2/keys/a value=1", 401),
+        ("tenant:secret", "PUT /v2/keys/a value=1", 401),
+        (V3_ROOT, "PUT /v2/keys/a value=1", 201),
+        (ANONYMOUS, "GET /v2/keys/a", 200),
+        ("stranger:secret", "GET /v2/members", 200),
+        (ANONYMOUS, CREATE_ROOT, 401),
+        (V3_ROOT, CREATE_ROOT, 201),
+        (V3_ROOT, "PUT /v2/auth/enable", 200),
+        (ANONYMOUS, "PUT /v2/keys/a value=2", 401),
+        (V2_ROOT, "PUT /v2/keys/a value=2", 401),
+        (V2_ROOT, "DELETE /v2/members/1", 401),
+        (V2_ROOT, "DELETE /v2/auth/enable", 401),
+        (V3_ROOT, forbid_guests, 200),
+        (ANONYMOUS, "GET /v2/keys/a", 401),
+        (V2_ROOT, "GET /v2/keys/a", 200),
+        (V3_ROOT, "GET /v2/keys/a", 200),
+    ];
+    check(&stack.url, &steps);
+    assert!(!stack.cluster.server(0).log_text().contains(WARNING));
+
+    stack.etcdctl("limit set user root --rate 1");
+    let mut responses = (0..LIMITED_CALLS_MAX).map(|_| send(&stack.url, V3_ROOT, steps[3].1));
+    assert!(responses.any(|response| response.contains(Error::TooManyRequests.message())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_explicit_flag_keeps_v2_users_for_keys_but_not_for_members() {
+    let mut stack = Stack::start(&[("enable-v2", "true")]).await;
+    let steps = [
+        (ANONYMOUS, "PUT /v2/keys/a value=1", 201),
+        (ANONYMOUS, "GET /v2/members", 200),
+        (ANONYMOUS, "DELETE /v2/members/1", 401),
+        (ANONYMOUS, CREATE_ROOT, 401),
+        (V3_ROOT, CREATE_ROOT, 201),
+        (V2_ROOT, "PUT /v2/auth/enable", 401),
+        (V3_ROOT, "PUT /v2/auth/enable", 200),
+        (V2_ROOT, "DELETE /v2/auth/roles/guest", 200),
+        (ANONYMOUS, "PUT /v2/keys/a value=2", 401),
+        (V2_ROOT, "PUT /v2/keys/a value=2", 200),
+        (V2_ROOT, "DELETE /v2/members/1", 401),
+        (V3_ROOT, "DELETE /v2/members/1", 404),
+    ];
+    check(&stack.url, &steps);
+    assert_eq!(stack.cluster.server(0).log_text().matches(WARNING).count(), 1);
+}
+
+/// Plain anonymous writes take the fast path.
+#[test]
+fn v2_keys_fill_the_quota_and_deletes_free_it() {
+    let settings = [("quota-backend-bytes", "100000")];
+    let mut cluster = Cluster::start_with(&subject_etcd(), 1, "guards-v2", &settings);
+    let url = cluster.endpoints().remove(0);
+    let etcdctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
+    let put = |key: &str| format!("PUT /v2/keys/{key} value={}&ttl=9000", "v".repeat(40_000));
+    let fill = [
+        (ANONYMOUS, &*put("a"), 201),
+        (ANONYMOUS, &*put("b"), 201),
+        (ANONYMOUS, &*put("c"), 403),
+        (ANONYMOUS, "PUT /v2/keys/small value=1", 403),
+        (ANONYMOUS, "PUT /v2/keys/a refresh=true&ttl=9000", 200),
+    ];
+    check(&url, &fill);
+    assert!(etcdctl.ok(&["alarm", "list"]).contains("NOSPACE"));
+
+    cluster.kill(0);
+    cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+    etcdctl.ok(&["alarm", "disarm"]);
+    check(&url, &[(ANONYMOUS, &*put("c"), 403), (ANONYMOUS, "DELETE /v2/keys/a", 200)]);
+    etcdctl.ok(&["alarm", "disarm"]);
+    check(&url, &[(ANONYMOUS, &*put("c"), 201)]);
+}
