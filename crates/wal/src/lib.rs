@@ -26,7 +26,7 @@
 //! | 2 entry | `raftpb.Entry`, see [`encode_entry`] | |
 //! | 3 state | 1: term, 2: vote, 3: commit index | after the metadata, and whenever it changes |
 //! | 4 checksum | none; field 2 is the checksum so far | first in each segment |
-//! | 5 snapshot | 1: index, 2: term, 3: members {1: voters, 2: learners} | after a snapshot is durable |
+//! | 5 snapshot | 1: index, 2: term, 3: members {1: voters, 2: learners}; after a restore, 15: a digest of the state | after a snapshot is durable |
 //!
 //! Invariants:
 //!
@@ -52,6 +52,7 @@ mod error;
 mod frame;
 mod mark;
 mod open;
+mod position;
 mod reader;
 mod record;
 mod remains;
@@ -70,7 +71,8 @@ mod wire;
 pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
 pub use open::{read, read_data_of, snapshots};
-pub use remains::{Remains, remains};
+pub use position::{Position, continues};
+pub use remains::{Remains, metadata, remains};
 pub use salvage::{SalvagedLog, salvage};
 pub use span::Span;
 pub use spare::{Spare, SpareJob};

@@ -8,6 +8,9 @@ use crate::entry;
 use crate::frame::FrameSize;
 use crate::wire::{self, DecodeError, Fields};
 
+/// The field of a snapshot record that identifies a restored state. etcd skips it.
+const DIGEST_FIELD: u8 = 15;
+
 /// What a record is about. The discriminants are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -71,6 +74,11 @@ impl Encoder {
         Self { buffer: Vec::new(), checksum, scratch: Vec::new() }
     }
 
+    /// Returns the running checksum.
+    pub(crate) fn checksum(&self) -> u32 {
+        self.checksum
+    }
+
     pub(crate) fn put_checksum(&mut self) {
         self.put_record(Kind::Checksum, None);
     }
@@ -97,6 +105,13 @@ impl Encoder {
     pub(crate) fn put_snapshot(&mut self, snapshot: &SnapshotMeta) {
         self.scratch.clear();
         put_snapshot_payload(&mut self.scratch, snapshot);
+        self.put_record(Kind::Snapshot, Some(&[]));
+    }
+
+    pub(crate) fn put_restored(&mut self, snapshot: &SnapshotMeta, digest: u32) {
+        self.scratch.clear();
+        put_snapshot_payload(&mut self.scratch, snapshot);
+        wire::put_field(&mut self.scratch, DIGEST_FIELD, digest.into());
         self.put_record(Kind::Snapshot, Some(&[]));
     }
 
