@@ -10,7 +10,8 @@
 //!
 //! A member that differs from a majority of the voters raises the alarm CORRUPT for itself, as
 //! etcd's check does for it, and is rebuilt from the others, once, if they can do without it
-//! ([`rebuild`](crate::rebuild)). Then it clears the alarm. If no majority can agree, nobody knows
+//! ([`rebuild`](crate::rebuild)). Then it clears the alarm. It keeps its old files, because the
+//! majority may be the one that lost data. If no majority can agree, nobody knows
 //! who is right: the leader raises the alarm for all, and an operator decides. As long as a voter
 //! that is silent could still decide it, they wait for that one.
 //!
@@ -24,6 +25,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use http::{Method, Response, StatusCode};
 use quoin_log as log;
+use quoin_node::recover::rebuild::DIVERGED;
 use quoin_peer::{CLUSTER_ID, Dialer, SERVER_FROM, plain_text, wrong_method};
 use quoin_runtime::Member;
 use quoin_store::{Member as Described, STATE_HASH_VERSION, StatePoint};
@@ -127,7 +129,7 @@ async fn report(member: &Member, entry: u64, members: Vec<u64>) {
             if !member.damage.was_rebuilt() {
                 member.damage.report(format!(
                     "the state after entry {entry} is not the one that a majority of the members \
-                     has"
+                     has; {DIVERGED}"
                 ));
             } else if !is_known {
                 // Whatever made it differ is still there, and would do so again and again.

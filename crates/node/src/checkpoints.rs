@@ -3,7 +3,8 @@
 //! There are three reasons: the log has grown, so that a start would take long; records that are
 //! in no file fill the memory; or files are mostly dead, and a checkpoint rewrites them. The first
 //! two cost an index of the whole store each time, so what they save must have grown in
-//! proportion to it. The third one also strikes in a store that is idle.
+//! proportion to it. The third one also strikes in a store that is idle, and after a snapshot was
+//! received: the checkpoint removes the files of the state that is no longer used.
 //!
 //! Records that are in no file are in memory. Where clients write faster than checkpoints can,
 //! proposals wait from [`BACKLOG_MULTIPLE`] times the bytes on that make a checkpoint due. They
@@ -60,6 +61,12 @@ pub(crate) struct Checkpoints {
     now: u64,
     /// Whether rewriting files is worth it.
     rewrites: bool,
+    /// Whether a received snapshot left unused files, and whether the checkpoint in progress will
+    /// remove them.
+    has_unused_files: bool,
+    removes_unused_files: bool,
+    /// A checkpoint that was started and whose lineage the log has yet to record.
+    begun: Option<Index>,
     /// A checkpoint that the log shall name with the next turn.
     to_log: Option<SnapshotMeta>,
 }
@@ -80,6 +87,9 @@ impl Checkpoints {
             rest_until: 0,
             now: 0,
             rewrites: false,
+            has_unused_files: false,
+            removes_unused_files: false,
+            begun: None,
             to_log: None,
         }
     }
@@ -94,6 +104,13 @@ impl Checkpoints {
         (self.last_index, self.logged) = (index, index);
     }
 
+    /// Schedules a checkpoint after a received snapshot was installed or refused. The delay lets
+    /// the log thread adopt or discard it first.
+    pub(crate) fn snapshot_decided(&mut self) {
+        self.has_unused_files = true;
+        self.files_not_before = self.now.saturating_add(REWRITE_TICKS);
+    }
+
     /// Looks at the files. While the store is being tidied, they are about to change.
     pub(crate) fn tick(&mut self, now: u64, store: &Store, tidying: bool) {
         self.now = now;
@@ -106,6 +123,7 @@ impl Checkpoints {
     /// Takes note that a checkpoint was written with an index of so many bytes, or was not.
     pub(crate) fn ended(&mut self, now: u64, index_bytes: Option<u64>) {
         self.under_way = false;
+        self.has_unused_files |= self.removes_unused_files && index_bytes.is_none();
         if index_bytes.is_some_and(|bytes| bytes > REST_INDEX_BYTES) {
             self.rest_until = now.saturating_add(REST_TICKS);
         }
@@ -131,6 +149,11 @@ impl Checkpoints {
         self.to_log.take()
     }
 
+    /// Takes the index of the checkpoint that was started since the last call.
+    pub(crate) fn take_begun(&mut self) -> Option<Index> {
+        self.begun.take()
+    }
+
     /// Returns true if a checkpoint is to be written now, and takes note of that.
     pub(crate) fn begin_if_due(&mut self, store: &Store) -> bool {
         let applied = Index(store.applied().0);
@@ -139,9 +162,10 @@ impl Checkpoints {
         // changes, one per so many entries would write far more than the changes themselves.
         let long_log = entries >= self.snapshot_count && self.log_bytes >= self.last_bytes / 2;
         let is_full = store.unflushed_bytes() > self.due_bytes();
+        let frees_files = self.rewrites || (self.has_unused_files && applied > Index::ZERO);
         let due = long_log
             || (self.now >= self.memory_not_before && is_full)
-            || (self.now >= self.files_not_before && self.rewrites);
+            || (self.now >= self.files_not_before && frees_files);
         let rests = self.now < self.rest_until && self.backlog(store).factor() < REST_MULTIPLE;
         // Until the last checkpoint is taken over, the store does not know what is in files
         // already.
@@ -149,6 +173,8 @@ impl Checkpoints {
             return false;
         }
         self.under_way = true;
+        self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
+        self.begun = Some(applied);
         self.last_index = applied;
         self.log_bytes = 0;
         true

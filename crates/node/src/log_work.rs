@@ -6,11 +6,14 @@
 //! a checkpoint only when the log names it.
 
 use std::path::Path;
+use std::sync::OnceLock;
 
 use quoin_raft::{Entry, HardState, Index, Message, SnapshotMeta};
 use quoin_store::{CheckpointError, ReceivedId};
 use quoin_vfs::FileSystem;
-use quoin_wal::{Wal, WalError};
+use quoin_wal::{Position, Wal, WalError};
+
+use crate::recover::lineage;
 
 /// One batch for the log. Batches are written in the order of the turns that made them; several
 /// may share one sync.
@@ -27,6 +30,10 @@ pub struct LogWork {
     pub snapshot: Option<SnapshotMeta>,
     /// A state that came from the leader and that the snapshot of this work names.
     pub adopt: Option<ReceivedId>,
+    /// The index of a checkpoint that was started, whose lineage is to be recorded.
+    pub checkpoint: Option<Index>,
+    /// The end of the log after this work. [`LogWork::append_to`] sets it.
+    pub position: OnceLock<Position>,
     /// States that came from other members and that consensus refused.
     pub discard: Vec<ReceivedId>,
     /// Entries up to here are no longer needed: whole segments before may go.
@@ -42,7 +49,7 @@ impl LogWork {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let news = self.ready.is_some() || self.snapshot.is_some() || self.release.is_some();
-        let settles = self.adopt.is_some() || !self.discard.is_empty();
+        let settles = self.adopt.is_some() || self.checkpoint.is_some() || !self.discard.is_empty();
         !news && !settles && self.messages.is_empty()
     }
 
@@ -57,7 +64,9 @@ impl LogWork {
         if let Some(snapshot) = &self.snapshot {
             wal.append_snapshot(snapshot)?;
         }
-        wal.append(self.hard_state.as_ref(), &self.entries)
+        wal.append(self.hard_state.as_ref(), &self.entries)?;
+        self.position.get_or_init(|| wal.position());
+        Ok(())
     }
 
     /// Settles what becomes of states that came from other members, in the directory of
@@ -68,6 +77,7 @@ impl LogWork {
     /// If the file system failed. The log names a state then that is not a checkpoint yet, so the
     /// member must stop; its next start finishes this.
     pub fn settle(&self, fs: &dyn FileSystem, dir: &Path) -> Result<usize, CheckpointError> {
+        self.record_lineage(fs, dir);
         // First what the log names now, then what nobody needs: after a crash between them a start
         // does the rest.
         if let Some(taken) = self.adopt {
@@ -77,5 +87,16 @@ impl LogWork {
             refused.discard(fs, dir);
         }
         Ok(usize::from(self.adopt.is_some()) + self.discard.len())
+    }
+
+    /// A failure is no reason to stop: the next start records the lineage and removes old files.
+    fn record_lineage(&self, fs: &dyn FileSystem, dir: &Path) {
+        let Some(&position) = self.position.get() else { return };
+        for index in self.checkpoint.into_iter().chain(self.adopt.map(|id| Index(id.index))) {
+            lineage::write_unsynced(fs, dir, index, position).ok();
+        }
+        if let Some(snapshot) = &self.snapshot {
+            lineage::remove(fs, dir, |index| index < snapshot.index).ok();
+        }
     }
 }

@@ -1,17 +1,18 @@
 //! From a data-dir to a node, and from nothing to a data-dir.
 //!
 //! ```text
-//! <data-dir>/member/wal/    the log, in etcd's format <data-dir>/member/store/  checkpoints
-//! <data-dir>/member/snap/   what an etcd left, until there is a checkpoint of it (see `import`)
-//! <data-dir>/member/rebuild a note, while a member whose files were damaged is refilled
-//! (`rebuild`)
+//! <data-dir>/member/wal/     the log, in etcd's format
+//! <data-dir>/member/store/   checkpoints and their lineage (`lineage`)
+//! <data-dir>/member/snap/    etcd's database (`import`), or our copy of the state in its format
+//! <data-dir>/member/rebuild  a note, while a member whose files were damaged is refilled
+//! <data-dir>/member/forced   the last start had `--force-new-cluster` (`alone`)
 //! ```
 //!
 //! The log may be in a directory of its own. So that a member which does not find it there is not
 //! taken for a new one, the directory of checkpoints has a file that says that a log was begun.
 //!
-//! The state is the newest checkpoint, then every committed entry behind it. The log must name the
-//! checkpoint, by its entry or by the record of a snapshot. A state that came from the leader lies
+//! The state is the newest checkpoint, then every committed entry behind it. The log must
+//! continue the checkpoint (`base`). A state that came from the leader lies
 //! beside the checkpoints until the log names it; if a crash comes between, recovery finishes that
 //! (`received`).
 //!
@@ -30,7 +31,7 @@ use quoin_raft::{
     ConfState, Config, Entry, EntryId, EntryKind, HardState, Index, NodeId, Raft, RestoreError,
     Restored, SnapshotMeta, Term,
 };
-use quoin_store::{Checkpoint, CheckpointError, EntryData, Fatal, Loaded, Member, Store};
+use quoin_store::{CheckpointError, EntryData, Fatal, Loaded, Member, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Metadata, Repair, Replay, Wal, WalError};
 use thiserror::Error;
@@ -38,12 +39,21 @@ use thiserror::Error;
 use crate::{Clients, DataDir, Node, Options};
 
 mod alone;
+mod base;
+mod files;
 mod import;
+pub(crate) mod lineage;
 pub mod rebuild;
 mod received;
+pub mod restored;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use alone::forced_path;
+use base::Base;
+pub use base::MismatchError;
+pub(crate) use base::newest_state;
+pub use files::kept_directories;
 pub use import::{Imported, TakeoverError};
 pub use rebuild::{Rebuild, RebuildError};
 pub use received::Settled;
@@ -83,7 +93,7 @@ pub struct Recovered<C: Clients> {
 pub enum Others {
     /// The members that its log names.
     Kept,
-    /// Nobody: the log is made to say that all others were removed.
+    /// Nobody: the log is made to say that all others were removed. Acts once; see `alone`.
     Removed,
 }
 
@@ -99,6 +109,9 @@ pub enum RecoverError {
     /// What an etcd left cannot be taken over.
     #[error(transparent)]
     Takeover(#[from] TakeoverError),
+    /// Checkpoint, log and database do not belong together.
+    #[error(transparent)]
+    Mismatch(#[from] MismatchError),
     /// There is a state, or there was a log, but the log is not where it should be. A member that
     /// began anew would have forgotten its votes and what it acknowledged.
     #[error(
@@ -122,13 +135,16 @@ pub enum RecoverError {
     /// The others are to be left out, but this member has not got its data back from them.
     #[error(
         "this member is being rebuilt from the others, and has less than it had: to go on alone, \
-         give the directories {wal}.damaged and {store}.damaged their old names and remove {note}"
+         move {wal}, {store} and {snap} away, rename {wal}.damaged, {store}.damaged and \
+         {snap}.damaged to these names, and remove {note}"
     )]
     Unfinished {
         /// Where the log is.
         wal: PathBuf,
         /// Where the checkpoints are.
         store: PathBuf,
+        /// Where the database is.
+        snap: PathBuf,
         /// The note that says so.
         note: PathBuf,
     },
@@ -138,10 +154,10 @@ pub enum RecoverError {
     /// Log and checkpoint contradict each other.
     #[error("the log does not continue the state: {0}")]
     Restore(#[from] RestoreError),
-    /// A directory cannot be made.
-    #[error("failed to create {path}: {source}")]
-    Directory {
-        /// The directory.
+    /// The file system failed.
+    #[error("failed to access {path}: {source}")]
+    Io {
+        /// The file or directory.
         path: PathBuf,
         /// Why.
         source: std::io::Error,
@@ -157,6 +173,8 @@ impl RecoverError {
             Self::Wal(error) => error.is_damage(),
             Self::Checkpoint(error) => error.is_damage(),
             Self::Restore(error) => !matches!(error, RestoreError::Config(_)),
+            // A rebuild would run under the other member's ID.
+            Self::Mismatch(error) => !matches!(error, MismatchError::ForeignLog { .. }),
             Self::Condemned { .. } => true,
             // An operator who moves a member can put right what is wrong with it. A log that is
             // not there may be on a disk that is not mounted.
@@ -164,8 +182,19 @@ impl RecoverError {
             | Self::NoLog { .. }
             | Self::Unfinished { .. }
             | Self::Rebuild(_)
-            | Self::Directory { .. } => false,
+            | Self::Io { .. } => false,
         }
+    }
+
+    /// Returns true if the files are intact, but of different histories.
+    #[must_use]
+    pub fn is_divergence(&self) -> bool {
+        matches!(
+            self,
+            Self::Mismatch(
+                MismatchError::ForeignCheckpoint { .. } | MismatchError::ShortLog { .. }
+            ) | Self::Wal(WalError::SnapshotMismatch { .. } | WalError::SnapshotMissing { .. })
+        )
     }
 }
 
@@ -198,46 +227,42 @@ pub fn recover_with<C: Clients>(
 ) -> Result<Recovered<C>, RecoverError> {
     // First, because it decides which files are those of the member.
     let mut rebuild = rebuild::settle(fs.as_ref(), dir)?;
-    if rebuild.is_some() && others == Others::Removed {
-        // Alone it would count as complete, and the files of before would be removed: the last
-        // copy of what they hold.
-        let (wal, store, note) = (dir.wal(), dir.store(), rebuild::note_path(dir));
-        return Err(RecoverError::Unfinished { wal, store, note });
+    let is_forced = alone::is_forced(fs.as_ref(), dir, others)?;
+    if rebuild.is_some() && is_forced {
+        // Alone it would count as complete, although the files that are aside hold more.
+        let (wal, store, snap) = (dir.wal(), dir.store(), dir.snap());
+        return Err(RecoverError::Unfinished { wal, store, snap, note: rebuild::note_path(dir) });
     }
-    // The log makes its own directory, but not those above it. If a crash took one of these away,
-    // all that was synced below it would go too, and the member would begin again with an identity
-    // that has voted.
-    let parent = dir.wal().parent().map(Path::to_owned).unwrap_or_default();
-    for path in [parent, dir.store()] {
-        let made = create_durably(fs.as_ref(), &path);
-        made.map_err(|source| RecoverError::Directory { path, source })?;
-    }
-    if let Some((path, reason)) = rebuild::condemned(fs.as_ref(), dir)? {
+    base::check_same_member(fs.as_ref(), dir)?;
+    let condemned = rebuild::condemned(fs.as_ref(), dir)?;
+    // A forced start has no other members to rebuild from, and serves what is intact.
+    if let Some((path, reason)) = condemned.clone().filter(|_| !is_forced) {
         return Err(RecoverError::Condemned { path, reason });
     }
-    // Before the log is opened: what an etcd left must fit to its log as etcd left it.
-    let imported = import::import(fs, dir)?;
-    let has_run = Wal::exists(fs.as_ref(), &dir.wal())?;
-    if !has_run {
-        // A disk that is not mounted looks like a new member. One that began again could vote a
-        // second time in a term, and its acknowledged entries would be gone.
-        if has_begun(fs.as_ref(), dir)? {
-            return Err(RecoverError::NoLog { store: dir.store(), wal: dir.wal() });
-        }
-        // A member that is rebuilt keeps its identity, whatever the flags say by now.
-        let metadata = rebuild.as_ref().map_or(bootstrap.metadata, |rebuild| rebuild.metadata);
-        let wal = Wal::create(Arc::clone(fs), &dir.wal(), &metadata, wal_options)?;
-        drop(wal);
-    }
-    // After the log is durable and before anything is promised by it.
-    note_begun(fs.as_ref(), dir)?;
+    // A member that is rebuilt keeps its identity, whatever the flags say by now.
+    let metadata = rebuild.as_ref().map_or(bootstrap.metadata, |rebuild| rebuild.metadata);
+    let has_run = find_or_create_log(fs, dir, wal_options, metadata, rebuild.is_some())?;
+    // No running member or etcd may own the files that the next steps change.
+    let lock = Wal::lock(fs.as_ref(), &dir.wal())?;
     // Before the newest checkpoint is looked for, because that may be the state that is settled
     // here.
     let received = received::settle(fs.as_ref(), dir)?;
-    let loaded = newest_checkpoint(fs, dir)?;
+    let base = Base::choose(fs, dir)?;
+    drop(lock);
     // The log is read from the checkpoint on, and says whether it continues exactly there.
-    let mark = loaded.as_ref().map(|(_, meta)| meta);
+    let mark = base.state.as_ref().map(|(_, meta)| meta);
     let (mut wal, mut replay) = Wal::open(Arc::clone(fs), &dir.wal(), mark, wal_options)?;
+    let term = replay.hard_state.term;
+    if rebuild.as_ref().is_some_and(|rebuild| Term::ZERO < term && term <= rebuild.term) {
+        // A refilled log is in a later term. This one would count as complete.
+        let reason = "the log of this rebuild was replaced by an older one".to_owned();
+        return Err(RecoverError::Condemned { path: dir.wal(), reason });
+    }
+    base.confirm(fs.as_ref(), dir, &mut wal, &replay)?;
+    // After the log is durable and before anything is promised by it.
+    let begun = dir.store().join(LOG_BEGUN);
+    files::touch(fs.as_ref(), &begun).map_err(io_error(&begun))?;
+    let Base { state: loaded, imported, .. } = base;
     let untouched = replay.hard_state == HardState::default();
     let founds = bootstrap.members.iter().any(|member| member.id == replay.metadata.node.0);
     if untouched && loaded.is_none() && founds && rebuild.is_none() {
@@ -245,10 +270,13 @@ pub fn recover_with<C: Clients>(
         begin(&mut wal, &mut replay, &bootstrap.members)?;
     }
     let mut forced_from = None;
-    if has_run && others == Others::Removed {
+    if has_run && is_forced {
         forced_from = Some(replay.hard_state.commit);
         let start = loaded.as_ref().map(|(_, meta)| meta.clone()).unwrap_or_default();
         alone::remove_others(&mut wal, &mut replay, &start)?;
+    }
+    if is_forced {
+        alone::record(fs.as_ref(), dir, condemned.map(|(path, _)| path))?;
     }
     // What the log says of this member goes before any flag: its votes were given under that ID.
     let metadata = replay.metadata;
@@ -259,83 +287,71 @@ pub fn recover_with<C: Clients>(
         // A stop came between the last entry and the news of it.
         rebuild::finish(fs.as_ref(), dir)?;
     }
-    // Who founds the cluster is in the log, and not yet applied. Without the list a damaged member
-    // may need an operator, and so it does without a disk that takes it.
-    let membership = node.store().membership();
-    let founders = bootstrap.members.iter().filter(|_| membership.members().next().is_none());
-    let members = membership.members().chain(founders);
-    match rebuild::remember(fs.as_ref(), dir, metadata, members) {
-        Err(source) if source.kind() != std::io::ErrorKind::StorageFull => {
-            return Err(RecoverError::Directory { path: dir.store(), source });
-        }
-        Ok(()) | Err(_) => {}
-    }
+    remember_members(fs.as_ref(), dir, metadata, node.store(), &bootstrap.members)?;
     Ok(Recovered { node, wal, metadata, repaired, imported, received, forced_from, rebuild })
+}
+
+/// Writes the list of members. Without it a corrupt member may need an operator, which is no reason
+/// to refuse a start on a full disk.
+fn remember_members(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    metadata: Metadata,
+    store: &Store,
+    founders: &[Member],
+) -> Result<(), RecoverError> {
+    // The founders are in the log, and not yet applied.
+    let membership = store.membership();
+    let founders = founders.iter().filter(|_| membership.members().next().is_none());
+    match rebuild::remember(fs, dir, metadata, membership.members().chain(founders)) {
+        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
+        other => other.map_err(io_error(&dir.store())),
+    }
 }
 
 /// The file that says that the member has begun a log. It has no content.
 const LOG_BEGUN: &str = "log-begun";
+/// The prefixes of the files in the store that prove that there was a log.
+const WRITTEN: [&str; 5] = [LOG_BEGUN, "members", "checkpoint-", "segment-", "lineage-"];
 
-/// Whether the member has begun a log, wherever that is.
-fn has_begun(fs: &dyn FileSystem, dir: &DataDir) -> Result<bool, RecoverError> {
-    let mark = dir.store().join(LOG_BEGUN);
-    let is_marked = fs.exists(&mark);
-    let is_marked = is_marked.map_err(|source| RecoverError::Directory { path: mark, source })?;
-    // Directories of earlier builds have no mark, but most of them a checkpoint.
-    Ok(is_marked || !Checkpoint::list(fs, &dir.store())?.is_empty())
-}
-
-/// Notes that the member has begun a log, before it promises anything.
-fn note_begun(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
-    let mark = dir.store().join(LOG_BEGUN);
-    let noted = || {
-        if fs.exists(&mark)? {
-            return Ok(());
-        }
-        fs.create(&mark)?.sync_all()?;
-        fs.sync_dir(&dir.store())
-    };
-    noted().map_err(|source| RecoverError::Directory { path: mark.clone(), source })
-}
-
-/// Creates a directory that a crash does not take away again: whatever becomes durable in it is
-/// lost with its name, or with the name of one above it.
-fn create_durably(fs: &dyn FileSystem, path: &Path) -> std::io::Result<()> {
-    // A directory is durable once the one that has its name is synced, so each level that may be
-    // new is remembered with its parent.
-    let mut unsynced = Vec::new();
-    for (depth, dir) in path.ancestors().enumerate() {
-        // A start that was cut off may have left the last two, which are ours, and not synced them.
-        if depth >= 2 && fs.exists(dir)? {
-            break;
-        }
-        unsynced.extend(dir.parent());
-    }
-    fs.create_dir_all(path)?;
-    // The parent of a relative path's first part is the working directory.
-    let named =
-        |dir: &'_ Path| if dir.as_os_str().is_empty() { Path::new(".") } else { dir }.to_owned();
-    // From the top down: a name below a directory that is lost is lost with it.
-    unsynced.into_iter().rev().try_for_each(|dir| fs.sync_dir(&named(dir)))
-}
-
-/// Loads the newest checkpoint.
-fn newest_checkpoint(
+/// Creates the log unless it exists or ever existed. Returns true if it exists already.
+fn find_or_create_log(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
-) -> Result<Option<(Store, SnapshotMeta)>, RecoverError> {
-    Ok(Checkpoint::load_newest(fs.as_ref(), &dir.store())?.map(with_meta))
+    wal_options: &quoin_wal::Options,
+    metadata: Metadata,
+    is_rebuilt: bool,
+) -> Result<bool, RecoverError> {
+    // The log makes its own directory, but not those above it. If a crash took one of these away,
+    // all that was synced below it would go too, and the member would begin again with an identity
+    // that has voted.
+    let (disk, wal, store) = (fs.as_ref(), dir.wal(), dir.store());
+    for path in [wal.parent().unwrap_or(Path::new("")), &store] {
+        files::create_durably(disk, path).map_err(io_error(path))?;
+    }
+    if Wal::exists(disk, &wal)? {
+        return Ok(true);
+    }
+    // A disk that is not mounted looks like a new member. One that began again could vote a second
+    // time in a term, and its acknowledged entries would be gone.
+    let names = disk.list(&store).map_err(io_error(&store))?;
+    let is_written = |name: &String| WRITTEN.iter().any(|prefix| name.starts_with(prefix));
+    if names.iter().any(is_written) {
+        return Err(RecoverError::NoLog { store, wal });
+    }
+    if !is_rebuilt {
+        if base::database_proves_log(disk, dir) {
+            return Err(RecoverError::NoLog { store: dir.snap(), wal });
+        }
+        // Refuses a database of etcd that has data.
+        import::import(fs, dir)?;
+    }
+    Wal::create(Arc::clone(fs), &wal, &metadata, wal_options)?;
+    Ok(false)
 }
 
-/// Loads what a start would begin with, and changes nothing.
-pub(crate) fn newest_state(
-    fs: &Arc<dyn FileSystem>,
-    dir: &DataDir,
-) -> Result<Option<(Store, SnapshotMeta)>, RecoverError> {
-    match received::named(fs.as_ref(), dir)? {
-        Some(id) => Ok(Some(with_meta(id.load(fs.as_ref(), &dir.store())?))),
-        None => newest_checkpoint(fs, dir),
-    }
+fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> RecoverError {
+    move |source| RecoverError::Io { path: path.to_owned(), source }
 }
 
 fn with_meta(loaded: Loaded) -> (Store, SnapshotMeta) {
@@ -348,22 +364,9 @@ fn with_meta(loaded: Loaded) -> (Store, SnapshotMeta) {
     (loaded.store, meta)
 }
 
-/// Writes the first entries of a new cluster: one addition per member, in ascending order of
-/// their IDs, committed in term 1. Every member writes the same.
+/// Writes the first entries of a new cluster. Every member writes the same.
 fn begin(wal: &mut Wal, replay: &mut Replay, members: &[Member]) -> Result<(), WalError> {
-    // Each operator may list the members in another order, but all logs must begin with the same
-    // entries.
-    let mut members: Vec<&Member> = members.iter().collect();
-    members.sort_by_key(|member| member.id);
-    let entries = (1..).zip(members).map(|(index, member)| Entry {
-        kind: EntryKind::ConfChange,
-        term: Term(1),
-        index: Index(index),
-        data: addition(member),
-    });
-    replay.entries = entries.collect();
-    let commit = Index(replay.entries.len() as u64);
-    replay.hard_state = HardState { term: Term(1), vote: NodeId::NONE, commit };
+    (replay.hard_state, replay.entries) = restored::first_entries(members);
     // Together in one sync: with a part of these entries a member would count other voters than the
     // rest.
     wal.append(Some(&replay.hard_state), &replay.entries)?;

@@ -5,26 +5,26 @@
 //! <data-dir>/member/wal/    a log of as many entries as there are members, each of which adds one
 //! ```
 //!
-//! Invariants:
-//! - The members of one new cluster get the same log and the same state, wherever they are
-//!   restored: index, term and entries are those of etcdutl.
-//! - The log comes last and with one name, so a directory without it is no member's.
+//! The log comes last and with one name, so a directory without it is no member's.
+//!
+//! Not here: the contents of the files (`quoin_node::recover::restored`).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use prost::Message as _;
-use quoin_api::raftpb;
 use quoin_gotext::quote;
 use quoin_log::info;
-use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{Member, Store};
+use quoin_node::DataDir;
+use quoin_node::recover::restored;
+#[cfg(test)]
+pub(crate) use quoin_node::recover::restored::addition;
+use quoin_raft::{NodeId, Term};
+use quoin_store::Store;
 use quoin_vfs::FileSystem;
-use quoin_wal::{Metadata, Options, Wal};
+use quoin_wal::{Metadata, Options};
 
 use crate::cluster::Cluster;
-use crate::files::{create_dir_durably, failed, parent_of};
+use crate::files::failed;
 
 /// All entries of a new log are of this term.
 pub(crate) const FIRST_TERM: Term = Term(1);
@@ -51,11 +51,7 @@ impl NewMember {
     }
 
     pub(crate) fn write_store(&self, fs: &dyn FileSystem, store: &mut Store) -> Result<(), String> {
-        let dir = self.data_dir.join("member").join("store");
-        create_dir_durably(fs, &dir)?;
-        let conf = quoin_store::ConfState { voters: self.voters(), learners: Vec::new() };
-        let written = store.checkpoint(conf).write(fs, &dir);
-        written.map(drop).map_err(|error| error.to_string())
+        restored::write_store(fs, &self.dir(), store).map_err(|error| error.to_string())
     }
 
     pub(crate) fn write_log(&self, fs: &Arc<dyn FileSystem>) -> Result<(), String> {
@@ -69,45 +65,12 @@ impl NewMember {
                 "added-peer-peer-urls" => member.peer_urls.clone(),
             );
         }
-        create_dir_durably(fs.as_ref(), &parent_of(&self.wal_dir))?;
         let metadata = Metadata { node: NodeId(*local), cluster: *id };
-        let entries: Vec<Entry> =
-            (1..).zip(members).map(|(index, member)| addition(index, member)).collect();
-        let commit = Index(entries.len() as u64);
-        let voters = self.voters().into_iter().map(NodeId).collect();
-        let conf = ConfState { voters, learners: Vec::new() };
-        let meta = SnapshotMeta { index: commit, term: FIRST_TERM, conf };
-        let state = HardState { term: FIRST_TERM, vote: NodeId::NONE, commit };
-        let write = || {
-            let options = Options::default();
-            let mut wal = Wal::create(Arc::clone(fs), &self.wal_dir, &metadata, &options)?;
-            wal.append(None, &entries)?;
-            // The log asks for this order: a snapshot record counts when a hard state after it
-            // commits its index.
-            wal.append_snapshot(&meta)?;
-            wal.append(Some(&state), &[])?;
-            wal.sync()
-        };
-        write().map_err(|error| error.to_string())
+        let written = restored::write_log(fs, &self.dir(), &Options::default(), metadata, members);
+        written.map_err(|error| error.to_string())
     }
 
-    fn voters(&self) -> Vec<u64> {
-        self.cluster.members.iter().map(|member| member.id).collect()
-    }
-}
-
-/// The entry that adds a member.
-pub(crate) fn addition(index: u64, member: &Member) -> Entry {
-    let change = raftpb::ConfChange {
-        r#type: raftpb::ConfChangeType::ConfChangeAddNode.into(),
-        node_id: member.id,
-        context: Bytes::from(member.to_json(None)),
-        id: 0,
-    };
-    Entry {
-        kind: EntryKind::ConfChange,
-        term: FIRST_TERM,
-        index: Index(index),
-        data: Bytes::from(change.encode_to_vec()),
+    fn dir(&self) -> DataDir {
+        DataDir::new(&self.data_dir).with_wal(&self.wal_dir)
     }
 }

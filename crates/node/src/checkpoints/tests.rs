@@ -134,3 +134,20 @@ fn the_log_is_told_once() {
     assert!(!is_announced(&mut member.checkpoints, 7));
     assert!(is_announced(&mut member.checkpoints, 10));
 }
+
+/// A follower that got snapshots and few writes kept the files of every one of them.
+#[test]
+fn a_received_snapshot_makes_one_due_until_it_is_written() {
+    let mut member = Member::new(10_000, 0);
+    member.put(1);
+    member.checkpoints.snapshot_decided();
+    assert!(!member.begins());
+    member.wait(REWRITE_TICKS);
+    assert!(member.begins());
+    member.checkpoints.ended(member.now, None);
+    member.wait(RETRY_TICKS);
+    assert!(member.begins());
+    member.checkpoints.ended(member.now, Some(1));
+    member.wait(RETRY_TICKS);
+    assert!(!member.begins());
+}

@@ -39,9 +39,11 @@ impl<C: Clients> Node<C> {
         // then.
         turn.log.snapshot = self.checkpoints.take_for_log();
         turn.log.release = turn.log.snapshot.as_ref().map(|meta| meta.index);
-        turn.log.must_sync = turn.log.snapshot.is_some();
+        // The lineage of a checkpoint is a position in the log, which must be durable.
+        turn.log.checkpoint = self.checkpoints.take_begun();
+        turn.log.must_sync = turn.log.snapshot.is_some() || turn.log.checkpoint.is_some();
         let Some(mut ready) = ready else {
-            turn.log.discard.extend(self.received_snapshots.refuse_rest());
+            self.discard_refused(turn);
             return Vec::new();
         };
         turn.idle = false;
@@ -50,7 +52,7 @@ impl<C: Clients> Node<C> {
         if let Some(snapshot) = ready.snapshot.take() {
             self.install(snapshot, ready.number, turn);
         }
-        turn.log.discard.extend(self.received_snapshots.refuse_rest());
+        self.discard_refused(turn);
         let Ready { number, hard_state, entries, must_sync, committed, .. } = ready;
         turn.log.ready = writes.then_some(number);
         turn.log.hard_state = hard_state;
@@ -67,6 +69,14 @@ impl<C: Clients> Node<C> {
             self.counts.slow_reads += u64::from(!known);
         }
         committed
+    }
+
+    /// Has the received snapshots removed that consensus did not install.
+    fn discard_refused(&mut self, turn: &mut Turn<C>) {
+        turn.log.discard.extend(self.received_snapshots.refuse_rest());
+        if turn.log.adopt.is_some() || !turn.log.discard.is_empty() {
+            self.checkpoints.snapshot_decided();
+        }
     }
 
     /// Tells the outside of another leader, and the reads that the one before can confirm no more.

@@ -5,20 +5,63 @@
 //!
 //! Entries that were not known to be committed are kept. A client may have been told that one of
 //! them was, and who could say otherwise is gone.
+//!
+//! The flag acts once. A start with it leaves the empty file `member/forced`, and while that exists
+//! the flag is ignored: left in a configuration, it would remove the members that were added since.
+//! A start without the flag removes the file, and so can the operator.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::Member;
+use quoin_vfs::FileSystem;
 use quoin_wal::{Replay, Wal, WalError};
 
-use crate::MemberChange;
+use super::files::{remove_file, touch};
+use super::{Others, RecoverError, io_error};
+use crate::{DataDir, MemberChange};
 
 /// Where a member is said to be that the log does not know, until its operator says better. It is
 /// etcd's choice.
 const PEER_URL: &str = "http://localhost:2380";
+
+/// Returns the path of the file that makes a start ignore [`Others::Removed`].
+#[must_use]
+pub fn forced_path(dir: &DataDir) -> PathBuf {
+    // Not in the store, which a rebuild replaces.
+    dir.store().with_file_name("forced")
+}
+
+/// Returns true if this start removes the other members.
+pub(super) fn is_forced(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    others: Others,
+) -> Result<bool, RecoverError> {
+    let path = forced_path(dir);
+    let is_forced = match others {
+        Others::Kept => remove_file(fs, &path).map(|()| false),
+        Others::Removed => fs.exists(&path).map(|exists| !exists),
+    };
+    is_forced.map_err(io_error(&path))
+}
+
+/// Records a forced start, also that of a new member, whose next start would otherwise remove the
+/// others. `damage` is the file that asks for a rebuild, which is no longer possible.
+pub(super) fn record(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    damage: Option<PathBuf>,
+) -> Result<(), RecoverError> {
+    if let Some(path) = damage {
+        remove_file(fs, &path).map_err(io_error(&path))?;
+    }
+    let path = forced_path(dir);
+    touch(fs, &path).map_err(io_error(&path))
+}
 
 /// Removes all others from the log behind the state at `start`.
 pub(super) fn remove_others(

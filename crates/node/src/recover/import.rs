@@ -7,8 +7,7 @@
 //! member/wal/                        the log, which is read on from the database's entry
 //! ```
 //!
-//! This happens when there is a database and no checkpoint yet. The files of etcd stay as they
-//! are, and are not looked at again once the checkpoint is durable.
+//! `base` decides when this happens. The import does not change etcd's database.
 //!
 //! Invariant: the checkpoint is written only when database, members and log were found to fit
 //! together. Until then nothing is changed.
@@ -17,6 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quoin_bolt::Origin;
 use quoin_raft::{Entry, Index, SnapshotMeta, Term};
 use quoin_store::{
     Checkpoint, CheckpointError, ClusterReplay, DbImport, Fatal, ImportError, Loaded, SnapFile,
@@ -26,6 +26,7 @@ use quoin_wal::{Wal, WalError};
 use thiserror::Error;
 
 use super::data_of;
+use super::files::{create_durably, keep};
 use crate::DataDir;
 
 /// The largest snapshot file that is read. It holds the members and the keys of the v2 API.
@@ -117,21 +118,33 @@ pub(super) fn import(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
 ) -> Result<Option<Imported>, TakeoverError> {
-    let database = dir.snap().join("db");
-    if !Checkpoint::list(fs.as_ref(), &dir.store())?.is_empty()
+    let (fs, database) = (fs.as_ref(), dir.snap().join("db"));
+    if !Checkpoint::list(fs, &dir.store())?.is_empty()
         || !fs.exists(&database).map_err(io_error("look for", &database))?
+        || matches!(Origin::read(fs, &database), Ok(Origin::Marker | Origin::Copy(_)))
     {
         return Ok(None);
     }
-    let takeover = Takeover { fs: fs.as_ref(), dir, database };
-    let Some((path, mut loaded)) = takeover.load()? else { return Ok(None) };
-    let imported =
-        Imported { database: path, index: loaded.index, revision: loaded.store.view().revision() };
-    // This is the first change. From the moment at which the checkpoint is durable, etcd's files
-    // are not read again, so everything that could be wrong with them was found out above.
-    let checkpoint = loaded.store.checkpoint(loaded.conf);
-    checkpoint.write(fs.as_ref(), &dir.store())?;
-    Ok(Some(imported))
+    let takeover = Takeover { fs, dir, database };
+    takeover.load()?.map(|(path, loaded)| takeover.write(path, loaded)).transpose()
+}
+
+/// Takes over the database of an etcd that ran after the newest checkpoint was written. The old
+/// store is kept under another name.
+///
+/// # Errors
+/// As the type says.
+pub(super) fn import_again(
+    fs: &Arc<dyn FileSystem>,
+    dir: &DataDir,
+) -> Result<Option<Imported>, TakeoverError> {
+    let (fs, store) = (fs.as_ref(), dir.store());
+    let takeover = Takeover { fs, dir, database: dir.snap().join("db") };
+    let Some((path, loaded)) = takeover.load()? else { return Ok(None) };
+    // After a crash from here on, the next start is an ordinary takeover.
+    keep(fs, &store, &store).map_err(io_error("rename", &store))?;
+    create_durably(fs, &store).map_err(io_error("create", &store))?;
+    takeover.write(path, loaded).map(Some)
 }
 
 /// A data-dir that etcd left.
@@ -142,6 +155,14 @@ struct Takeover<'a> {
 }
 
 impl Takeover<'_> {
+    /// Writes the checkpoint. Once that is durable, etcd's files are not read again, so everything
+    /// that could be wrong with them must have been found before.
+    fn write(&self, database: PathBuf, mut loaded: Loaded) -> Result<Imported, TakeoverError> {
+        let (index, revision) = (loaded.index, loaded.store.view().revision());
+        loaded.store.checkpoint(loaded.conf).write(self.fs, &self.dir.store())?;
+        Ok(Imported { database, index, revision })
+    }
+
     /// Reads everything and lets it stand only if it fits together. None if etcd did no more than
     /// begin here: then the log has all there is.
     fn load(&self) -> Result<Option<(PathBuf, Loaded)>, TakeoverError> {

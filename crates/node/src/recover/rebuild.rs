@@ -6,6 +6,8 @@
 //!
 //! ```text
 //! <data-dir>/member/rebuild          a note: the member is being rebuilt
+//! <data-dir>/member/rebuild.done     the note after the rebuild, until the old files are deleted
+//! <data-dir>/member/rebuild.keep     the same, until they are renamed to `*.kept-<n>`
 //! <data-dir>/member/rebuilt          an empty file: an alarm for this member may stand since then
 //! <data-dir>/member/wal.damaged/     the log of before; beside the log if that is elsewhere
 //! <data-dir>/member/store.damaged/   its checkpoints
@@ -23,6 +25,8 @@
 //! - The note is durable before anything is moved, and is removed only when the log is there again.
 //!   In between every start refills.
 //! - What was put aside stays until then, for an operator who has lost the other members too.
+//! - It is deleted only on evidence that the member has all of it again. If the member had another
+//!   history than the others, or more than they have, it may be the only good copy and is kept.
 //!
 //! Not here: whether the others can do without this member, which must be known before.
 
@@ -30,16 +34,20 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quoin_raft::{NodeId, Term};
+use quoin_raft::{Index, NodeId, Term};
 use quoin_store::{Checkpoint, EntryData, Member, Store};
-use quoin_vfs::{FileSystem, OpenMode};
+use quoin_vfs::FileSystem;
 use quoin_wal::{Metadata, Wal, WalError};
 use thiserror::Error;
 
+use super::files::{
+    checked, keep, read_text, remove_file, sync_name, touch, with_checksum, with_ending, write_text,
+};
 use crate::DataDir;
 
-/// The largest note that is read.
-const NOTE_BYTES_MAX: u64 = 1 << 20;
+/// The suffix of the reason for a rebuild if the files are intact but disagree with each other or with the
+/// other members. [`finish`] then keeps them, because the majority may be the one that lost data.
+pub const DIVERGED: &str = "the files are kept after the rebuild";
 
 /// Why the files of a damaged member cannot be put aside.
 #[derive(Debug, Error)]
@@ -84,11 +92,13 @@ impl Remains {
     #[must_use]
     pub fn read(fs: &dyn FileSystem, dir: &DataDir) -> Self {
         let log = quoin_wal::remains(fs, &dir.wal());
-        let mut remains = Self { metadata: log.metadata, term: log.term, ..Self::default() };
+        // A rebuild under the ID of another member would give that member two votes.
+        let metadata = log.metadata.filter(|_| !log.is_mixed);
+        let mut remains = Self { metadata, term: log.term, ..Self::default() };
         // First the list, which may be the oldest: what is known of changes since is more. Each
         // source may be only a part, as when the log is damaged between the first members.
         if let Some((metadata, members)) = read_members(fs, dir) {
-            remains.metadata = remains.metadata.or(Some(metadata));
+            remains.metadata = Some(metadata);
             remains.members = members;
         }
         let checkpoints = Checkpoint::list(fs, &dir.store()).unwrap_or_default();
@@ -120,26 +130,27 @@ impl Remains {
 }
 
 impl Rebuild {
-    /// Reads the note, if there is one. One that is damaged itself still says that there is
-    /// something to rebuild, and the logs say whose it is.
+    /// Reads the note, if there is one. If it is corrupt, or missing while all directories are
+    /// aside, the rebuild still has to be completed, and the logs identify the member.
     ///
     /// # Errors
     /// If the file system failed, or nothing says who the member is.
     pub fn read(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Self>, RebuildError> {
         let path = note_path(dir);
         let failed = |source| RebuildError::Io { path: path.clone(), source };
-        let bytes = match read_text(fs, &path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            other => other.map_err(failed)?,
-        };
-        if let Some(note) = Self::decode(&bytes) {
+        let bytes = read_text(fs, &path).map_err(failed)?;
+        if let Some(note) = bytes.as_deref().and_then(Self::decode) {
             return Ok(Some(note));
         }
-        let logs = [dir.wal(), aside(&dir.wal())].map(|wal| quoin_wal::remains(fs, &wal));
-        let metadata = logs.iter().find_map(|log| log.metadata);
+        if bytes.is_none() && !is_note_lost(fs, dir).map_err(failed)? {
+            return Ok(None);
+        }
+        // The old log, wherever it is by now.
+        let logs = [aside(&dir.wal()), dir.wal()].map(|wal| quoin_wal::remains(fs, &wal));
+        let known = logs.iter().find_map(|log| Some((log.metadata?, log.term)));
         let unknown = || failed(io::Error::other("it does not say which member is to be rebuilt"));
-        let term = logs.iter().map(|log| log.term).max().unwrap_or_default();
-        Ok(Some(Self { metadata: metadata.ok_or_else(unknown)?, term, contacts: Vec::new() }))
+        let (metadata, term) = known.ok_or_else(unknown)?;
+        Ok(Some(Self { metadata, term, contacts: Vec::new() }))
     }
 
     /// Puts the files of the member aside, so that the next start refills an empty log. The others
@@ -160,20 +171,15 @@ impl Rebuild {
             }
             return Ok(());
         }
-        remove_leftovers(fs, dir)?;
+        clean_up(fs, dir)?;
+        // Directories of unknown origin may occupy the names.
+        keep_aside(fs, dir)?;
         self.write_note(fs, &path).map_err(|source| failed(&path, source))?;
         put_aside(fs, dir)
     }
 
     fn write_note(&self, fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
-        let mut unfinished = path.as_os_str().to_owned();
-        unfinished.push(".tmp");
-        let unfinished = PathBuf::from(unfinished);
-        let file = fs.create(&unfinished)?;
-        file.write_at(self.encode().as_bytes(), 0)?;
-        file.sync_all()?;
-        fs.rename(&unfinished, path)?;
-        sync_name(fs, path)
+        write_text(fs, path, &self.encode())
     }
 
     fn encode(&self) -> String {
@@ -183,16 +189,12 @@ impl Rebuild {
             text.push_str(line);
             text.push('\n');
         }
-        format!("{:08x}\n{text}", crc32c::crc32c(text.as_bytes()))
+        with_checksum(&text)
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (checksum, text) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
         let number = |digits| u64::from_str_radix(digits, 16).ok();
-        if number(checksum)? != u64::from(crc32c::crc32c(text.as_bytes())) {
-            return None;
-        }
-        let mut lines = text.lines();
+        let mut lines = checked(bytes)?.lines();
         let mut ids = lines.next()?.split(' ').map(number);
         let (node, cluster) = (NodeId(ids.next()??), ids.next()??);
         let term = Term(ids.next()??);
@@ -218,15 +220,16 @@ pub fn remember<'a>(
     // The term is not known here, and is not needed.
     let list = Rebuild { metadata, term: Term::ZERO, contacts: lines.collect() };
     let path = dir.store().join(MEMBERS);
-    let is_known = read_text(fs, &path).is_ok_and(|bytes| bytes == list.encode().as_bytes());
+    let is_known =
+        read_text(fs, &path).is_ok_and(|bytes| bytes == Some(list.encode().into_bytes()));
     if is_known || list.contacts.is_empty() { Ok(()) } else { list.write_note(fs, &path) }
 }
 
-fn read_members(
+pub(super) fn read_members(
     fs: &dyn FileSystem,
     dir: &DataDir,
 ) -> Option<(Metadata, BTreeMap<u64, Vec<String>>)> {
-    let list = Rebuild::decode(&read_text(fs, &dir.store().join(MEMBERS)).ok()?)?;
+    let list = Rebuild::decode(&read_text(fs, &dir.store().join(MEMBERS)).ok()??)?;
     let mut members: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for line in &list.contacts {
         let (id, url) = line.split_once(' ')?;
@@ -235,45 +238,59 @@ fn read_members(
     Some((list.metadata, members))
 }
 
-/// Reads a small file.
-fn read_text(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>> {
-    let file = fs.open(path, OpenMode::Read)?;
-    let len = file.len()?.min(NOTE_BYTES_MAX);
-    let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
-    file.read_exact_at(&mut bytes, 0)?;
-    Ok(bytes)
-}
-
-/// Finishes what a crash has cut off: with a note, files are put aside; without one, those that
-/// are aside are not needed any more.
+/// Finishes what a crash has cut off: putting the files aside, or the cleanup after a rebuild.
 pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuild>, RebuildError> {
-    let rebuild = Rebuild::read(fs, dir)?;
-    if rebuild.is_none() {
-        remove_leftovers(fs, dir)?;
-        return Ok(None);
+    clean_up(fs, dir)?;
+    let Some(rebuild) = Rebuild::read(fs, dir)? else { return Ok(None) };
+    let note = note_path(dir);
+    if !fs.exists(&note).map_err(|source| failed(&note, source))? {
+        rebuild.write_note(fs, &note).map_err(|source| failed(&note, source))?;
     }
     // Before the log is complete again, which may be known only after another stop.
-    note_alarm(fs, dir).map_err(|source| failed(&alarm_path(dir), source))?;
+    touch(fs, &alarm_path(dir)).map_err(|source| failed(&alarm_path(dir), source))?;
     put_aside(fs, dir)?;
     // Damage was found while the member was refilled, and a stop came when its log was gone and
     // its checkpoints were not.
     if !Wal::exists(fs, &dir.wal())? {
         discard(fs, &dir.store()).map_err(|source| failed(&dir.store(), source))?;
     }
-    Ok(rebuild)
+    Ok(Some(rebuild))
 }
 
-/// Takes note that the member is whole again, and removes what was put aside.
+/// Whether a rebuild put all directories aside and never finished, although there is no note.
+fn is_note_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
+    for path in directories(dir) {
+        if !fs.exists(&aside(&path))? {
+            return Ok(false);
+        }
+    }
+    let note = note_path(dir);
+    Ok(!fs.exists(&with_ending(&note, DONE))? && !fs.exists(&with_ending(&note, KEEP))?)
+}
+
+/// Records that the member is whole again, and deletes or keeps what was put aside.
 ///
 /// # Errors
 /// If the file system failed. The next start does the same again.
 pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     let path = note_path(dir);
+    let outcome = with_ending(&path, if is_superseded(fs, dir) { DONE } else { KEEP });
     // First and for good: with the note, what is in use now would be taken for what is to be put
     // aside.
-    let removed = fs.remove(&path).and_then(|()| sync_name(fs, &path));
-    removed.map_err(|source| failed(&path, source))?;
-    remove_leftovers(fs, dir)
+    let renamed = fs.rename(&path, &outcome).and_then(|()| sync_name(fs, &path));
+    renamed.map_err(|source| failed(&path, source))?;
+    clean_up(fs, dir)
+}
+
+/// Whether the refilled log has everything that the files which are aside knew to be committed.
+fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
+    let store = aside(&dir.store());
+    let Ok(reason) = read_text(fs, &store.join(DAMAGE)) else { return false };
+    let checkpoints = Checkpoint::list(fs, &store).unwrap_or_default();
+    let applied = checkpoints.last().map_or(Index::ZERO, |id| Index(id.index));
+    let committed = quoin_wal::remains(fs, &aside(&dir.wal())).commit.max(applied);
+    !reason.is_some_and(|reason| reason.ends_with(DIVERGED.as_bytes()))
+        && committed <= quoin_wal::remains(fs, &dir.wal()).last
 }
 
 /// Whether an alarm may stand that was raised for this member before it was rebuilt. Nobody else
@@ -288,20 +305,7 @@ pub fn may_have_alarm(fs: &dyn FileSystem, dir: &DataDir) -> bool {
 /// # Errors
 /// If the file system failed.
 pub fn forget_alarm(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
-    let path = alarm_path(dir);
-    if fs.exists(&path)? {
-        fs.remove(&path)?;
-        sync_name(fs, &path)?;
-    }
-    Ok(())
-}
-
-fn note_alarm(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
-    let path = alarm_path(dir);
-    if !fs.exists(&path)? {
-        fs.create(&path)?.sync_all()?;
-    }
-    sync_name(fs, &path)
+    remove_file(fs, &alarm_path(dir))
 }
 
 fn alarm_path(dir: &DataDir) -> PathBuf {
@@ -329,13 +333,13 @@ pub(super) fn condemned(
     dir: &DataDir,
 ) -> Result<Option<(PathBuf, String)>, RebuildError> {
     let path = dir.store().join(DAMAGE);
-    match read_text(fs, &path) {
-        Ok(bytes) => Ok(Some((path, String::from_utf8_lossy(&bytes).into_owned()))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(failed(&path, source)),
-    }
+    let bytes = read_text(fs, &path).map_err(|source| failed(&path, source))?;
+    Ok(bytes.map(|bytes| (path, String::from_utf8_lossy(&bytes).into_owned())))
 }
 
+/// The endings that [`finish`] gives the note.
+const DONE: &str = ".done";
+const KEEP: &str = ".keep";
 /// The list of members, in the directory of checkpoints.
 const MEMBERS: &str = "members";
 /// The text about damage, in the directory of checkpoints, with which it is put aside.
@@ -356,12 +360,6 @@ fn directories(dir: &DataDir) -> [PathBuf; 3] {
 
 fn aside(path: &Path) -> PathBuf {
     with_ending(path, ".damaged")
-}
-
-fn with_ending(path: &Path, ending: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(ending);
-    PathBuf::from(name)
 }
 
 /// Moves the directories that are not aside yet.
@@ -386,12 +384,33 @@ fn put_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     Ok(())
 }
 
-/// Removes what is aside.
-fn remove_leftovers(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
-    for path in directories(dir) {
-        for path in [aside(&path), with_ending(&path, REMOVED)] {
-            remove_directory(fs, &path).map_err(|source| failed(&path, source))?;
+/// Does with the directories that are aside what [`finish`] decided, if it did.
+fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
+    let [done, kept] = [DONE, KEEP].map(|ending| with_ending(&note_path(dir), ending));
+    let exists = |path: &Path| fs.exists(path).map_err(|source| failed(path, source));
+    // A new note makes an older decision void.
+    if !exists(&note_path(dir))? {
+        if exists(&kept)? {
+            keep_aside(fs, dir)?;
+        } else if exists(&done)? {
+            for path in directories(dir).map(|path| aside(&path)) {
+                let removed = remove_directory(fs, &path).and_then(|()| sync_name(fs, &path));
+                removed.map_err(|source| failed(&path, source))?;
+            }
         }
+    }
+    for path in directories(dir).map(|path| with_ending(&path, REMOVED)) {
+        remove_directory(fs, &path).map_err(|source| failed(&path, source))?;
+    }
+    [done, kept].iter().try_for_each(|path| remove_file(fs, path).map_err(|why| failed(path, why)))
+}
+
+/// Renames the directories that are aside to names that are never deleted.
+fn keep_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
+    for path in directories(dir) {
+        let from = aside(&path);
+        let kept = || if fs.exists(&from)? { keep(fs, &from, &path) } else { Ok(()) };
+        kept().map_err(|source| failed(&from, source))?;
     }
     Ok(())
 }
@@ -418,13 +437,6 @@ fn remove_directory(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
         fs.remove(&path.join(name))?;
     }
     fs.remove(path)
-}
-
-fn sync_name(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) if parent != Path::new("") => fs.sync_dir(parent),
-        Some(_) | None => fs.sync_dir(Path::new(".")),
-    }
 }
 
 #[cfg(test)]

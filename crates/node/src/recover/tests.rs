@@ -89,7 +89,7 @@ fn write(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) {
     fs.sync_dir(path.parent().unwrap()).unwrap();
 }
 
-fn write_database(fs: &dyn FileSystem, path: &Path, store: &Store) {
+pub(crate) fn write_database(fs: &dyn FileSystem, path: &Path, store: &Store) {
     // What it says of votes is wrong, as after a restored backup.
     let export =
         quoin_store::DbExport::new(store.view(), &quoin_store::ConfState::default()).unwrap();

@@ -5,7 +5,8 @@
 use quoin_cluster::{join, rebuild::others_go_on};
 use quoin_config::Config;
 use quoin_log as log;
-use quoin_node::recover::rebuild::{Rebuild, Remains};
+use quoin_node::recover::rebuild::{DIVERGED, Rebuild, Remains, condemn};
+use quoin_node::recover::{forced_path, kept_directories};
 use quoin_node::{DataDir, RecoverError};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
@@ -13,6 +14,33 @@ use tokio::runtime::Runtime;
 use super::bootstrap::while_answering;
 use super::error::BootError;
 use super::listeners::PeerListeners;
+
+/// Returns true if `--force-new-cluster` takes effect at this start. Warns if it is ignored.
+pub(super) fn is_forced(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> bool {
+    let path = forced_path(dir);
+    let is_ignored = config.force_new_cluster && fs.exists(&path).unwrap_or(false);
+    if is_ignored {
+        log::warn!("ignored --force-new-cluster because the previous start had it too; remove the \
+                    flag, or delete this file to force a new cluster again",
+            "path" => path.display().to_string());
+    }
+    config.force_new_cluster && !is_ignored
+}
+
+/// Names the directories that wait for the operator's decision.
+pub(super) fn log_kept(fs: &dyn FileSystem, dir: &DataDir) {
+    for path in kept_directories(fs, dir) {
+        log::warn!("kept replaced files that may hold another history; delete them when they are \
+                    no longer needed", "path" => path.display().to_string());
+    }
+}
+
+/// Returns the error for corruption that the other members cannot repair, and logs the remedy.
+pub(super) fn unrepaired(config: &Config, damage: RecoverError) -> BootError {
+    log::error!("this member cannot start; restore a backup, or run etcdutl salvage to recover \
+                 the intact keys", "data-dir" => &config.data_dir);
+    damage.into()
+}
 
 /// Puts the damaged files aside, so that the next recovery begins with an empty log that the leader
 /// refills.
@@ -37,14 +65,17 @@ pub(super) fn prepare(
         others.flat_map(|(_, urls)| urls.clone()).collect()
     };
     let Some(metadata) = remains.metadata.filter(|_| !contacts.is_empty()) else {
-        return Err(damage.into());
+        return Err(unrepaired(config, damage));
     };
     log::error!("the files of this member are damaged", "error" => damage.to_string(),
         "local-member-id" => format!("{:x}", metadata.node.0));
     let asked = others_go_on(&peer_listeners.tls.dialer, &contacts, &metadata);
     if let Err(reason) = runtime.block_on(while_answering(peer_listeners, asked))? {
         log::error!("this member is not rebuilt from the others", "error" => reason);
-        return Err(damage.into());
+        return Err(unrepaired(config, damage));
+    }
+    if damage.is_divergence() {
+        condemn(fs, dir, &format!("{damage}; {DIVERGED}")).map_err(RecoverError::from)?;
     }
     let begun = Rebuild { metadata, term: remains.term, contacts }.begin(fs, dir);
     begun.map_err(RecoverError::from)?;

@@ -9,6 +9,7 @@ use quoin_vfs::FileSystem;
 use super::received;
 use crate::file_error::CheckpointError;
 use crate::history::segment;
+use crate::store::Store;
 
 /// What the name of a file ends with until it is complete.
 const UNFINISHED: &str = ".tmp";
@@ -30,6 +31,15 @@ impl CheckpointId {
 impl fmt::Display for CheckpointId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "checkpoint-{:016x}", self.index)
+    }
+}
+
+impl Store {
+    /// Removes older checkpoints and unused segments. The store must just have been loaded from the
+    /// newest checkpoint in `dir`, and nothing else may be writing there.
+    pub fn remove_unused_files(&self, fs: &dyn FileSystem, dir: &Path) {
+        let named = self.kv.history.segments().by_number.keys().copied().collect();
+        remove_old(fs, dir, CheckpointId { index: self.applied().0 }, &named);
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use quoin_vfs::{CrashMode, MemFs};
+use quoin_vfs::{CrashMode, MemFs, OpenMode};
 
 use super::*;
 use crate::recover::tests::{METADATA, OPTIONS, TERM, dir, entries, store_at, write_log};
-use crate::recover::{Bootstrap, Others, RecoverError, Recovered, recover_with};
+use crate::recover::{Bootstrap, Others, RecoverError, Recovered, kept_directories, recover_with};
 
 const ENTRIES: u64 = 12;
 
@@ -37,6 +37,13 @@ fn start_with(fs: &MemFs, others: Others) -> Result<Recovered<()>, RecoverError>
 
 fn rebuild() -> Rebuild {
     Rebuild { metadata: METADATA, term: TERM, contacts: vec!["http://h2:1".to_owned()] }
+}
+
+/// Appends entries to the empty log, as a leader has them sent.
+fn refill(fs: &MemFs, count: u64) {
+    let Recovered { mut wal, .. } = start(fs).unwrap();
+    wal.append(None, &entries(Some("3.7.0"), 30)[..usize::try_from(count).unwrap()]).unwrap();
+    wal.sync().unwrap();
 }
 
 /// Changes one byte of a file.
@@ -121,13 +128,14 @@ fn a_crash_leaves_the_damaged_member_or_an_empty_one() {
         assert!(begun.is_ok() || !is_over, "{begun:?}");
         for seed in 0..4 {
             let fs = fs.crash(CrashMode::Subset { seed });
-            let Recovered { node, metadata, rebuild, .. } = start(&fs).unwrap();
+            let Recovered { node, metadata, rebuild, wal, .. } = start(&fs).unwrap();
             let is_empty = node.raft().last_entry().index.0 == 0;
             assert_eq!(metadata, METADATA);
             assert_eq!((rebuild.is_some(), node.raft().is_refilling()), (is_empty, is_empty));
             assert!(is_empty || !is_over, "the log is still there");
-            drop(node);
+            drop((node, wal));
             if is_empty {
+                refill(&fs, ENTRIES);
                 finish(&fs, &dir()).unwrap();
                 let names = fs.list(Path::new("/d/member")).unwrap();
                 assert_eq!(names, ["rebuilt", "store", "wal"]);
@@ -193,13 +201,14 @@ fn a_member_without_a_log_is_rebuilt() {
 #[test]
 fn a_member_that_is_being_rebuilt_does_not_go_on_alone() {
     let fs = prepared();
+    condemn(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
     rebuild().begin(&fs, &dir()).unwrap();
     drop(start(&fs).unwrap());
     let refused = start_with(&fs, Others::Removed).unwrap_err();
     assert!(refused.to_string().contains("store.damaged"), "{refused}");
     assert!(!refused.is_damage());
     // What it says helps.
-    for path in [dir().wal(), dir().store()] {
+    for path in directories(&dir()) {
         discard(&fs, &path).unwrap();
         fs.rename(&aside(&path), &path).unwrap();
     }
@@ -207,4 +216,60 @@ fn a_member_that_is_being_rebuilt_does_not_go_on_alone() {
     let alone = start_with(&fs, Others::Removed).unwrap();
     assert!(alone.node.raft().last_entry().index.0 >= ENTRIES);
     assert!(!alone.node.raft().is_refilling());
+}
+
+/// Two members came back empty and outvoted the third, which then deleted the only copy.
+#[test]
+fn files_are_kept_if_the_others_have_another_history_or_less() {
+    for (reason, refilled) in [(DIVERGED, ENTRIES), ("a wrong checksum", ENTRIES - 1)] {
+        for operations in 0..100 {
+            let fs = prepared();
+            condemn(&fs, &dir(), reason).unwrap();
+            rebuild().begin(&fs, &dir()).unwrap();
+            refill(&fs, refilled);
+            let fs = fs.crash(CrashMode::KeepAll);
+            fs.stop_after(operations);
+            let is_finished = finish(&fs, &dir()).is_ok();
+            assert!(is_finished || operations < 99);
+            let fs = fs.crash(CrashMode::Subset { seed: operations });
+            if start(&fs).unwrap().rebuild.is_some() {
+                finish(&fs, &dir()).unwrap();
+            }
+            let kept = kept_directories(&fs, &dir());
+            assert_eq!(kept.len(), 3, "{reason} {operations}: {kept:?}");
+            assert_eq!(quoin_wal::remains(&fs, &kept[0]).last, Index(ENTRIES));
+            if is_finished {
+                break;
+            }
+        }
+    }
+}
+
+/// Without the note, a start deleted the files that were aside and voted with a partial log.
+#[test]
+fn a_rebuild_continues_if_its_note_is_deleted() {
+    let fs = prepared();
+    rebuild().begin(&fs, &dir()).unwrap();
+    refill(&fs, 3);
+    fs.remove(&note_path(&dir())).unwrap();
+    assert!(start(&fs).unwrap().node.raft().is_refilling());
+    assert_eq!(quoin_wal::remains(&fs, &aside(&dir().wal())).last, Index(ENTRIES));
+}
+
+#[test]
+fn a_directory_that_an_operator_put_aside_is_not_deleted() {
+    let fs = prepared();
+    fs.create_dir_all(&aside(&dir().snap())).unwrap();
+    assert!(start(&fs).unwrap().rebuild.is_none());
+    assert!(fs.exists(&aside(&dir().snap())).unwrap());
+}
+
+#[test]
+fn an_old_log_does_not_complete_a_rebuild() {
+    let fs = prepared();
+    rebuild().begin(&fs, &dir()).unwrap();
+    write_log(&(Arc::new(fs.clone()) as Arc<dyn FileSystem>), &entries(None, 3), 3);
+    assert!(start(&fs).unwrap_err().is_damage());
+    rebuild().begin(&fs, &dir()).unwrap();
+    assert!(start(&fs).unwrap().node.raft().is_refilling());
 }

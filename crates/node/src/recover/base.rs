@@ -1,0 +1,281 @@
+//! Chooses the state that the log is replayed on, and refuses files that do not belong together.
+//!
+//! | checkpoint | `member/snap/db` | the log is replayed on |
+//! |---|---|---|
+//! | the log continues it (`lineage`) | any | the checkpoint |
+//! | the log does not | etcd's, at least as new | the database; the store is kept |
+//! | it is unknown | etcd's, newer | the database; the store is kept |
+//! | it is unknown | any other | the checkpoint, if index and term match |
+//! | the log does not continue it | any other | nothing: [`MismatchError::ForeignCheckpoint`] |
+//! | none | etcd's | the database |
+//! | none | any other | the empty state, unless the log records a snapshot |
+//!
+//! The copy that a running member keeps in `member/snap/db` is never imported. It only proves how
+//! far the log once reached.
+//!
+//! A database that etcd wrote has no lineage. As in etcd, it is matched to the log by its index.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quoin_bolt::Origin;
+use quoin_raft::{Index, SnapshotMeta};
+use quoin_store::{Checkpoint, CheckpointId, DbImport, Store};
+use quoin_vfs::FileSystem;
+use quoin_wal::{Metadata, Replay, Wal};
+use thiserror::Error;
+
+use super::import::{self, Imported, TakeoverError};
+use super::{LOG_BEGUN, RecoverError, io_error, lineage, rebuild, received, with_meta};
+use crate::DataDir;
+
+/// The files of a member do not belong together.
+#[derive(Debug, Error)]
+pub enum MismatchError {
+    /// The log proves that there was a checkpoint, and there is none.
+    #[error(
+        "the checkpoint is missing in {store:?}: the log in {wal:?} continues a state at index \
+         {index}; put the file back, or replace this member, or restore a backup if it is the only \
+         member"
+    )]
+    MissingCheckpoint {
+        /// The directory of the checkpoints.
+        store: PathBuf,
+        /// The directory of the log.
+        wal: PathBuf,
+        /// The index of the newest snapshot record.
+        index: Index,
+    },
+    /// The log is not the one that the checkpoint was written from.
+    #[error(
+        "{checkpoint:?} and the log in {wal:?} are different histories: one of them was replaced \
+         or rolled back; put back all of the data directory from one copy, into an empty \
+         directory, or replace this member"
+    )]
+    ForeignCheckpoint {
+        /// The file.
+        checkpoint: PathBuf,
+        /// The directory of the log.
+        wal: PathBuf,
+    },
+    /// The database has entries that the log lacks.
+    #[error(
+        "{database:?} is at index {index}, but the log in {wal:?} ends at {last}: the log lost \
+         entries, or the database comes from elsewhere; put the right files back, or replace this \
+         member, or restore the database with `etcdutl snapshot restore`"
+    )]
+    ShortLog {
+        /// The file.
+        database: PathBuf,
+        /// The index of its last entry.
+        index: Index,
+        /// The directory of the log.
+        wal: PathBuf,
+        /// The last index of the log.
+        last: Index,
+    },
+    /// The log and the store are of different members.
+    #[error(
+        "the log in {wal:?} is of member {:x} in cluster {:x}, but {store:?} is of member {:x} in \
+         cluster {:x}; check --data-dir and --wal-dir, and move the wrong directory away",
+        .of_log.node.0, .of_log.cluster, .of_store.node.0, .of_store.cluster
+    )]
+    ForeignLog {
+        /// The directory of the log.
+        wal: PathBuf,
+        /// The member that wrote the log.
+        of_log: Metadata,
+        /// The directory of the checkpoints.
+        store: PathBuf,
+        /// The member that wrote the store.
+        of_store: Metadata,
+    },
+}
+
+/// The state that the log is replayed on.
+pub(super) struct Base {
+    /// None for the empty state.
+    pub(super) state: Option<(Store, SnapshotMeta)>,
+    /// The database that the state was just made from.
+    pub(super) imported: Option<Imported>,
+    /// The index of the database, which the log must reach.
+    database_index: Index,
+}
+
+impl Base {
+    /// Chooses the state for a log that exists, and imports etcd's database if that is the one.
+    pub(super) fn choose(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, RecoverError> {
+        let disk = fs.as_ref();
+        let newest = || Checkpoint::load_newest(disk, &dir.store()).map(|it| it.map(with_meta));
+        let mut database_index = copy_index(disk, dir);
+        let imported = match newest()? {
+            None => match import::import(fs, dir) {
+                // The corrupt file is our copy, and the log has everything that was in it.
+                Err(TakeoverError::Database(_)) if needs_only_log(disk, dir) => None,
+                other => other?,
+            },
+            Some((store, meta)) => {
+                let etcd_index = etcd_index(disk, dir);
+                database_index = database_index.max(etcd_index.unwrap_or_default());
+                let may_import = etcd_index.is_some_and(|index| index >= meta.index);
+                let proof = match prove(disk, dir, &meta) {
+                    // etcd may have installed a snapshot, which replaces the entries in between.
+                    Ok(true) if may_import => {
+                        let read =
+                            quoin_wal::read_data_of(disk, &dir.wal(), Some(&meta), &|_| false);
+                        read.map(|_| true).map_err(RecoverError::from)
+                    }
+                    other => other,
+                };
+                match proof {
+                    Ok(is_proven) if is_proven || etcd_index <= Some(meta.index) => {
+                        let state = Some((store, meta));
+                        return Ok(Self { state, imported: None, database_index });
+                    }
+                    Err(error) if !may_import || !error.is_damage() => return Err(error),
+                    Ok(_) | Err(_) => drop(store),
+                }
+                match (import::import_again(fs, dir), proof) {
+                    (Ok(Some(imported)), _) => Some(imported),
+                    // Corruption comes first, because the other members can repair that.
+                    (_, Err(error)) => return Err(error),
+                    (imported, Ok(_)) => imported?,
+                }
+            }
+        };
+        let state = newest()?;
+        if state.is_none() {
+            check_no_checkpoint_lost(disk, dir)?;
+        }
+        Ok(Self { state, imported, database_index })
+    }
+
+    /// Finishes the checks on the opened log, records that it continues the state, and removes the
+    /// files that the state does not use.
+    pub(super) fn confirm(
+        &self,
+        fs: &dyn FileSystem,
+        dir: &DataDir,
+        wal: &mut Wal,
+        replay: &Replay,
+    ) -> Result<(), RecoverError> {
+        let (index, last) = (self.database_index, wal.last_index());
+        if index > last && self.imported.is_none() {
+            let (database, wal) = (dir.snap().join("db"), dir.wal());
+            return Err(MismatchError::ShortLog { database, index, wal, last }.into());
+        }
+        let path = dir.store();
+        let index = self.state.as_ref().map(|(_, meta)| meta.index);
+        // A checkpoint that was started and not finished leaves one. The next checkpoint of that
+        // index may be of another history.
+        lineage::remove(fs, &path, |of| Some(of) != index).map_err(io_error(&path))?;
+        let Some((store, meta)) = &self.state else { return Ok(()) };
+        store.remove_unused_files(fs, &path);
+        let is_recorded = replay.snapshots.iter().any(|snapshot| snapshot.index == meta.index);
+        if self.imported.is_some() && !is_recorded {
+            // The evidence that this checkpoint existed: the entries before it may not be enough
+            // to produce the imported state.
+            wal.append_snapshot(meta)?;
+            wal.append(Some(&replay.hard_state), &[])?;
+            wal.sync()?;
+        }
+        let file = lineage::path(&path, meta.index);
+        if lineage::read(fs, &path, meta.index).map_err(io_error(&file))?.is_some() {
+            return Ok(());
+        }
+        match lineage::write(fs, &path, meta.index, wal.position()) {
+            // A full disk must not keep a member from starting.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            other => other.map_err(io_error(&file)),
+        }
+    }
+}
+
+/// Loads the state that a start would replay the log on, without an import. Changes nothing.
+pub(crate) fn newest_state(
+    fs: &Arc<dyn FileSystem>,
+    dir: &DataDir,
+) -> Result<Option<(Store, SnapshotMeta)>, RecoverError> {
+    let (fs, store) = (fs.as_ref(), dir.store());
+    check_same_member(fs, dir)?;
+    let loaded = if !fs.exists(&store).map_err(io_error(&store))? {
+        None
+    } else if let Some(id) = received::named(fs, dir)? {
+        Some(id.load(fs, &store)?)
+    } else {
+        Checkpoint::load_newest(fs, &store)?
+    };
+    let state = loaded.map(with_meta);
+    if let Some((_, meta)) = &state {
+        prove(fs, dir, meta)?;
+    } else {
+        check_no_checkpoint_lost(fs, dir)?;
+    }
+    Ok(state)
+}
+
+/// Refuses a log of another member than the one that wrote the store.
+pub(super) fn check_same_member(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), MismatchError> {
+    let (wal, store) = (dir.wal(), dir.store());
+    match (quoin_wal::metadata(fs, &wal), rebuild::read_members(fs, dir)) {
+        (Some(of_log), Some((of_store, _))) if of_log != of_store => {
+            Err(MismatchError::ForeignLog { wal, of_log, store, of_store })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns true if `member/snap/db` was written by a member that had a log.
+pub(super) fn database_proves_log(fs: &dyn FileSystem, dir: &DataDir) -> bool {
+    let is_marker = matches!(Origin::read(fs, &dir.snap().join("db")), Ok(Origin::Marker));
+    is_marker || copy_index(fs, dir) > Index::ZERO
+}
+
+/// Returns the index of the copy that a running member wrote to `member/snap/db`, or zero.
+fn copy_index(fs: &dyn FileSystem, dir: &DataDir) -> Index {
+    match Origin::read(fs, &dir.snap().join("db")) {
+        Ok(Origin::Copy(stamp)) => Index(stamp.index),
+        Ok(Origin::Marker | Origin::Other) | Err(_) => Index::ZERO,
+    }
+}
+
+/// Returns the index of an intact database that etcd may have written.
+fn etcd_index(fs: &dyn FileSystem, dir: &DataDir) -> Option<Index> {
+    let path = dir.snap().join("db");
+    let is_foreign = matches!(Origin::read(fs, &path), Ok(Origin::Other));
+    let import = is_foreign.then(|| DbImport::read(fs, &path).ok()).flatten();
+    import.map(|import| Index(import.index()))
+}
+
+/// Checks that the log continues a checkpoint. Returns false if the checkpoint has no lineage.
+fn prove(fs: &dyn FileSystem, dir: &DataDir, meta: &SnapshotMeta) -> Result<bool, RecoverError> {
+    let (store, wal) = (dir.store(), dir.wal());
+    let position = lineage::read(fs, &store, meta.index);
+    let Some(position) = position.map_err(io_error(&lineage::path(&store, meta.index)))? else {
+        return Ok(false);
+    };
+    if quoin_wal::continues(fs, &wal, position, meta.index)? {
+        return Ok(true);
+    }
+    let checkpoint = CheckpointId { index: meta.index.0 }.path(&store);
+    Err(MismatchError::ForeignCheckpoint { checkpoint, wal }.into())
+}
+
+/// Refuses to replay a log on the empty state if it records a snapshot. The log of a restored
+/// member is complete from its first entry on, yet holds none of the restored keys.
+fn check_no_checkpoint_lost(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
+    let (store, wal) = (dir.store(), dir.wal());
+    match quoin_wal::snapshots(fs, &wal)?.iter().map(|snapshot| snapshot.index).max() {
+        Some(index) if index > Index::ZERO => {
+            Err(MismatchError::MissingCheckpoint { store, wal, index }.into())
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Whether this member has started before, and all of its state comes from its log.
+fn needs_only_log(fs: &dyn FileSystem, dir: &DataDir) -> bool {
+    let has_started = fs.exists(&dir.store().join(LOG_BEGUN)).unwrap_or(false);
+    has_started && check_no_checkpoint_lost(fs, dir).is_ok()
+}

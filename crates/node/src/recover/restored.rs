@@ -1,0 +1,99 @@
+//! Writes the files of a member of a restored cluster: a checkpoint, then a log with one entry for
+//! each member.
+//!
+//! Invariants:
+//! - The members of one new cluster get the same log, wherever they are restored: index, term and
+//!   entries are those of etcdutl.
+//! - Restores of different states get different logs, so that their files cannot be mixed.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
+use quoin_store::{CheckpointId, Member, Store};
+use quoin_vfs::{FileSystem, OpenMode};
+use quoin_wal::{Metadata, Options, Wal};
+
+use super::files::create_durably;
+use super::{RecoverError, io_error, lineage};
+use crate::DataDir;
+
+/// Bytes of the checkpoint that are read at once.
+const READ_BYTES: usize = 256 << 10;
+
+/// Writes the checkpoint of a store that [`Store::refound`] returned.
+///
+/// # Errors
+/// If the file system failed.
+pub fn write_store(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    store: &mut Store,
+) -> Result<(), RecoverError> {
+    create_durably(fs, &dir.store()).map_err(io_error(&dir.store()))?;
+    let conf = store.view().conf();
+    store.checkpoint(conf).write(fs, &dir.store())?;
+    Ok(())
+}
+
+/// Writes the log that continues the checkpoint of [`write_store`].
+///
+/// # Errors
+/// If there is a log already, or the file system failed.
+pub fn write_log(
+    fs: &Arc<dyn FileSystem>,
+    dir: &DataDir,
+    options: &Options,
+    metadata: Metadata,
+    members: &[Member],
+) -> Result<(), RecoverError> {
+    let (store, parent) = (dir.store(), dir.wal().parent().map(Path::to_owned).unwrap_or_default());
+    let (state, entries) = first_entries(members);
+    let voters = members.iter().map(|member| NodeId(member.id)).collect();
+    let conf = ConfState { voters, learners: Vec::new() };
+    let meta = SnapshotMeta { index: state.commit, term: state.term, conf };
+    let Index(index) = meta.index;
+    // The checkpoint holds the checksums of its segments, so this covers the values too.
+    let checkpoint = CheckpointId { index }.path(&store);
+    let digest = checksum(fs.as_ref(), &checkpoint).map_err(io_error(&checkpoint))?;
+    create_durably(fs.as_ref(), &parent).map_err(io_error(&parent))?;
+    let mut wal = Wal::create(Arc::clone(fs), &dir.wal(), &metadata, options)?;
+    wal.append(None, &entries)?;
+    // A snapshot record counts when a hard state after it commits its index.
+    wal.append_restored(&meta, digest)?;
+    wal.append(Some(&state), &[])?;
+    wal.sync()?;
+    lineage::write(fs.as_ref(), &store, meta.index, wal.position()).map_err(io_error(&store))
+}
+
+/// Returns the first entries of a new or restored cluster, and the hard state that commits them in
+/// term 1: one addition per member.
+pub(super) fn first_entries(members: &[Member]) -> (HardState, Vec<Entry>) {
+    // Each operator may list the members in another order, but all logs must begin with the same
+    // entries.
+    let mut members: Vec<&Member> = members.iter().collect();
+    members.sort_by_key(|member| member.id);
+    let commit = Index(members.len() as u64);
+    let entries = (1..).zip(members).map(|(index, member)| addition(index, member));
+    (HardState { term: Term(1), vote: NodeId::NONE, commit }, entries.collect())
+}
+
+/// Returns the entry of term 1 that adds a member.
+#[must_use]
+pub fn addition(index: u64, member: &Member) -> Entry {
+    let data = super::addition(member);
+    Entry { kind: EntryKind::ConfChange, term: Term(1), index: Index(index), data }
+}
+
+fn checksum(fs: &dyn FileSystem, path: &Path) -> io::Result<u32> {
+    let file = fs.open(path, OpenMode::Read)?;
+    let (len, mut buffer, mut sum) = (file.len()?, vec![0; READ_BYTES], 0);
+    for offset in (0..len).step_by(READ_BYTES) {
+        let rest = usize::try_from(len - offset).unwrap_or(usize::MAX);
+        let part = &mut buffer[..rest.min(READ_BYTES)];
+        file.read_exact_at(part, offset)?;
+        sum = crc32c::crc32c_append(sum, part);
+    }
+    Ok(sum)
+}
