@@ -30,6 +30,9 @@ use super::import::{self, Imported, TakeoverError};
 use super::{LOG_BEGUN, RecoverError, io_error, lineage, rebuild, received, with_meta};
 use crate::DataDir;
 
+#[cfg(test)]
+mod tests;
+
 /// The files of a member do not belong together.
 #[derive(Debug, Error)]
 pub enum MismatchError {

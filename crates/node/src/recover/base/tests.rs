@@ -1,0 +1,322 @@
+//! A member whose files are deleted, rolled back, or mixed with those of another history.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use prost::Message as _;
+use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
+use quoin_bolt::Stamp;
+use quoin_raft::{Entry, EntryKind, HardState, NodeId};
+use quoin_store::Member;
+use quoin_vfs::{CrashMode, MemFs, OpenMode};
+
+use super::*;
+use crate::recover::tests::{METADATA, OPTIONS, check_same, database, dir, write_database};
+use crate::recover::{Bootstrap, Others, forced_path, kept_directories, recover_with, restored};
+use crate::{Event, MemberChange, Options, Recovered, Urgency};
+
+const CHECKPOINT_ENTRIES: u64 = 10;
+
+fn member(id: u64) -> Member {
+    Member { id, peer_urls: vec![format!("http://h{id}:1")], ..Member::default() }
+}
+
+fn put(key: &str) -> Bytes {
+    let put = Some(PutRequest { key: key.to_owned().into(), ..PutRequest::default() });
+    InternalRaftRequest { put, ..InternalRaftRequest::default() }.encode_to_vec().into()
+}
+
+fn shared(fs: &MemFs) -> Arc<dyn FileSystem> {
+    Arc::new(fs.clone())
+}
+
+fn start_with(fs: &MemFs, others: Others) -> Result<Recovered<()>, RecoverError> {
+    let bootstrap = Bootstrap { metadata: METADATA, members: vec![member(1)] };
+    let options = Options { snapshot_count: CHECKPOINT_ENTRIES, ..crate::tests::options() };
+    let mut recovered = recover_with(&shared(fs), &dir(), &OPTIONS, options, &bootstrap, others)?;
+    settle(fs, &mut recovered);
+    Ok(recovered)
+}
+
+fn start(fs: &MemFs) -> Result<Recovered<()>, RecoverError> {
+    start_with(fs, Others::Kept)
+}
+
+/// Runs turns, and writes the log and checkpoints, until nothing moves.
+fn settle(fs: &MemFs, Recovered { node, wal, .. }: &mut Recovered<()>) {
+    for _ in 0..100 {
+        let turn = node.turn();
+        turn.log.append_to(wal).unwrap();
+        wal.sync().unwrap();
+        turn.log.settle(fs, &dir().store()).unwrap();
+        node.persisted(turn.log.ready.unwrap_or(0));
+        for event in turn.events {
+            if let Event::Checkpoint(meta, checkpoint) = event {
+                let written = checkpoint.write(fs, &dir().store()).unwrap();
+                node.checkpointed(Some((meta, written)));
+            }
+        }
+        if turn.idle {
+            return;
+        }
+    }
+    panic!("the node does not become idle");
+}
+
+/// Starts the member, writes keys, and returns its store.
+fn serve(fs: &MemFs, prefix: &str, puts: u64) -> quoin_store::View {
+    let mut recovered = start(fs).unwrap();
+    recovered.node.campaign();
+    settle(fs, &mut recovered);
+    for id in 1..=puts {
+        recovered.node.propose(id, put(&format!("{prefix}/{id}")), Urgency::Usual, ());
+        settle(fs, &mut recovered);
+    }
+    recovered.node.store().view()
+}
+
+/// Appends puts in the next term and writes a database, as etcd does. Returns its state.
+fn serve_as_etcd(fs: &MemFs, prefix: &str, puts: u64) -> Store {
+    let (mut wal, mut replay) = Wal::open(shared(fs), &dir().wal(), None, &OPTIONS).unwrap();
+    let (term, last) = (quoin_raft::Term(replay.hard_state.term.0 + 1), wal.last_index());
+    let entry = |id| {
+        let data = put(&format!("{prefix}/{id}"));
+        Entry { kind: EntryKind::Normal, term, index: last + id, data }
+    };
+    let entries: Vec<Entry> = (1..=puts).map(entry).collect();
+    wal.append(Some(&HardState { term, vote: NodeId(1), commit: last + puts }), &entries).unwrap();
+    wal.sync().unwrap();
+    replay.entries.extend(entries);
+    let store = crate::recover::tests::store_at(&replay.entries, u64::MAX);
+    fs.create_dir_all(&dir().snap()).unwrap();
+    write_database(fs, &database(), &store);
+    store
+}
+
+/// Copies the files of a directory over another one, as `tar -x` does.
+fn unpack(from: &MemFs, to: &MemFs, dir: &Path) {
+    to.create_dir_all(dir).unwrap();
+    for path in from.list(dir).unwrap().iter().map(|name| dir.join(name)) {
+        let source = from.open(&path, OpenMode::Read).unwrap();
+        let mut bytes = vec![0; usize::try_from(source.len().unwrap()).unwrap()];
+        source.read_exact_at(&mut bytes, 0).unwrap();
+        let file = to.create(&path).unwrap();
+        file.write_at(&bytes, 0).unwrap();
+        file.sync_all().unwrap();
+    }
+    to.sync_dir(dir).unwrap();
+}
+
+fn remove(fs: &MemFs, dir: &Path, prefix: &str) {
+    let names = fs.list(dir).unwrap();
+    let names: Vec<_> = names.iter().filter(|name| name.starts_with(prefix)).collect();
+    assert!(!names.is_empty(), "there is no {prefix}");
+    names.into_iter().for_each(|name| fs.remove(&dir.join(name)).unwrap());
+}
+
+/// Returns a member with a checkpoint, and a copy from before that checkpoint.
+fn with_older_copy() -> (MemFs, MemFs) {
+    let fs = MemFs::new();
+    serve(&fs, "before", 2);
+    let copy = fs.crash(CrashMode::KeepAll);
+    serve(&fs, "discarded", 2 * CHECKPOINT_ENTRIES);
+    (fs, copy)
+}
+
+fn restore(keys: &[&str]) -> MemFs {
+    let (fs, mut store) = (MemFs::new(), Store::new());
+    for (index, key) in (1..).zip(keys) {
+        store.apply(index, 1, quoin_store::EntryData::Normal(&put(key))).unwrap();
+    }
+    restored::write_store(&fs, &dir(), &mut store.refound(vec![member(1)])).unwrap();
+    restored::write_log(&shared(&fs), &dir(), &OPTIONS, METADATA, &[member(1)]).unwrap();
+    fs
+}
+
+#[track_caller]
+fn mismatch(fs: &MemFs) -> MismatchError {
+    match start(fs) {
+        Err(RecoverError::Mismatch(error)) => error,
+        other => panic!("{:?}", other.map(|recovered| recovered.node.store().applied())),
+    }
+}
+
+/// The other history has an entry of the same index and term as the checkpoint.
+#[test]
+fn a_log_of_another_history_is_refused() {
+    let (fs, copy) = with_older_copy();
+    serve(&copy, "other", 3 * CHECKPOINT_ENTRIES);
+    unpack(&copy, &fs, &dir().wal());
+    assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
+    assert!(newest_state(&shared(&fs), &dir()).is_err(), "an export mixes them");
+}
+
+#[test]
+fn etcd_is_imported_again_after_a_rollback_and_the_store_is_kept() {
+    for has_lineage in [true, false] {
+        let (fs, copy) = with_older_copy();
+        if !has_lineage {
+            remove(&fs, &dir().store(), "lineage-");
+        }
+        unpack(&copy, &fs, &dir().wal());
+        let expected = serve_as_etcd(&fs, "kept", 3 * CHECKPOINT_ENTRIES).view();
+        for is_first in [true, false] {
+            let recovered = start(&fs).unwrap();
+            assert_eq!(recovered.imported.is_some(), is_first);
+            check_same(&recovered.node.store().view(), &expected);
+        }
+        let kept = kept_directories(&fs, &dir());
+        assert_eq!(kept, [Path::new("/d/member/store.kept-1")]);
+        assert_eq!(Checkpoint::list(&fs, &kept[0]).unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn a_second_import_that_is_cut_off_is_made_again() {
+    let (prepared, copy) = with_older_copy();
+    unpack(&copy, &prepared, &dir().wal());
+    let expected = serve_as_etcd(&prepared, "kept", 3 * CHECKPOINT_ENTRIES).view();
+    let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
+    for operations in 0..1000 {
+        let fs = prepared.crash(CrashMode::KeepAll);
+        fs.stop_after(operations);
+        let options = crate::tests::options();
+        drop(recover_with::<()>(&shared(&fs), &dir(), &OPTIONS, options, &bootstrap, Others::Kept));
+        let after = fs.crash(CrashMode::Subset { seed: operations });
+        check_same(&start(&after).unwrap().node.store().view(), &expected);
+        if !fs.stopped() {
+            return;
+        }
+    }
+    panic!("the start does not end");
+}
+
+#[test]
+fn a_log_that_etcd_continued_needs_no_import() {
+    let (fs, _) = with_older_copy();
+    let expected = serve_as_etcd(&fs, "later", 5).view();
+    let recovered = start(&fs).unwrap();
+    assert_eq!(recovered.imported, None);
+    check_same(&recovered.node.store().view(), &expected);
+}
+
+#[test]
+fn etcd_is_imported_again_after_it_purged_the_log() {
+    let (fs, _) = with_older_copy();
+    serve_as_etcd(&fs, "later", 1000);
+    let store = serve_as_etcd(&fs, "latest", 5);
+    let (index, term) = store.applied();
+    let conf = quoin_raft::ConfState { voters: vec![NodeId(1)], learners: Vec::new() };
+    let meta = SnapshotMeta { index: Index(index), term: quoin_raft::Term(term), conf };
+    let expected = store.view();
+    let file = { store }.checkpoint(expected.conf()).snap_file();
+    let path = dir().snap().join(quoin_store::SnapFile::name(index, term));
+    fs.create(&path).unwrap().write_at(&file.encode(), 0).unwrap();
+    let (mut wal, _) = Wal::open(shared(&fs), &dir().wal(), None, &OPTIONS).unwrap();
+    wal.append_snapshot(&meta).unwrap();
+    wal.sync().unwrap();
+    assert!(!wal.release_to(meta.index).unwrap().is_empty());
+    drop(wal);
+    let recovered = start(&fs).unwrap();
+    assert!(recovered.imported.is_some());
+    check_same(&recovered.node.store().view(), &expected);
+}
+
+#[test]
+fn a_checkpoint_without_lineage_opens_and_gets_one() {
+    let (fs, copy) = with_older_copy();
+    let expected = serve(&fs, "more", 1);
+    remove(&fs, &dir().store(), "lineage-");
+    check_same(&start(&fs).unwrap().node.store().view(), &expected);
+    serve(&copy, "other", 3 * CHECKPOINT_ENTRIES);
+    unpack(&copy, &fs, &dir().wal());
+    assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
+}
+
+/// The log of a restored member is complete, so the member started empty.
+#[test]
+fn a_restored_member_without_its_checkpoint_is_refused() {
+    for prefix in ["checkpoint-", ""] {
+        let fs = restore(&["a", "b"]);
+        assert_eq!(serve(&fs, "new", 1).keys(), 3);
+        remove(&fs, &dir().store(), prefix);
+        assert!(matches!(mismatch(&fs), MismatchError::MissingCheckpoint { .. }));
+        assert!(newest_state(&shared(&fs), &dir()).is_err(), "an export is empty");
+    }
+}
+
+#[test]
+fn the_files_of_two_restores_do_not_mix() {
+    let (fs, other) = (restore(&["a"]), restore(&["b"]));
+    unpack(&other, &fs, &dir().wal());
+    assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
+}
+
+#[test]
+fn the_log_of_another_member_is_refused_and_not_rebuilt() {
+    let (fs, other) = (MemFs::new(), MemFs::new());
+    serve(&fs, "own", 1);
+    other.create_dir_all(&dir().store()).unwrap();
+    let metadata = Metadata { node: NodeId(2), ..METADATA };
+    drop(Wal::create(shared(&other), &dir().wal(), &metadata, &OPTIONS).unwrap());
+    unpack(&other, &fs, &dir().wal());
+    let error = mismatch(&fs);
+    assert!(matches!(error, MismatchError::ForeignLog { .. }));
+    assert!(!RecoverError::from(error).is_damage());
+}
+
+#[test]
+fn our_copy_of_the_state_proves_that_the_log_was_longer() {
+    let fs = MemFs::new();
+    serve(&fs, "first", 1);
+    let copy = fs.crash(CrashMode::KeepAll);
+    let store = serve_as_etcd(&fs, "second", 2);
+    let stamp = Stamp { index: store.applied().0, term: store.applied().1, written_ms: 0 };
+    let file = fs.open(&database(), OpenMode::ReadWrite).unwrap();
+    file.write_at(&stamp.encode(), Stamp::OFFSET).unwrap();
+    assert_eq!(start(&fs).unwrap().imported, None);
+    unpack(&copy, &fs, &dir().wal());
+    assert!(matches!(mismatch(&fs), MismatchError::ShortLog { .. }));
+    remove(&fs, &dir().wal(), "");
+    remove(&fs, &dir().store(), "");
+    assert!(matches!(start(&fs), Err(RecoverError::NoLog { .. })));
+}
+
+#[test]
+fn a_start_removes_the_files_of_older_states() {
+    let fs = MemFs::new();
+    serve(&fs, "first", CHECKPOINT_ENTRIES);
+    let older = fs.crash(CrashMode::KeepAll);
+    let expected = serve(&fs, "second", CHECKPOINT_ENTRIES);
+    let names = fs.list(&dir().store()).unwrap();
+    unpack(&older, &fs, &dir().store());
+    fs.create(&dir().store().join("segment-00000000000000ff")).unwrap();
+    check_same(&start(&fs).unwrap().node.store().view(), &expected);
+    assert_eq!(fs.list(&dir().store()).unwrap(), names);
+}
+
+/// The flag stayed in the configuration, and the next restart removed the new members.
+#[test]
+fn a_new_cluster_is_forced_once() {
+    let fs = MemFs::new();
+    let members = |others, added: Option<u64>| {
+        let mut recovered = start_with(&fs, others).unwrap();
+        if let Some(id) = added {
+            let (term, index) = (recovered.node.raft().term(), recovered.wal.last_index().next());
+            let data = MemberChange::Add(member(id)).encode(0);
+            let entry = Entry { kind: EntryKind::ConfChange, term, index, data };
+            let state = HardState { term, vote: NodeId::NONE, commit: index };
+            recovered.wal.append(Some(&state), &[entry]).unwrap();
+            recovered.wal.sync().unwrap();
+        }
+        recovered.node.store().membership().members().count()
+    };
+    // It may also be there from the first start on.
+    assert_eq!(members(Others::Removed, Some(2)), 1);
+    assert_eq!(members(Others::Removed, None), 2);
+    fs.remove(&forced_path(&dir())).unwrap();
+    assert_eq!(members(Others::Removed, Some(3)), 1);
+    assert_eq!(members(Others::Removed, None), 2);
+    assert_eq!(members(Others::Kept, None), 2);
+    assert_eq!(members(Others::Removed, None), 1);
+}
