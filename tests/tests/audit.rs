@@ -126,7 +126,7 @@ fn every_way_in_is_recorded_without_secrets() {
         assert!(!text.contains(secret), "{secret} is in {text}");
     }
     let mut records = text.lines().map(|line| line.parse::<Value>().expect("JSON"));
-    // Beside the requests: start, stop, and the leases and transactions of the lock and the election.
+    // Also start, stop, and the leases and transactions of the lock and the election.
     assert_eq!(records.clone().count(), expected.len() + 6, "{text}");
     for fields in expected {
         let fields = fields.as_object().expect("an object");

@@ -84,7 +84,7 @@ impl Audit {
         }
     }
 
-    /// Whether there is a record that has not ended.
+    /// Whether there is a record that is not written yet.
     pub(super) fn is_open(&self) -> bool {
         self.0.is_some()
     }

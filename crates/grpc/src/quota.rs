@@ -139,7 +139,7 @@ impl Quota {
         }
     }
 
-    /// Charges a write if it fits; it must then be ended with [`Quota::release`]. A write that
+    /// Charges a write if it fits; the caller then calls [`Quota::release`]. A write that
     /// costs nothing always fits.
     pub(crate) fn try_charge(
         &self,

@@ -11,7 +11,7 @@ use super::{keys, lease};
 
 /// Bytes of the comparisons and reads of a transaction that are listed one by one.
 const LISTED_READS_BYTES_MAX: usize = 64 << 10;
-/// What listing an operation takes in addition to its keys.
+/// Bytes of a listed operation in addition to its keys.
 const ITEM_BYTES: usize = 32;
 /// The `range_end` of a range without an end.
 const NO_END: &[u8] = &[0];

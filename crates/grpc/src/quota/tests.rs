@@ -42,7 +42,7 @@ fn a_write_must_leave_the_store_below_the_quota() {
     assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a finished write is not charged");
 }
 
-/// Compare-and-swaps that stored nothing raised NOSPACE on an empty store while they were in flight.
+/// Compare-and-swaps that stored nothing raised NOSPACE on an empty store while in flight.
 #[tokio::test(start_paused = true)]
 async fn a_write_waits_for_the_outcome_of_those_in_flight() {
     for (size_after, expected) in [(0, Ok(())), (600, Err(Shortage::Full))] {
