@@ -147,26 +147,32 @@ fn two_damaged_members_come_back_one_after_the_other() {
     (0..MEMBERS).for_each(|position| check(&cluster, position));
 }
 
-/// Members that allow different numbers of learners come to different memberships, and so to
-/// different states. Whoever differs from the majority is found, stops the cluster with the alarm
-/// CORRUPT, and is rebuilt from the others.
+/// One member is restored from an older snapshot than the others. Its log is the same as theirs,
+/// but its data is not: it raises the alarm CORRUPT, and is rebuilt from the others.
 #[test]
 fn a_member_with_another_state_is_rebuilt() {
-    let settings = [("state-check-interval", "300000000"), ("strict-reconfig-check", "false")];
-    let mut cluster = start("states", &settings);
-    cluster.kill(1);
-    cluster.members[1].settings.push(("max-learners", "2".to_owned()));
-    cluster.spawn(1);
-    cluster.wait_ready(1, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    // When it begins again, somebody has put its settings right.
-    cluster.members[1].settings.pop();
-    drop(cluster.members[1].launch(&programs::subject_etcd(), cluster.dir()));
-    let endpoint = [cluster.members[1].client_url.clone()];
+    let mut cluster = start("states", &[("state-check-interval", "300000000")]);
+    let endpoint = [cluster.members[0].client_url.clone()];
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &endpoint);
-    for learner in ["first", "second"] {
-        let url = format!("--peer-urls=http://{learner}.example.com:2380");
-        ctl.ok(&["member", "add", learner, "--learner", &url]);
+    let [old, new] =
+        ["old.db", "new.db"].map(|name| cluster.dir().join(name).display().to_string());
+    ctl.ok(&["snapshot", "save", &old]);
+    ctl.ok(&["put", "newer", "than the old snapshot"]);
+    ctl.ok(&["snapshot", "save", &new]);
+    (0..MEMBERS).for_each(|position| cluster.kill(position));
+    for (member, snapshot) in cluster.members.iter().zip([&new, &old, &new]) {
+        std::fs::remove_dir_all(&member.data_dir).expect("the member has run");
+        Etcdctl::bare(&programs::subject_etcdutl()).ok(&[
+            "snapshot",
+            "restore",
+            snapshot,
+            &format!("--name={}", member.name),
+            &format!("--data-dir={}", member.data_dir.display()),
+            &format!("--initial-cluster={}", member.initial_cluster),
+            &format!("--initial-advertise-peer-urls={}", member.advertised_peer_url),
+        ]);
     }
+    cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
     // They compare their states after some entries more.
     write(&endpoint[0], 300);
     let server = cluster.server(1);
@@ -177,12 +183,9 @@ fn a_member_with_another_state_is_rebuilt() {
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
     check(&cluster, 1);
-    // It has the members that the others have, and stays as it is.
-    let members = |position: usize| {
-        let endpoint = [cluster.members[position].client_url.clone()];
-        Etcdctl::new(&programs::subject_etcdctl(), &endpoint).ok(&["member", "list"])
-    };
-    assert_eq!((members(1), members(1).lines().count()), (members(0), MEMBERS + 1));
+    // It has the key that it lacked, and stays as it is.
+    let own = Etcdctl::new(&programs::subject_etcdctl(), &[cluster.members[1].client_url.clone()]);
+    assert_eq!(own.ok(&["get", "newer", "--consistency=s"]), "newer\nthan the old snapshot\n");
     write(&cluster.members[1].client_url, 300);
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(ctl.ok(&["alarm", "list"]), "");

@@ -1,0 +1,206 @@
+//! The recovery procedures of `docs/operations.md` under real faults, with TLS and passwords.
+//!
+//! `pages` runs the page on a healthy cluster. Here each test sets the cluster up with the page's
+//! own commands, causes the fault, and then follows the page.
+
+use std::path::Path;
+
+use quoin_tests::pages::{Page, Programs, Session, matches};
+use quoin_tests::programs;
+
+/// Shell functions that cause faults and wait for their effects.
+const HELPERS: &str = r#"
+export ETCD_BCRYPT_COST=4
+up() { until etcdctl endpoint health > health 2>&1; do sleep 0.1; done; }
+on() { ETCDCTL_ENDPOINTS=https://127.0.0.1:${1}2379 "${@:2}"; }
+retry() { until "$@" > retried 2>&1; do sleep 0.2; done; }
+stop() { kill $(jobs -p); wait; }
+restore() {
+    etcdutl snapshot restore $2 --name=m$1 --data-dir=m$1 --initial-cluster=$all \
+        --initial-advertise-peer-urls=https://127.0.0.1:${1}2380 2>> restore.log
+}
+corrupt() { LC_ALL=C sed -i "s/$1/${1%?}#/" "${@:2}"; }
+add() {
+    retry on 1 etcdctl member add m$1 --peer-urls=https://127.0.0.1:${1}2380
+    rm -r m$1
+    all=$2 member $1 --initial-cluster-state=existing
+    on $1 up
+}
+"#;
+
+/// A terminal in which the page was followed up to its backup.
+struct Operator {
+    session: Session,
+    page: Page,
+}
+
+impl Operator {
+    /// `environment` has shell commands that set further variables of the members.
+    fn start(environment: &str) -> Self {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
+        let text = std::fs::read_to_string(path).expect("the page is there");
+        let built = [
+            ("etcd", programs::subject_etcd()),
+            ("etcdctl", programs::subject_etcdctl()),
+            ("etcdutl", programs::subject_etcdutl()),
+        ];
+        let built = built.map(|(name, program)| (name.to_owned(), program)).into();
+        let programs = Programs { name: "our programs".to_owned(), built, installed: Vec::new() };
+        let session = Session::start(&programs).expect("there is a bash");
+        let mut operator = Self { session, page: Page::parse(&text).expect("the page is valid") };
+        operator.run(&format!("{HELPERS}{environment}\n"), "");
+        for step in ["mkdir -p target", "openssl", "tls.env", "member()", "auth enable", "save"] {
+            operator.follow(step);
+        }
+        operator
+    }
+
+    /// Runs the first block of the page that contains `text`, and expects the page's output.
+    fn follow(&mut self, text: &str) {
+        let step = self.page.steps.iter().find(|step| step.commands.contains(text));
+        let step = step.unwrap_or_else(|| panic!("no block has {text:?}")).clone();
+        self.run(&step.commands, &step.expected);
+    }
+
+    fn run(&mut self, commands: &str, expected: &str) {
+        let printed = self.session.run(commands);
+        let printed = printed.unwrap_or_else(|error| panic!("{commands}\n{error}"));
+        if !matches(expected, &printed) {
+            let logs = self.session.run("tail -n 8 m?.log").unwrap_or_default();
+            panic!("{commands}\nprinted\n{printed}\ninstead of\n{expected}\n\n{logs}");
+        }
+    }
+
+    /// The cluster serves its keys, and only to those who may read them.
+    fn check_serves(&mut self) {
+        self.run("retry etcdctl put after recovery; etcdctl get greeting", "greeting\nhello");
+        self.run("ETCDCTL_USER=shop:secret etcdctl get greeting", "…\n…permission denied\n…");
+    }
+
+    /// Leaves `m1` alone and stopped, with the value of `victim` only in a corrupt record.
+    fn corrupt_a_value(&mut self) {
+        self.run(
+            "etcdctl put victim precious; on 1 etcdctl snapshot save with.db > saved 2>&1; stop
+             rm -r m1; restore 1 with.db; corrupt precious m1/member/store/segment-*
+             rm -f m1/member/snap/db",
+            "OK",
+        );
+    }
+}
+
+/// A transaction that compared a corrupt value ended a lone member at every start.
+#[test]
+fn a_corrupt_value_costs_one_key() {
+    let mut operator = Operator::start("");
+    operator.corrupt_a_value();
+    operator.run("export ETCDCTL_ENDPOINTS=https://127.0.0.1:12379", "");
+    operator.run("member 1 --force-new-cluster; up", "");
+    let refused = "…\n…etcdserver: corrupt cluster\n…";
+    operator.run(
+        r#"printf 'value("victim") = "precious"\n\nput victim new\n\n\n' | etcdctl txn"#,
+        refused,
+    );
+    operator.run("etcdctl put victim --ignore-value", refused);
+    operator.run("etcdctl snapshot save failed.db > saved 2>&1 || echo failed", "failed");
+    operator.run("etcdutl salvage --data-dir=m1", "…is in use by another process…");
+    operator.check_serves();
+    operator.run("stop", "");
+    operator.run("etcdutl export --data-dir=m1 --output-dir=e", "…`etcdutl salvage`…");
+    operator.run("etcdutl backup --with-v3 --data-dir=m1 --backup-dir=b", "…`etcdutl salvage`…");
+    operator.run("etcdutl salvage --data-dir=m1 | grep key:", "…\nlost key: \"victim\"\n…");
+    // The repair without a restore.
+    operator.run("member 1; up; etcdctl del victim", "1");
+    operator.follow("etcdctl compaction");
+    operator.run("etcdctl snapshot save repaired.db > saved 2>&1 && echo saved", "saved");
+    operator.check_serves();
+}
+
+#[test]
+fn salvage_recovers_a_member_that_cannot_start() {
+    let mut operator = Operator::start("");
+    operator.corrupt_a_value();
+    operator.run(
+        "member 1 --force-new-cluster; on 1 up
+         for key in first second third; do on 1 etcdctl put $key \"$key value\"; done; stop
+         corrupt 'second value' m1/member/wal/*.wal
+         files() { find $1 -type f | sort | xargs sha256sum; }; files m1 > before
+         etcdutl salvage --data-dir=m1 --output=salvaged.db; echo $?; files m1 | cmp - before",
+        "OK\nOK\nOK\nnote: …segment-… is damaged at byte …\nloss: log entry … is lost\n\
+         loss: writes after log entry … may be missing: …\nuncertain key: \"second\"\n\
+         lost key: \"victim\"\nRecovered 4 keys at revision …, without history; 1 lost, 1 uncertain\n\
+         Snapshot saved at salvaged.db\nNot everything was recovered…\n3",
+    );
+    operator.run("etcdutl salvage --data-dir=m1 --output=salvaged.db", "…\"salvaged.db\" already");
+    operator.run("member 1; wait $! || grep -q 'etcdutl salvage' m1.log && echo named", "named");
+    operator.follow("restore salvaged.db");
+    operator.run("etcdctl get victim; etcdctl get third", "third\nthird value");
+    operator.check_serves();
+}
+
+#[test]
+fn a_lost_quorum_comes_back_in_each_way() {
+    let mut operator = Operator::start("");
+    let no_quorum = "on 1 etcdctl --command-timeout=1s --dial-timeout=1s put no quorum";
+    operator.run("kill $(jobs -p | tail -n 2); wait $(jobs -p | tail -n 2)", "");
+    operator.run(&format!("{no_quorum} > refused 2>&1 || echo refused"), "refused");
+    operator.run("member 2; member 3; up", "");
+    operator.check_serves();
+    // One directory is left. The other members are replaced.
+    operator.run("stop; member 1 --force-new-cluster; on 1 up", "");
+    operator.run("add 2 ${all%,*}", "");
+    operator.run("add 3 $all; on 3 etcdctl get after", "after\nrecovery");
+    // A member loses its disk.
+    operator.run(
+        "kill $!; wait $!; id=$(on 1 etcdctl member list | grep ', m3,' | cut -d, -f1)
+         retry on 1 etcdctl member remove $id; add 3 $all; etcdctl member list | grep -c ', started'",
+        "3",
+    );
+    // Only the backup is left.
+    operator.follow("restore backup.db");
+    operator.run("etcdctl get after", "");
+    operator.check_serves();
+}
+
+#[test]
+fn the_alarm_nospace_ends_after_a_compaction() {
+    let mut operator = Operator::start("export ETCD_QUOTA_BACKEND_BYTES=2000000");
+    operator.run(
+        "while head -c 500000 /dev/zero | tr '\\0' x | etcdctl put large > put 2>&1; do :; done
+         grep -o 'database space exceeded' put | uniq
+         until etcdctl alarm list | grep -q NOSPACE; do sleep 0.1; done",
+        "database space exceeded",
+    );
+    operator.run("retry etcdctl del large", "");
+    let step = operator.page.steps.iter().find(|step| step.commands.contains("alarm disarm"));
+    let commands = step.expect("the page has the remedy").commands.clone();
+    operator.run(&commands, "compacted revision …\n…alarm:NOSPACE\n…");
+    operator.check_serves();
+}
+
+/// The state hash covers revisions, not values. Only the periodic hash check sees this difference.
+#[test]
+fn a_member_with_another_value_raises_corrupt() {
+    let mut operator = Operator::start("");
+    operator.run(
+        "for value in right wrong; do
+             stop; rm -r m1 m2 m3; restore 1 backup.db; member 1 --force-new-cluster; on 1 up
+             on 1 etcdctl put key $value; on 1 etcdctl snapshot save $value.db > saved 2>&1
+             mkdir m2 m3
+         done",
+        "OK\nOK",
+    );
+    operator.run(
+        "stop; rm -r m1 m2 m3; restore 1 right.db; restore 2 right.db; restore 3 wrong.db
+         export ETCD_CORRUPT_CHECK_TIME=1s; member 1; member 2; on 1 up; member 3
+         until on 1 etcdctl alarm list 2>&1 | grep -q CORRUPT; do sleep 0.2; done
+         on 1 etcdctl put key other",
+        "…\n…etcdserver: corrupt cluster\n…",
+    );
+    operator.run(
+        "id=$(on 1 etcdctl member list | grep ', m3,' | cut -d, -f1); kill $!; wait $!
+         retry on 1 etcdctl member remove $id; on 1 etcdctl alarm disarm",
+        "…alarm:CORRUPT",
+    );
+    operator.run("add 3 $all; on 3 etcdctl get key --consistency=s", "key\nright");
+    operator.check_serves();
+}
