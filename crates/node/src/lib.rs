@@ -24,6 +24,7 @@ mod by_id;
 mod checkpoints;
 mod data_dir;
 pub mod driver;
+pub mod etcd_db;
 pub mod export;
 mod leadership;
 mod lessor;

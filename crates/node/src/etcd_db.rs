@@ -1,0 +1,325 @@
+//! Keeps `member/snap/db` a valid etcd database, and holds its lock.
+//!
+//! The member never reads this copy of its state. Installers take its absence for "no data",
+//! scripts copy it as a backup, and etcd starts from it after a rollback.
+//!
+//! Invariants:
+//! - The file is a complete database or a marker, which etcd and all restore tools reject.
+//! - The database is never ahead of the durable log. It may be behind: etcd then replays the log,
+//!   or refuses to start if the log records a later snapshot.
+//! - A new file is locked before it gets the name, so etcd, which waits for that lock, never runs
+//!   concurrently with the member.
+//!
+//! [`Policy`] decides when to write. The caller provides the thread, the clock and the free space.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quoin_store::{DbExport, ExportError, ReceivedId, View};
+use quoin_vfs::{File, FileSystem, Lock, OpenMode};
+use quoin_wal::{Wal, WalError};
+use thiserror::Error;
+
+use crate::DataDir;
+use crate::recover::Rebuild;
+
+mod policy;
+mod snap_files;
+#[cfg(test)]
+mod tests;
+
+pub use policy::{Action, Facts, Policy, Reason, has_space, should_release};
+pub use quoin_bolt::{Origin, Stamp};
+pub use snap_files::{guard_version, write_snap_file};
+
+/// Unfinished files have names with this prefix, which etcd removes too.
+const DRAFT: &str = "db.tmp";
+/// Bytes between two syncs of a draft. A sync of the log may have to wait for that many.
+const STEP_BYTES: u64 = 2 << 20;
+
+/// The locked `member/snap/db` of a member.
+#[derive(Debug)]
+pub struct EtcdDb {
+    fs: Arc<dyn FileSystem>,
+    dir: DataDir,
+    /// None while the file does not exist.
+    lock: Option<Box<dyn Lock>>,
+}
+
+/// The progress of a refresh.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// Bytes that are durable.
+    pub written: u64,
+    /// The size of the complete file.
+    pub total: u64,
+}
+
+/// Why `member/snap/db` cannot be locked or written.
+#[derive(Debug, Error)]
+pub enum EtcdDbError {
+    /// Another process holds the lock.
+    #[error("{path:?} is in use by another process; stop the etcd or quoin that uses it")]
+    InUse {
+        /// The database.
+        path: PathBuf,
+    },
+    /// Another process has the log, or the log cannot be listed.
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    /// The state cannot be read.
+    #[error(transparent)]
+    Export(#[from] ExportError),
+    /// The disk is full, or would be too close to it.
+    #[error("not enough free disk space")]
+    NoSpace,
+    /// The caller stopped the refresh, or the log does not record the state yet.
+    #[error("the refresh was canceled")]
+    Canceled,
+    /// The file system failed.
+    #[error("cannot write {path:?}: {source}")]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+}
+
+impl EtcdDb {
+    /// Locks the data directory. Call it before recovery, and [`Self::recovered`] afterwards.
+    /// A new member gets an empty database; no other directory is changed.
+    ///
+    /// # Errors
+    /// If another process uses the directory, or the file system fails.
+    pub fn lock(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, EtcdDbError> {
+        let mut db = Self { fs: Arc::clone(fs), dir: dir.clone(), lock: None };
+        let has_log = Wal::lock(fs.as_ref(), &dir.wal())?.is_some();
+        let is_rebuilding = !matches!(Rebuild::read(fs.as_ref(), dir), Ok(None));
+        let is_new = !has_log && !is_rebuilding && !db.exists(&dir.store())?;
+        if is_new {
+            create_snap_dir(fs.as_ref(), dir)?;
+        } else if !db.exists(&db.path())? {
+            return Ok(db);
+        }
+        db.lock = Some(lock_file(fs.as_ref(), &db.path())?);
+        if is_new && db.bytes() == 0 {
+            db.refresh(&quoin_store::Store::new().view(), 0, &mut |_| Ok(()))?;
+        }
+        Ok(db)
+    }
+
+    /// Removes the drafts of an earlier process, and writes a marker if the file is missing.
+    ///
+    /// # Errors
+    /// If the file system fails.
+    pub fn recovered(&mut self) -> Result<(), EtcdDbError> {
+        let snap = self.dir.snap();
+        if !self.exists(&self.path())? {
+            return self.mark(Reason::Pending);
+        }
+        for name in self.fs.list(&snap).map_err(failed(&snap))? {
+            if name.starts_with(DRAFT) {
+                self.fs.remove(&snap.join(name)).map_err(failed(&snap))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the file system of the member.
+    #[must_use]
+    pub fn fs(&self) -> &Arc<dyn FileSystem> {
+        &self.fs
+    }
+
+    /// Returns the locked directory.
+    #[must_use]
+    pub fn dir(&self) -> &DataDir {
+        &self.dir
+    }
+
+    /// Returns the path of the database.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        self.dir.snap().join("db")
+    }
+
+    /// Returns the writer of the file, or None if it is missing or unreadable.
+    #[must_use]
+    pub fn origin(&self) -> Option<Origin> {
+        Origin::read(self.fs.as_ref(), &self.path()).ok()
+    }
+
+    /// Returns the size of the file, or 0 if it is missing.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.fs.open(&self.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
+    }
+
+    /// Replaces the file atomically with the database of `view`, and returns its size. `proceed`
+    /// runs before each step, and may wait or fail.
+    ///
+    /// # Errors
+    /// As `proceed`, or if the state or the disk fails. The draft is removed then.
+    pub fn refresh(
+        &mut self,
+        view: &View,
+        now_ms: u64,
+        proceed: &mut dyn FnMut(Progress) -> Result<(), EtcdDbError>,
+    ) -> Result<u64, EtcdDbError> {
+        let (index, term) = view.applied();
+        // A snapshot from the leader is published before the log records it, and keeps its
+        // provisional name until then.
+        let received = ReceivedId::list(self.fs.as_ref(), &self.dir.store()).unwrap_or_default();
+        if received.iter().any(|id| (id.index, id.term) == (index, term)) {
+            return Err(EtcdDbError::Canceled);
+        }
+        let export = export_of(view)?;
+        let total = export.file_bytes();
+        proceed(Progress { written: 0, total })?;
+        let stamp = Stamp { index, term, written_ms: now_ms };
+        self.replace(|file, path| write_database(file, path, export, stamp, proceed))?;
+        Ok(total)
+    }
+
+    /// Replaces the file with a marker.
+    ///
+    /// # Errors
+    /// If the file system fails.
+    pub fn mark(&mut self, reason: Reason) -> Result<(), EtcdDbError> {
+        let marker = Origin::marker(reason.text());
+        match self.replace(|file, path| file.write_at(&marker, 0).map_err(failed(path))) {
+            Err(EtcdDbError::NoSpace) => {}
+            other => return other,
+        }
+        // Overwriting needs no free block. The meta pages go first, so a crash leaves no database
+        // that looks valid but is truncated.
+        let overwrite = || {
+            let file = self.fs.open(&self.path(), OpenMode::ReadWrite)?;
+            file.write_at(&marker, 0)?;
+            file.sync_data()?;
+            file.set_len(marker.len() as u64)?;
+            file.sync_all()
+        };
+        overwrite().map_err(failed(&self.path()))
+    }
+
+    fn replace(
+        &mut self,
+        fill: impl FnOnce(&dyn File, &Path) -> Result<(), EtcdDbError>,
+    ) -> Result<(), EtcdDbError> {
+        let (fs, snap) = (self.fs.as_ref(), self.dir.snap());
+        create_snap_dir(fs, &self.dir)?;
+        let lock = publish(fs, &snap.join(DRAFT), &self.path(), fill)?;
+        let old = self.lock.replace(lock);
+        fs.sync_dir(&snap).map_err(failed(&snap))?;
+        // A waiting etcd has the old file open and gets its lock next. This comes after the sync,
+        // because until then a crash can bring the old file back.
+        let invalidated = old.map(|old| old.invalidate_if_unlinked(&Origin::marker("Replaced.")));
+        invalidated.unwrap_or(Ok(())).map_err(failed(&snap))
+    }
+
+    fn exists(&self, path: &Path) -> Result<bool, EtcdDbError> {
+        self.fs.exists(path).map_err(failed(path))
+    }
+}
+
+/// Locks a data directory that a tool is about to fill.
+///
+/// # Errors
+/// If another process uses or has filled the directory, or the file system fails.
+pub fn lock_new(fs: &dyn FileSystem, dir: &DataDir) -> Result<Box<dyn Lock>, EtcdDbError> {
+    let path = dir.snap().join("db");
+    create_snap_dir(fs, dir)?;
+    let lock = lock_file(fs, &path)?;
+    let is_empty = fs.open(&path, OpenMode::Read).and_then(|file| file.is_empty());
+    if is_empty.map_err(failed(&path))? { Ok(lock) } else { Err(EtcdDbError::InUse { path }) }
+}
+
+/// Writes the database and the snapshot file of `view`, under the lock of [`lock_new`].
+///
+/// # Errors
+/// If the state or the disk fails.
+pub fn write_new(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    view: &View,
+    now_ms: u64,
+) -> Result<(), EtcdDbError> {
+    write_snap_file(fs, dir, view)?;
+    let (snap, (index, term)) = (dir.snap(), view.applied());
+    let (export, stamp) = (export_of(view)?, Stamp { index, term, written_ms: now_ms });
+    publish(fs, &snap.join(DRAFT), &snap.join("db"), |file, path| {
+        write_database(file, path, export, stamp, &mut |_| Ok(()))
+    })?;
+    fs.sync_dir(&snap).map_err(failed(&snap))
+}
+
+fn export_of(view: &View) -> Result<DbExport, ExportError> {
+    DbExport::new(view.clone(), &view.conf())
+}
+
+fn write_database(
+    file: &dyn File,
+    path: &Path,
+    export: DbExport,
+    stamp: Stamp,
+    proceed: &mut dyn FnMut(Progress) -> Result<(), EtcdDbError>,
+) -> Result<(), EtcdDbError> {
+    let (total, mut written, mut synced) = (export.file_bytes(), 0, 0);
+    for chunk in export {
+        let chunk = chunk?;
+        file.write_at(&chunk, written).map_err(failed(path))?;
+        written += chunk.len() as u64;
+        if written - synced >= STEP_BYTES {
+            file.sync_data().map_err(failed(path))?;
+            synced = written;
+            proceed(Progress { written, total })?;
+        }
+    }
+    file.write_at(&stamp.encode(), Stamp::OFFSET).map_err(failed(path))
+}
+
+/// Writes a locked draft, syncs it and renames it. The caller syncs the directory.
+fn publish(
+    fs: &dyn FileSystem,
+    draft: &Path,
+    path: &Path,
+    fill: impl FnOnce(&dyn File, &Path) -> Result<(), EtcdDbError>,
+) -> Result<Box<dyn Lock>, EtcdDbError> {
+    let lock = lock_file(fs, draft)?;
+    let write = || {
+        let file = fs.create(draft).map_err(failed(draft))?;
+        fill(file.as_ref(), draft)?;
+        file.sync_all().map_err(failed(draft))?;
+        fs.rename(draft, path).map_err(failed(path))
+    };
+    // If the removal fails too, the next start removes the draft.
+    write().inspect_err(|_| drop(fs.remove(draft)))?;
+    Ok(lock)
+}
+
+fn lock_file(fs: &dyn FileSystem, path: &Path) -> Result<Box<dyn Lock>, EtcdDbError> {
+    fs.lock(path).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => EtcdDbError::InUse { path: path.to_owned() },
+        _ => failed(path)(error),
+    })
+}
+
+fn create_snap_dir(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), EtcdDbError> {
+    let snap = dir.snap();
+    if fs.exists(&snap).map_err(failed(&snap))? {
+        return Ok(());
+    }
+    fs.create_dir_all(&snap).map_err(failed(&snap))?;
+    let member = snap.parent().expect("the directory is below `member`");
+    fs.sync_dir(member).map_err(failed(member))
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> EtcdDbError {
+    move |source| match source.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => EtcdDbError::NoSpace,
+        _ => EtcdDbError::Io { path: path.to_owned(), source },
+    }
+}

@@ -1,0 +1,74 @@
+//! The `.snap` files, from which etcd before 3.7 reads the members and the v2 keys.
+//!
+//! etcd uses the newest file that matches a snapshot record in the log, so every checkpoint and
+//! every installed snapshot gets one before the log records it. Without it, etcd falls back to an
+//! older file, and refuses to start if the log no longer reaches back that far.
+
+use quoin_store::{SnapFile, View};
+use quoin_vfs::FileSystem;
+
+use super::{DRAFT, EtcdDbError, create_snap_dir, failed, publish};
+use crate::DataDir;
+
+/// Files that are kept, as in etcd.
+const SNAP_FILES_MAX: usize = 5;
+/// The first version of etcd that reads no `.snap` file.
+const UNREAD_SINCE: (u64, u64) = (3, 7);
+
+/// Writes the snapshot file of `view`, and removes old ones. An empty state has none.
+///
+/// # Errors
+/// If the file system fails.
+pub fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<(), EtcdDbError> {
+    let (index, term) = view.applied();
+    if index == 0 {
+        return Ok(());
+    }
+    write(fs, dir, view, index, term)?;
+    let snap = dir.snap();
+    let names = fs.list(&snap).map_err(failed(&snap))?;
+    // Names sort by term and index. A later one may be another thread's.
+    let (guard, newest) = (SnapFile::name(0, 0), SnapFile::name(index, term));
+    let is_old = |name: &&String| name.ends_with(".snap") && guard < **name && **name <= newest;
+    let mut obsolete = names.iter().filter(is_old).rev().skip(SNAP_FILES_MAX);
+    obsolete.try_for_each(|name| fs.remove(&snap.join(name)).map_err(failed(&snap)))
+}
+
+/// Makes etcd 3.4 refuse a cluster of version 3.7 at startup, and removes that guard after a
+/// downgrade.
+///
+/// etcd 3.4 reads the cluster version only from a `.snap` file. Before the first checkpoint it
+/// would replay entries that it does not understand. A file at index 0 matches the record that
+/// opens every log, and shows it the version.
+///
+/// # Errors
+/// If the file system fails.
+pub fn guard_version(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<(), EtcdDbError> {
+    let version = view.membership().version();
+    let is_needed = version.is_some_and(|version| (version.major, version.minor) >= UNREAD_SINCE);
+    let path = dir.snap().join(SnapFile::name(0, 0));
+    match (is_needed, fs.exists(&path).map_err(failed(&path))?) {
+        (true, false) => write(fs, dir, view, 0, 0),
+        (false, true) => {
+            fs.remove(&path).and_then(|()| fs.sync_dir(&dir.snap())).map_err(failed(&path))
+        }
+        (true, true) | (false, false) => Ok(()),
+    }
+}
+
+fn write(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    view: &View,
+    index: u64,
+    term: u64,
+) -> Result<(), EtcdDbError> {
+    let file = SnapFile { index, term, conf: view.conf(), v2_store: view.v2().to_json().into() };
+    let (bytes, snap) = (file.encode(), dir.snap());
+    create_snap_dir(fs, dir)?;
+    let (draft, path) = (snap.join(format!("{DRAFT}.{index:x}")), SnapFile::name(index, term));
+    publish(fs, &draft, &snap.join(path), |file, path| {
+        file.write_at(&bytes, 0).map_err(failed(path))
+    })?;
+    fs.sync_dir(&snap).map_err(failed(&snap))
+}

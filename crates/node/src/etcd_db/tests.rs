@@ -1,0 +1,178 @@
+use quoin_store::{DbImport, SnapFile};
+use quoin_vfs::{CrashMode, MemFs};
+
+use super::*;
+use crate::recover::tests::{check_same, entries, store_at};
+
+const TEN_MINUTES: u64 = 600_000;
+
+fn dir() -> DataDir {
+    DataDir::new(Path::new("/"))
+}
+
+fn handle(fs: &MemFs) -> Arc<dyn FileSystem> {
+    Arc::new(fs.clone())
+}
+
+fn new_fs() -> MemFs {
+    let fs = MemFs::new();
+    fs.create_dir_all(Path::new("/member")).unwrap();
+    fs.sync_dir(Path::new("/")).unwrap();
+    fs
+}
+
+fn view_at(index: u64) -> View {
+    store_at(&entries(Some("3.7.0"), 20), index).view()
+}
+
+fn refresh(db: &mut EtcdDb, index: u64) -> Result<u64, EtcdDbError> {
+    db.refresh(&view_at(index), 1, &mut |_| Ok(()))
+}
+
+/// Returns the index of the database after checking all its content, or None for a marker.
+fn checked_index(db: &EtcdDb) -> Option<u64> {
+    match db.origin().expect("the file exists") {
+        Origin::Marker => None,
+        Origin::Copy(stamp) => {
+            let import = DbImport::read(db.fs.as_ref(), &db.path()).unwrap();
+            assert_eq!(import.index(), stamp.index);
+            if stamp.index > 0 {
+                let expected = view_at(stamp.index);
+                check_same(&import.into_loaded(stamp.term).store.view(), &expected);
+            }
+            Some(stamp.index)
+        }
+        Origin::Other => panic!("the file is neither a copy nor a marker"),
+    }
+}
+
+#[test]
+fn a_crash_at_any_step_leaves_a_complete_database_or_a_marker() {
+    let states = [Some(0), Some(10), Some(18), None];
+    for limit in 0..200 {
+        let fs = new_fs();
+        fs.stop_after(limit);
+        let mut done = 0;
+        let mut run = || {
+            let mut db = EtcdDb::lock(&handle(&fs), &dir())?;
+            for index in [10, 18] {
+                refresh(&mut db, index)?;
+                done += 1;
+            }
+            db.mark(Reason::Disabled).map(|()| done += 1)
+        };
+        let is_complete = run().is_ok();
+        for mode in [CrashMode::KeepSynced, CrashMode::KeepAll, CrashMode::Subset { seed: limit }] {
+            let fs = fs.crash(mode);
+            let mut db = EtcdDb::lock(&handle(&fs), &dir()).unwrap();
+            db.recovered().unwrap();
+            let found = checked_index(&db);
+            assert!(states[done..].iter().take(2).any(|it| *it == found), "{limit}: {found:?}");
+            assert_eq!(fs.list(&dir().snap()).unwrap(), ["db"]);
+        }
+        if is_complete {
+            return assert!(limit > 10);
+        }
+    }
+    panic!("the steps did not complete");
+}
+
+#[test]
+fn the_lock_survives_every_replacement() {
+    let fs = handle(&new_fs());
+    let is_locked = || matches!(EtcdDb::lock(&fs, &dir()), Err(EtcdDbError::InUse { .. }));
+    let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
+    assert!(is_locked());
+    refresh(&mut db, 10).unwrap();
+    assert!(is_locked());
+    db.mark(Reason::NoSpace).unwrap();
+    assert!(is_locked());
+    drop(db);
+    assert!(!is_locked());
+}
+
+#[test]
+fn a_canceled_refresh_keeps_the_old_database() {
+    let fs = handle(&new_fs());
+    let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
+    refresh(&mut db, 10).unwrap();
+    let refused = db.refresh(&view_at(18), 2, &mut |_| Err(EtcdDbError::NoSpace));
+    assert!(matches!(refused, Err(EtcdDbError::NoSpace)));
+    assert_eq!(checked_index(&db), Some(10));
+}
+
+/// An empty database there would pass for the member's data.
+#[test]
+fn an_existing_member_without_a_database_gets_a_marker_after_recovery() {
+    let fs = handle(&new_fs());
+    fs.create_dir_all(&dir().store()).unwrap();
+    let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
+    assert_eq!(db.origin(), None);
+    db.recovered().unwrap();
+    assert_eq!(db.origin(), Some(Origin::Marker));
+}
+
+#[test]
+fn the_newest_snapshot_files_and_the_version_guard_are_kept() {
+    let fs = new_fs();
+    guard_version(&fs, &dir(), &view_at(10)).unwrap();
+    (10..=18).for_each(|index| write_snap_file(&fs, &dir(), &view_at(index)).unwrap());
+    let term = view_at(18).applied().1;
+    let mut expected = vec![SnapFile::name(0, 0)];
+    expected.extend((14..=18).map(|index| SnapFile::name(index, term)));
+    assert_eq!(fs.list(&dir().snap()).unwrap(), expected);
+    guard_version(&fs, &dir(), &store_at(&entries(Some("3.6.0"), 20), 18).view()).unwrap();
+    assert_eq!(fs.list(&dir().snap()).unwrap(), expected[1..]);
+}
+
+fn behind() -> Facts {
+    let origin = Some(Origin::Copy(Stamp { index: 5, term: 1, written_ms: 0 }));
+    Facts { origin, applied: (6, 1), version: None, is_rebuilding: false }
+}
+
+#[test]
+fn a_change_is_written_in_time_unless_that_takes_more_than_five_percent() {
+    for took in [0, 50, 4_000, 25_000, 30_000, 100_000] {
+        let mut policy = Policy::new(TEN_MINUTES, None);
+        policy.refreshed(&behind(), 0, took, took);
+        let mut polls = (took..20 * TEN_MINUTES).step_by(1000);
+        let next = polls.find(|now| policy.decide(*now, &behind()) == Action::Refresh).unwrap();
+        assert!(next >= 20 * took && next > TEN_MINUTES / 2, "{took}: {next}");
+        assert!(next + took <= TEN_MINUTES || next <= 20 * took + 1000, "{took}: {next}");
+        let at_stop = if took < 5_000 { Action::Refresh } else { Action::Keep };
+        assert_eq!(policy.decide_at_stop(&behind()), at_stop);
+    }
+}
+
+#[test]
+fn the_state_of_the_file_decides_what_cannot_wait() {
+    let mut policy = Policy::new(TEN_MINUTES, None);
+    let (marker, version) = (Some(Origin::Marker), "3.7.0".parse().ok());
+    for (facts, action) in [
+        (behind(), Action::Keep),
+        (Facts { origin: Some(Origin::Other), ..behind() }, Action::Refresh),
+        (Facts { origin: marker, ..behind() }, Action::Refresh),
+        (Facts { version, ..behind() }, Action::Refresh),
+        (Facts { origin: None, ..behind() }, Action::Mark(Reason::Pending)),
+        (Facts { is_rebuilding: true, ..behind() }, Action::Mark(Reason::Rebuilding)),
+        (Facts { is_rebuilding: true, origin: marker, ..behind() }, Action::Keep),
+    ] {
+        assert_eq!(policy.decide(0, &facts), action, "{facts:?}");
+    }
+    assert_eq!(policy.decide(TEN_MINUTES, &Facts { applied: (5, 1), ..behind() }), Action::Keep);
+    assert_eq!(Policy::new(0, None).decide(0, &behind()), Action::Mark(Reason::Disabled));
+    policy.failed(0, 0);
+    assert_eq!(policy.decide(29_000, &behind()), Action::Keep);
+    assert_eq!(policy.decide(30_000, &behind()), Action::Refresh);
+}
+
+#[test]
+fn the_database_leaves_space_for_the_log() {
+    const MIB: u64 = 1 << 20;
+    assert!(has_space(MIB, 0, 20 << 10, true));
+    assert!(has_space(1536 * MIB, 0, 1024 * MIB, false));
+    assert!(!has_space(1535 * MIB, 0, 1024 * MIB, false));
+    assert!(!has_space(1536 * MIB, 0, 1024 * MIB, true));
+    assert!(should_release(200 * MIB, 1024 * MIB));
+    assert!(!should_release(512 * MIB, 1024 * MIB) && !should_release(0, 20 << 10));
+}
