@@ -128,7 +128,10 @@ pub fn export(
     // nothing.
     let snap = draft.join("snap");
     fs.create_dir_all(&snap).map_err(io_error("create", &snap))?;
-    write_database(fs.as_ref(), &snap.join("db"), &checkpoint)?;
+    let database = snap.join("db");
+    // Excludes a second export to this target, and a member that starts there before the last sync.
+    let _target_lock = fs.lock(&database).map_err(io_error("lock", &database))?;
+    write_database(fs.as_ref(), &database, &checkpoint)?;
     let snap_file = checkpoint.snap_file();
     let name = SnapFile::name(snap_file.index, snap_file.term);
     write_file(fs.as_ref(), &snap.join(name), [Ok(snap_file.encode())])?;
@@ -153,7 +156,7 @@ pub struct Settled {
     /// The members and the v2 store.
     pub snap_file: SnapFile,
     /// The files that the view reads from must stay.
-    _lock: Box<dyn Lock>,
+    _lock: Arc<dyn Lock>,
 }
 
 /// Reads a member that is stopped and changes nothing. It cannot be started while the value lives.
@@ -167,19 +170,13 @@ pub fn settled(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Settled, Ex
     Ok(Settled { hard_state, view, snap_file, _lock: lock })
 }
 
-/// A running member holds this lock.
-fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Box<dyn Lock>, ExportDirError> {
-    if !Wal::exists(fs, wal)? {
-        return Err(ExportDirError::Empty { path: wal.to_owned() });
+/// A running member holds this lock, whether it is quoin or etcd.
+fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Arc<dyn Lock>, ExportDirError> {
+    let path = wal.to_owned();
+    match Wal::lock(fs, wal) {
+        Err(WalError::Locked { .. }) => Err(ExportDirError::InUse { path }),
+        other => other?.ok_or(ExportDirError::Empty { path }),
     }
-    fs.lock(wal).map_err(|source| {
-        let path = wal.to_owned();
-        if source.kind() == io::ErrorKind::WouldBlock {
-            ExportDirError::InUse { path }
-        } else {
-            ExportDirError::Io { action: "lock", path, source }
-        }
-    })
 }
 
 /// What a member has, after the last entry that is known to be committed.
@@ -202,11 +199,7 @@ impl State {
         source: &DataDir,
         target: Option<ClusterVersion>,
     ) -> Result<Self, ExportDirError> {
-        let loaded =
-            match fs.exists(&source.store()).map_err(io_error("look for", &source.store()))? {
-                true => newest_state(fs, source)?,
-                false => None,
-            };
+        let loaded = newest_state(fs, source)?;
         let from = loaded.as_ref().map(|(_, meta)| meta);
         let replay = quoin_wal::read(fs.as_ref(), &source.wal(), from)?;
         let Replay { metadata, mut hard_state, mut entries, .. } = replay;

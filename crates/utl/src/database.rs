@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoin_bolt::{BoltError, Db, Layout, Row, WriteError};
+use quoin_bolt::{BoltError, Db, Layout, Origin, Row, WriteError};
 use quoin_vfs::FileSystem;
 
 use crate::files::{failed, parent_of, sync_dir, wait_for_lock, write_file};
@@ -33,7 +33,7 @@ pub(crate) fn rewrite(
     timeout: Duration,
     change: impl FnOnce(&mut Meta) -> Result<bool, String>,
 ) -> Result<(), String> {
-    let _lock = wait_for_lock(fs, path, timeout)?;
+    let lock = wait_for_lock(fs, path, timeout)?;
     let db = Db::open(fs, path).map_err(|error| error.to_string())?;
     let mut meta = Meta::new();
     for row in bucket_rows(&db, META) {
@@ -51,6 +51,7 @@ pub(crate) fn rewrite(
     draft.push(".tmp");
     let draft = PathBuf::from(draft);
     let chunks = layout.write(rows()).map(|chunk| chunk.map_err(|Failure(text)| text));
+    let _draft_lock = fs.lock(&draft).map_err(|error| failed("lock", &draft, &error))?;
     let written = write_file(fs, &draft, chunks)
         .and_then(|()| fs.rename(&draft, path).map_err(|error| failed("rename", &draft, &error)));
     if written.is_err() {
@@ -58,7 +59,10 @@ pub(crate) fn rewrite(
         fs.remove(&draft).ok();
     }
     written?;
-    sync_dir(fs, &parent_of(path))
+    sync_dir(fs, &parent_of(path))?;
+    // An etcd that waits for the lock has the old file open, and must not serve from it.
+    let invalidated = lock.invalidate_if_unlinked(&Origin::marker("Replaced."));
+    invalidated.map_err(|error| failed("write", path, &error))
 }
 
 /// The rows of one bucket; those of `meta` are given.

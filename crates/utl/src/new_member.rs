@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! <data-dir>/member/store/  a checkpoint: the keys of the snapshot, the members of the new cluster
+//! <data-dir>/member/snap/   the same state as an etcd database, which installers look for
 //! <data-dir>/member/wal/    a log of as many entries as there are members, each of which adds one
 //! ```
 //!
@@ -11,20 +12,21 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use quoin_gotext::quote;
 use quoin_log::info;
-use quoin_node::DataDir;
 use quoin_node::recover::restored;
 #[cfg(test)]
 pub(crate) use quoin_node::recover::restored::addition;
+use quoin_node::{DataDir, etcd_db};
 use quoin_raft::{NodeId, Term};
 use quoin_store::Store;
 use quoin_vfs::FileSystem;
 use quoin_wal::{Metadata, Options};
 
 use crate::cluster::Cluster;
-use crate::files::failed;
+use crate::files::{create_dir_durably, failed};
 
 /// All entries of a new log are of this term.
 pub(crate) const FIRST_TERM: Term = Term(1);
@@ -51,7 +53,13 @@ impl NewMember {
     }
 
     pub(crate) fn write_store(&self, fs: &dyn FileSystem, store: &mut Store) -> Result<(), String> {
-        restored::write_store(fs, &self.dir(), store).map_err(|error| error.to_string())
+        let dir = self.dir();
+        create_dir_durably(fs, &dir.snap())?;
+        let _lock = etcd_db::lock_new(fs, &dir).map_err(|error| error.to_string())?;
+        restored::write_store(fs, &dir, store).map_err(|error| error.to_string())?;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        etcd_db::write_new(fs, &dir, &store.view(), now_ms).map_err(|error| error.to_string())
     }
 
     pub(crate) fn write_log(&self, fs: &Arc<dyn FileSystem>) -> Result<(), String> {

@@ -125,6 +125,8 @@ impl Backup {
         self.check_free(fs.as_ref())?;
         let contents = Contents::read(fs, &self.source, self)?;
         create_dir_durably(fs.as_ref(), &self.snap)?;
+        let database = self.snap.join("db");
+        let _lock = fs.lock(&database).map_err(|error| failed("lock", &database, &error))?;
         if let Some(snap) = &contents.snap {
             let path = self.snap.join(SnapFile::name(snap.index, snap.term));
             write_file(fs.as_ref(), &path, [Ok(snap.encode())])?;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quoin_bolt::Origin;
 use quoin_cli::output::complain;
 use quoin_log::old_line;
 use quoin_node::DataDir;
@@ -106,8 +107,12 @@ fn is_ours(fs: &dyn FileSystem, source: &DataDir) -> Result<bool, String> {
         return Ok(false);
     }
     let checkpoints = Checkpoint::list(fs, &source.store()).map_err(|error| error.to_string())?;
-    // A member that has not written one yet has everything in its log, and never had a database.
-    Ok(!checkpoints.is_empty() || !exists(&source.snap().join("db"))?)
+    let database = source.snap().join("db");
+    if !checkpoints.is_empty() || !exists(&database)? {
+        return Ok(true);
+    }
+    // A member without a checkpoint has everything in its log, and its database is only a copy.
+    Ok(Origin::read(fs, &database).map_err(|error| error.to_string())? != Origin::Other)
 }
 
 /// Fails in Go's words if a directory cannot be read.
