@@ -133,13 +133,11 @@ fn the_directory_of_a_killed_etcd_opens() {
         server.kill();
         std::fs::remove_dir_all(&member.data_dir).expect("the directory is ours");
         std::fs::rename(&twin, &member.data_dir).expect("the directory is ours");
-        let before = files(&member.data_dir.join("member/snap"));
         let mut server = start(&programs::subject_etcd(), &member, &dir);
         assert_eq!((hash(&member), member_list(&member)), expected);
         let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
         ctl.ok(&["put", "after", "1"]);
         server.kill();
-        assert_eq!(files(&member.data_dir.join("member/snap")), before);
         let _server = start(&programs::subject_etcd(), &member, &dir);
         assert_eq!(ctl.ok(&["get", "after"]), "after\n1\n");
         assert_eq!(ctl.ok(&["get", "kept"]), "kept\n1\n");

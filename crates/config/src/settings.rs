@@ -117,7 +117,7 @@ settings! {
             "Comma-separated URLs to listen on for HTTP clients only; the other client URLs then \
              serve gRPC only.";
         "max-snapshots" max_snapshots: usize = 5,
-            "Accepted for compatibility: there are no snapshot files. Deprecated since 3.6.";
+            "Accepted for compatibility: five snapshot files are kept. Deprecated since 3.6.";
         "max-wals" max_wals: usize = 5,
             "0 keeps all files of the write-ahead log. Otherwise a file goes when nothing needs it, so \
              that fewer than this number are kept. With --backup-to, this number is kept.";
@@ -134,6 +134,9 @@ settings! {
              ones do. quoin only.";
         "scrub-interval" scrub_interval: GoDuration = secs(24 * 60 * 60),
             "Time between two looks at all stored data for damage; 0 means never. quoin only.";
+        "snap-db-max-age" snap_db_max_age: GoDuration = secs(10 * 60),
+            "Longest time before a change reaches member/snap/db, the copy of the data in etcd's \
+             format. 0 replaces that file with a marker, which etcd rejects. quoin only.";
         "state-check-interval" state_check_interval: GoDuration = secs(5),
             "Time between two comparisons of this member's state with that of the others; 0 means \
              never. quoin only.";

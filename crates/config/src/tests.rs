@@ -320,6 +320,7 @@ fn every_flag_of_etcd_is_known() {
         &"memory-budget-bytes",
         &"peer-verify-sender",
         &"scrub-interval",
+        &"snap-db-max-age",
         &"snapshot-send-rate-bytes",
         &"state-check-interval",
     ];

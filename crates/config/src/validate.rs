@@ -246,6 +246,10 @@ impl Config {
                         gate LeaseCheckpoint"
                 .to_owned());
         }
+        let age = self.snap_db_max_age;
+        if age.nanos() < 0 {
+            return Err(format!("--snap-db-max-age must be >=0 (set to {age})"));
+        }
         let interval = self.compact_hash_check_time;
         if interval.nanos() <= 0 {
             return Err(format!("--compact-hash-check-time must be >0 (set to {interval})"));

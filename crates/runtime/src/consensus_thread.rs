@@ -13,7 +13,9 @@ use quoin_node::driver::{self, Published};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::rebuild;
 use quoin_node::wal::{Metadata, Span, Wal};
-use quoin_node::{Answer, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, Status};
+use quoin_node::{
+    Answer, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, Status, etcd_db,
+};
 use quoin_store::{AuthChange, Checkpoint, V2Changes, View, WriteOptions};
 use quoin_vfs::FileSystem;
 use quoin_vital::AbortOnPanic;
@@ -396,6 +398,7 @@ impl ConsensusThread {
                     // Before the log gives up the entries that say who they are.
                     let members = checkpoint.view().membership().members();
                     rebuild::remember(fs.as_ref(), &data_dir, metadata, members).ok();
+                    write_snap_file(fs.as_ref(), &data_dir, checkpoint.view());
                     Some(Box::new((meta, written)))
                 }
                 Err(error) => {
@@ -459,6 +462,8 @@ impl Environment for ConsensusThread {
     fn write_log(&mut self, work: LogWork) -> Result<(), Infallible> {
         if let (Some(meta), Some(_)) = (&work.snapshot, &work.adopt) {
             log_installed(meta);
+            let view = self.node.store().view();
+            write_snap_file(self.parts.fs.as_ref(), &self.parts.data_dir, &view);
             self.parts.member.state_points.clear();
             // Users may have been deleted in entries that never come here.
             (self.parts.auth_changes)(AuthChange::Replaced);
@@ -558,6 +563,14 @@ impl Environment for ConsensusThread {
                 die("the log of this member is not the one it acknowledged", &error.to_string())
             }
         }
+    }
+}
+
+/// Writes the file that etcd before 3.7 expects for a snapshot record, before the log has that
+/// record. The member itself does not need the file.
+fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) {
+    if let Err(error) = etcd_db::write_snap_file(fs, dir, view) {
+        log::warn!("failed to update member/snap", "error" => error.to_string());
     }
 }
 

@@ -9,6 +9,7 @@ mod data_dir;
 mod discovery;
 mod election;
 mod error;
+mod etcd_db;
 mod listeners;
 mod rebuild;
 mod sockets;
@@ -36,6 +37,7 @@ use quoin_grpc::quota::{self, Quota};
 use quoin_grpc::watch::{PROGRESS_PERIOD_MIN, Shard};
 use quoin_log::{self as log, record};
 use quoin_metrics::Metrics;
+use quoin_node::etcd_db::EtcdDb;
 use quoin_node::raft::NodeId;
 use quoin_node::recover::{Others, Rebuild, Recovered, recover_with};
 use quoin_node::{DataDir, Options, RecoverError, RequestIds, wal};
@@ -52,6 +54,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 pub use self::error::BootError;
+use self::etcd_db::DbKeeper;
+pub(crate) use self::etcd_db::DbStatus;
 use self::listeners::{Listeners, PeerListeners, bind, client_urls};
 use crate::backup;
 use crate::compactor;
@@ -92,14 +96,15 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
         config.initial_cluster = bootstrap::cluster_of_domain(&config, has_run, &runtime)?;
     }
     let config = Arc::new(config);
-    let mut recovered = recover_member(&config, has_run, &fs, &dir, &listeners.peer, &runtime)?;
+    let (mut recovered, db) =
+        recover_member(&config, has_run, &fs, &dir, &listeners.peer, &runtime)?;
     if backup.is_some() {
         // Entries wait in these files while the backup store is down. With only one, every new
         // file could cut the backup off.
         recovered.wal.keep_segments(config.max_wals.max(2));
     }
     let dialer = &listeners.peer.tls.dialer;
-    let mut running = Running::start(&config, auth, recovered, fs, dir, dialer, runtime.handle())?;
+    let mut running = Running::start(&config, auth, recovered, db, dialer, runtime.handle())?;
     running.backup = backup.map(|backup| backup.start(&running.member)).transpose()?;
     runtime.block_on(running.serve(listeners))
 }
@@ -130,7 +135,7 @@ fn recover_member(
     dir: &DataDir,
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
-) -> Result<Recovered<Waiters>, BootError> {
+) -> Result<(Recovered<Waiters>, EtcdDb), BootError> {
     if initialized {
         log::info!("server has already been initialized",
             "data-dir" => &config.data_dir, "dir-type" => "member");
@@ -161,16 +166,33 @@ fn recover_member(
     };
     let others = if config.force_new_cluster { Others::Removed } else { Others::Kept };
     let wal_options = wal::Options::default();
+    let mut db = EtcdDb::lock(fs, dir)?;
     let recover = || recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
+    let is_forced = rebuild::is_forced(config, fs.as_ref(), dir);
     let recovered = match recover() {
-        Err(error) if error.is_damage() && others == Others::Kept => {
+        Err(error) if error.is_damage() && is_forced => {
+            return Err(rebuild::unrepaired(config, error));
+        }
+        Err(error) if error.is_damage() => {
             rebuild::prepare(config, error, fs.as_ref(), dir, peer_listeners, runtime)?;
             recover()?
         }
         other => other?,
     };
+    // A full disk must not keep the member from starting, and the next refresh tries again.
+    if let Err(error) = db.recovered() {
+        log::warn!("failed to update member/snap", "error" => error.to_string());
+    }
+    log_recovery(&recovered);
+    rebuild::log_kept(fs.as_ref(), dir);
+    log_member(&recovered, initialized);
+    Ok((recovered, db))
+}
+
+/// Logs what recovery changed.
+fn log_recovery(recovered: &Recovered<Waiters>) {
     if let Some(imported) = &recovered.imported {
-        log::info!("imported the database that etcd left; it is kept as it was and not used again",
+        log::info!("imported the database that etcd left",
             "path" => imported.database.display().to_string(),
             "index" => imported.index, "revision" => imported.revision);
     }
@@ -189,8 +211,6 @@ fn recover_member(
         log::info!("removed a received snapshot that the log does not name",
             "snapshot-index" => id.index, "snapshot-term" => id.term);
     }
-    log_member(&recovered, initialized);
-    Ok(recovered)
 }
 
 /// Says why this member does not begin.
@@ -294,6 +314,7 @@ struct Running {
     threads: Threads,
     inputs: SyncSender<Queued>,
     backup: Option<Shipper>,
+    db: DbKeeper,
 }
 
 impl Running {
@@ -301,12 +322,12 @@ impl Running {
         config: &Arc<Config>,
         auth: Arc<Authenticator>,
         recovered: Recovered<Waiters>,
-        fs: Arc<dyn FileSystem>,
-        dir: DataDir,
+        db: EtcdDb,
         dialer: &Dialer,
         runtime: &Handle,
     ) -> Result<Self, BootError> {
         let Recovered { node, wal, metadata, rebuild, .. } = recovered;
+        let (fs, dir) = (Arc::clone(db.fs()), db.dir().clone());
         let (inputs, receiver) = mpsc::sync_channel(INPUTS_MAX);
         let limits = Limits {
             request_bytes: config.max_request_bytes,
@@ -317,7 +338,8 @@ impl Running {
         let view = node.store().view();
         let metrics = Arc::new(Metrics::new(config.metrics == EXTENSIVE));
         let (id, cluster_id) = (metadata.node.0, metadata.cluster);
-        let member = Member::new(id, cluster_id, limits, metrics, ids, inputs.clone(), view);
+        let member =
+            Member::new(id, cluster_id, limits, metrics, ids, inputs.clone(), view.clone());
         let member = Arc::new(member);
         let peers = Peers::new(
             Arc::clone(&member),
@@ -356,9 +378,9 @@ impl Running {
             keeps_log: config.max_wals == 0,
         };
         let threads = quoin_runtime::start(node, wal, receiver, parts)?;
-        let config = Arc::clone(config);
         Ok(Self {
-            config,
+            db: DbKeeper::start(db, config.snap_db_max_age.std(), view, Arc::clone(&member))?,
+            config: Arc::clone(config),
             auth,
             member,
             peers,
@@ -533,11 +555,12 @@ impl Running {
             transport: Arc::clone(&self.transport),
             serving: Arc::default(),
             checks_host: true,
+            db: Arc::clone(&self.db.status),
             backup: self.backup.as_ref().map(Shipper::metrics),
         }
     }
 
-    /// Stops in the order that loses nothing: clients, leadership, peers, threads.
+    /// Stops in the order that loses nothing: clients, leadership, threads, peers, database.
     async fn stop(
         self,
         network: Option<Network>,
@@ -570,6 +593,8 @@ impl Running {
         }
         stop_peers.send_replace(true);
         self.transport.stop();
+        let db = self.db;
+        tokio::task::spawn_blocking(move || db.stop()).await.ok();
         log::write(&closed);
     }
 

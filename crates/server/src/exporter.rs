@@ -18,6 +18,8 @@ use quoin_store::{View, WatchStats};
 
 use quoin_large::ResponseBudget;
 
+use crate::boot::DbStatus;
+
 mod disk;
 mod network;
 mod own;
@@ -36,6 +38,7 @@ pub(crate) struct Exporter {
     pub(crate) serving: Arc<Serving>,
     /// Whether `--host-whitelist` is held against requests.
     pub(crate) checks_host: bool,
+    pub(crate) db: Arc<DbStatus>,
     pub(crate) backup: Option<Arc<quoin_backup::Metrics>>,
 }
 

@@ -198,6 +198,7 @@ const EFFECTS: &[(&str, &str, &str)] = &[
         "a_full_store_refuses_what_grows_until_it_is_disarmed",
     ),
     ("scrub-interval", "tests/tests/damage.rs", "a_scrub_finds_what_nobody_reads"),
+    ("snap-db-max-age", "tests/tests/etcd_db.rs", "every_reader_rejects_the_marker"),
     ("peer-verify-sender", "tests/tests/peer_tls.rs", "nobody_speaks_for_a_member_on_another_host"),
     ("auto-promote", "tests/tests/members.rs", "a_learner_is_promoted_without_a_command"),
     ("snapshot-send-rate-bytes", "tests/tests/catch_up.rs", "a_snapshot_keeps_to_its_rate"),

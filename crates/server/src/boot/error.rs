@@ -3,6 +3,7 @@
 use std::io;
 
 use quoin_node::RecoverError;
+use quoin_node::etcd_db::EtcdDbError;
 use thiserror::Error;
 
 /// Why a member cannot start. The text is for the operator.
@@ -27,6 +28,9 @@ pub enum BootError {
     /// The data-dir is damaged or in use.
     #[error(transparent)]
     Recover(#[from] RecoverError),
+    /// Another process uses the data directory, or its database cannot be created.
+    #[error(transparent)]
+    Database(#[from] EtcdDbError),
     /// The settings of backups are wrong.
     #[error(transparent)]
     Backup(#[from] quoin_backup::Error),

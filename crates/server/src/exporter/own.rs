@@ -19,6 +19,10 @@ impl Exporter {
         let help = "Records that are missing from the audit log.";
         page.counter("quoin_audit_records_lost_total", audit.lost, help);
         self.write_disk_space(page);
+        let help = "Seconds for which member/snap/db has lacked changes; 0 if it is current.";
+        page.gauge("quoin_snap_db_age_seconds", self.db.age(&moment.view).as_secs_f64(), help);
+        let help = "Whether member/snap/db is a marker instead of a database.";
+        page.gauge("quoin_snap_db_is_marker", flag(self.db.is_marker()), help);
         self.write_bounds(page);
         self.write_front(page);
         self.write_watch_bounds(page, moment);

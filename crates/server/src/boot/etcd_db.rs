@@ -1,0 +1,287 @@
+//! The thread that refreshes `member/snap/db`.
+//!
+//! `quoin_node::etcd_db` has the policy and writes the file. This module adds the clock, the free
+//! space, the pace and the log lines.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use quoin_log as log;
+use quoin_node::DataDir;
+use quoin_node::etcd_db::{
+    self, Action, EtcdDb, EtcdDbError, Facts, Origin, Policy, Progress, Reason,
+};
+use quoin_node::recover::Rebuild;
+use quoin_runtime::Member;
+use quoin_store::View;
+use quoin_vfs::FileSystem;
+use quoin_vital::AbortOnPanic;
+
+use super::now_ms;
+
+/// The time between two checks of the file.
+const POLL: Duration = Duration::from_secs(1);
+/// The pace and the priority of a refresh, as for checkpoints: 96 MB/s.
+const BYTES_PER_US: u64 = 96;
+const NICE: i32 = 10;
+/// A refresh at a stop is canceled this much before the limit, to remove its draft in time.
+const CLEANUP: Duration = Duration::from_millis(250);
+/// A failure that repeats at every poll is logged this often.
+const WARNING_PAUSE: Duration = Duration::from_secs(60);
+
+/// The state of the file, for the metrics.
+#[derive(Debug, Default)]
+pub(crate) struct DbStatus {
+    /// The index in the file; `u64::MAX` unless it is a copy.
+    index: AtomicU64,
+    /// When the file was last known to be current, in milliseconds since the epoch.
+    current_at_ms: AtomicU64,
+    is_marker: AtomicBool,
+}
+
+impl DbStatus {
+    /// Returns for how long the file has lacked changes of `view`.
+    pub(crate) fn age(&self, view: &View) -> Duration {
+        if self.index.load(Relaxed) == view.applied().0 {
+            return Duration::ZERO;
+        }
+        Duration::from_millis(now_ms().saturating_sub(self.current_at_ms.load(Relaxed)))
+    }
+
+    pub(crate) fn is_marker(&self) -> bool {
+        self.is_marker.load(Relaxed)
+    }
+}
+
+/// The running thread.
+pub(super) struct DbKeeper {
+    pub(super) status: Arc<DbStatus>,
+    /// Dropping it stops the thread.
+    running: Sender<()>,
+    thread: JoinHandle<Worker>,
+}
+
+impl DbKeeper {
+    /// Starts the thread. `checkpoint` is the state that recovery loaded.
+    pub(super) fn start(
+        db: EtcdDb,
+        max_age: Duration,
+        checkpoint: View,
+        member: Arc<Member>,
+    ) -> io::Result<Self> {
+        let max_age_ms = u64::try_from(max_age.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        let policy = Policy::new(max_age_ms, member.view().membership().version());
+        let status = Arc::new(DbStatus::default());
+        let mut worker = Worker {
+            fs: Arc::clone(db.fs()),
+            dir: db.dir().clone(),
+            db,
+            policy,
+            member,
+            status: Arc::clone(&status),
+            began: Instant::now(),
+            warned_at: None,
+        };
+        status.current_at_ms.store(
+            match worker.db.origin() {
+                Some(Origin::Copy(stamp)) if stamp.index > 0 => stamp.written_ms,
+                Some(Origin::Copy(_) | Origin::Marker | Origin::Other) | None => now_ms(),
+            },
+            Relaxed,
+        );
+        // A marker cannot wait for the thread: the member is about to serve.
+        if let Action::Mark(reason) = worker.policy.decide(0, &worker.observe().1) {
+            worker.mark(reason);
+        }
+        let (running, stopped) = mpsc::channel();
+        let thread = thread::Builder::new().name("snap-db".to_owned());
+        let thread = thread.spawn(move || worker.run(checkpoint, &stopped))?;
+        Ok(Self { status, running, thread })
+    }
+
+    /// Writes the final state, unless that takes too long. Call it after the log thread has exited.
+    pub(super) fn stop(self) {
+        let limit = Duration::from_millis(Policy::STOP_MS);
+        let deadline = Instant::now() + limit - CLEANUP;
+        drop(self.running);
+        // A new thread has the normal priority, and can be left behind while it measures a large
+        // state, which cannot be interrupted.
+        let (sender, finished) = mpsc::channel();
+        let finish = move || {
+            let is_current = self.thread.join().is_ok_and(|worker| worker.finish(deadline));
+            sender.send(is_current).ok();
+        };
+        drop(thread::Builder::new().name("snap-db-stop".to_owned()).spawn(finish));
+        if finished.recv_timeout(limit) != Ok(true) {
+            log::warn!(
+                "member/snap/db lacks the latest writes; use `etcdutl export` to return to etcd"
+            );
+        }
+    }
+}
+
+struct Worker {
+    db: EtcdDb,
+    policy: Policy,
+    member: Arc<Member>,
+    fs: Arc<dyn FileSystem>,
+    dir: DataDir,
+    status: Arc<DbStatus>,
+    began: Instant,
+    warned_at: Option<Instant>,
+}
+
+impl Worker {
+    fn run(mut self, checkpoint: View, stopped: &Receiver<()>) -> Self {
+        let _abort = AbortOnPanic;
+        // The work is the same at any priority.
+        rustix::process::setpriority_process(None, NICE).ok();
+        // Earlier releases wrote no snapshot file for their checkpoints.
+        let written = etcd_db::write_snap_file(self.fs.as_ref(), &self.dir, &checkpoint);
+        self.report(written);
+        drop(checkpoint);
+        let mut wait = |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+        loop {
+            let (view, facts) = self.observe();
+            match self.policy.decide(self.elapsed_ms(), &facts) {
+                Action::Keep => self.release_space(),
+                action => self.perform(action, &view, &facts, &mut wait),
+            }
+            self.guard(&view);
+            // A view keeps the store's obsolete files on disk.
+            drop(view);
+            if !wait(POLL) {
+                return self;
+            }
+        }
+    }
+
+    /// Returns false if a stale database remains.
+    fn finish(mut self, deadline: Instant) -> bool {
+        let (view, facts) = self.observe();
+        self.guard(&view);
+        let action = self.policy.decide_at_stop(&facts);
+        self.perform(action, &view, &facts, &mut |_| Instant::now() < deadline);
+        let (_, facts) = self.observe();
+        facts.is_current() || facts.origin == Some(Origin::Marker)
+    }
+
+    /// Reads the state of the member and of the file, and updates the status.
+    fn observe(&self) -> (Arc<View>, Facts) {
+        let (at_ms, view) = (now_ms(), self.member.view());
+        let facts = Facts {
+            origin: self.db.origin(),
+            applied: view.applied(),
+            version: view.membership().version(),
+            is_rebuilding: matches!(Rebuild::read(self.fs.as_ref(), &self.dir), Ok(Some(_))),
+        };
+        let index = match facts.origin {
+            Some(Origin::Copy(stamp)) => stamp.index,
+            Some(Origin::Marker | Origin::Other) | None => u64::MAX,
+        };
+        self.status.index.store(index, Relaxed);
+        self.status.is_marker.store(facts.origin == Some(Origin::Marker), Relaxed);
+        if facts.is_current() {
+            self.status.current_at_ms.store(at_ms, Relaxed);
+        }
+        (view, facts)
+    }
+
+    /// `wait` may sleep for the given time, and returns false to cancel a refresh.
+    fn perform(
+        &mut self,
+        action: Action,
+        view: &View,
+        facts: &Facts,
+        wait: &mut dyn FnMut(Duration) -> bool,
+    ) {
+        match action {
+            Action::Keep => {}
+            Action::Mark(reason) => self.mark(reason),
+            Action::Refresh => self.refresh(view, facts, wait),
+        }
+    }
+
+    fn refresh(&mut self, view: &View, facts: &Facts, wait: &mut dyn FnMut(Duration) -> bool) {
+        let (began, began_ms, at_ms) = (Instant::now(), self.elapsed_ms(), now_ms());
+        let (was_marker, dir) = (facts.origin == Some(Origin::Marker), &self.dir);
+        let (mut slept, mut writing_since) = (Duration::ZERO, None);
+        let refreshed = self.db.refresh(view, at_ms, &mut |Progress { written, total }| {
+            if !etcd_db::has_space(available_bytes(dir), written, total, was_marker) {
+                return Err(EtcdDbError::NoSpace);
+            }
+            let now = Instant::now();
+            let spent = now - *writing_since.get_or_insert(now);
+            let proceeds =
+                wait(Duration::from_micros(written / BYTES_PER_US).saturating_sub(spent));
+            slept += now.elapsed();
+            if proceeds { Ok(()) } else { Err(EtcdDbError::Canceled) }
+        });
+        let busy_ms = millis(began.elapsed().saturating_sub(slept));
+        match refreshed {
+            Ok(bytes) => {
+                self.policy.refreshed(facts, began_ms, self.elapsed_ms(), busy_ms);
+                self.status.current_at_ms.store(at_ms, Relaxed);
+                self.observe();
+                log::info!("refreshed member/snap/db", "index" => facts.applied.0,
+                    "revision" => view.revision(), "bytes" => bytes, "took" => began.elapsed());
+            }
+            Err(EtcdDbError::Canceled) => {}
+            Err(error) => {
+                self.policy.failed(self.elapsed_ms(), busy_ms);
+                match error {
+                    EtcdDbError::NoSpace if was_marker => {}
+                    EtcdDbError::NoSpace => self.mark(Reason::NoSpace),
+                    // The old database stays: it may hold the only intact copy of a record.
+                    error => self.report(Err(error)),
+                }
+            }
+        }
+    }
+
+    fn release_space(&mut self) {
+        if etcd_db::should_release(available_bytes(&self.dir), self.db.bytes()) {
+            self.mark(Reason::NoSpace);
+        }
+    }
+
+    fn mark(&mut self, reason: Reason) {
+        let marked = self.db.mark(reason);
+        self.observe();
+        if marked.is_ok() {
+            log::warn!("replaced member/snap/db with a marker", "reason" => reason.text());
+        }
+        self.report(marked);
+    }
+
+    fn guard(&mut self, view: &View) {
+        let guarded = etcd_db::guard_version(self.fs.as_ref(), &self.dir, view);
+        self.report(guarded);
+    }
+
+    fn report(&mut self, result: Result<(), EtcdDbError>) {
+        let is_due = self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_PAUSE);
+        if let (Err(error), true) = (result, is_due) {
+            self.warned_at = Some(Instant::now());
+            log::warn!("failed to update member/snap", "error" => error.to_string());
+        }
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        millis(self.began.elapsed())
+    }
+}
+
+/// If the free space is unknown, a failed write will show the lack of it.
+fn available_bytes(dir: &DataDir) -> u64 {
+    let space = rustix::fs::statvfs(dir.store()).ok().filter(|space| space.f_blocks > 0);
+    space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
