@@ -30,6 +30,7 @@ mod plan;
 mod prune;
 mod repository;
 mod restore;
+mod s3;
 mod scratch;
 mod seal;
 mod shipper;

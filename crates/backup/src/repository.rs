@@ -4,24 +4,26 @@
 //! are not used, because servers that are compatible with S3 differ most in those.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 use quoin_vfs::{FileSystem, OsFs};
 use tokio::runtime::Runtime;
 
 use crate::error::Error;
 use crate::names::TimelineId;
+use crate::s3;
 use crate::seal::{Keys, OBJECT_BYTES_MAX};
 
-/// How often and how long a request to S3 is repeated before its failure is reported.
-const RETRIES_MAX: usize = 3;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a tool retries a request to S3. A failure ends its whole job.
+const TOOL_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same for a running backup, which reports the failure and then tries again.
+const SHIPPER_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Objects in one listing: a batch every second for three months.
 const LISTED_MAX: usize = 8_000_000;
 /// Requests in flight while many objects are read, to hide the latency of each.
@@ -33,6 +35,10 @@ const READ_AHEAD_OBJECT_BYTES_MAX: u64 = 8 << 20;
 #[derive(Debug)]
 pub struct Repository {
     store: Box<dyn ObjectStore>,
+    /// For S3, a client that uploads without a checksum.
+    without_checksum: Option<Box<dyn ObjectStore>>,
+    /// Whether the server rejected an upload with a checksum and accepted it without.
+    rejects_checksum: AtomicBool,
     /// The directory of a `file://` URL.
     directory: Option<PathBuf>,
     keys: Keys,
@@ -46,32 +52,61 @@ impl Repository {
     /// # Errors
     /// If one of them is wrong.
     pub fn open(url: &str, key_file: &str) -> Result<Self, Error> {
+        Self::open_with(url, key_file, TOOL_RETRY_TIMEOUT)
+    }
+
+    /// As [`Self::open`], for a [`Shipper`](crate::Shipper): failures are reported sooner.
+    ///
+    /// # Errors
+    /// If the URL or the key file is wrong.
+    pub fn open_for_shipping(url: &str, key_file: &str) -> Result<Self, Error> {
+        Self::open_with(url, key_file, SHIPPER_RETRY_TIMEOUT)
+    }
+
+    fn open_with(url: &str, key_file: &str, retry_timeout: Duration) -> Result<Self, Error> {
         // The URL is not repeated in these errors, in case it has a password in it.
         let bad_url = || {
             let forms = "file:///absolute/path or s3://bucket/prefix";
             Error::Settings(format!("the URL of a backup must be {forms}"))
         };
         let prefix = |path| object_store::path::Path::parse(path).map_err(|_| bad_url());
-        let (store, directory): (Box<dyn ObjectStore>, _) = match url.split_once("://") {
+        let mut repository = match url.split_once("://") {
             Some(("file", path)) if path.starts_with('/') => {
                 let files = LocalFileSystem::new().with_fsync(true);
-                (Box::new(PrefixStore::new(files, prefix(path)?)), Some(PathBuf::from(path)))
+                let mut repository = Self::over(PrefixStore::new(files, prefix(path)?))?;
+                repository.directory = Some(PathBuf::from(path));
+                repository
             }
             Some(("s3", rest)) => {
                 let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
                 if !is_host_name(bucket) || path.contains('?') {
                     return Err(bad_url());
                 }
-                (Box::new(PrefixStore::new(s3(bucket)?, prefix(path)?)), None)
+                let (prefix, clients) = (prefix(path)?, s3::clients(bucket, retry_timeout)?);
+                let fallback = PrefixStore::new(clients.without_checksum, prefix.clone());
+                let mut repository = Self::over(PrefixStore::new(clients.with_checksum, prefix))?;
+                repository.without_checksum = Some(Box::new(fallback));
+                repository
             }
             _ => return Err(bad_url()),
         };
-        let keys = match key_file {
-            "" => Keys::default(),
-            path => Keys::read(Path::new(path))?,
-        };
+        if !key_file.is_empty() {
+            repository.keys = Keys::read(Path::new(key_file))?;
+        }
+        Ok(repository)
+    }
+
+    /// A repository without encryption in any store.
+    pub(crate) fn over(store: impl ObjectStore) -> Result<Self, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        Ok(Self { store, directory, keys, runtime: Some(runtime.map_err(Error::local)?) })
+        Ok(Self {
+            store: Box::new(store),
+            without_checksum: None,
+            rejects_checksum: AtomicBool::new(false),
+            directory: None,
+            keys: Keys::default(),
+            runtime: Some(runtime.map_err(Error::local)?),
+        })
     }
 
     /// Stores an object durably and returns its size.
@@ -84,8 +119,26 @@ impl Repository {
         }
         let object = self.keys.seal(name, payload)?;
         let bytes = object.len() as u64;
-        self.block_on(self.store.put(&name.into(), object.into()))?;
+        self.block_on(self.upload(name, object.into()))?;
         Ok(bytes)
+    }
+
+    async fn upload(&self, name: &str, object: PutPayload) -> object_store::Result<()> {
+        let path = name.into();
+        let Some(without_checksum) = &self.without_checksum else {
+            return self.store.put(&path, object).await.map(drop);
+        };
+        let rejects_checksum = self.rejects_checksum.load(Ordering::Relaxed);
+        let (first, second) = match rejects_checksum {
+            true => (without_checksum, &self.store),
+            false => (&self.store, without_checksum),
+        };
+        let Err(error) = first.put(&path, object.clone()).await else { return Ok(()) };
+        if !s3::may_reject_checksum(&error) || second.put(&path, object).await.is_err() {
+            return Err(error);
+        }
+        self.rejects_checksum.store(!rejects_checksum, Ordering::Relaxed);
+        Ok(())
     }
 
     pub(crate) fn read(&self, name: &str) -> Result<Bytes, Error> {
@@ -194,41 +247,6 @@ impl Drop for Repository {
             runtime.shutdown_background();
         }
     }
-}
-
-/// A bucket, with endpoint, region and credentials from the `AWS_` variables of the environment.
-fn s3(bucket: &str) -> Result<AmazonS3, Error> {
-    // The HTTP client uses the provider of the process. It is no error if there is one already.
-    #[expect(deprecated, reason = "decision 16 says why ring is used")]
-    rustls::crypto::ring::default_provider().install_default().ok();
-    let builder = AmazonS3Builder::from_env();
-    check_variables(&builder).map_err(Error::Settings)?;
-    let retry = RetryConfig {
-        max_retries: RETRIES_MAX,
-        retry_timeout: RETRY_TIMEOUT,
-        ..RetryConfig::default()
-    };
-    Ok(builder.with_bucket_name(bucket).with_retry(retry).build()?)
-}
-
-/// The library would find these mistakes only with the first request, some of them by a panic.
-fn check_variables(builder: &AmazonS3Builder) -> Result<(), String> {
-    use AmazonS3ConfigKey::{AccessKeyId, Client, Endpoint, Region, S3Endpoint, Token};
-    let value = |key| builder.get_config_value(&key);
-    for key in [AccessKeyId, Endpoint, Region, S3Endpoint, Token] {
-        if value(key).is_some_and(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
-            let name = key.as_ref().to_uppercase();
-            return Err(format!("{name} has a space, a line break or another invalid character"));
-        }
-    }
-    let Some(endpoint) = value(S3Endpoint).or(value(Endpoint)) else { return Ok(()) };
-    let allows_http = value(Client(ClientConfigKey::AllowHttp)).is_some_and(|it| it != "false");
-    let is_allowed =
-        endpoint.starts_with("https://") || (allows_http && endpoint.starts_with("http://"));
-    if is_allowed && reqwest::Url::parse(&endpoint).is_ok() {
-        return Ok(());
-    }
-    Err("AWS_ENDPOINT_URL must be an https:// URL, or http:// with AWS_ALLOW_HTTP=true".to_owned())
 }
 
 fn is_host_name(text: &str) -> bool {

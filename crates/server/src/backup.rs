@@ -41,7 +41,7 @@ impl Prepared {
             verifies: config.backup_verify,
         };
         Ok(Some(Self {
-            repository: Repository::open(&config.backup_to, &config.backup_key_file)?,
+            repository: Repository::open_for_shipping(&config.backup_to, &config.backup_key_file)?,
             settings: settings.checked()?,
         }))
     }

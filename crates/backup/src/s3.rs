@@ -1,0 +1,93 @@
+//! Builds the S3 clients from the `AWS_` environment variables.
+//!
+//! S3-compatible servers differ, so the clients rely on as little as possible:
+//! - Objects are deleted one by one, because some servers have no `DeleteObjects`.
+//! - Uploads carry a checksum, which buckets with Object Lock require. Some servers reject the
+//!   header, so there is a second client without it.
+//! - An `http://` endpoint works on a machine without CA certificates.
+
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
+
+use crate::error::Error;
+
+/// High enough that the timeout ends the retries, even with the shortest backoff.
+const RETRIES_MAX: usize = 1000;
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
+
+/// Two clients of one bucket.
+pub(crate) struct Clients {
+    pub(crate) with_checksum: AmazonS3,
+    pub(crate) without_checksum: AmazonS3,
+}
+
+/// Does not contact the server. The clients retry 5xx, 429 and connection errors until
+/// `retry_timeout` has passed.
+pub(crate) fn clients(bucket: &str, retry_timeout: Duration) -> Result<Clients, Error> {
+    // The HTTP client uses the provider of the process. It is no error if there is one already.
+    #[expect(deprecated, reason = "decision 16 says why ring is used")]
+    rustls::crypto::ring::default_provider().install_default().ok();
+    let builder = AmazonS3Builder::from_env();
+    check_variables(&builder).map_err(Error::Settings)?;
+    let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
+    let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout };
+    let builder = builder.with_bucket_name(bucket).with_retry(retry).with_disable_bulk_delete(true);
+    let checked = match builder.get_config_value(&AmazonS3ConfigKey::Checksum) {
+        Some(_) => builder.clone(),
+        None => builder.clone().with_checksum_algorithm(Checksum::SHA256),
+    };
+    Ok(Clients { with_checksum: build(checked)?, without_checksum: build(builder)? })
+}
+
+/// Whether a failed upload may have been rejected for its checksum header.
+pub(crate) fn may_reject_checksum(error: &object_store::Error) -> bool {
+    // The library exposes the status code only in the message.
+    let message = error.to_string();
+    ["400 Bad Request", "501 Not Implemented"].iter().any(|status| message.contains(status))
+}
+
+fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
+    // The system's certificates are tried first even for plain HTTP: credentials may come from an
+    // HTTPS service.
+    let error = match builder.clone().build() {
+        Ok(client) => return Ok(client),
+        Err(error) => Error::from(error),
+    };
+    let is_plain = endpoint(&builder).is_some_and(|url| url.starts_with("http://"));
+    let no_certificates = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
+    match builder.with_config(no_certificates, "true").build() {
+        Ok(client) if is_plain => Ok(client),
+        Ok(_) => Err(Error::Settings(format!(
+            "S3 over HTTPS needs CA certificates; install them, or name a file with SSL_CERT_FILE \
+             ({error})"
+        ))),
+        Err(_) => Err(error),
+    }
+}
+
+fn endpoint(builder: &AmazonS3Builder) -> Option<String> {
+    let value = |key| builder.get_config_value(&key);
+    value(AmazonS3ConfigKey::S3Endpoint).or(value(AmazonS3ConfigKey::Endpoint))
+}
+
+/// The library would find these mistakes only with the first request, some of them by a panic.
+fn check_variables(builder: &AmazonS3Builder) -> Result<(), String> {
+    use AmazonS3ConfigKey::{AccessKeyId, Client, Endpoint, Region, S3Endpoint, Token};
+    let value = |key| builder.get_config_value(&key);
+    for key in [AccessKeyId, Endpoint, Region, S3Endpoint, Token] {
+        if value(key).is_some_and(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
+            let name = key.as_ref().to_uppercase();
+            return Err(format!("{name} has a space, a line break or another invalid character"));
+        }
+    }
+    let Some(endpoint) = endpoint(builder) else { return Ok(()) };
+    let allows_http = value(Client(ClientConfigKey::AllowHttp)).is_some_and(|it| it != "false");
+    let is_allowed =
+        endpoint.starts_with("https://") || (allows_http && endpoint.starts_with("http://"));
+    if is_allowed && reqwest::Url::parse(&endpoint).is_ok() {
+        return Ok(());
+    }
+    Err("AWS_ENDPOINT_URL must be an https:// URL, or http:// with AWS_ALLOW_HTTP=true".to_owned())
+}
