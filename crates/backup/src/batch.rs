@@ -1,9 +1,17 @@
 //! A batch: consecutive committed entries, and the marks that fall among them.
 //!
-//! The payload, with big-endian numbers:
+//! Since version 2, a batch has the running checksum of the member's log before its first entry and
+//! after each one. A manifest has that of its own entry. A restore applies an entry only to the
+//! state whose checksum precedes it, so it never joins objects of two histories.
+//!
+//! The payload, with big-endian numbers. Version 1 lacks the first four rows.
 //!
 //! | bytes | content |
 //! |---|---|
+//! | 8 | `LINEAGE2`, which no term reaches |
+//! | 8 + 4 | term of the entry before the batch (0 if unknown), checksum of the log up to it |
+//! | 4 | number of entries |
+//! | n x 4 | checksum of the log up to each entry |
 //! | 8 + 4 | term of the last entry so far (0 if unknown), checksum of the member's log up to it |
 //! | 4 | version of the state hashes |
 //! | 4 | number of marks |
@@ -20,6 +28,7 @@ use crate::error::Error;
 use crate::marks::{Mark, Marks};
 
 const MALFORMED: &str = "is not a batch of the log";
+const LINEAGE_MAGIC: &[u8] = b"LINEAGE2";
 
 /// The content of a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +36,15 @@ pub(crate) struct Batch {
     pub(crate) anchor: Anchor,
     pub(crate) marks: Marks,
     entries: Vec<u8>,
+    /// None in version 1.
+    links: Option<Links>,
+}
+
+/// The checksums that tie the entries of a batch to those before them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Links {
+    start: Anchor,
+    checksums: Vec<u32>,
 }
 
 /// Identifies the member's log at the end of a batch, so that only that log can continue it.
@@ -40,11 +58,25 @@ impl Anchor {
     pub(crate) fn of(tailed: &TailedEntry) -> Self {
         Self { term: tailed.entry.term.0, checksum: tailed.checksum }
     }
+
+    pub(crate) fn known_checksum(self) -> Option<u32> {
+        (self.term != 0).then_some(self.checksum)
+    }
+
+    fn encode(self, payload: &mut Vec<u8>) {
+        payload.put_u64(self.term);
+        payload.put_u32(self.checksum);
+    }
+
+    fn parse(payload: &mut Bytes) -> Result<Self, TryGetError> {
+        Ok(Self { term: payload.try_get_u64()?, checksum: payload.try_get_u32()? })
+    }
 }
 
 impl Batch {
     pub(crate) fn after(anchor: Anchor) -> Self {
-        Self { anchor, ..Self::default() }
+        let links = Some(Links { start: anchor, checksums: Vec::new() });
+        Self { anchor, links, ..Self::default() }
     }
 
     pub(crate) fn push(&mut self, tailed: &TailedEntry) {
@@ -55,6 +87,18 @@ impl Batch {
         let length = (self.entries.len() - entry_at) as u32;
         self.entries[length_at..entry_at].copy_from_slice(&length.to_be_bytes());
         self.anchor = Anchor::of(tailed);
+        if let Some(links) = &mut self.links {
+            links.checksums.push(tailed.checksum);
+        }
+    }
+
+    /// The checksum of the member's log after the first `count` entries of the batch, if known.
+    pub(crate) fn checksum_after(&self, count: usize) -> Option<u32> {
+        let links = self.links.as_ref()?;
+        match count.checked_sub(1) {
+            Some(position) => links.checksums.get(position).copied(),
+            None => links.start.known_checksum(),
+        }
     }
 
     pub(crate) fn entry_bytes(&self) -> usize {
@@ -79,8 +123,13 @@ impl Batch {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut payload = Vec::new();
-        payload.put_u64(self.anchor.term);
-        payload.put_u32(self.anchor.checksum);
+        if let Some(Links { start, checksums }) = &self.links {
+            payload.put_slice(LINEAGE_MAGIC);
+            start.encode(&mut payload);
+            payload.put_u32(checksums.len() as u32);
+            checksums.iter().for_each(|checksum| payload.put_u32(*checksum));
+        }
+        self.anchor.encode(&mut payload);
         payload.put_u32(STATE_HASH_VERSION);
         payload.put_u32(self.marks.0.len() as u32);
         for mark in &self.marks.0 {
@@ -99,7 +148,14 @@ impl Batch {
     }
 
     fn parse(mut payload: Bytes) -> Result<Self, TryGetError> {
-        let anchor = Anchor { term: payload.try_get_u64()?, checksum: payload.try_get_u32()? };
+        let mut links = None;
+        if payload.starts_with(LINEAGE_MAGIC) {
+            payload.advance(LINEAGE_MAGIC.len());
+            let (start, count) = (Anchor::parse(&mut payload)?, payload.try_get_u32()?);
+            let checksums = (0..count).map(|_| payload.try_get_u32()).collect::<Result<_, _>>()?;
+            links = Some(Links { start, checksums });
+        }
+        let anchor = Anchor::parse(&mut payload)?;
         let is_comparable = payload.try_get_u32()? == STATE_HASH_VERSION;
         let mut marks = Marks::default();
         for _ in 0..payload.try_get_u32()? {
@@ -111,6 +167,6 @@ impl Batch {
                 complete: Timestamp(payload.try_get_u64()?),
             });
         }
-        Ok(Self { anchor, marks, entries: payload.into() })
+        Ok(Self { anchor, marks, entries: payload.into(), links })
     }
 }

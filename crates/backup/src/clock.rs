@@ -1,7 +1,7 @@
 //! Moments on the wall clock of the machine that makes the backup.
 
 use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -9,11 +9,35 @@ use time::macros::format_description;
 
 const NANOS_PER_MS: i128 = 1_000_000;
 
+/// The clocks of a running backup. The simulation has its own.
+pub(crate) trait Clock: Send + Sync {
+    /// The wall clock, which can jump.
+    fn now(&self) -> Timestamp;
+    fn monotonic(&self) -> Instant;
+}
+
+pub(crate) struct SystemClock;
+
+impl Clock for SystemClock {
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
+    }
+
+    fn monotonic(&self) -> Instant {
+        Instant::now()
+    }
+}
+
 /// Milliseconds since 1970. It is shown as RFC 3339, in UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(pub(crate) u64);
 
 impl Timestamp {
+    /// The time so many milliseconds after the Unix epoch.
+    pub fn from_unix_ms(ms: u64) -> Self {
+        Self(ms)
+    }
+
     pub(crate) fn now() -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self(since.as_millis() as u64)
@@ -27,10 +51,6 @@ impl Timestamp {
     /// The time since an earlier moment; zero if it is a later one.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
-    }
-
-    pub(crate) fn minus(self, time: Duration) -> Self {
-        Self(self.0.saturating_sub(time.as_millis() as u64))
     }
 }
 

@@ -11,10 +11,12 @@
 //! - Objects are written whole and never changed. Each is checked, with its name, when it is read.
 //! - The member never waits for a backup: entries are read from the files of its log.
 //! - A restore reaches its target or fails with the name of what is missing.
+//! - Objects of different histories are never combined, and neither history prunes the other.
 //!
 //! In reading order: `names` (which objects there are), `seal` (compression and encryption),
-//! `repository` (the object store), `marks`, `batch`, `snapshot`, `timeline` (a listing), `plan`
-//! (what a target needs), `restore`, `verify`, `prune`, `shipper` (the threads that write).
+//! `repository` (the object store), `marks`, `batch`, `snapshot`, `timeline` (a listing),
+//! `lineage`, `plan` (what a target needs), `restore`, `omissions`, `verify`, `prune`, `shipper`
+//! (the threads that write).
 //!
 //! Not here: how a server is asked for its state ([`Source`]), and the members of a new cluster.
 
@@ -23,10 +25,13 @@ mod clock;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
+mod lineage;
 mod marks;
 mod metrics;
 mod names;
+mod omissions;
 mod plan;
+mod planted;
 mod prune;
 mod repository;
 mod restore;
@@ -45,6 +50,7 @@ pub use clock::Timestamp;
 pub use error::Error;
 pub use metrics::Metrics;
 pub use names::{Point, TimelineId};
+pub use omissions::{Omission, omissions};
 pub use plan::{Plan, Target};
 pub use repository::Repository;
 pub use restore::restore;

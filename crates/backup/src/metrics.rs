@@ -9,6 +9,9 @@ use quoin_metrics::Page;
 pub struct Metrics {
     /// Whether there are test restores.
     pub(crate) verifies: bool,
+    /// Whether the retention time is limited.
+    pub(crate) prunes: bool,
+    pub(crate) pruned_ms: AtomicU64,
     pub(crate) snapshot_ms: AtomicU64,
     pub(crate) shipped_ms: AtomicU64,
     pub(crate) verified_ms: AtomicU64,
@@ -38,6 +41,13 @@ impl Metrics {
                 "quoin_backup_last_verified_timestamp_seconds",
                 seconds(&self.verified_ms),
                 "When a test restore from the backup store last succeeded.",
+            );
+        }
+        if self.prunes {
+            page.gauge(
+                "quoin_backup_last_pruned_timestamp_seconds",
+                seconds(&self.pruned_ms),
+                "When pruning last succeeded, even if it found nothing to delete.",
             );
         }
         page.gauge(

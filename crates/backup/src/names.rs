@@ -110,6 +110,11 @@ impl fmt::Display for Point {
 }
 
 impl BatchId {
+    /// An idle member ships batches without entries, to record that time has passed.
+    pub(crate) fn has_entries(self) -> bool {
+        self.start.index < self.end.index
+    }
+
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (start, end) = name.split_once('_')?;
         let (start, end) = (Point::parse(start)?, Point::parse(end)?);

@@ -1,25 +1,24 @@
 //! From a target to a timeline and a place in it.
 //!
-//! Members of one cluster write timelines of the same history, and any of them will do. Timelines
-//! of different histories can hold the same revision or time; then the operator has to choose.
+//! Members of one cluster write timelines of the same history, and any of them will do. If the
+//! target is ambiguous, or the best timeline is corrupt, planning fails and the operator chooses.
+//! The latest state is found by indexes and lineage, never by the clock.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use quoin_log as log;
-
 use crate::batch::Batch;
 use crate::clock::Timestamp;
 use crate::error::Error;
+use crate::lineage::{Relation, compare};
 use crate::names::{BatchId, Point};
+use crate::planted::Bug;
 use crate::repository::Repository;
 use crate::timeline::{Span, Timeline};
 
 /// A time is refused if writes from more than this before it could be missing.
 const UNCERTAINTY_MAX: Duration = Duration::from_secs(5);
-/// How far the clocks of members, and the ends of their timelines, are taken to differ at most.
-pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// Which state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,33 +54,36 @@ impl<'a> Plan<'a> {
     /// Finds a target in these timelines.
     ///
     /// # Errors
-    /// If none holds it, or timelines of different histories do.
+    /// If none holds it, timelines of different histories do, or the best one is corrupt.
     pub fn new(repository: &Repository, all: &'a [Timeline], to: Target) -> Result<Self, Error> {
-        let holding = |holds: &dyn Fn(Span) -> bool| {
-            all.iter().filter(|timeline| timeline.span().is_some_and(holds)).collect()
+        let holds = |Span { from, to: end }| match to {
+            Target::Latest => true,
+            Target::Revision(at) => from.revision <= at && at <= end.revision,
+            Target::Time(at) => from.time <= at && at <= end.time,
+            Target::Entry(at) => from.index <= at && at <= end.index,
         };
-        let mut found: Vec<&Timeline> = match to {
-            Target::Latest => newest(all)?,
-            Target::Revision(at) => holding(&|it| it.from.revision <= at && at <= it.to.revision),
-            Target::Time(at) => holding(&|it| it.from.time <= at && at <= it.to.time),
-            Target::Entry(at) => holding(&|it| it.from.index <= at && at <= it.to.index),
-        };
-        check_one_history(&found, to)?;
-        // After --force-new-cluster the lost members may have other entries at the end. The
-        // history that counts is the one that continued.
-        found.sort_by_key(|timeline| timeline.end().time);
-        if to == Target::Latest {
-            found.sort_by_key(|timeline| (timeline.end().revision, timeline.end().index));
+        let mut found: Vec<&Timeline> =
+            all.iter().filter(|timeline| timeline.span().is_some_and(holds)).collect();
+        found.sort_by_cached_key(|timeline| timeline.end().time);
+        if to != Target::Latest {
+            check_one_history(repository, &found, to)?;
+        } else if Bug::FallBackOnCorruption.is_planted() {
+            furthest(repository, all)?;
+            found.retain(|timeline| Self::within(repository, timeline, to).is_ok());
+            found.sort_by_key(|timeline| timeline.end().index);
+        } else if !Bug::LatestByTime.is_planted() {
+            found = Vec::from_iter(furthest(repository, all)?);
         }
         let (mut plans, mut failure) = (Vec::new(), Error::Target(format!("no backup holds {to}")));
         for timeline in found {
             match Self::within(repository, timeline, to) {
                 Ok(plan) => plans.push(plan),
-                Err(error) => failure = error,
+                // A member that was down at that time has the entries, but not their times.
+                Err(error @ Error::Target(_)) => failure = error,
+                Err(error) => return Err(error),
             }
         }
         if let Target::Time(_) = to {
-            // A member that was down at that time has the entries, but not their times.
             plans.sort_by_key(|plan| plan.complete);
         }
         plans.pop().ok_or(failure)
@@ -90,13 +92,18 @@ impl<'a> Plan<'a> {
     fn within(repository: &Repository, timeline: &'a Timeline, to: Target) -> Result<Self, Error> {
         let (goal, complete) = match to {
             Target::Latest => {
-                let last = timeline.batches.last();
+                let end = timeline.end();
+                if let Some(lost) = timeline.verified.keys().find(|it| it.index > end.index) {
+                    let problem = "is missing, and so is the log before it";
+                    return Err(Error::damaged(timeline.id.manifest(*lost), problem));
+                }
+                let last = timeline.last_batch();
                 // Anybody who can write to the store can make up a name, but not what is in it.
-                if let Some(name) = last.map(|batch| timeline.id.batch(*batch)) {
+                if let Some(name) = last.map(|batch| timeline.id.batch(batch)) {
                     Batch::decode(&name, repository.read(&name)?)?;
                 }
                 let complete = last.map(|batch| batch.end.time);
-                (Goal::Entry(timeline.end().index), complete)
+                (Goal::Entry(end.index), complete)
             }
             Target::Revision(revision) => (Goal::Revision(revision), None),
             Target::Entry(index) => (Goal::Entry(index), None),
@@ -119,69 +126,75 @@ impl Goal {
     }
 }
 
-/// The timelines that were written until the end, and can be restored.
-fn newest(all: &[Timeline]) -> Result<Vec<&Timeline>, Error> {
-    let Some(last) = all.iter().max_by_key(|it| it.end().time) else { return Ok(Vec::new()) };
-    let (id, end) = (last.id, last.end());
-    if all.len() > 1 && end.time.since(Timestamp::now()) > CLOCK_SKEW_MAX {
-        return Err(Error::Target(format!(
-            "timeline {id} ends in the future, at {end}, so a clock is or was wrong; choose a \
-             timeline with --timeline"
-        )));
-    }
-    let of_cluster = all.iter().filter(|it| it.id.cluster == id.cluster);
-    let founded = of_cluster.map(|it| it.id.began).fold(id.began, Timestamp::min);
-    let is_current = |timeline: &&Timeline| {
-        let time = timeline.end().time;
-        // Another cluster that ran at the same time is never passed over, however long ago it
-        // stopped: it is probably the one that needs a restore.
-        if timeline.id.cluster != id.cluster {
-            return time >= founded;
+/// The timeline that reaches furthest, unless another one has writes that it is known to lack.
+fn furthest<'a>(
+    repository: &Repository,
+    all: &'a [Timeline],
+) -> Result<Option<&'a Timeline>, Error> {
+    // A restore moves the revision past all others, so this is the newest of successive clusters.
+    let cluster = all.iter().max_by_key(|it| it.end().revision).map(|it| it.id.cluster);
+    let members = || all.iter().filter(|it| Some(it.id.cluster) == cluster);
+    let best = members().max_by_key(|it| (it.end().index, it.span().is_some(), it.end().time));
+    let Some(best) = best else { return Ok(None) };
+    let (id, end) = (best.id, best.end());
+    let founded = members().map(|it| it.id.began).fold(id.began, Timestamp::min);
+    for other in all.iter().filter(|it| it.id != id) {
+        let is_superseded = match compare(repository, best, other, u64::MAX)? {
+            Relation::Same => true,
+            // An outage leaves such a timeline. The restore reports it.
+            Relation::Unknown => other.end().revision <= end.revision,
+            // A cluster that ran at the same time may be the one that needs the restore.
+            Relation::Different => other.id.cluster != id.cluster && other.end().time < founded,
+        };
+        if !is_superseded {
+            return Err(ambiguous(best, other, Target::Latest));
         }
-        timeline.id == id || (time >= id.began && end.time.since(time) <= CLOCK_SKEW_MAX)
-    };
-    let found: Vec<&Timeline> =
-        all.iter().filter(is_current).filter(|it| it.span().is_some()).collect();
-    let Some(furthest) =
-        found.iter().filter(|it| it.id.cluster == id.cluster).map(|it| it.end().index).max()
-    else {
+    }
+    if best.span().is_none() {
         return Err(Error::Target(format!(
             "the newest timeline, {id}, reaches {end} but has no snapshot; choose an older one \
              with --timeline"
         )));
-    };
-    // Its member may have shipped its last entries late. But they may as well be those that
-    // --force-new-cluster gave up, which only the operator knows.
-    let has_more = |it: &&Timeline| {
-        it.id.cluster == id.cluster && it.end().time >= id.began && it.end().index > furthest
-    };
-    for other in all.iter().filter(has_more) {
-        log::warn!("a timeline that ends earlier has more entries; --timeline restores it",
-            "timeline" => other.id.to_string(), "end" => other.end().to_string());
     }
-    Ok(found)
+    Ok(Some(best))
 }
 
-fn check_one_history(timelines: &[&Timeline], target: Target) -> Result<(), Error> {
+fn check_one_history(
+    repository: &Repository,
+    timelines: &[&Timeline],
+    target: Target,
+) -> Result<(), Error> {
     for (position, later) in timelines.iter().enumerate() {
         for earlier in &timelines[..position] {
-            // A cluster that is wiped, or restored from a snapshot file, keeps its ID.
-            let end = earlier.end();
-            let went_back = later.id.began > end.time
-                && later
-                    .snapshots
-                    .iter()
-                    .any(|it| it.index < end.index || it.revision < end.revision);
-            if went_back || earlier.id.cluster != later.id.cluster {
-                return Err(Error::Target(format!(
-                    "timelines {} and {} have different histories, and both hold {target}; choose \
-                     one with --timeline",
-                    earlier.id, later.id
-                )));
+            // Histories that part after the target agree on it.
+            let up_to = index_bound(earlier, target).max(index_bound(later, target));
+            if compare(repository, earlier, later, up_to)? == Relation::Different {
+                return Err(ambiguous(earlier, later, target));
             }
         }
     }
     Ok(())
+}
+
+/// An entry that is not before the target.
+fn index_bound(timeline: &Timeline, target: Target) -> u64 {
+    let mut ends = timeline.batches.iter().map(|batch| batch.end);
+    let end = match target {
+        Target::Entry(index) => return index,
+        Target::Latest => None,
+        Target::Revision(revision) => ends.find(|end| end.revision >= revision),
+        Target::Time(time) => ends.find(|end| end.time >= time),
+    };
+    end.map_or(u64::MAX, |end| end.index)
+}
+
+fn ambiguous(left: &Timeline, right: &Timeline, target: Target) -> Error {
+    let [left, right] =
+        [left, right].map(|it| format!("{} (up to revision {})", it.id, it.end().revision));
+    Error::Target(format!(
+        "timelines {left} and {right} have different histories, and both hold {target}; choose one \
+         with --timeline"
+    ))
 }
 
 /// The newest point that has no write from after `time`.

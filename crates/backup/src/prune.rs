@@ -1,84 +1,145 @@
-//! Deletes what is older than the retention time.
+//! Deletes what is older than the retention time. Every deletion needs positive evidence:
+//!
+//! | claim | evidence |
+//! |---|---|
+//! | a snapshot is old | the batches shipped after it add up to the retention time |
+//! | what precedes it is not needed | the snapshot was just read, and is intact |
+//! | another timeline is superseded | in two listings it ends before that snapshot, with our entries |
+//! | parts belong to no snapshot | a read of their manifest finds none |
 //!
 //! Invariants:
-//! - Every point since the cutoff stays restorable, and so do the newest [`SNAPSHOTS_MIN`]
-//!   snapshots, whatever the clock says.
+//! - The newest [`SNAPSHOTS_MIN`] snapshots stay.
 //! - A manifest goes before its parts and its log, so an interrupted run leaves no broken snapshot.
-//! - Timelines of other clusters are never touched.
+//! - Timelines of other histories are never touched.
 
-use crate::clock::Timestamp;
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use quoin_log as log;
+
 use crate::error::Error;
-use crate::names::{PARTS, Point, TimelineId};
+use crate::lineage::{Relation, compare_with_history, find_fork};
+use crate::names::{BatchId, PARTS, Point, TimelineId};
+use crate::planted::Bug;
 use crate::repository::Repository;
+use crate::snapshot::SnapshotFile;
 use crate::timeline::Timeline;
 
 const SNAPSHOTS_MIN: usize = 2;
 
-/// Prunes a member's own timeline, and those of its cluster that ended before the cutoff. Returns
-/// how many objects were deleted.
-pub(crate) fn prune(
-    repository: &Repository,
-    own: TimelineId,
-    cutoff: Timestamp,
-) -> Result<usize, Error> {
-    let timeline = Timeline::list(repository, own)?;
-    let mut old_enough = timeline.snapshots.iter().rev().skip(SNAPSHOTS_MIN - 1);
-    let mut deleted = match old_enough.find(|snapshot| snapshot.time <= cutoff) {
-        Some(base) => delete_before(repository, &timeline, Some(*base))?,
-        None => 0,
-    };
-    // Time without a quorum ages nothing: other timelines may have what this member never got.
-    let cutoff = cutoff.min(timeline.end().time);
-    let mut ids = repository.timelines()?;
-    ids.retain(|id| id.cluster == own.cluster && id.began < cutoff);
-    // The retention time of a timeline counts from when a successor began. Otherwise a cluster
-    // that starts empty after a long stop would delete the only backup of its data at once.
-    let Some(successor) = newest_with_snapshot(repository, &ids, own.member)? else {
-        return Ok(deleted);
-    };
-    for id in ids.iter().filter(|id| **id != own && **id != successor) {
-        // Those of live members are told by their snapshots, without listing their logs.
-        if Timeline::list_snapshots(repository, *id)?.end().time >= cutoff {
-            continue;
-        }
-        let ended = Timeline::list(repository, *id)?;
-        let end = ended.end();
-        // Of a timeline that ran beside this one, it counts from when this one had come as far.
-        let overtakes =
-            |it: &Point| end.time < it.time && it.time <= cutoff && end.index <= it.index;
-        let is_overtaken = successor == own && timeline.snapshots.iter().any(overtakes);
-        let is_superseded = end.time < successor.began || is_overtaken;
-        if end.time < cutoff && is_superseded {
-            deleted += delete_before(repository, &ended, None)?;
-            repository.remove_folders(*id);
-        }
-    }
-    Ok(deleted)
+/// How much history is kept.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Retention {
+    pub(crate) time: Duration,
+    /// The most that one batch counts for. A running member ships batches more often, so a longer
+    /// one spans an outage or a jump of the clock.
+    pub(crate) batch_time_max: Duration,
 }
 
-/// The newest timeline of a member from which anything can be restored.
-fn newest_with_snapshot(
+/// Prunes a member's own timeline, which must have no fork, and deletes the timelines that it
+/// supersedes. Returns how many objects were deleted.
+pub(crate) fn prune(
     repository: &Repository,
-    ids: &[TimelineId],
-    member: u64,
-) -> Result<Option<TimelineId>, Error> {
-    for id in ids.iter().rev().filter(|id| id.member == member) {
-        if !Timeline::list_snapshots(repository, *id)?.snapshots.is_empty() {
-            return Ok(Some(*id));
+    timeline: &Timeline,
+    retention: Retention,
+) -> Result<usize, Error> {
+    let Some(base) = base_snapshot(repository, timeline, retention)? else { return Ok(0) };
+    let mut deleted = 0;
+    // These go first and oldest first, because the proof for each is in what is deleted after it.
+    for ended in superseded(repository, timeline, base)?.iter().rev() {
+        deleted += delete_before(repository, ended, None)?;
+        repository.remove_folders(ended.id);
+    }
+    Ok(deleted + delete_before(repository, timeline, Some(base))?)
+}
+
+/// The newest intact snapshot that is at least as old as the retention time.
+fn base_snapshot(
+    repository: &Repository,
+    timeline: &Timeline,
+    retention: Retention,
+) -> Result<Option<Point>, Error> {
+    let Some(cutoff) = cutoff(timeline, retention) else { return Ok(None) };
+    let candidates = timeline.snapshots.iter().rev().skip(SNAPSHOTS_MIN - 1);
+    for &snapshot in candidates.filter(|it| it.time <= cutoff.time && it.index <= cutoff.index) {
+        match SnapshotFile::check(repository, timeline.id, snapshot) {
+            Err(Error::Damaged { .. }) if Bug::TrustBaseSnapshot.is_planted() => {}
+            Err(Error::Damaged { .. } | Error::Settings(_)) => continue,
+            checked => checked?,
         }
+        return Ok(Some(snapshot));
     }
     Ok(None)
 }
 
-/// Deletes the parts that belong to none of these snapshots.
-pub(crate) fn delete_parts_except(
+/// The newest point after which the member has shipped its log for the whole retention time.
+fn cutoff(timeline: &Timeline, retention: Retention) -> Option<Point> {
+    let Retention { time, batch_time_max } = retention;
+    let batch_time_max = if Bug::PruneByClock.is_planted() { time } else { batch_time_max };
+    let (mut age, mut counted_from) = (Duration::ZERO, timeline.batches.last()?.end.time);
+    for BatchId { start, end } in timeline.batches.iter().rev() {
+        // Batches can overlap, and no time counts twice.
+        age += end.time.min(counted_from).since(start.time).min(batch_time_max);
+        counted_from = counted_from.min(start.time);
+        if age >= time {
+            return Some(*start);
+        }
+    }
+    None
+}
+
+/// The timelines that have the history of `own` and end before `base`, newest first.
+fn superseded(
+    repository: &Repository,
+    own: &Timeline,
+    base: Point,
+) -> Result<Vec<Timeline>, Error> {
+    let mut ended = Vec::new();
+    for id in repository.timelines()? {
+        // The snapshots identify the timelines of live members, without listing their logs.
+        if id == own.id
+            || id.cluster != own.id.cluster
+            || Timeline::list_snapshots(repository, id)?.end().index >= base.index
+        {
+            continue;
+        }
+        let timeline = Timeline::list_twice(repository, id)?;
+        if timeline.end().index < base.index {
+            ended.push(timeline);
+        }
+    }
+    ended.sort_by_cached_key(|timeline| Reverse(timeline.end().index));
+    let mut superseded: Vec<Timeline> = Vec::new();
+    for timeline in ended {
+        let history: Vec<&Timeline> = [own].into_iter().chain(&superseded).collect();
+        let relation = compare_with_history(repository, &history, &timeline, u64::MAX)?;
+        if (relation == Relation::Same && find_fork(repository, &timeline)?.is_none())
+            || Bug::PruneWithoutLineage.is_planted()
+        {
+            superseded.push(timeline);
+        } else {
+            log::info!("backup keeps an ended timeline of another or unknown history",
+                "timeline" => timeline.id.to_string(), "end" => timeline.end().to_string());
+        }
+    }
+    Ok(superseded)
+}
+
+/// Deletes the parts that have no manifest. The `listed` snapshots are known to have one.
+pub(crate) fn delete_orphaned_parts(
     repository: &Repository,
     id: TimelineId,
-    snapshots: &[Point],
+    listed: &[Point],
 ) -> Result<usize, Error> {
     let mut parts = repository.list(id, PARTS, Point::parse_with_number)?;
-    parts.retain(|(snapshot, _)| !snapshots.contains(snapshot));
-    repository.delete(parts.into_iter().map(|(snapshot, number)| id.part(snapshot, number)))
+    parts.retain(|(snapshot, _)| !listed.contains(snapshot));
+    let mut deleted = 0;
+    for parts in parts.chunk_by(|left, right| left.0 == right.0) {
+        if Bug::TrustListing.is_planted() || !repository.exists(&id.manifest(parts[0].0))? {
+            deleted += repository.delete(parts.iter().map(|(it, number)| id.part(*it, *number)))?;
+        }
+    }
+    Ok(deleted)
 }
 
 /// Deletes everything before a snapshot, or everything.
@@ -92,12 +153,14 @@ fn delete_before(
     let (old, kept): (Vec<Point>, Vec<Point>) =
         timeline.snapshots.iter().copied().partition(is_old);
     let verified = timeline.verified.iter().filter(|(snapshot, _)| is_old(snapshot));
-    // Only the last batch says how new the snapshots after it are (`Timeline::end`).
-    let last = base.and(timeline.batches.last());
-    let batches = timeline.batches.iter().filter(|it| is_old(&it.end) && Some(*it) != last);
+    // Only the last batch says how new the snapshots after it are (`Timeline::end`). The batch with
+    // the snapshot's own entry is the proof for timelines that end with that entry.
+    let spared = base.map(|base| [timeline.last_batch(), timeline.batch_with(base.index)]);
+    let is_spared = |it: BatchId| spared.is_some_and(|spared| spared.contains(&Some(it)));
+    let batches = timeline.batches.iter().filter(|it| is_old(&it.end) && !is_spared(**it));
     let mut deleted = repository.delete(verified.map(|(point, at)| id.verified(*point, *at)))?;
     deleted += repository.delete(old.iter().map(|snapshot| id.manifest(*snapshot)))?;
-    deleted += delete_parts_except(repository, id, &kept)?;
+    deleted += delete_orphaned_parts(repository, id, &kept)?;
     deleted += repository.delete(batches.map(|batch| id.batch(*batch)))?;
     Ok(deleted)
 }

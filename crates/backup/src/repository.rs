@@ -141,6 +141,15 @@ impl Repository {
         Ok(())
     }
 
+    /// Asks for the object itself, which is stronger evidence than a listing.
+    pub(crate) fn exists(&self, name: &str) -> Result<bool, Error> {
+        match self.block_on(self.store.get(&name.into())) {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     pub(crate) fn read(&self, name: &str) -> Result<Bytes, Error> {
         let object = self.block_on(self.download(name, OBJECT_BYTES_MAX as u64))?;
         self.keys.open(name, &object)

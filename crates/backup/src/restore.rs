@@ -12,9 +12,11 @@ use quoin_vfs::{FileSystem, OsFs};
 
 use crate::batch::Batch;
 use crate::error::Error;
+use crate::lineage::find_fork;
 use crate::marks::Mark;
 use crate::names::Point;
 use crate::plan::{Goal, Plan};
+use crate::planted::Bug;
 use crate::repository::Repository;
 use crate::scratch::{Scratch, failed};
 use crate::snapshot::SnapshotFile;
@@ -34,6 +36,22 @@ pub fn restore(
     scratch: &Scratch,
 ) -> Result<Store, Error> {
     let Plan { timeline, goal, .. } = *plan;
+    let fork = find_fork(repository, timeline)?;
+    let restored = reach(repository, timeline, scratch, goal);
+    match fork {
+        Some(fork) if !restored.as_ref().is_ok_and(|store| store.applied().0 < fork.index) => {
+            Err(fork.error(timeline))
+        }
+        Some(_) | None => restored,
+    }
+}
+
+fn reach(
+    repository: &Repository,
+    timeline: &Timeline,
+    scratch: &Scratch,
+    goal: Goal,
+) -> Result<Store, Error> {
     let from = |snapshots: &[Point]| from_any(repository, timeline, scratch, goal, snapshots);
     let mut usable = timeline.snapshots.clone();
     usable.retain(|it| goal.compare(*it).is_le());
@@ -42,20 +60,23 @@ pub fn restore(
         return from(&usable);
     }
     // Changes of users, leases and keys of the v2 API make no revision. A snapshot that has the
-    // revision may have hours of them, so it is the last resort, and then the oldest one.
+    // revision may have hours of them, so it is used only if the backup starts with it.
     let (mut reached, before): (Vec<Point>, Vec<Point>) =
         usable.into_iter().partition(|it| goal.compare(*it).is_eq());
     reached.reverse();
-    match from(&before) {
-        Err(error @ Error::Damaged { .. }) if !reached.is_empty() => {
-            if !before.is_empty() {
-                log::warn!("trying a later snapshot of the same revision",
-                    "error" => format!("{error}"));
-            }
-            from(&reached)
-        }
-        restored => restored,
+    let Some(&first) = reached.first() else { return from(&before) };
+    if before.is_empty() {
+        reached.retain(|it| it.index == first.index);
+        return from(&reached);
     }
+    from(&before).map_err(|error| match error {
+        Error::Damaged { .. } => Error::Target(format!(
+            "{error}; `--at entry:{}` restores the same revision, with later changes of users, \
+             leases and v2 keys",
+            first.index
+        )),
+        error => error,
+    })
 }
 
 /// Replays from the first of some snapshots that is not damaged.
@@ -89,6 +110,8 @@ pub(crate) struct Replay<'a> {
     timeline: &'a Timeline,
     scratch: &'a Scratch,
     store: Store,
+    /// The checksum of the member's log up to the last applied entry, if it is known.
+    log_checksum: Option<u32>,
     /// Whether the snapshot had the store of the v2 API.
     has_v2: bool,
     /// Whether the state has segments in the scratch directory.
@@ -109,7 +132,8 @@ impl<'a> Replay<'a> {
         // Nobody reads from this store, so a cache would only take memory from a member.
         store.set_memory_budget(0);
         let has_v2 = !file.manifest.v2_store.is_empty();
-        Ok(Self { repository, timeline, scratch, store, has_v2, is_flushed: false })
+        let log_checksum = file.manifest.log_checksum;
+        Ok(Self { repository, timeline, scratch, store, log_checksum, has_v2, is_flushed: false })
     }
 
     pub(crate) fn run_to(&mut self, goal: Goal) -> Result<(), Error> {
@@ -121,7 +145,7 @@ impl<'a> Replay<'a> {
             return Err(timeline.missing(timeline.unlogged_end()));
         };
         let chain = timeline.chain(self.point(), *last)?;
-        let with_entries = chain.iter().filter(|batch| batch.start.index < batch.end.index);
+        let with_entries = chain.iter().filter(|batch| batch.has_entries());
         let names = with_entries.map(|batch| timeline.id.batch(*batch));
         for (name, payload) in names.clone().zip(self.repository.read_all(names)) {
             self.apply_batch(&name, &Batch::decode(&name, payload?)?, goal)?;
@@ -138,13 +162,19 @@ impl<'a> Replay<'a> {
     fn apply_batch(&mut self, name: &str, batch: &Batch, goal: Goal) -> Result<(), Error> {
         let mut marks = batch.marks.0.iter().peekable();
         let applied = self.store.applied().0;
-        for entry in batch.entries(name) {
+        for (position, entry) in batch.entries(name).enumerate() {
             let entry = entry?;
             let index = entry.index.0;
             // The snapshot can lie in the middle of the first batch.
             if index <= applied {
                 continue;
             }
+            let link = self.log_checksum.zip(batch.checksum_after(position));
+            if link.is_some_and(|(ours, theirs)| ours != theirs) && !Bug::JoinByIndex.is_planted() {
+                let problem = format!("has another history than the state before entry {index}");
+                return Err(Error::damaged(name, problem));
+            }
+            self.log_checksum = batch.checksum_after(position + 1);
             let failed = |fatal| Error::damaged(name, format!("cannot be applied: {fatal}"));
             self.apply(&entry).map_err(failed)?;
             while let Some(mark) = marks.next_if(|mark| mark.index <= index) {

@@ -3,7 +3,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 8 | `QUOINBAK` |
-//! | 1 | version of the format: 1 |
+//! | 1 | version of the format: 2, or 1 with the same envelope |
 //! | 1 | 0: not encrypted; 1: encrypted |
 //! | 8 + 32 | only if encrypted: ID of the key, random salt |
 //! | 4 + n | length of the payload (little-endian), and the payload as an LZ4 block |
@@ -28,7 +28,7 @@ use crate::error::Error;
 pub(crate) const OBJECT_BYTES_MAX: usize = 528 << 20;
 
 const MAGIC: &[u8] = b"QUOINBAK";
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const PLAIN: u8 = 0;
 const ENCRYPTED: u8 = 1;
 const KEY_BYTES: usize = 32;
@@ -84,10 +84,10 @@ impl Keys {
         let damaged = || Error::damaged(name, "is cut off or damaged");
         match object.strip_prefix(MAGIC).ok_or_else(damaged)? {
             // Otherwise anyone who can write to the store could forge an encrypted backup.
-            [VERSION, PLAIN, ..] if !self.0.is_empty() => {
+            [1..=VERSION, PLAIN, ..] if !self.0.is_empty() => {
                 refused("is not encrypted; if that is expected, give no key file")
             }
-            [VERSION, PLAIN, rest @ ..] => {
+            [1..=VERSION, PLAIN, rest @ ..] => {
                 let split = rest.split_last_chunk::<{ digest::SHA256_OUTPUT_LEN }>();
                 let (body, sum) = split.ok_or_else(damaged)?;
                 if hash(head_before(rest), name, body).as_ref() != sum {
@@ -95,7 +95,7 @@ impl Keys {
                 }
                 decompress(body).ok_or_else(damaged)
             }
-            [VERSION, ENCRYPTED, rest @ ..] => {
+            [1..=VERSION, ENCRYPTED, rest @ ..] => {
                 let (id, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
                 let (salt, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
                 let Some(key) = self.0.iter().find(|key| key.id() == *id) else {

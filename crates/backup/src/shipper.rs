@@ -18,7 +18,9 @@ use std::thread;
 use std::time::Duration;
 
 use quoin_log as log;
+use quoin_vfs::OsFs;
 
+use crate::clock::SystemClock;
 use crate::error::Error;
 use crate::metrics::Metrics;
 use crate::repository::Repository;
@@ -29,6 +31,8 @@ use shared::Shared;
 
 /// How long a stop waits for the last entries to be shipped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a snapshot waits for the log before it to be shipped.
+const LOG_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The longest pauses between two attempts of each thread.
 const MARK_BACKOFF_MAX: Duration = Duration::from_secs(1);
 const LOG_BACKOFF_MAX: Duration = Duration::from_secs(5);
@@ -51,8 +55,9 @@ impl Shipper {
         source: Box<dyn Source>,
         settings: Settings,
     ) -> Result<Self, Error> {
-        let shared = Arc::new(Shared::new(repository, source, settings));
-        let spawn = |name: &str, body: fn(&Shared)| {
+        let (clock, fs) = (Box::new(SystemClock), Arc::new(OsFs));
+        let shared = Arc::new(Shared::new(repository, source, settings, clock, fs));
+        let spawn = |name: &str, body: fn(&Arc<Shared>)| {
             let shared = Arc::clone(&shared);
             let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || body(&shared));
             spawned.map(drop).map_err(Error::local)
@@ -61,7 +66,7 @@ impl Shipper {
             shared.repeat("observe the member", MARK_BACKOFF_MAX, || shared.mark());
         })?;
         spawn("backup-log", |shared| {
-            let mut shipping = LogShipping::new(shared);
+            let mut shipping = LogShipping::new(Arc::clone(shared));
             shared.repeat("ship the log", LOG_BACKOFF_MAX, || shipping.step());
             // If the server is gone already, the marks so far are shipped.
             shared.mark().ok();
@@ -70,9 +75,11 @@ impl Shipper {
         })?;
         spawn("backup-snapshot", |shared| {
             rustix::process::setpriority_process(None, SNAPSHOT_NICE).ok();
-            let mut snapshots = snapshots::Snapshots::new(shared);
+            let mut snapshots = snapshots::Snapshots::new(Arc::clone(shared));
             let task = "take, verify or prune snapshots";
-            shared.repeat(task, SNAPSHOT_BACKOFF_MAX, || snapshots.step());
+            shared.repeat(task, SNAPSHOT_BACKOFF_MAX, || {
+                snapshots.step(&mut |is_done| drop(shared.wait(LOG_TIMEOUT, is_done)))
+            });
         })?;
         Ok(Self { shared })
     }

@@ -49,6 +49,9 @@ pub(crate) struct Manifest {
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) v2_store: Bytes,
     // Tag 5 is reserved: older manifests have a learner limit there.
+    /// The checksum of the member's log up to the snapshot's entry, if the log still had it.
+    #[prost(fixed32, optional, tag = "6")]
+    pub(crate) log_checksum: Option<u32>,
 }
 
 impl SnapshotFile {
@@ -66,6 +69,7 @@ impl SnapshotFile {
             term,
             digest: digest(view)?,
             v2_store: view.v2().to_json().into(),
+            log_checksum: None,
         };
         let path = scratch.write(EXPORTED, export.map(|chunk| chunk.map_err(Error::local)))?;
         Ok(Self { path, point, manifest })
@@ -105,6 +109,12 @@ impl SnapshotFile {
             bytes += repository.put(&id.part(self.point, number), &part)?;
         }
         Ok(bytes + repository.put(&id.manifest(self.point), &self.manifest.encode_to_vec())?)
+    }
+
+    /// Reads all objects of a snapshot, which verifies their hashes.
+    pub(crate) fn check(repository: &Repository, id: TimelineId, at: Point) -> Result<(), Error> {
+        let names = (0..Manifest::read(repository, id, at)?.parts()).map(|it| id.part(at, it));
+        repository.read_all(names).try_for_each(|part| part.map(drop))
     }
 
     pub(crate) fn download(

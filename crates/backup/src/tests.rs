@@ -1,9 +1,11 @@
-//! Timelines in a directory, written by hand, and what becomes of them. `format` has the property
-//! tests of the bytes. Running backups are tested from outside, in `tests/tests/point_in_time.rs`.
+//! Timelines in a directory, written by hand with batches of version 1, and what becomes of them.
+//! `format` has the property tests of the bytes. Running backups are tested in `shipper::tests`,
+//! and from outside in `tests/tests/point_in_time.rs`.
 
 mod format;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -18,7 +20,7 @@ use super::*;
 use crate::batch::Batch;
 use crate::marks::Mark;
 use crate::names::BatchId;
-use crate::prune::prune;
+use crate::prune::{Retention, prune};
 use crate::snapshot::digest;
 
 struct Bucket {
@@ -30,6 +32,8 @@ struct Bucket {
 struct Member<'a> {
     bucket: &'a Bucket,
     id: TimelineId,
+    /// Members with the same number write the same values.
+    history: u8,
     store: Store,
     at: Point,
     /// Of the state after each entry, from entry 0 on.
@@ -51,7 +55,7 @@ impl Bucket {
         let (id, store) = (TimelineId { began, cluster, member }, Store::new());
         let digests = vec![digest(&store.view()).unwrap()];
         let at = Point { time: began, index: 0, revision: 1 };
-        Member { bucket: self, id, store, at, digests }
+        Member { bucket: self, id, history: 0, store, at, digests }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -79,6 +83,12 @@ impl Bucket {
         assert!(error.contains(text), "{error}");
     }
 
+    fn prune(&self, id: TimelineId, retention_s: u64) -> usize {
+        let (time, batch_time_max) = (Duration::from_secs(retention_s), Duration::from_secs(5));
+        let timeline = Timeline::list(&self.repository, id).unwrap();
+        prune(&self.repository, &timeline, Retention { time, batch_time_max }).unwrap()
+    }
+
     fn problems(&self) -> String {
         let problems = verify(&self.repository, &self.timelines()[0], &self.path("scratch"));
         problems.iter().map(|problem| format!("{problem}\n")).collect()
@@ -86,6 +96,10 @@ impl Bucket {
 }
 
 impl Member<'_> {
+    fn diverging(self, history: u8) -> Self {
+        Self { history, ..self }
+    }
+
     fn put(&mut self, value: u8) -> Entry {
         let index = self.at.index + 1;
         let (key, value) = (format!("k{}", index % 20).into(), vec![value; 1000].into());
@@ -102,7 +116,7 @@ impl Member<'_> {
     fn ship_changed(&mut self, change: impl Fn(&mut Entry)) -> String {
         let (start, mut batch) = (self.at, Batch::default());
         for value in 0..5 {
-            let mut entry = self.put(value);
+            let mut entry = self.put(value + self.history);
             change(&mut entry);
             batch.push(&TailedEntry { entry, checksum: 0 });
             let Point { time, index, revision } = self.at;
@@ -207,23 +221,69 @@ fn a_time_at_which_a_member_was_down_needs_another_member() {
 
 #[test]
 fn histories_are_not_mixed_up() {
+    // A wiped cluster repeats the IDs, indexes and terms, whether it gets less far or further.
+    for (began, snapshots) in [(40, 1), (40, 3), (1, 2)] {
+        let bucket = Bucket::new();
+        bucket.member(1, 1, second(0)).run(2);
+        bucket.member(1, 1, second(began)).diverging(9).run(snapshots);
+        bucket.assert_refused(Target::Revision(5), "different histories");
+        bucket.assert_refused(Target::Latest, "different histories");
+    }
+}
+
+#[test]
+fn a_cluster_that_started_empty_is_not_the_latest() {
+    for cluster in [1, 2] {
+        let bucket = Bucket::new();
+        bucket.member(1, 1, second(0)).run(2);
+        bucket.member(cluster, 1, second(500)).snapshot();
+        bucket.assert_refused(Target::Latest, "(up to revision 31) and ");
+    }
+}
+
+#[test]
+fn a_corrupt_newest_object_is_named_although_another_timeline_is_intact() {
     let bucket = Bucket::new();
-    bucket.member(1, 1, second(0)).run(2);
-    let wiped = bucket.member(1, 1, second(40)).run(1);
-    bucket.assert_refused(Target::Revision(5), "different histories");
-    assert_eq!(bucket.restore(Target::Latest).unwrap(), wiped.digests[15]);
-    bucket.member(2, 1, second(41)).run(1);
-    bucket.assert_refused(Target::Latest, "different histories");
-    bucket.member(1, 1, second(500)).ship();
-    bucket.assert_refused(Target::Latest, "has no snapshot");
+    bucket.member(1, 1, second(0)).run(1);
+    let name = bucket.member(1, 2, second(0)).run(1).ship();
+    std::fs::write(bucket.path(&name), "QUOINBAK").unwrap();
+    bucket.assert_refused(Target::Latest, &name);
+}
+
+#[test]
+fn a_restore_reports_what_it_leaves_out() {
+    let bucket = Bucket::new();
+    bucket.member(1, 1, second(0)).run(1);
+    let (chosen, longer) = (bucket.member(1, 2, second(1)).run(1), bucket.member(1, 3, second(2)));
+    let (longer, other) = (longer.run(2).id, bucket.member(1, 4, second(3)).diverging(9).run(1).id);
+    let all = bucket.timelines();
+    let report = omissions(&bucket.repository, &all, &all[1], chosen.at);
+    let expected = [
+        format!("Not restored: revisions 17 to 31 of timeline {longer}"),
+        format!(
+            "Not restored: timeline {other}, which has another history or cluster ID (revisions 1 \
+             to 16)"
+        ),
+    ];
+    assert_eq!(Vec::from_iter(report.iter().map(ToString::to_string)), expected);
+}
+
+#[test]
+fn a_jump_of_the_clock_prunes_nothing() {
+    let bucket = Bucket::new();
+    let mut member = bucket.member(1, 1, second(0)).run(3);
+    member.at.time = second(30 * 86_400);
+    let name = member.id.batch(BatchId { start: bucket.timelines()[0].end(), end: member.at });
+    bucket.repository.put(&name, &Batch::default().encode()).unwrap();
+    assert_eq!(bucket.prune(member.run(2).id, 3600), 0);
 }
 
 #[test]
 fn pruning_keeps_everything_since_the_cutoff() {
     let bucket = Bucket::new();
     let member = bucket.member(1, 1, second(0)).run(4);
-    for (cutoff, oldest) in [(14, 0), (15, 15), (29, 15), (1000, 30)] {
-        prune(&bucket.repository, member.id, second(cutoff)).unwrap();
+    for (retention, oldest) in [(46, 0), (45, 15), (31, 15), (1, 30)] {
+        bucket.prune(member.id, retention);
         let timeline = &bucket.timelines()[0];
         assert_eq!(timeline.snapshots[0].index, oldest);
         assert_eq!(timeline.batches[0].start.index, oldest.saturating_sub(5));
@@ -234,15 +294,16 @@ fn pruning_keeps_everything_since_the_cutoff() {
 }
 
 #[test]
-fn an_ended_timeline_outlives_the_start_of_its_successor() {
+fn only_timelines_of_the_same_history_are_pruned() {
     let bucket = Bucket::new();
     let stranger = bucket.member(2, 1, second(0)).run(1).id;
-    bucket.member(1, 1, second(1)).run(1);
-    bucket.member(1, 2, second(2)).run(1);
-    let own = bucket.member(1, 1, second(1000)).run(1).id;
-    assert_eq!(prune(&bucket.repository, own, second(999)).unwrap(), 0);
-    prune(&bucket.repository, own, second(1001)).unwrap();
-    assert_eq!(bucket.repository.timelines().unwrap(), [stranger, own]);
+    let wiped = bucket.member(1, 1, second(1)).diverging(9).run(1).id;
+    let removed = bucket.member(1, 2, second(2)).run(1).id;
+    let own = bucket.member(1, 1, second(3)).run(4).id;
+    bucket.prune(own, 45);
+    assert_eq!(bucket.repository.timelines().unwrap(), [stranger, wiped, removed, own]);
+    bucket.prune(own, 30);
+    assert_eq!(bucket.repository.timelines().unwrap(), [stranger, wiped, own]);
 }
 
 /// After the others were lost, a member that had been down for days was started alone and took its
@@ -254,7 +315,7 @@ fn a_late_snapshot_of_an_old_state_supersedes_nothing() {
     let mut stale = bucket.member(1, 2, second(0)).run(1);
     stale.at.time = second(1000);
     stale.snapshot();
-    prune(&bucket.repository, stale.id, second(900)).unwrap();
+    bucket.prune(stale.id, 1);
     assert_eq!(bucket.restore(Target::Latest).unwrap(), newer.digests[30]);
 }
 
@@ -268,7 +329,7 @@ fn a_member_without_a_quorum_never_comes_to_pass_for_the_latest() {
     for time in [1000, 2000, 3000, 4000] {
         stale.at.time = second(time);
         stale.snapshot();
-        prune(&bucket.repository, stale.id, second(time - 100)).unwrap();
+        bucket.prune(stale.id, 1);
         assert_eq!(bucket.restore(Target::Latest).unwrap(), newer.digests[30], "at {time}");
     }
 }
@@ -276,16 +337,14 @@ fn a_member_without_a_quorum_never_comes_to_pass_for_the_latest() {
 /// A member that lagged was forced to go on alone after a long stop. Its first pruning deleted the
 /// only copy of the writes that it lacked.
 #[test]
-fn lost_members_keep_their_timelines_for_the_retention_time() {
+fn lost_members_keep_the_writes_that_the_survivor_lacked() {
     let bucket = Bucket::new();
     let lost = bucket.member(1, 1, second(0)).run(2).id;
     let mut forced = bucket.member(1, 2, second(0)).run(1);
     forced.at.time = second(1000);
-    let own = forced.run(3).id;
-    prune(&bucket.repository, own, second(900)).unwrap();
+    let own = forced.diverging(9).run(4).id;
+    assert!(bucket.prune(own, 1) > 0);
     assert_eq!(bucket.repository.timelines().unwrap(), [lost, own]);
-    prune(&bucket.repository, own, second(1020)).unwrap();
-    assert_eq!(bucket.repository.timelines().unwrap(), [own]);
 }
 
 /// A timeline that never got a snapshot counted as the successor of the only one that had any,
@@ -296,7 +355,7 @@ fn a_timeline_without_a_snapshot_supersedes_nothing() {
     bucket.member(1, 1, second(0)).run(1);
     bucket.member(1, 1, second(20)).ship();
     let own = bucket.member(1, 1, second(1000)).run(1).id;
-    assert_eq!(prune(&bucket.repository, own, second(999)).unwrap(), 0);
+    assert_eq!(bucket.prune(own, 1), 0);
 }
 
 /// Deleting a user makes no revision. Once a snapshot had been taken after it, a restore to the
@@ -314,9 +373,9 @@ fn a_revision_is_restored_without_the_entries_after_it() {
         restore(&bucket.repository, &plan, &Scratch::create(&scratch).unwrap()).unwrap().applied().0
     };
     assert_eq!(applied(), 15);
-    // Without the log, the snapshot is the best there is.
+    // Without the log, the operator must ask for the snapshot.
     std::fs::remove_file(bucket.path(&member.id.batch(bucket.timelines()[0].batches[1]))).unwrap();
-    assert_eq!(applied(), 16);
+    bucket.assert_refused(Target::Revision(16), "`--at entry:16` restores the same revision");
 }
 
 /// A copy that ran beside a cluster began another timeline after that had died, and was restored
@@ -336,7 +395,7 @@ fn a_cluster_is_not_passed_over_for_a_later_timeline_of_its_copy() {
 fn a_made_up_name_does_not_make_a_timeline_the_latest() {
     let bucket = Bucket::new();
     let old = bucket.member(1, 1, second(0)).run(1);
-    bucket.member(1, 2, second(0)).run(2);
+    bucket.member(1, 2, second(0)).run(1);
     let name = old.id.batch(BatchId { start: old.at, end: Point { time: second(900), ..old.at } });
     std::fs::write(bucket.path(&name), "").unwrap();
     bucket.assert_refused(Target::Latest, &name);

@@ -46,11 +46,31 @@ impl Timeline {
         timeline.batches = repository.list(id, LOG, BatchId::parse)?;
         if !timeline.gaps().is_empty() {
             // The listing of a directory can skip a file that is added while it is read.
-            let last = timeline.batches.last().copied();
-            timeline.batches = repository.list(id, LOG, BatchId::parse)?;
-            timeline.batches.retain(|batch| Some(*batch) <= last);
+            let end = timeline.end().index;
+            let mut batches = repository.list(id, LOG, BatchId::parse)?;
+            batches.retain(|batch| batch.start.index < end);
+            let (snapshots, verified) = Default::default();
+            return Ok(timeline.merged(Self { id, snapshots, verified, batches }));
         }
         Ok(timeline)
+    }
+
+    /// For decisions that one incomplete listing must not change.
+    pub(crate) fn list_twice(repository: &Repository, id: TimelineId) -> Result<Self, Error> {
+        Ok(Self::list(repository, id)?.merged(Self::list(repository, id)?))
+    }
+
+    /// The objects that are in either of two listings.
+    fn merged(mut self, other: Self) -> Self {
+        fn merge<T: Ord>(into: &mut Vec<T>, from: Vec<T>) {
+            into.extend(from);
+            into.sort_unstable();
+            into.dedup();
+        }
+        merge(&mut self.snapshots, other.snapshots);
+        merge(&mut self.batches, other.batches);
+        self.verified.extend(other.verified);
+        self
     }
 
     /// Lists everything but the log, which can have many objects.
@@ -66,13 +86,31 @@ impl Timeline {
         Some(Span { from: *self.snapshots.first()?, to: self.end() })
     }
 
+    /// The oldest point.
+    pub(crate) fn start(&self) -> Point {
+        let starts = self.batches.first().map(|batch| &batch.start).into_iter();
+        let start = starts.chain(self.snapshots.first()).min_by_key(|point| point.index);
+        start.copied().unwrap_or_default()
+    }
+
+    /// The batch that reaches furthest.
+    pub(crate) fn last_batch(&self) -> Option<BatchId> {
+        self.batches.iter().copied().max_by_key(|batch| (batch.end.index, batch.end.time))
+    }
+
+    /// A batch that has this entry.
+    pub(crate) fn batch_with(&self, index: u64) -> Option<BatchId> {
+        self.batches.iter().copied().rfind(|it| it.start.index < index && index <= it.end.index)
+    }
+
     /// The newest point.
     pub fn end(&self) -> Point {
-        let ends = self.batches.last().map(|batch| &batch.end).into_iter().chain(&self.snapshots);
+        let last = self.last_batch();
+        let ends = last.as_ref().map(|batch| &batch.end).into_iter().chain(&self.snapshots);
         let start = Point { time: self.id.began, ..Point::default() };
         let end = ends.copied().max_by_key(|point| (point.index, point.time)).unwrap_or(start);
         // A member without a quorum takes snapshots too. Only the log says how new they are.
-        let logged = self.batches.last().filter(|batch| batch.end.index == end.index);
+        let logged = last.filter(|batch| batch.end.index == end.index);
         Point { time: logged.map_or(end.time, |batch| batch.end.time), ..end }
     }
 
@@ -88,9 +126,9 @@ impl Timeline {
     /// From the end of the log to the end of the timeline. A snapshot is written after the log
     /// before it, so there are entries here only if batches were lost.
     pub(crate) fn unlogged_end(&self) -> Span {
-        let logged = self.batches.last().map(|batch| &batch.end).into_iter();
-        let from = logged.chain(self.snapshots.first()).max_by_key(|point| point.index);
-        Span { from: from.copied().unwrap_or_default(), to: self.end() }
+        let logged = self.last_batch().map(|batch| batch.end).into_iter();
+        let from = logged.chain(self.snapshots.first().copied()).max_by_key(|point| point.index);
+        Span { from: from.unwrap_or_default(), to: self.end() }
     }
 
     /// The batches that lead from a snapshot to the end of `last`, in order.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::batch::Batch;
 use crate::error::Error;
+use crate::lineage::find_fork;
 use crate::names::Point;
 use crate::plan::Goal;
 use crate::repository::Repository;
@@ -24,6 +25,8 @@ pub fn verify(repository: &Repository, timeline: &Timeline, scratch: &Path) -> V
         timeline.gaps().into_iter().map(|gap| timeline.missing(gap)).collect();
     let lost = verified.keys().filter(|snapshot| !snapshots.contains(snapshot));
     problems.extend(lost.map(|snapshot| Error::damaged(id.manifest(*snapshot), "is missing")));
+    let fork = find_fork(repository, timeline).transpose();
+    problems.extend(fork.map(|fork| fork.map_or_else(|error| error, |it| it.error(timeline))));
     // A restore skips batches without entries, and stops at the first damage.
     let names = batches.iter().map(|batch| id.batch(*batch));
     let read = names.clone().zip(repository.read_all(names));

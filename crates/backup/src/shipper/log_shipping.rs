@@ -5,39 +5,36 @@
 //! - A batch whose upload failed is sent again unchanged, because it may have arrived.
 //! - Nothing is remembered locally: after a restart, the store says where to continue.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quoin_log as log;
 use quoin_raft::{EntryId, Index, Term};
-use quoin_vfs::OsFs;
 use quoin_wal::{Metadata, Tailer};
 
-use super::shared::{Progress, Shared};
+use super::shared::{CLOCK_SKEW_MAX, IDLE_INTERVALS, Progress, Shared};
 use crate::batch::{Anchor, Batch};
-use crate::clock::Timestamp;
 use crate::error::Error;
 use crate::marks::{Mark, Marks};
-use crate::names::{BatchId, LOG, Point, TimelineId};
-use crate::plan::CLOCK_SKEW_MAX;
+use crate::names::{BatchId, Point, TimelineId};
 use crate::source::Observation;
+use crate::timeline::Timeline;
 
 /// A batch with so many bytes of entries is shipped at once.
 const BATCH_BYTES: usize = 4 << 20;
-/// Without entries, a batch is shipped after so many intervals, to record that there were none.
-const IDLE_INTERVALS: u32 = 6;
 /// A committed entry that is not in the member's log after this time is reported.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) struct LogShipping<'a> {
-    shared: &'a Shared,
-    writer: Option<Writer<'a>>,
+pub(super) struct LogShipping {
+    shared: Arc<Shared>,
+    writer: Option<Writer>,
     /// Whether the store may hold a timeline to continue.
     may_resume: bool,
 }
 
-impl<'a> LogShipping<'a> {
-    pub(super) fn new(shared: &'a Shared) -> Self {
+impl LogShipping {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self { shared, writer: None, may_resume: true }
     }
 
@@ -65,19 +62,19 @@ impl<'a> LogShipping<'a> {
     fn ship(&mut self) -> Result<(), Error> {
         let Some((observation, mark)) = self.shared.state().observed else { return Ok(()) };
         if self.may_resume {
-            self.writer = Writer::resume(self.shared, observation.identity)?;
+            self.writer = Writer::resume(&self.shared, observation.identity)?;
             self.may_resume = false;
         }
         if self.writer.is_none() && observation.is_current {
-            self.writer = Some(Writer::begin(self.shared, observation, mark)?);
+            self.writer = Some(Writer::begin(&self.shared, observation, mark)?);
         }
         self.writer.as_mut().map_or(Ok(()), Writer::step)
     }
 }
 
 /// Writes the log of one timeline.
-struct Writer<'a> {
-    shared: &'a Shared,
+struct Writer {
+    shared: Arc<Shared>,
     id: TimelineId,
     tailer: Tailer,
     /// The marks whose entries have not been read yet.
@@ -89,18 +86,26 @@ struct Writer<'a> {
     uploaded_at: Option<Instant>,
 }
 
-impl<'a> Writer<'a> {
+impl Writer {
     /// Continues the member's newest timeline, if it has one.
-    fn resume(shared: &'a Shared, identity: Metadata) -> Result<Option<Self>, Error> {
+    fn resume(shared: &Arc<Shared>, identity: Metadata) -> Result<Option<Self>, Error> {
         let repository = &shared.repository;
-        let newest = repository.timelines()?.into_iter().rfind(|id| id.is_of(identity));
-        let Some(id) = newest else { return Ok(None) };
-        let Some(last) = repository.list(id, LOG, BatchId::parse)?.pop() else { return Ok(None) };
+        let mut ids = repository.timelines()?;
+        ids.retain(|id| id.is_of(identity));
+        // A timeline that began while the clock was ahead only seems to be the newest.
+        let newest = ids.iter().rfind(|id| id.began.since(shared.clock.now()) <= CLOCK_SKEW_MAX);
+        let Some(&id) = newest.or(ids.last()) else { return Ok(None) };
+        let timeline = Timeline::list_twice(repository, id)?;
+        let Some(last) = timeline.last_batch() else { return Ok(None) };
         let open = || {
+            // Nothing would prove that the snapshots after the log have the member's history.
+            if last.end.index < timeline.end().index {
+                return Err(timeline.missing(timeline.unlogged_end()));
+            }
             let name = id.batch(last);
             let anchor = Batch::decode(&name, repository.read(&name)?)?.anchor;
             let entry = EntryId { index: Index(last.end.index), term: Term(anchor.term) };
-            match open_after(shared, entry)? {
+            match shared.open_log_after(entry.index, entry)? {
                 (tailer, Some(found)) if found == anchor => Ok((tailer, anchor)),
                 _ => Err(Error::Gap("the member has another log now".to_owned())),
             }
@@ -115,13 +120,13 @@ impl<'a> Writer<'a> {
     }
 
     /// Begins a timeline at the member's present state.
-    fn begin(shared: &'a Shared, observation: Observation, mark: Mark) -> Result<Self, Error> {
+    fn begin(shared: &Arc<Shared>, observation: Observation, mark: Mark) -> Result<Self, Error> {
         let Observation { identity, committed, .. } = observation;
         let dir = &shared.settings.wal_dir;
-        let (tailer, anchor) = match open_after(shared, committed) {
+        let (tailer, anchor) = match shared.open_log_after(committed.index, committed) {
             Ok((tailer, Some(anchor))) => (tailer, anchor),
             // The log has no such entry if the state came as a snapshot from the leader.
-            _ => (Tailer::open(&OsFs, dir, committed.index)?, Anchor::default()),
+            _ => (Tailer::open(&*shared.fs, dir, committed.index)?, Anchor::default()),
         };
         if tailer.metadata() != Some(identity) {
             let member = identity.node.0;
@@ -136,9 +141,16 @@ impl<'a> Writer<'a> {
         Ok(Self::new(shared, id, tailer, anchor, start))
     }
 
-    fn new(shared: &'a Shared, id: TimelineId, tailer: Tailer, anchor: Anchor, at: Point) -> Self {
-        let checked = Instant::now();
-        let progress = Progress { id, shipped: at, checked, wanted: 0, has_snapshot: false };
+    fn new(
+        shared: &Arc<Shared>,
+        id: TimelineId,
+        tailer: Tailer,
+        anchor: Anchor,
+        at: Point,
+    ) -> Self {
+        let (shared, checked) = (Arc::clone(shared), shared.clock.monotonic());
+        let progress =
+            Progress { id, shipped: at, checked, wanted: 0, has_snapshot: false, must_end: None };
         shared.update(|state| state.current = Some(progress));
         let (batch, batch_id) = (Batch::after(anchor), BatchId { start: at, end: at });
         let marks = Marks::default();
@@ -175,7 +187,8 @@ impl<'a> Writer<'a> {
                 if self.batch.entry_bytes() >= BATCH_BYTES {
                     self.upload()?;
                 }
-                let Some(tailed) = self.tailer.next(&OsFs, observation.committed)? else {
+                let Some(tailed) = self.tailer.next(&*self.shared.fs, observation.committed)?
+                else {
                     return self.check_stalled(mark);
                 };
                 self.batch.push(&tailed);
@@ -195,8 +208,11 @@ impl<'a> Writer<'a> {
 
     /// Checks that this is still the member, the log and the clock of the timeline.
     fn check(&self, observation: Observation) -> Result<(), Error> {
-        let checked = Instant::now();
-        self.tailer.check(&OsFs)?;
+        let checked = self.shared.clock.monotonic();
+        if let Some(reason) = self.shared.state().current.and_then(|it| it.must_end) {
+            return Err(Error::Gap(reason.to_owned()));
+        }
+        self.tailer.check(&*self.shared.fs)?;
         if !self.id.is_of(observation.identity) {
             return Err(Error::Gap("the server is another member now".to_owned()));
         }
@@ -204,7 +220,7 @@ impl<'a> Writer<'a> {
             return Err(Error::Gap("the cluster went back to an earlier state".to_owned()));
         }
         // Times in a timeline never fall, so it would stand still until the clock has caught up.
-        if self.batch_id.end.time.since(Timestamp::now()) > CLOCK_SKEW_MAX {
+        if self.batch_id.end.time.since(self.shared.clock.now()) > CLOCK_SKEW_MAX {
             return Err(Error::Gap("the clock was set back".to_owned()));
         }
         self.shared.advance(self.id, |progress| progress.checked = checked);
@@ -212,7 +228,7 @@ impl<'a> Writer<'a> {
     }
 
     fn check_stalled(&self, mark: Mark) -> Result<(), Error> {
-        if Timestamp::now().since(mark.seen) < STALL_TIMEOUT {
+        if self.shared.clock.now().since(mark.seen) < STALL_TIMEOUT {
             return Ok(());
         }
         let (dir, index) = (&self.shared.settings.wal_dir, self.batch_id.end.index + 1);
@@ -226,7 +242,7 @@ impl<'a> Writer<'a> {
         let interval = self.shared.settings.log_interval * if is_idle { IDLE_INTERVALS } else { 1 };
         (start.index < wanted && wanted <= end.index)
             || start.time == self.id.began
-            || self.uploaded_at.is_none_or(|at| at.elapsed() >= interval)
+            || self.uploaded_at.is_none_or(|at| self.shared.clock.monotonic() - at >= interval)
     }
 
     fn upload(&mut self) -> Result<(), Error> {
@@ -241,17 +257,9 @@ impl<'a> Writer<'a> {
         self.shared.advance(self.id, |progress| progress.shipped = end);
         self.batch = Batch::after(self.batch.anchor);
         self.batch_id.start = end;
-        (self.is_sealed, self.uploaded_at) = (false, Some(Instant::now()));
+        (self.is_sealed, self.uploaded_at) = (false, Some(self.shared.clock.monotonic()));
         Ok(())
     }
-}
-
-/// Opens the member's log after a committed entry. Without an anchor, the log does not have it.
-fn open_after(shared: &Shared, entry: EntryId) -> Result<(Tailer, Option<Anchor>), Error> {
-    let before = Index(entry.index.0.saturating_sub(1));
-    let mut tailer = Tailer::open(&OsFs, &shared.settings.wal_dir, before)?;
-    let found = tailer.next(&OsFs, entry)?.filter(|found| found.entry.index == entry.index);
-    Ok((tailer, found.as_ref().map(Anchor::of)))
 }
 
 fn ended(id: TimelineId, end: Point, reason: Error) -> Error {

@@ -6,12 +6,17 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quoin_log as log;
+use quoin_raft::{EntryId, Index};
+use quoin_vfs::FileSystem;
+use quoin_wal::Tailer;
 
-use crate::clock::Timestamp;
+use crate::batch::Anchor;
+use crate::clock::{Clock, Timestamp};
 use crate::error::Error;
 use crate::marks::{Mark, Marks};
 use crate::metrics::Metrics;
 use crate::names::{Point, TimelineId};
+use crate::prune::Retention;
 use crate::repository::Repository;
 use crate::source::{Observation, Source};
 
@@ -20,6 +25,10 @@ const TICK: Duration = Duration::from_millis(200);
 /// The shortest interval that can be set.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
+/// Without entries, a batch is shipped after so many intervals, to record that there were none.
+pub(super) const IDLE_INTERVALS: u32 = 6;
+/// A timeline ends if the clock falls further than this behind its objects.
+pub(super) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// A task that keeps failing is logged once in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -57,6 +66,11 @@ impl Settings {
         }
         Ok(self)
     }
+
+    pub(super) fn retention(&self) -> Retention {
+        let batch_time_max = self.log_interval.saturating_mul(2 * IDLE_INTERVALS);
+        Retention { time: self.retention, batch_time_max }
+    }
 }
 
 pub(super) struct Shared {
@@ -64,6 +78,9 @@ pub(super) struct Shared {
     pub(super) source: Box<dyn Source>,
     pub(super) settings: Settings,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) clock: Box<dyn Clock>,
+    /// Where the member's log is.
+    pub(super) fs: Arc<dyn FileSystem>,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -92,13 +109,22 @@ pub(super) struct Progress {
     /// A snapshot waits until the log is shipped up to this entry.
     pub(super) wanted: u64,
     pub(super) has_snapshot: bool,
+    /// Why the snapshot thread wants a new timeline.
+    pub(super) must_end: Option<&'static str>,
 }
 
 impl Shared {
-    pub(super) fn new(repository: Repository, source: Box<dyn Source>, settings: Settings) -> Self {
-        let metrics = Metrics { verifies: settings.verifies, ..Metrics::default() }.into();
+    pub(super) fn new(
+        repository: Repository,
+        source: Box<dyn Source>,
+        settings: Settings,
+        clock: Box<dyn Clock>,
+        fs: Arc<dyn FileSystem>,
+    ) -> Self {
+        let (verifies, prunes) = (settings.verifies, !settings.retention.is_zero());
+        let metrics = Metrics { verifies, prunes, ..Metrics::default() }.into();
         let (state, changed) = Default::default();
-        Self { repository, source, settings, metrics, state, changed }
+        Self { repository, source, settings, metrics, clock, fs, state, changed }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -164,12 +190,25 @@ impl Shared {
         }
     }
 
+    /// Opens the member's log after an entry that is not later than `committed`. Without an anchor,
+    /// the log does not have the entry.
+    pub(super) fn open_log_after(
+        &self,
+        index: Index,
+        committed: EntryId,
+    ) -> Result<(Tailer, Option<Anchor>), Error> {
+        let before = Index(index.0.saturating_sub(1));
+        let mut tailer = Tailer::open(&*self.fs, &self.settings.wal_dir, before)?;
+        let found = tailer.next(&*self.fs, committed)?.filter(|found| found.entry.index == index);
+        Ok((tailer, found.as_ref().map(Anchor::of)))
+    }
+
     /// Looks at the member and queues a mark.
     pub(super) fn mark(&self) -> Result<(), Error> {
-        let asked = Timestamp::now();
+        let asked = self.clock.now();
         let observation = self.source.observe()?;
         // Rounded up, so that no write of the state is later.
-        let seen = Timestamp(Timestamp::now().0 + 1);
+        let seen = Timestamp(self.clock.now().0 + 1);
         let Observation { committed, revision, state_hash, is_current, .. } = observation;
         let mut state = self.state();
         let before = state.observed.map(|(_, mark)| mark.complete).unwrap_or_default();

@@ -4,27 +4,30 @@
 //! deleted there is replaced.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quoin_log as log;
+use quoin_raft::Index;
 
-use super::shared::{Progress, Shared, State};
-use crate::clock::Timestamp;
+use super::shared::{CLOCK_SKEW_MAX, Progress, Shared, State};
 use crate::error::Error;
+use crate::lineage::find_fork;
 use crate::names::{Point, TimelineId};
-use crate::prune::{delete_parts_except, prune};
+use crate::prune::{delete_orphaned_parts, prune};
 use crate::scratch::Scratch;
 use crate::timeline::Timeline;
 use crate::verify::test_restore;
 
 /// The longest time between two listings of the snapshots.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a snapshot waits for the log before it to be shipped.
-const LOG_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-pub(super) struct Snapshots<'a> {
-    shared: &'a Shared,
+/// Lets the other threads work until a condition holds, or for a bounded time.
+pub(super) type Wait<'a> = &'a mut dyn FnMut(&dyn Fn(&State) -> bool);
+
+pub(super) struct Snapshots {
+    shared: Arc<Shared>,
     /// Until when there is nothing to do for this timeline.
     idle: Option<(TimelineId, Instant)>,
     /// The snapshot whose test restore found damage. A new one makes the present restorable again.
@@ -33,29 +36,34 @@ pub(super) struct Snapshots<'a> {
     pruned: Option<Point>,
 }
 
-impl<'a> Snapshots<'a> {
-    pub(super) fn new(shared: &'a Shared) -> Self {
+impl Snapshots {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self { shared, idle: None, damaged: None, pruned: None }
     }
 
-    pub(super) fn step(&mut self) -> Result<(), Error> {
-        let Shared { repository, settings, metrics, .. } = self.shared;
+    pub(super) fn step(&mut self, wait: Wait<'_>) -> Result<(), Error> {
+        let Shared { repository, settings, metrics, clock, .. } = &*self.shared;
         let Some(Progress { id, .. }) = self.shared.state().current else { return Ok(()) };
-        if self.idle.is_some_and(|(idle, until)| idle == id && Instant::now() < until) {
+        if self.idle.is_some_and(|(idle, until)| idle == id && clock.monotonic() < until) {
             return Ok(());
         }
         let timeline = Timeline::list_snapshots(repository, id)?;
         let newest = timeline.snapshots.last().copied();
         self.report(id, newest);
+        if newest.is_some_and(|it| it.time.since(clock.now()) > CLOCK_SKEW_MAX) {
+            // No snapshot would be due until the clock has caught up.
+            self.shared.advance(id, |progress| progress.must_end = Some("the clock was set back"));
+            return Ok(());
+        }
         if let Some(at) = timeline.verified.values().max() {
             metrics.verified_ms.store(at.0, Ordering::Relaxed);
         }
         let due_in = |snapshot: Point| {
-            settings.snapshot_interval.saturating_sub(Timestamp::now().since(snapshot.time))
+            settings.snapshot_interval.saturating_sub(clock.now().since(snapshot.time))
         };
         let newest = match newest {
             Some(newest) if !due_in(newest).is_zero() && self.damaged != Some(newest) => newest,
-            Some(_) | None => self.take(&timeline)?,
+            Some(_) | None => self.take(&timeline, wait)?,
         };
         if settings.verifies && !timeline.verified.contains_key(&newest) {
             let verified = self.verify(id, newest);
@@ -65,24 +73,30 @@ impl<'a> Snapshots<'a> {
             verified?;
         }
         if !settings.retention.is_zero() && self.pruned != Some(newest) {
-            let objects = prune(repository, id, Timestamp::now().minus(settings.retention))?;
+            let objects = prune(repository, &self.list_without_fork(id)?, settings.retention())?;
+            metrics.pruned_ms.store(clock.now().0, Ordering::Relaxed);
             if objects > 0 {
                 log::info!("backup pruned", "deleted-objects" => objects);
             }
             self.pruned = Some(newest);
         }
-        self.idle = Some((id, Instant::now() + due_in(newest).min(LIST_INTERVAL)));
+        self.idle = Some((id, clock.monotonic() + due_in(newest).min(LIST_INTERVAL)));
         Ok(())
     }
 
-    fn take(&self, timeline: &Timeline) -> Result<Point, Error> {
-        let Shared { repository, source, metrics, .. } = self.shared;
+    fn take(&self, timeline: &Timeline, wait: Wait<'_>) -> Result<Point, Error> {
+        let Shared { repository, source, metrics, .. } = &*self.shared;
         let (id, began) = (timeline.id, Instant::now());
         // Parts of uploads that broke off. A store that forbids deletes must still get snapshots.
-        delete_parts_except(repository, id, &timeline.snapshots).ok();
+        delete_orphaned_parts(repository, id, &timeline.snapshots).ok();
         let scratch = Scratch::create(&self.scratch_dir(id))?;
-        let file = source.snapshot(&scratch)?;
-        self.wait_for_log(id, file.point.index)?;
+        let mut file = source.snapshot(&scratch)?;
+        // Snapshots are ordered by time, so this one would pass for an old one.
+        if file.point.time < timeline.snapshots.last().map_or(id.began, |newest| newest.time) {
+            return Err(Error::local("the clock was set back during a snapshot"));
+        }
+        self.wait_for_log(id, file.point.index, wait)?;
+        file.manifest.log_checksum = self.log_checksum(Index(file.point.index));
         let bytes = file.upload(repository, id)?;
         metrics.uploaded_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.report(id, Some(file.point));
@@ -93,36 +107,53 @@ impl<'a> Snapshots<'a> {
 
     /// Waits until the log thread has shipped an entry, and has looked at the member's log again.
     /// That proves that a snapshot from before this call has the history of the timeline.
-    fn wait_for_log(&self, id: TimelineId, index: u64) -> Result<(), Error> {
-        let now = Instant::now();
+    fn wait_for_log(&self, id: TimelineId, index: u64, wait: Wait<'_>) -> Result<(), Error> {
+        let now = self.shared.clock.monotonic();
         self.shared.advance(id, |progress| progress.wanted = index);
         let current = |state: &State| state.current.filter(|progress| progress.id == id);
         // A timeline without any batch could not be continued after a restart.
         let is_there = |it: Progress| {
             it.checked > now && it.shipped.index >= index && it.shipped.time > id.began
         };
-        let state = self.shared.wait(LOG_TIMEOUT, |state| current(state).is_none_or(is_there));
-        if current(&state).is_some_and(is_there) {
+        wait(&|state| current(state).is_none_or(is_there));
+        if current(&self.shared.state()).is_some_and(is_there) {
             return Ok(());
         }
         Err(Error::Local(format!("the log of timeline {id} did not reach the snapshot")))
     }
 
+    /// The checksum of the member's log up to a shipped entry, unless the log has dropped it.
+    fn log_checksum(&self, index: Index) -> Option<u32> {
+        let (observation, _) = self.shared.state().observed?;
+        self.shared.open_log_after(index, observation.committed).ok()?.1?.known_checksum()
+    }
+
     /// Restores the newest snapshot, and the one before with the log between them.
     fn verify(&self, id: TimelineId, newest: Point) -> Result<(), Error> {
-        let Shared { repository, metrics, .. } = self.shared;
+        let Shared { repository, metrics, clock, .. } = &*self.shared;
         let began = Instant::now();
-        let timeline = Timeline::list(repository, id)?;
+        let timeline = self.list_without_fork(id)?;
         let previous = timeline.snapshots.iter().rfind(|snapshot| **snapshot < newest);
         for snapshot in [&newest].into_iter().chain(previous) {
             test_restore(repository, &timeline, &self.scratch_dir(id), *snapshot)?;
         }
-        let now = Timestamp::now();
+        let now = clock.now();
         repository.put(&id.verified(newest, now), &[])?;
         metrics.verified_ms.store(now.0, Ordering::Relaxed);
         log::info!("backup passed a test restore", "timeline" => id.to_string(),
             "revision" => timeline.end().revision, "took" => began.elapsed());
         Ok(())
+    }
+
+    /// Lists the whole timeline. If it has two histories, it is ended.
+    fn list_without_fork(&self, id: TimelineId) -> Result<Timeline, Error> {
+        let timeline = Timeline::list_twice(&self.shared.repository, id)?;
+        let Some(fork) = find_fork(&self.shared.repository, &timeline)? else {
+            return Ok(timeline);
+        };
+        let reason = "another copy of this member wrote to it";
+        self.shared.advance(id, |progress| progress.must_end = Some(reason));
+        Err(fork.error(&timeline))
     }
 
     fn report(&self, id: TimelineId, newest: Option<Point>) {

@@ -38,7 +38,7 @@ proptest! {
         payloads in vec(vec(any::<u8>(), 0..40), 0..8),
         changes in vec(any::<(sample::Index, u8)>(), 1..6),
     ) {
-        let (mut batch, mut entries) = (Batch::default(), Vec::new());
+        let (mut batch, mut entries) = (Batch::after(Default::default()), Vec::new());
         for (index, data) in (1..).zip(payloads) {
             let entry = Entry { index: Index(index), data: data.into(), ..Entry::default() };
             batch.push(&TailedEntry { entry: entry.clone(), checksum: 7 });

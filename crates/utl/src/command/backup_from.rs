@@ -37,6 +37,8 @@ pub(super) struct Backup {
     pub(super) repository: Repository,
     /// All timelines, oldest first, or the one that was asked for.
     pub(super) timelines: Vec<Timeline>,
+    /// The timelines that were not asked for.
+    pub(super) others: Vec<Timeline>,
     /// The highest revision in any timeline, asked for or not.
     pub(super) highest_revision: i64,
 }
@@ -51,16 +53,17 @@ impl Backup {
         let (url, chosen) = (flags.text("from"), flags.text("timeline"));
         let repository = Repository::open(&url, &flags.text("key-file"));
         let repository = repository.map_err(Exit::bad_arguments)?;
-        let mut timelines = Timeline::list_all(&repository).map_err(Exit::failure)?;
+        let timelines = Timeline::list_all(&repository).map_err(Exit::failure)?;
         let Some(highest_revision) = timelines.iter().map(|it| it.end().revision).max() else {
             return Err(Exit::failure(format!("there is no backup at {url}")));
         };
-        timelines.retain(|timeline| chosen.is_empty() || timeline.id.to_string() == chosen);
+        let is_chosen = |it: &Timeline| chosen.is_empty() || it.id.to_string() == chosen;
+        let (timelines, others): (Vec<_>, _) = timelines.into_iter().partition(is_chosen);
         if timelines.is_empty() {
             let hint = "`etcdutl backup list` shows the timelines";
             return Err(Exit::failure(format!("{url} has no timeline {chosen}; {hint}")));
         }
-        Ok(Self { repository, timelines, highest_revision })
+        Ok(Self { repository, timelines, others, highest_revision })
     }
 
     /// What can be restored, for a person.

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quoin_api::etcdserverpb::AlarmType;
-use quoin_backup::{Plan, RESTORE_SCRATCH, Scratch, Target};
+use quoin_backup::{Plan, Point, RESTORE_SCRATCH, Scratch, Target};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_cli::output;
@@ -73,13 +73,17 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     }
     let members = Destination::all(flags).map_err(Exit::bad_arguments)?;
     let backup = Backup::open(invocation)?;
-    let explain = |error| Exit::failure(format!("{error}\nThe backup has:\n{}", backup.describe()));
+    let explain = |error| {
+        let hint = "Nothing was restored. --timeline and --at select another source or point.";
+        Exit::failure(format!("{error}\n{hint}\nThe backup has:\n{}", backup.describe()))
+    };
     let plan = Plan::new(&backup.repository, &backup.timelines, target).map_err(explain)?;
     let scratches = members.iter().map(|member| member.claim(fs.as_ref()));
     let scratches: Vec<Scratch> = scratches.collect::<Result<_, _>>().map_err(Exit::failure)?;
     let store = quoin_backup::restore(&backup.repository, &plan, &scratches[0]).map_err(explain)?;
 
     let (timeline, index, revision) = (plan.timeline.id, store.applied().0, store.revision());
+    let mut lines = report(&backup, &plan, Point { index, revision, ..Point::default() });
     let bump = match flags.is_set("bump-revision") {
         true => flags.int("bump-revision"),
         false => (backup.highest_revision - revision).max(0).saturating_add(REVISION_MARGIN),
@@ -97,8 +101,6 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     for (member, scratch) in members.iter().zip(&scratches) {
         member.write(fs, scratch, &token, &mut store).map_err(Exit::failure)?;
     }
-    let mut lines = vec![format!("Restored revision {revision} from timeline {timeline}")];
-    lines.extend(plan.complete.map(|at| format!("It has every write acknowledged before {at}")));
     lines.push(format!("The new cluster {:x} starts at revision {}", cluster.id, store.revision()));
     for (member, scratch) in members.iter().zip(&scratches) {
         member.publish(fs.as_ref(), scratch).map_err(Exit::failure)?;
@@ -111,6 +113,18 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
         output::complain(ALARMS);
     }
     output::print(&(lines.join("\n") + "\n"))
+}
+
+/// Reports which revisions are restored, and which are not.
+fn report(backup: &Backup, plan: &Plan<'_>, restored: Point) -> Vec<String> {
+    let (timeline, revision) = (plan.timeline, restored.revision);
+    let mut lines = vec![format!("Restored revision {revision} from timeline {}", timeline.id)];
+    lines.extend(plan.complete.map(|at| format!("It has every write acknowledged before {at}")));
+    let all = [backup.timelines.as_slice(), &backup.others].concat();
+    let omissions = quoin_backup::omissions(&backup.repository, &all, timeline, restored);
+    lines.extend(omissions.iter().map(ToString::to_string));
+    lines.push(format!("The new cluster lacks any write that followed revision {revision}"));
+    lines
 }
 
 /// A member to restore.

@@ -1,0 +1,89 @@
+//! Lists the writes in a backup that a restore leaves out, for the operator.
+
+use std::cmp::Reverse;
+use std::fmt;
+
+use crate::lineage::{Relation, compare_with_history, find_fork};
+use crate::names::{Point, TimelineId};
+use crate::repository::Repository;
+use crate::timeline::Timeline;
+
+/// A part of a timeline that a restored state lacks, or may lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Omission {
+    pub(crate) timeline: TimelineId,
+    kind: Kind,
+    from: Point,
+    to: Point,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// The timeline continues after the restored state.
+    Later,
+    OtherHistory,
+    /// The timeline ends earlier, and nothing proves that it has the restored history.
+    Unproven,
+}
+
+/// Compares all timelines with the state that was restored from `chosen`.
+pub fn omissions(
+    repository: &Repository,
+    all: &[Timeline],
+    chosen: &Timeline,
+    restored: Point,
+) -> Vec<Omission> {
+    let mut timelines: Vec<&Timeline> = all.iter().collect();
+    timelines.sort_by_cached_key(|timeline| Reverse(timeline.end().index));
+    let (mut history, mut omissions) = (vec![chosen], Vec::new());
+    for timeline in timelines {
+        let relation = if timeline.id == chosen.id {
+            Relation::Same
+        } else if matches!(find_fork(repository, timeline), Ok(Some(_))) {
+            Relation::Different
+        } else {
+            // An unreadable timeline must not block the restore of another. It is reported.
+            compare_with_history(repository, &history, timeline, restored.index)
+                .unwrap_or(Relation::Unknown)
+        };
+        if relation == Relation::Same && timeline.id != chosen.id {
+            history.push(timeline);
+        }
+        let (start, to) = (timeline.start(), timeline.end());
+        let is_later = to.index > restored.index || to.revision > restored.revision;
+        let (kind, from) = match relation {
+            Relation::Different => (Kind::OtherHistory, start),
+            Relation::Same | Relation::Unknown if is_later => (Kind::Later, restored),
+            Relation::Unknown => (Kind::Unproven, start),
+            Relation::Same => continue,
+        };
+        omissions.push(Omission { timeline: timeline.id, kind, from, to });
+    }
+    omissions
+}
+
+impl fmt::Display for Omission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { timeline, kind, from, to } = self;
+        let (first, last) = (from.revision, to.revision);
+        match kind {
+            Kind::Later if first < last => {
+                write!(f, "Not restored: revisions {} to {last} of timeline {timeline}", first + 1)
+            }
+            Kind::Later => {
+                let (first, last) = (from.index + 1, to.index);
+                write!(f, "Not restored: entries {first} to {last} of timeline {timeline}")
+            }
+            Kind::OtherHistory => write!(
+                f,
+                "Not restored: timeline {timeline}, which has another history or cluster ID \
+                 (revisions {first} to {last})"
+            ),
+            Kind::Unproven => write!(
+                f,
+                "Possibly not restored: timeline {timeline}, which shares no readable entry with \
+                 this history (revisions {first} to {last})"
+            ),
+        }
+    }
+}
