@@ -12,6 +12,8 @@
 mod log_shipping;
 mod shared;
 mod snapshots;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::thread;

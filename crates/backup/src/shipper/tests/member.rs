@@ -1,0 +1,205 @@
+//! A simulated member: a real store and log, and the steps of its backup threads.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
+use quoin_raft::{Entry, EntryId, HardState, Index, NodeId, Term};
+use quoin_store::{EntryData, Store, View};
+use quoin_vfs::{FileSystem, MemFs};
+use quoin_wal::{Metadata, Options, Wal};
+
+use super::super::log_shipping::LogShipping;
+use super::super::shared::{Settings, Shared};
+use super::super::snapshots::Snapshots;
+use super::bucket::Bucket;
+use crate::clock::{Clock, Timestamp};
+use crate::{Error, Observation, Repository, Scratch, SnapshotFile, Source};
+
+pub(super) const WAL_DIR: &str = "/member/wal";
+/// The wall clock at the start of a run.
+const EPOCH_MS: u64 = 1_800_000_000_000;
+
+/// Identifies a write in the whole run, and so the state that it leads to.
+pub(super) type WriteId = usize;
+
+/// The committed writes of a cluster.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History {
+    pub(super) cluster: u64,
+    /// All writes in order. The n-th one puts its ID into the n-th key.
+    pub(super) writes: Vec<WriteId>,
+    /// How many of them came from a restore. Entry 1 has the next one.
+    pub(super) restored: usize,
+    /// How far restores have moved the revision.
+    pub(super) bump: i64,
+}
+
+/// The clocks of one machine.
+#[derive(Clone, Debug)]
+pub(super) struct Clocks {
+    began: Instant,
+    /// True time, shared by all machines.
+    elapsed_ms: Arc<AtomicU64>,
+    pub(super) error_ms: Arc<AtomicI64>,
+}
+
+pub(super) struct Member {
+    pub(super) identity: Metadata,
+    pub(super) clocks: Clocks,
+    fs: MemFs,
+    wal: Wal,
+    /// Goes into the log, so that a rebuilt member's log has other checksums.
+    pub(super) vote: u64,
+    store: Store,
+    view: Arc<Mutex<View>>,
+    /// None while the member is down.
+    pub(super) process: Option<Process>,
+}
+
+pub(super) struct Process {
+    shared: Arc<Shared>,
+    shipping: LogShipping,
+    snapshots: Snapshots,
+}
+
+struct Observed {
+    identity: Metadata,
+    clocks: Clocks,
+    view: Arc<Mutex<View>>,
+}
+
+impl History {
+    /// The state after an entry. Entry 0 of a new cluster has none.
+    pub(super) fn state_at(&self, index: u64) -> Option<WriteId> {
+        self.writes[..self.restored + index as usize].last().copied()
+    }
+
+    fn request(&self, position: usize) -> Bytes {
+        let (key, value) = (format!("{position:04}"), self.writes[position].to_string());
+        let put = Some(PutRequest { key: key.into(), value: value.into(), ..Default::default() });
+        InternalRaftRequest { put, ..Default::default() }.encode_to_vec().into()
+    }
+}
+
+impl Clocks {
+    pub(super) fn new() -> Self {
+        Self { began: Instant::now(), elapsed_ms: Arc::default(), error_ms: Arc::default() }
+    }
+
+    pub(super) fn of_another_machine(&self) -> Self {
+        Self { error_ms: Arc::default(), ..self.clone() }
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        Duration::from_millis(self.elapsed_ms.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn advance(&self, ms: u64) {
+        self.elapsed_ms.fetch_add(ms, Ordering::Relaxed);
+    }
+}
+
+impl Clock for Clocks {
+    fn now(&self) -> Timestamp {
+        let now = EPOCH_MS + self.elapsed().as_millis() as u64;
+        Timestamp(now.saturating_add_signed(self.error_ms.load(Ordering::Relaxed)))
+    }
+
+    fn monotonic(&self) -> Instant {
+        self.began + self.elapsed()
+    }
+}
+
+impl Member {
+    /// A stopped member. Equal arguments give equal files, as a copy of the directory does.
+    pub(super) fn new(history: &History, id: u64, vote: u64, clocks: Clocks) -> Self {
+        let mut store = Store::new();
+        for position in 0..history.restored {
+            let request = history.request(position);
+            store.apply(position as u64 + 1, 1, EntryData::Normal(&request)).unwrap();
+        }
+        let mut store = store.refound(Vec::new());
+        if history.bump > 0 {
+            store.skip_revisions(history.bump).unwrap();
+        }
+        let (fs, identity) =
+            (MemFs::new(), Metadata { node: NodeId(id), cluster: history.cluster });
+        fs.create_dir_all(Path::new(WAL_DIR).parent().unwrap()).unwrap();
+        let options = Options { segment_bytes: 2_000, fill_bytes: 500 };
+        let wal = Wal::create(Arc::new(fs.clone()), Path::new(WAL_DIR), &identity, &options);
+        let view = Arc::new(Mutex::new(store.view()));
+        Self { identity, clocks, fs, wal: wal.unwrap(), vote, store, view, process: None }
+    }
+
+    pub(super) fn start(&mut self, bucket: &Bucket, settings: &Settings) {
+        let (identity, clocks, view) = (self.identity, self.clocks.clone(), Arc::clone(&self.view));
+        let shared = Arc::new(Shared::new(
+            Repository::over(bucket.clone()).unwrap(),
+            Box::new(Observed { identity, clocks, view }),
+            settings.clone(),
+            Box::new(self.clocks.clone()),
+            Arc::new(self.fs.clone()),
+        ));
+        let shipping = LogShipping::new(Arc::clone(&shared));
+        let snapshots = Snapshots::new(Arc::clone(&shared));
+        self.process = Some(Process { shared, shipping, snapshots });
+    }
+
+    /// Appends and applies the entries that it lacks.
+    pub(super) fn catch_up(&mut self, history: &History) {
+        for position in history.restored + self.store.applied().0 as usize..history.writes.len() {
+            let (index, term) = (Index(self.store.applied().0 + 1), Term(1));
+            let entry = Entry { index, term, data: history.request(position), ..Entry::default() };
+            self.store.apply(index.0, term.0, EntryData::Normal(&entry.data)).unwrap();
+            let state = HardState { term, vote: NodeId(self.vote), commit: index };
+            self.wal.append(Some(&state), &[entry]).unwrap();
+            self.wal.sync().unwrap();
+        }
+        *self.view.lock().unwrap() = self.store.view();
+    }
+
+    /// One step of the threads that observe the member and ship its log.
+    pub(super) fn ship(&mut self) {
+        if let Some(Process { shared, shipping, .. }) = &mut self.process {
+            ship(&self.clocks, shared, shipping);
+        }
+    }
+
+    /// One step of the thread that takes snapshots, verifies and prunes. Errors are retried.
+    pub(super) fn maintain(&mut self) {
+        let Some(Process { shared, shipping, snapshots }) = &mut self.process else { return };
+        let clocks = &self.clocks;
+        snapshots.step(&mut |_| ship(clocks, shared, shipping)).ok();
+    }
+}
+
+fn ship(clocks: &Clocks, shared: &Shared, shipping: &mut LogShipping) {
+    clocks.advance(7);
+    shared.mark().unwrap();
+    shipping.step().ok();
+}
+
+impl Source for Observed {
+    fn observe(&self) -> Result<Observation, Error> {
+        let view = self.view.lock().unwrap();
+        let (index, term) = view.applied();
+        Ok(Observation {
+            identity: self.identity,
+            committed: EntryId { index: Index(index), term: Term(term) },
+            revision: view.revision(),
+            state_hash: Some(view.state_point().state),
+            is_current: true,
+        })
+    }
+
+    fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
+        let mut file = SnapshotFile::of_view(scratch, &self.view.lock().unwrap())?;
+        file.point.time = self.clocks.now();
+        Ok(file)
+    }
+}
