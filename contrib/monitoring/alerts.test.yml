@@ -102,3 +102,16 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuoinBackupSnapshotOld"}', value: 1}
           - {labels: '{alertname="QuoinBackupNotVerified"}', value: 1}
+  - name: one member stops pruning
+    interval: 5m
+    input_series:
+      - {series: 'quoin_backup_last_pruned_timestamp_seconds{job="etcd",instance="a"}', values: '1x330'}
+      - {series: 'quoin_backup_last_pruned_timestamp_seconds{job="etcd",instance="b"}', values: '0+300x330'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 23h
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 27h
+        exp_samples:
+          - {labels: '{alertname="QuoinBackupNotPruned"}', value: 1}

@@ -106,6 +106,14 @@ groups:
         annotations:
           summary: 'No backup of {{ $labels.job }} was verified for a day.'
           description: 'Read the log of the member that ships backups, and try a restore.'
+      # Each member prunes its own timeline. The metric is absent with --backup-retention=0.
+      - alert: QuoinBackupNotPruned
+        expr: time() - quoin_backup_last_pruned_timestamp_seconds > 24 * 3600
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has not pruned its backups for a day, so they keep growing.'
+          description: 'Its log has the reason. Check that it may delete objects, and that its test restores pass.'
       - alert: QuoinBackupStopped
         expr: max by (job) (last_over_time(quoin_backup_shipped_revision[2d])) unless max by (job) (quoin_backup_shipped_revision)
         for: 15m
