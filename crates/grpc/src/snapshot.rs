@@ -76,7 +76,7 @@ async fn send_within(
     // Whoever waits for a place holds no view.
     let view = view();
     let conf = view.conf();
-    let export = off_thread(move || DbExport::new(view, &conf)).await?.map_err(status)?;
+    let export = off_thread(move || DbExport::with_v2(view, &conf)).await?.map_err(status)?;
     log::info!("sending database snapshot to client",
         "total-bytes" => export.file_bytes(),
         "storage-version" => export.storage_version().to_owned());

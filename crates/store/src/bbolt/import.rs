@@ -12,6 +12,7 @@ use quoin_vfs::FileSystem;
 use super::keys::{Keys, read_row_key};
 use super::replay::ClusterReplay;
 use super::rows::{ConfStateRow, DowngradeRow};
+use super::v2_row::{V2_STORE, current_json};
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
@@ -69,6 +70,7 @@ pub struct DbImport {
     conf: Option<ConfState>,
     /// Since etcd 3.6.
     has_storage_version: bool,
+    v2_store: Option<Bytes>,
 }
 
 impl DbImport {
@@ -91,7 +93,20 @@ impl DbImport {
         if is_of_old_cluster(membership.version) {
             (term, conf) = (None, None);
         }
-        Ok(Self { kv, leases, alarms, auth, membership, index, term, conf, has_storage_version })
+        let v2_store = source.value(META, V2_STORE)?;
+        let v2_store = v2_store.and_then(|row| current_json(&row, index, kv.revision));
+        Ok(Self {
+            kv,
+            leases,
+            alarms,
+            auth,
+            membership,
+            index,
+            term,
+            conf,
+            has_storage_version,
+            v2_store,
+        })
     }
 
     /// Index of the last entry applied, or 0.
@@ -144,6 +159,22 @@ impl DbImport {
         let downgrade = self.membership.downgrade.clone();
         let cluster = Cluster::of_members(Membership { downgrade, ..membership });
         self.load(term, cluster)
+    }
+
+    /// The store with the members of the file, and with its v2 store if [`DbExport::with_v2`] wrote
+    /// one.
+    ///
+    /// # Errors
+    /// If the v2 store cannot be read.
+    ///
+    /// [`DbExport::with_v2`]: super::DbExport::with_v2
+    pub fn into_loaded_with_v2(self, term: u64) -> Result<Loaded, String> {
+        let membership = self.membership.clone();
+        let cluster = match &self.v2_store {
+            Some(json) => Cluster::of_v2_json(json)?.with_membership(membership),
+            None => Cluster::of_members(membership),
+        };
+        Ok(self.load(term, cluster))
     }
 
     /// The store at the entry of the file, which is of this term, with members and v2 store as they

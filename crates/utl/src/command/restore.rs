@@ -6,9 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quoin_backup::Timestamp;
+use quoin_bolt::{Db, Origin};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
-use quoin_log::info;
+use quoin_log::{info, warn};
 use quoin_store::{DbImport, Store};
 use quoin_vfs::FileSystem;
 
@@ -24,6 +26,8 @@ Every member of the new cluster is restored from the same file, with the same --
 --initial-cluster-token and with a --name of its own. The members of the old cluster are forgotten.
 The file must match the checksum that stands behind it; a database file that was copied from a
 member has none and needs --skip-hash-check.
+
+Keys, users and roles of the v2 API are restored if quoin saved the snapshot. etcd saves none.
 
 Clients that have seen revisions which the snapshot does not have are told apart from others by
 --bump-revision and --mark-compacted: revisions go on behind all that they can have seen, and older
@@ -105,7 +109,10 @@ impl Restore {
     fn run(&self, fs: &Arc<dyn FileSystem>) -> Result<(), String> {
         self.member.check_free(fs.as_ref())?;
         self.log("restoring snapshot");
-        let mut store = self.load(fs.as_ref())?.refound(self.member.cluster.members.clone());
+        let store = self.load(fs.as_ref())?;
+        info!("read snapshot; later revisions are not restored",
+            "revision" => store.revision(), "has-v2-keys" => store.view().v2().is_used());
+        let mut store = store.refound_with_v2(self.member.cluster.members.clone());
         if self.bump > 0 {
             let moved = store.skip_revisions(self.bump);
             let revision = moved
@@ -120,6 +127,16 @@ impl Restore {
 
     /// Reads the snapshot.
     fn load(&self, fs: &dyn FileSystem) -> Result<Store, String> {
+        match Origin::read(fs, &self.snapshot) {
+            // Opening it explains the marker. The hash check would suggest --skip-hash-check.
+            Ok(Origin::Marker) => drop(Db::open(fs, &self.snapshot).map_err(|it| it.to_string())?),
+            Ok(Origin::Copy(stamp)) => {
+                warn!("restoring a copy of member/snap/db, which may lack recent writes",
+                    "written" => Timestamp::from_unix_ms(stamp.written_ms).to_string());
+            }
+            // The steps below report a file that cannot be read.
+            Ok(Origin::Other) | Err(_) => {}
+        }
         let sum = check_sum(fs, &self.snapshot);
         match sum {
             Ok(Checksum::Right) => {}
@@ -135,8 +152,10 @@ impl Restore {
         }
         let import = DbImport::read(fs, &self.snapshot).map_err(|error| error.to_string())?;
         // Index, term and members of the old cluster do not matter, so any will do.
-        let membership = import.membership().clone();
-        Ok(import.into_loaded_with_members(FIRST_TERM.0, membership).store)
+        let loaded = import.into_loaded_with_v2(FIRST_TERM.0).map_err(|reason| {
+            format!("the v2 store in {} cannot be read: {reason}", self.snapshot.display())
+        });
+        Ok(loaded?.store)
     }
 
     fn log(&self, message: &'static str) {
