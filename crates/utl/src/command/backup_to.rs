@@ -129,7 +129,13 @@ impl Server {
     /// Waits until the member has applied everything that was committed before the call.
     fn linearize(&self) -> Result<ResponseHeader, Error> {
         let request = RangeRequest { key: "backup".into(), count_only: true, ..Default::default() };
-        Ok(self.call(self.client.range(request))?.header.unwrap_or_default())
+        // Without a token, the server takes a client certificate for the user and does not ask for
+        // a login.
+        let response = self.call(self.client.range(request.clone())).or_else(|_| {
+            self.call(self.client.authenticate())?;
+            self.call(self.client.range(request))
+        });
+        Ok(response?.header.unwrap_or_default())
     }
 
     fn status(&self) -> Result<StatusResponse, Error> {
@@ -152,7 +158,9 @@ impl Source for Server {
     fn observe(&self) -> Result<Observation, Error> {
         // The numbers in one response are not of one moment. Separate calls put them in order: the
         // revision is not after the index, and the term is not before it.
-        let revision = self.status()?.header.unwrap_or_default().revision;
+        // Some releases of etcd require the root role for the status, and `linearize` logs in.
+        let status = self.status().or_else(|_| self.linearize().and_then(|_| self.status()));
+        let revision = status?.header.unwrap_or_default().revision;
         self.linearize()?;
         let index = Index(self.status()?.raft_index);
         let ResponseHeader { cluster_id, member_id, raft_term, .. } = self.linearize()?;
@@ -168,6 +176,7 @@ impl Source for Server {
     fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error> {
         let applied = self.status()?.raft_index;
         self.linearize()?;
+        self.call(self.snapshots.authenticate())?;
         let mut snapshot = self.call(self.snapshots.snapshot())?;
         let chunks = std::iter::from_fn(|| self.call(snapshot.next()).transpose());
         SnapshotFile::of_stream(scratch, applied, chunks)
