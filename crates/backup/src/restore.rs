@@ -239,6 +239,9 @@ impl<'a> Replay<'a> {
     fn into_store(self) -> Result<Store, Error> {
         let Self { mut store, scratch, has_v2, is_flushed, .. } = self;
         if !has_v2 {
+            if store.view().v2().is_used() {
+                log::warn!("the v2 data of the backed-up server is not restored");
+            }
             // What the log alone made of it would be a part that looks like the whole.
             store.forget_v2();
         }
