@@ -256,8 +256,9 @@ pub fn write_new(
     fs.sync_dir(&snap).map_err(failed(&snap))
 }
 
+/// The v2 keys go along, so that restoring a copy of the file keeps them.
 fn export_of(view: &View) -> Result<DbExport, ExportError> {
-    DbExport::new(view.clone(), &view.conf())
+    DbExport::with_v2(view.clone(), &view.conf())
 }
 
 fn write_database(
