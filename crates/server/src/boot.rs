@@ -302,6 +302,23 @@ fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
+fn new_member(
+    config: &Config,
+    recovered: &Recovered<Waiters>,
+    inputs: SyncSender<Queued>,
+) -> Member {
+    let Recovered { node, metadata, .. } = recovered;
+    let limits = Limits {
+        request_bytes: config.max_request_bytes,
+        txn_ops: config.max_txn_ops,
+        min_lease_ttl_s: node.options().min_lease_ttl_s(),
+    };
+    let ids = RequestIds::new(metadata.node, now_ms());
+    let metrics = Arc::new(Metrics::new(config.metrics == EXTENSIVE));
+    let view = node.store().view();
+    Member::new(metadata.node.0, metadata.cluster, limits, metrics, ids, inputs, view)
+}
+
 /// A member whose threads run.
 struct Running {
     config: Arc<Config>,
@@ -326,21 +343,10 @@ impl Running {
         dialer: &Dialer,
         runtime: &Handle,
     ) -> Result<Self, BootError> {
-        let Recovered { node, wal, metadata, rebuild, .. } = recovered;
-        let (fs, dir) = (Arc::clone(db.fs()), db.dir().clone());
         let (inputs, receiver) = mpsc::sync_channel(INPUTS_MAX);
-        let limits = Limits {
-            request_bytes: config.max_request_bytes,
-            txn_ops: config.max_txn_ops,
-            min_lease_ttl_s: node.options().min_lease_ttl_s(),
-        };
-        let ids = RequestIds::new(metadata.node, now_ms());
-        let view = node.store().view();
-        let metrics = Arc::new(Metrics::new(config.metrics == EXTENSIVE));
-        let (id, cluster_id) = (metadata.node.0, metadata.cluster);
-        let member =
-            Member::new(id, cluster_id, limits, metrics, ids, inputs.clone(), view.clone());
-        let member = Arc::new(member);
+        let member = Arc::new(new_member(config, &recovered, inputs.clone()));
+        let Recovered { node, wal, rebuild, .. } = recovered;
+        let (fs, dir, view) = (Arc::clone(db.fs()), db.dir().clone(), node.store().view());
         let peers = Peers::new(
             Arc::clone(&member),
             Arc::clone(&fs),
