@@ -1,0 +1,96 @@
+//! A blocking gRPC client of one member.
+
+use std::time::Duration;
+
+use prost::Message;
+use prost::bytes::Bytes;
+use quoin_api::BytesCodec;
+use quoin_api::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, StatusRequest,
+    StatusResponse,
+};
+use quoin_api::mvccpb::KeyValue;
+use quoin_tests::rpc;
+use tokio::runtime::{Builder, Runtime};
+use tonic::client::Grpc;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+/// The password of `root`, also in the archives of earlier releases.
+pub(crate) const PASSWORD: &str = "secret";
+/// All keys of a sequence have this prefix.
+pub(crate) const PREFIX: &str = "/app/";
+const PREFIX_END: &str = "/app0";
+/// A request that is sent during an election is often dropped, so retrying beats waiting.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Owns its runtime, so that dropping it closes the connection and cannot delay a member's stop.
+pub(crate) struct Client {
+    channel: Channel,
+    runtime: Runtime,
+    pub(crate) token: Option<String>,
+}
+
+impl Client {
+    pub(crate) fn anonymous(url: &str) -> Self {
+        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let channel = runtime.block_on(async { rpc::channel(url, TIMEOUT) });
+        Self { channel, runtime, token: None }
+    }
+
+    pub(crate) fn root(url: &str) -> Result<Self, Status> {
+        let mut client = Self::anonymous(url);
+        client.log_in()?;
+        Ok(client)
+    }
+
+    pub(crate) fn log_in(&mut self) -> Result<(), Status> {
+        self.token = None;
+        let request = AuthenticateRequest { name: "root".into(), password: PASSWORD.into() };
+        let response: AuthenticateResponse = self.call("Auth/Authenticate", &request)?;
+        self.token = Some(response.token);
+        Ok(())
+    }
+
+    /// Sends one message to a method such as `KV/Put`, and returns the first response.
+    pub(crate) fn call<R: Message + Default>(
+        &self,
+        method: &str,
+        message: &impl Message,
+    ) -> Result<R, Status> {
+        let mut request = Request::new(Bytes::from(message.encode_to_vec()));
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
+        }
+        let path = format!("/etcdserverpb.{method}").parse().expect("a valid path");
+        let mut grpc = Grpc::new(self.channel.clone());
+        let call = async {
+            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            grpc.unary(request, path, BytesCodec).await
+        };
+        let response = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, call).await });
+        let bytes = response.map_err(|_| Status::deadline_exceeded("no response"))??.into_inner();
+        R::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Sends a request whose response does not matter.
+    pub(crate) fn send(&self, method: &str, message: &impl Message) -> Result<(), Status> {
+        self.call(method, message)
+    }
+
+    pub(crate) fn read_all(&self, serializable: bool) -> Result<Vec<KeyValue>, Status> {
+        let (key, range_end) = (PREFIX.into(), PREFIX_END.into());
+        let request = RangeRequest { key, range_end, serializable, ..RangeRequest::default() };
+        self.call("KV/Range", &request).map(|response: RangeResponse| response.kvs)
+    }
+
+    pub(crate) fn read(&self, key: &Bytes) -> Result<(), Status> {
+        self.send("KV/Range", &RangeRequest { key: key.clone(), ..RangeRequest::default() })
+    }
+
+    /// Returns the ID of the member and that of its leader.
+    pub(crate) fn ids(&self) -> Result<(u64, u64), Status> {
+        let status: StatusResponse = self.call("Maintenance/Status", &StatusRequest {})?;
+        Ok((status.header.unwrap_or_default().member_id, status.leader))
+    }
+}

@@ -1,0 +1,94 @@
+//! Operations on the files of stopped members and of backups.
+
+use std::path::{Path, PathBuf};
+
+use quoin_tests::ctl::Etcdctl;
+use quoin_tests::rng::Rng;
+
+use crate::workload::VALUE_MARK;
+
+/// All files below `dir` in order, without the preallocated and unfinished ones.
+pub(crate) fn list(dir: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if path.is_dir() {
+            files.extend(list(&path));
+        } else if path.extension().is_none_or(|it| it != "tmp") && !text(&path).contains('#') {
+            files.push(path);
+        }
+    }
+    files.sort();
+    files
+}
+
+pub(crate) fn text(path: &Path) -> &str {
+    path.to_str().expect("the paths of a test are UTF-8")
+}
+
+/// Removes a file or a directory, if it exists.
+pub(crate) fn remove(path: &Path) {
+    if path.is_dir() {
+        std::fs::remove_dir_all(path).expect("the directory can be removed");
+    } else if path.exists() {
+        std::fs::remove_file(path).expect("the file can be removed");
+    }
+}
+
+pub(crate) fn rename(from: &Path, to: &Path) {
+    remove(to);
+    std::fs::rename(from, to).expect("the file can be renamed");
+}
+
+pub(crate) fn tar(args: &[&str]) -> String {
+    Etcdctl::bare(Path::new("tar")).ok(args)
+}
+
+pub(crate) fn pack(dir: &Path, archive: &Path) {
+    tar(&["-C", text(dir), "--exclude=*.tmp", "--sparse", "-cf", text(archive), "member"]);
+}
+
+/// Unpacks over what `dir` holds.
+pub(crate) fn unpack(archive: &Path, dir: &Path) {
+    std::fs::create_dir_all(dir).expect("the directory can be created");
+    tar(&["-C", text(dir), "-xf", text(archive)]);
+}
+
+/// Reads a file up to its last nonzero byte, looking only at its first MiB: the rest of a log
+/// segment is preallocated.
+pub(crate) fn contents(path: &Path) -> Vec<u8> {
+    use std::io::Read as _;
+    let mut bytes = Vec::new();
+    if let Ok(file) = std::fs::File::open(path) {
+        file.take(1 << 20).read_to_end(&mut bytes).expect("the file can be read");
+    }
+    bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
+    bytes
+}
+
+fn open(path: &Path) -> std::fs::File {
+    std::fs::File::options().write(true).open(path).expect("the file can be opened")
+}
+
+/// Cuts off at least one byte of data, and returns the new length.
+pub(crate) fn truncate(path: &Path, rng: &mut Rng) -> u64 {
+    let length = contents(path).len() as u64;
+    let choices = [0, length.saturating_sub(1), rng.below(length), rng.below(length)];
+    let length = *rng.pick(&choices);
+    open(path).set_len(length).expect("the file can be truncated");
+    length
+}
+
+/// Flips one bit, preferably in a value, and returns its offset. An empty file gains a byte.
+pub(crate) fn flip_bit(path: &Path, rng: &mut Rng) -> u64 {
+    use std::os::unix::fs::FileExt as _;
+    let (bytes, mark) = (contents(path), VALUE_MARK.as_bytes());
+    let values: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(mark)).collect();
+    let offset = match rng.chance(70) && !values.is_empty() {
+        true => *rng.pick(&values),
+        false => rng.below(bytes.len() as u64) as usize,
+    };
+    let byte = bytes.get(offset).unwrap_or(&0) ^ (1 << rng.below(8));
+    open(path).write_all_at(&[byte], offset as u64).expect("the file can be written");
+    offset as u64
+}
