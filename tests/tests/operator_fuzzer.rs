@@ -1,0 +1,87 @@
+//! The operator fuzzer: seeded sequences of documented procedures and common mistakes, on real
+//! processes of quoin and etcd with authentication enabled.
+//!
+//! After every step, each member either serves every acknowledged write or refuses with a message
+//! that names the cause, and it may refuse only if the step gave it a reason. Only a restore that
+//! the operator asked for may lose writes, and it must report the revision that it restores.
+//!
+//! | variable | default | meaning |
+//! |---|---|---|
+//! | `QUOIN_FUZZ_FIRST` | 0 | the first seed |
+//! | `QUOIN_FUZZ_COUNT` | 24 | the number of sequences |
+//! | `QUOIN_FUZZ_JOBS` | 8 | sequences that run at the same time; they mostly wait |
+//! | `QUOIN_FUZZ_SKIP` | | steps and flags to leave out, such as `Swap,max-wals` |
+//!
+//! A seed fixes the operator's choices, but not the timing of the processes. A failure prints the
+//! seed, the steps and the end of each log. `QUOIN_KEEP=1` keeps the directories.
+
+#[path = "operator_fuzzer/backups.rs"]
+mod backups;
+#[path = "operator_fuzzer/check.rs"]
+mod check;
+#[path = "operator_fuzzer/client.rs"]
+mod client;
+#[path = "operator_fuzzer/damage.rs"]
+mod damage;
+#[path = "operator_fuzzer/files.rs"]
+mod files;
+#[path = "operator_fuzzer/history.rs"]
+mod history;
+#[path = "operator_fuzzer/members.rs"]
+mod members;
+#[path = "operator_fuzzer/restarts.rs"]
+mod restarts;
+#[path = "operator_fuzzer/sequence.rs"]
+mod sequence;
+#[path = "operator_fuzzer/workload.rs"]
+mod workload;
+#[path = "operator_fuzzer/world.rs"]
+mod world;
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use quoin_tests::programs::{self, Version};
+
+/// The error describes a violation, or a procedure that did not work.
+type Verdict<T = ()> = Result<T, String>;
+
+fn setting(name: &str, default: u64) -> u64 {
+    let parse = |text: String| text.parse().unwrap_or_else(|_| panic!("{name}={text:?}"));
+    std::env::var(name).map_or(default, parse)
+}
+
+fn is_skipped(name: &str) -> bool {
+    std::env::var("QUOIN_FUZZ_SKIP").is_ok_and(|names| names.split(',').any(|it| it == name))
+}
+
+#[test]
+fn no_sequence_of_operator_actions_loses_an_acknowledged_write() {
+    let version = programs::etcd_version(&programs::reference_etcd());
+    assert!(version >= Version { major: 3, minor: 7 }, "QUOIN_REFERENCE_ETCD must be etcd 3.7");
+    let first = setting("QUOIN_FUZZ_FIRST", 0);
+    let seeds = first..first + setting("QUOIN_FUZZ_COUNT", 24);
+    let jobs = setting("QUOIN_FUZZ_JOBS", 8);
+    assert!(jobs > 0 && !seeds.is_empty(), "nothing to run");
+    let (next, failed) = (AtomicU64::new(first), Mutex::new(Vec::new()));
+    let work = || {
+        let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for seed in taken.take_while(|seed| seeds.contains(seed)) {
+            let began = Instant::now();
+            match sequence::run(seed) {
+                Ok(steps) => println!("seed {seed}: ok in {:.0?}: {steps}", began.elapsed()),
+                Err(report) => {
+                    println!(
+                        "seed {seed}: FAILED: {report}\n\
+                         repeat with QUOIN_FUZZ_FIRST={seed} QUOIN_FUZZ_COUNT=1\n"
+                    );
+                    failed.lock().expect("no panic under the lock").push(seed);
+                }
+            }
+        }
+    };
+    std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+    let failed = failed.into_inner().expect("no panic under the lock");
+    assert!(failed.is_empty(), "of the seeds {seeds:?}, these failed: {failed:?}");
+}

@@ -1,0 +1,187 @@
+//! Steps that delete, truncate, corrupt or roll back one file of a member, and then repair it.
+//!
+//! One file at a time, because the loss of a file together with all evidence of it is undetectable.
+//! A step leaves no corruption behind, so the next one can demand that every member serves.
+
+use std::path::{Path, PathBuf};
+
+use quoin_tests::rng::Rng;
+
+use crate::check::{self, Refusal};
+use crate::client::Client;
+use crate::files::{self, text};
+use crate::world::{Node, Program, World};
+use crate::{Verdict, backups, members, workload};
+
+/// Parts of paths. The kind is drawn first, so that numerous files do not crowd out the others.
+const KINDS: &[&str] = &["/checkpoint-", "/segment-", "/segment-", ".wal", "/snap/", "/"];
+
+/// A damaged file, and what it held after the damage.
+struct Damage {
+    path: PathBuf,
+    contents: Vec<u8>,
+    is_bit_flip: bool,
+}
+
+impl Damage {
+    /// Whether the member has neither replaced nor removed the file, and may still trip over it.
+    fn remains(&self) -> bool {
+        self.path.is_file() && files::contents(&self.path).starts_with(&self.contents)
+    }
+}
+
+pub(crate) fn damage(world: &mut World) -> Verdict {
+    let at = world.pick(|node| node.program == Program::Quoin).expect("the step applies");
+    if world.can_spare(at) && world.rng.chance(60) {
+        damage_spare_member(world, at)
+    } else {
+        damage_stopped_cluster(world, at)
+    }
+}
+
+/// The member must be rebuilt from the others, or be replaceable.
+fn damage_spare_member(world: &mut World, at: usize) -> Verdict {
+    world.stop(at)?;
+    let damage = if world.rng.chance(15) {
+        world.note(format!("wipe {}", world.name(at)));
+        files::remove(world.nodes[at].data_dir());
+        world.nodes[at].is_forced = false;
+        None
+    } else {
+        let rng = world.rng.fork();
+        Some(inflict(world, at, rng))
+    };
+    world.start(at);
+    let refusal = check::serves_or_exits(world, at)?;
+    if refusal.is_some() || damage.is_some_and(|damage| damage.remains()) {
+        world.note(format!("refusal: {refusal:?}"));
+        members::replace(world, at)?;
+    }
+    Ok(())
+}
+
+/// The same mistake hits one member or several. If one refuses, all return to a copy from before.
+fn damage_stopped_cluster(world: &mut World, first: usize) -> Verdict {
+    world.stop_all(first)?;
+    let (rng, mut copies, mut damages) = (world.rng.fork(), Vec::new(), Vec::new());
+    for at in 0..world.nodes.len() {
+        copies.push(world.new_path("intact"));
+        files::pack(world.nodes[at].data_dir(), &copies[at]);
+        if at == first || (world.nodes[at].program == Program::Quoin && world.rng.chance(50)) {
+            damages.push(inflict(world, at, rng.clone()));
+        }
+    }
+    world.start_all();
+    let refusal = check::survey(world)?.map(|(_, refusal)| refusal);
+    world.note(format!("refusal: {refusal:?}"));
+    let is_single = world.nodes.len() == 1;
+    if is_single && damages[0].is_bit_flip && matches!(refusal, Some(Refusal::Corrupt)) {
+        check_one_key_is_lost(world)?;
+    }
+    let mut needs_repair = refusal.is_some() || damages.iter().any(Damage::remains);
+    if world.rng.chance(60) && is_single && needs_repair {
+        needs_repair = !salvage(world, &damages[0])?;
+    }
+    if needs_repair {
+        world.kill_all();
+        world.note("put back the intact copies");
+        for (node, copy) in world.nodes.iter().zip(&copies) {
+            files::remove(node.data_dir());
+            files::unpack(copy, node.data_dir());
+        }
+        world.start_all();
+    }
+    copies.iter().for_each(|copy| files::remove(copy));
+    Ok(())
+}
+
+/// One corrupt record costs one key, whatever clients do with that key.
+fn check_one_key_is_lost(world: &mut World) -> Verdict {
+    let live = world.history().live();
+    let unreadable = world.retry(0, "reading each key", |client| {
+        let mut unreadable = Vec::new();
+        for write in &live {
+            match client.read(&write.key) {
+                Err(status) if status.code() == tonic::Code::DataLoss => unreadable.push(write),
+                result => result?,
+            }
+        }
+        Ok(unreadable)
+    })?;
+    if unreadable.len() > 1 {
+        return Err(format!("one flipped bit makes {} keys unreadable", unreadable.len()));
+    }
+    for write in unreadable {
+        let outcome = Client::root(world.nodes[0].url())
+            .and_then(|client| workload::compare_value(&client, write));
+        world.note(format!("compare the value of {:?}: {outcome:?}", write.key));
+    }
+    world.kill(0);
+    world.start(0);
+    match check::survey(world)? {
+        Some((_, Refusal::Exited(message))) => {
+            Err(format!("one corrupt record prevents the start: {message}"))
+        }
+        Some((_, Refusal::Corrupt)) | None => Ok(()),
+    }
+}
+
+/// Salvages a single member, and restores the result if the report lists every affected key.
+/// Returns whether it did.
+fn salvage(world: &mut World, damage: &Damage) -> Verdict<bool> {
+    world.kill(0);
+    let (dir, output) = (world.nodes[0].data_dir().to_owned(), world.new_path("salvaged"));
+    let outcome = world.etcdutl(&["salvage", "--data-dir", text(&dir), "--output", text(&output)]);
+    world.note(outcome.stdout.replace('\n', " | "));
+    if !matches!(outcome.code, 0 | 3) && damage.is_bit_flip {
+        return Err(format!("one flipped bit fails the salvage: {}", outcome.stderr));
+    }
+    if !output.exists() || outcome.stdout.lines().any(|line| line.starts_with("loss: ")) {
+        return Ok(false);
+    }
+    let mut history = world.history().clone();
+    let listed = outcome.stdout.lines().filter_map(|line| line.split_once(" key: \""));
+    for (_, key) in listed {
+        history.doubt(key.trim_end_matches('"').to_owned().into());
+    }
+    backups::restore_file(world, &output, history, "--skip-hash-check=false")?;
+    Ok(true)
+}
+
+fn inflict(world: &mut World, at: usize, mut rng: Rng) -> Damage {
+    let node = &world.nodes[at];
+    let all = files::list(node.data_dir());
+    let of_kind = |kind: &&str| all.iter().filter(|path| text(path).contains(kind)).collect();
+    let kinds: Vec<Vec<&PathBuf>> = KINDS.iter().map(of_kind).collect();
+    let kinds: Vec<_> = kinds.into_iter().filter(|files| !files.is_empty()).collect();
+    let (kind, action) = (rng.pick(&kinds), rng.below(10));
+    let mut path = (*rng.pick(kind)).clone();
+    let done = match action {
+        0..=2 => {
+            if action == 0 && !path.with_file_name("wal").is_dir() {
+                path.pop();
+            }
+            files::remove(&path);
+            "delete".to_owned()
+        }
+        3 | 4 if roll_back_file(node, &path) => "roll back".to_owned(),
+        3..=5 => format!("truncate to {} bytes", files::truncate(&path, &mut rng)),
+        _ => format!("flip a bit at byte {} of", files::flip_bit(&path, &mut rng)),
+    };
+    world.note(format!("{done} {}", text(&path)));
+    // Deleting this file is the documented way to force a new cluster again.
+    world.nodes[at].is_forced &= !path.ends_with("member/forced");
+    let contents = if path.is_file() { files::contents(&path) } else { Vec::new() };
+    Damage { path, contents, is_bit_flip: action > 5 }
+}
+
+/// Replaces a file with its version in the member's old copy, if that has one.
+fn roll_back_file(node: &Node, path: &Path) -> bool {
+    let Some(archive) = &node.archive else { return false };
+    let name = text(path.strip_prefix(node.data_dir()).expect("a file of the member"));
+    let is_archived = files::tar(&["-tf", text(&archive.path)]).lines().any(|line| line == name);
+    if is_archived {
+        files::tar(&["-C", text(node.data_dir()), "-xf", text(&archive.path), name]);
+    }
+    is_archived
+}
