@@ -1,6 +1,6 @@
 //! When a checkpoint is due, and when writes must wait for one.
 //!
-//! There are three reasons: the log has grown, so that a start would take long; records that are
+//! There are three reasons: the log has grown long or expensive to replay; records that are
 //! in no file fill the memory; or files are mostly dead, and a checkpoint rewrites them. The first
 //! two cost an index of the whole store each time, so what they save must have grown in
 //! proportion to it. The third one also strikes in a store that is idle, and after a snapshot was
@@ -21,6 +21,10 @@ mod tests;
 
 /// Bytes of records in no file that are no reason for a checkpoint, however small the budget is.
 const UNFLUSHED_MIN: usize = 8 << 20;
+/// Replay work, beyond one unit per entry, that makes a checkpoint due: that of changing as many
+/// keys. A large store also waits for one unit per [`INDEX_BYTES_PER_WORK`] bytes of its index.
+const REPLAY_WORK_MIN: u64 = 250_000;
+const INDEX_BYTES_PER_WORK: u64 = 16;
 /// How often the bytes that make a checkpoint due may be in no file before proposals wait: 128 MiB
 /// with the memory budget of 32 MiB, or four times the index of a large store.
 const BACKLOG_MULTIPLE: usize = 8;
@@ -53,6 +57,8 @@ pub(crate) struct Checkpoints {
     last_bytes: u64,
     /// Bytes of entries since.
     log_bytes: u64,
+    /// [`Store::replay_work`] when the last one began.
+    last_work: u64,
     under_way: bool,
     /// When one may begin for the sake of memory, and of files.
     memory_not_before: u64,
@@ -81,6 +87,7 @@ impl Checkpoints {
             logged: last_index,
             last_bytes: 0,
             log_bytes: 0,
+            last_work: 0,
             under_way: false,
             memory_not_before: 0,
             files_not_before: 0,
@@ -101,7 +108,7 @@ impl Checkpoints {
 
     /// Takes note that a state of the leader was installed, which the log knows.
     pub(crate) fn installed(&mut self, index: Index) {
-        (self.last_index, self.logged) = (index, index);
+        (self.last_index, self.logged, self.last_work) = (index, index, 0);
     }
 
     /// Schedules a checkpoint after a received snapshot was installed or refused. The delay lets
@@ -161,9 +168,12 @@ impl Checkpoints {
         // Each checkpoint writes an index of the whole store. In a store with many keys and few
         // changes, one per so many entries would write far more than the changes themselves.
         let long_log = entries >= self.snapshot_count && self.log_bytes >= self.last_bytes / 2;
+        let work = store.replay_work().saturating_sub(self.last_work).saturating_sub(entries);
+        let is_expensive = work >= REPLAY_WORK_MIN.max(self.last_bytes / INDEX_BYTES_PER_WORK);
         let is_full = store.unflushed_bytes() > self.due_bytes();
         let frees_files = self.rewrites || (self.has_unused_files && applied > Index::ZERO);
         let due = long_log
+            || is_expensive
             || (self.now >= self.memory_not_before && is_full)
             || (self.now >= self.files_not_before && frees_files);
         let rests = self.now < self.rest_until && self.backlog(store).factor() < REST_MULTIPLE;
@@ -177,6 +187,7 @@ impl Checkpoints {
         self.begun = Some(applied);
         self.last_index = applied;
         self.log_bytes = 0;
+        self.last_work = store.replay_work();
         true
     }
 

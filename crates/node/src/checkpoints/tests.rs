@@ -1,12 +1,13 @@
 use bytes::Bytes;
 use prost::Message as _;
-use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
+use quoin_api::etcdserverpb::compare::CompareResult;
+use quoin_api::etcdserverpb::{Compare, InternalRaftRequest, PutRequest, TxnRequest};
 use quoin_raft::{Index, NodeId, SnapshotMeta};
 use quoin_store::{EntryData, Store};
 
 use super::{
-    Checkpoints, REST_INDEX_BYTES, REST_MULTIPLE, REST_TICKS, RETRY_TICKS, REWRITE_TICKS,
-    UNFLUSHED_MIN,
+    Checkpoints, REPLAY_WORK_MIN, REST_INDEX_BYTES, REST_MULTIPLE, REST_TICKS, RETRY_TICKS,
+    REWRITE_TICKS, UNFLUSHED_MIN,
 };
 use crate::Options;
 
@@ -82,6 +83,28 @@ fn the_log_grows_in_proportion_to_the_index() {
     assert!(!member.begins());
     member.put(1000);
     assert!(member.begins());
+}
+
+/// Only entries and bytes counted, so a short log could take minutes to replay.
+#[test]
+fn entries_that_are_expensive_to_replay_make_one_due() {
+    const KEYS: u64 = 1001;
+    let mut member = Member::new(10_000, 0);
+    (0..KEYS).for_each(|_| member.put(1));
+    // Holds for every key, since none has version 0.
+    let (key, range_end, result) = ("\0".into(), "\0".into(), CompareResult::Greater.into());
+    let compare = vec![Compare { key, range_end, result, ..Compare::default() }];
+    let txn = Some(TxnRequest { compare, ..TxnRequest::default() });
+    let entry = Bytes::from(InternalRaftRequest { txn, ..Default::default() }.encode_to_vec());
+    for _ in 0..2 {
+        for _ in 0..REPLAY_WORK_MIN / (KEYS - 1) {
+            assert!(!member.begins());
+            let index = member.store.applied().0 + 1;
+            member.store.apply(index, 1, EntryData::Normal(&entry)).unwrap();
+        }
+        assert!(member.begins());
+        member.checkpoints.ended(member.now, Some(100));
+    }
 }
 
 #[test]
