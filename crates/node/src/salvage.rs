@@ -27,12 +27,14 @@ use quoin_wal::{SalvagedLog, WalError};
 use thiserror::Error;
 
 use crate::DataDir;
-use crate::recover::data_of;
+use crate::recover::{data_of, lineage};
 
 #[cfg(test)]
 mod tests;
 
 const DATABASE: &str = "member/snap/db";
+const FOREIGN_LOG: &str = "ignored the log, which does not continue the checkpoint; to recover \
+                           its history instead, salvage a copy without member/store";
 const NO_USERS: &str = "users, roles, leases and v2 keys are lost, except those in the log; \
                         check `etcdctl auth status` before clients connect";
 
@@ -58,7 +60,7 @@ pub enum SalvageError {
 /// Recovers what is intact in the directory of a stopped member.
 ///
 /// # Errors
-/// As the type says.
+/// See [`SalvageError`].
 pub fn salvage(fs: &dyn FileSystem, dir: &DataDir) -> Result<Salvaged, SalvageError> {
     let mut source = Source::read(fs, dir)?;
     let mut salvaged = source.best()?;
@@ -106,8 +108,12 @@ impl<'a> Source<'a> {
     fn best(&mut self) -> Result<Salvaged, SalvageError> {
         let newest = self.checkpoints.first().cloned();
         let loaded = newest.as_ref().map(|(_, path)| Salvage::of_checkpoint(self.fs, path));
-        if let Some(base) = self.unless_corrupt(loaded.transpose())?.flatten() {
+        if let Some(mut base) = self.unless_corrupt(loaded.transpose())?.flatten() {
             let point = base.store().view().state_point();
+            if self.is_foreign(Index(point.index)) {
+                base.lose(FOREIGN_LOG.to_owned());
+                return Ok(base.finish());
+            }
             return Ok(self.improve(self.replay(base), Some(point)));
         }
         let logged = self.log.snapshots.iter().map(|it| it.index.0).max().unwrap_or(0);
@@ -119,6 +125,13 @@ impl<'a> Source<'a> {
         let head = newest.and_then(|(_, path)| Salvage::head_of(self.fs, &path));
         let base = self.without_checkpoint(index, head)?;
         Ok(self.improve(self.replay(base), None))
+    }
+
+    /// Whether the log is proven not to continue the checkpoint at `index`.
+    fn is_foreign(&self, index: Index) -> bool {
+        let position = lineage::read(self.fs, &self.dir.store(), index).ok().flatten();
+        let continues = |at| quoin_wal::continues(self.fs, &self.dir.wal(), at, index);
+        position.is_some_and(|at| matches!(continues(at), Ok(false)))
     }
 
     /// The best state for log entry `index` when its checkpoint is lost, except for its `head`.

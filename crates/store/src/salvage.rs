@@ -3,7 +3,7 @@
 //! A [`Salvage`] starts from the best state that can still be read, applies the log entries that
 //! are left, and finishes with a store that has no unreadable record. It never guesses a value.
 //!
-//! Invariant: unless [`Report::losses`] says otherwise, every key that is not in [`Report::keys`]
+//! Invariant: unless [`Report::losses`] reports otherwise, every key that is not in [`Report::keys`]
 //! is as the member had it.
 //!
 //! Not here: which files to start from (`quoin_node::salvage`).
@@ -49,7 +49,7 @@ pub struct Salvaged {
     pub report: Report,
 }
 
-/// What a recovery found, in words for the operator.
+/// The findings of a recovery, for the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The keys that are known to be affected.
@@ -62,7 +62,7 @@ pub struct Report {
     pub is_history_dropped: bool,
 }
 
-/// What happened to a key.
+/// The way in which a key is affected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyLoss {
     /// Its value cannot be read. The key is left out.

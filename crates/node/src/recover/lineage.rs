@@ -31,7 +31,7 @@ pub(super) fn path(store: &Path, index: Index) -> PathBuf {
 }
 
 /// Returns the position that the log of a checkpoint passes through, if it is known.
-pub(super) fn read(
+pub(crate) fn read(
     fs: &dyn FileSystem,
     store: &Path,
     index: Index,

@@ -286,6 +286,22 @@ fn a_missing_log_costs_the_writes_after_the_checkpoint() {
     assert!(report.losses[0].starts_with("writes after log entry 11"), "{report:?}");
 }
 
+#[test]
+fn a_log_of_another_history_is_not_applied_to_the_checkpoint() {
+    let member = Member::new(true, 0);
+    let (wal, _) = Wal::open(Arc::clone(&member.fs), &dir().wal(), None, &OPTIONS).unwrap();
+    let own = wal.position();
+    let foreign = quoin_wal::Position { checksum: !own.checksum, ..own };
+    let (fs, index) = (member.fs.as_ref(), Index(member.index as u64));
+    for (position, last) in [(own, u64::MAX), (foreign, index.0)] {
+        lineage::remove(fs, &dir().store(), |_| true).unwrap();
+        lineage::write_unsynced(fs, &dir().store(), index, position).unwrap();
+        let (store, report) = member.salvage();
+        assert_eq!(keys(&store), keys(&store_at(&member.entries, last)));
+        assert_eq!(report.is_complete(), position == own, "{report:?}");
+    }
+}
+
 /// The log of a restored cluster is intact from its first entry, but has none of the keys.
 #[test]
 fn the_log_of_a_restored_cluster_is_not_taken_for_its_state() {

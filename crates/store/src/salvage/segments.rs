@@ -19,7 +19,7 @@ use crate::index::{Change, IndexBuilder, KeyState, Latest};
 use crate::kv::{FIRST_REVISION, Kv};
 use crate::store::Store;
 
-/// What the segments contain.
+/// The intact records of all segments.
 #[derive(Default)]
 struct Records {
     newest: BTreeMap<Vec<u8>, Newest>,
