@@ -88,7 +88,7 @@ impl Operator {
     }
 }
 
-/// A transaction that compared a corrupt value ended a lone member at every start.
+/// A transaction that compared a corrupt value stopped a lone member at every start.
 #[test]
 fn a_corrupt_value_costs_one_key() {
     let mut operator = Operator::start("");
@@ -132,6 +132,11 @@ fn salvage_recovers_a_member_that_cannot_start() {
     );
     operator.run("etcdutl salvage --data-dir=m1 --output=salvaged.db", "…\"salvaged.db\" already");
     operator.run("member 1; wait $! || grep -q 'etcdutl salvage' m1.log && echo named", "named");
+    operator.run(
+        "mv m1/member/wal log; files m1 > before; etcdutl salvage --data-dir=m1 | grep -c ^loss
+         files m1 | cmp - before",
+        "…\n1\n…",
+    );
     operator.follow("restore salvaged.db");
     operator.run("etcdctl get victim; etcdctl get third", "third\nthird value");
     operator.check_serves();

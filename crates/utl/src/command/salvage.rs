@@ -4,8 +4,8 @@
 //! - The source is only read.
 //! - The snapshot gets its name when it is complete and durable, and never replaces a file.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quoin_cli::exit::Exit;
@@ -17,6 +17,7 @@ use quoin_node::export::ExportDirError;
 use quoin_node::salvage::{KeyLoss, Report, Salvaged, salvage};
 use quoin_store::{DbExport, Store};
 use quoin_vfs::{FileSystem, Lock};
+use quoin_wal::{Wal, WalError};
 use sha2::{Digest as _, Sha256};
 
 use crate::action::{Action, Command, Invocation};
@@ -93,13 +94,11 @@ pub(super) fn with_remedy(error: &ExportDirError) -> String {
     }
 }
 
-/// Excludes a running member. A log that is missing or on a read-only disk cannot have one.
-fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Option<Box<dyn Lock>>, ExportDirError> {
-    match fs.lock(wal) {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(ExportDirError::InUse { path: wal.to_owned() })
-        }
-        lock => Ok(lock.ok()),
+/// Excludes a running member. No member runs on a log that is missing or cannot be opened.
+fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Option<Arc<dyn Lock>>, ExportDirError> {
+    match Wal::lock(fs, wal) {
+        Err(WalError::Locked { .. }) => Err(ExportDirError::InUse { path: wal.to_owned() }),
+        lock => Ok(lock.ok().flatten()),
     }
 }
 
@@ -127,7 +126,7 @@ fn write_snapshot(fs: &dyn FileSystem, path: &Path, store: &Store) -> Result<(),
     let draft = PathBuf::from(draft);
     let view = store.view();
     let conf = view.conf();
-    let mut export = DbExport::new(view, &conf).map_err(|error| error.to_string())?;
+    let mut export = DbExport::with_v2(view, &conf).map_err(|error| error.to_string())?;
     let mut hash = Some(Sha256::new());
     let chunks = std::iter::from_fn(|| match export.next() {
         Some(Ok(chunk)) => {
