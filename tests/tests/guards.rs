@@ -46,7 +46,7 @@ fn is_rejection(guard: Guard, response: &str) -> bool {
         Guard::Audit => unreachable!("the audit log rejects nothing"),
     };
     let is_access = matches!(guard, Guard::Authentication | Guard::Authorization);
-    // `Observe` ends without a status, as in etcd.
+    // `Observe` closes without a status, as in etcd.
     response.contains(error.message())
         || response == EMPTY_STREAM
         || is_access && response.contains("Insufficient credentials")
@@ -146,7 +146,7 @@ async fn the_audit_log() {
     let mut stack = Stack::start(&[]).await;
     let mut wrong = Vec::new();
     for entry in Entry::ALL {
-        // A user for each entry point tells their records apart.
+        // A user for each entry point keeps their records apart.
         let user = format!("{entry:?}");
         stack.add_user(&user).await;
         let mut missing = rows();

@@ -21,7 +21,7 @@ pub struct Request {
     pub method: String,
     /// Path and query, with their escapes.
     pub target: String,
-    /// Headers beside `Content-Length`. `Host` has a default.
+    /// Headers other than `Content-Length`. `Host` has a default.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,

@@ -17,10 +17,10 @@ use tungstenite::protocol::Role;
 use crate::table::Row;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
-/// The result of a stream that ends without a message or an error.
+/// The result of a stream that closes without a message or an error.
 pub(crate) const EMPTY_STREAM: &str = "";
 
-/// The proxy answers `MemberList` with its own address, and does not implement the others.
+/// The proxy serves `MemberList` itself, and does not implement the others.
 const NOT_PROXIED: [&str; 4] = ["Cluster/MemberList", "KV/RangeStream", "Health/", "Inspect/"];
 const CONSOLE_METHODS: [&str; 13] = [
     "Auth/Authenticate",
@@ -102,14 +102,14 @@ pub(crate) fn http(url: &str, request: Request, token: Option<&str>) -> String {
     let mut first_line = || -> Result<String, String> {
         let head = connection.open(&request, deadline)?;
         let mut body = Vec::new();
-        if head.framing != Framing::Chunked {
-            body = connection.read_body(&head, deadline)?;
-        } else {
+        if head.framing == Framing::Chunked {
             while !connection.take_chunks(&mut body)? && !body.contains(&b'\n') {
                 if !connection.poll()? || Instant::now() > deadline {
                     return Err("no response".to_owned());
                 }
             }
+        } else {
+            body = connection.read_body(&head, deadline)?;
         }
         if body.is_empty() && request.target.ends_with("/observe") {
             return Ok(EMPTY_STREAM.to_owned());
