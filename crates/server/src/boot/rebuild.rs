@@ -3,7 +3,7 @@
 //! Not here: what becomes of the files (`quoin_node::recover::rebuild`).
 
 use quoin_cluster::{join, rebuild::others_go_on};
-use quoin_config::Config;
+use quoin_config::{Config, texts};
 use quoin_log as log;
 use quoin_node::recover::rebuild::{DIVERGED, Rebuild, Remains, condemn};
 use quoin_node::recover::{forced_path, kept_directories};
@@ -67,6 +67,11 @@ pub(super) fn prepare(
     let Some(metadata) = remains.metadata.filter(|_| !contacts.is_empty()) else {
         return Err(unrepaired(config, damage));
     };
+    if is_another_member(&remains, &texts(&config.initial_advertise_peer_urls)) {
+        log::error!("this member is not rebuilt from the others",
+            "error" => "its log is of a member with other peer URLs");
+        return Err(damage.into());
+    }
     log::error!("the files of this member are damaged", "error" => damage.to_string(),
         "local-member-id" => format!("{:x}", metadata.node.0));
     let asked = others_go_on(&peer_listeners.tls.dialer, &contacts, &metadata);
@@ -82,4 +87,33 @@ pub(super) fn prepare(
     log::warn!("put the damaged files aside; the leader sends everything again",
         "local-member-id" => format!("{:x}", metadata.node.0));
     Ok(())
+}
+
+/// Returns true if the advertised peer URLs belong to another member than the files do. A rebuild
+/// would then run under an ID that is in use. URLs of no member prove nothing: the flag is needed
+/// only for the first start.
+fn is_another_member(remains: &Remains, advertised: &[String]) -> bool {
+    let own = remains.metadata.map(|metadata| metadata.node.0);
+    let mut members = remains.members.iter();
+    members.any(|(id, urls)| Some(*id) != own && urls.iter().any(|url| advertised.contains(url)))
+}
+
+#[cfg(test)]
+mod tests {
+    use quoin_node::raft::NodeId;
+    use quoin_node::wal::Metadata;
+
+    use super::{Remains, is_another_member};
+
+    #[test]
+    fn a_log_that_was_copied_from_another_member_is_not_rebuilt() {
+        let urls = |id: u64| vec![format!("http://h{id}:1")];
+        let metadata = Some(Metadata { node: NodeId(1), cluster: 7 });
+        let members = [1, 2].map(|id| (id, urls(id))).into();
+        let remains = Remains { metadata, members, ..Remains::default() };
+        assert_eq!(
+            [1, 2, 3].map(|id| is_another_member(&remains, &urls(id))),
+            [false, true, false]
+        );
+    }
 }
