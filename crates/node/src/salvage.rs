@@ -21,8 +21,8 @@ use std::path::PathBuf;
 use quoin_raft::{Entry, EntryKind, Index, SnapshotMeta, Term};
 use quoin_store::salvage::Salvage;
 pub use quoin_store::salvage::{KeyLoss, Report, Salvaged};
-use quoin_store::{Checkpoint, CheckpointError, DbImport, ReceivedId, StatePoint, Store};
-use quoin_vfs::FileSystem;
+use quoin_store::{Checkpoint, CheckpointError, DbImport, ReceivedId, SnapFile, StatePoint, Store};
+use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{SalvagedLog, WalError};
 use thiserror::Error;
 
@@ -35,8 +35,9 @@ mod tests;
 const DATABASE: &str = "member/snap/db";
 const FOREIGN_LOG: &str = "ignored the log, which does not continue the checkpoint; to recover \
                            its history instead, salvage a copy without member/store";
-const NO_USERS: &str = "users, roles, leases and v2 keys are lost, except those in the log; \
-                        check `etcdctl auth status` before clients connect";
+const NO_USERS: &str = "users, roles and leases are lost, except those in the log; check \
+                        `etcdctl auth status` before clients connect";
+const NO_V2: &str = "keys of the v2 API, if there were any, are lost, except those in the log";
 
 /// Why nothing was recovered.
 #[derive(Debug, Error)]
@@ -85,12 +86,15 @@ struct Source<'a> {
     /// The checkpoint files by index, newest first.
     checkpoints: Vec<(u64, PathBuf)>,
     notes: Vec<String>,
+    /// Whether no file has the v2 keys from before the log.
+    lacks_v2: bool,
 }
 
 impl<'a> Source<'a> {
     fn read(fs: &'a dyn FileSystem, dir: &'a DataDir) -> Result<Self, SalvageError> {
         let (log, store) = (quoin_wal::salvage(fs, &dir.wal())?, dir.store());
-        let mut source = Self { fs, dir, log, checkpoints: Vec::new(), notes: Vec::new() };
+        let mut source =
+            Self { fs, dir, log, checkpoints: Vec::new(), notes: Vec::new(), lacks_v2: false };
         let own = source.unless_corrupt(Checkpoint::list(fs, &store))?;
         let Some(own) = own else { return Ok(source) };
         source.checkpoints.extend(own.into_iter().map(|id| (id.index, id.path(&store))));
@@ -123,8 +127,24 @@ impl<'a> Source<'a> {
         }
         let index = newest.as_ref().map_or(logged, |(index, _)| *index);
         let head = newest.and_then(|(_, path)| Salvage::head_of(self.fs, &path));
-        let base = self.without_checkpoint(index, head)?;
+        let v2 = head.as_ref().map(|head| head.view().v2().to_json().into());
+        let v2 = v2.or_else(|| self.snap_file(index).map(|file| file.v2_store));
+        let mut base = self.without_checkpoint(index, head)?;
+        let is_from_start = index == 0 && base.store().applied().0 == 0;
+        self.lacks_v2 = !is_from_start && !v2.is_some_and(|json| base.restore_v2(&json, index));
+        if self.lacks_v2 {
+            base.lose(NO_V2.to_owned());
+        }
         Ok(self.improve(self.replay(base), None))
+    }
+
+    /// etcd's snapshot file of an entry, if it is intact. It has the v2 keys.
+    fn snap_file(&self, index: u64) -> Option<SnapFile> {
+        let path = self.dir.snap().join(SnapFile::name(index, self.logged_term(index)?));
+        let file = self.fs.open(&path, OpenMode::Read).ok()?;
+        let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
+        file.read_exact_at(&mut bytes, 0).ok()?;
+        SnapFile::read(&bytes).ok()
     }
 
     /// Whether the log is proven not to continue the checkpoint at `index`.
@@ -157,8 +177,7 @@ impl<'a> Source<'a> {
                     (true, _) => {}
                     (false, 0) => base.lose(NO_USERS.to_owned()),
                     (false, _) => base.lose(format!(
-                        "users, roles and leases are those of {DATABASE} (entry {rest_index}), \
-                         and the v2 keys before entry {index} are lost"
+                        "users, roles and leases are those of {DATABASE}, at entry {rest_index}"
                     )),
                 }
                 return Ok(base);
@@ -168,7 +187,7 @@ impl<'a> Source<'a> {
             Some(database) => {
                 let mut base = Salvage::new(database);
                 if !is_young {
-                    base.lose(format!("started from {DATABASE}, which has no v2 keys"));
+                    base.lose(format!("no checkpoint is intact; started from {DATABASE}"));
                 }
                 base
             }
@@ -214,13 +233,9 @@ impl<'a> Source<'a> {
             result.report.notes.retain(|note| !partial.report.notes.contains(note));
             result.report.notes.splice(..0, partial.report.notes.clone());
             result.report.notes.push(format!("replayed the log from {name}"));
-            if name == DATABASE && newest.is_some() {
+            if name == DATABASE {
+                result.report.losses.extend(self.lacks_v2.then(|| NO_V2.to_owned()));
                 result.take_v2_of(partial);
-            } else if name == DATABASE {
-                result
-                    .report
-                    .notes
-                    .push(format!("{DATABASE} has no v2 keys; any before it are lost"));
             }
             return result;
         }

@@ -17,6 +17,7 @@ use quoin_api::etcdserverpb::AlarmType;
 use quoin_vfs::FileSystem;
 
 use crate::checkpoint;
+use crate::cluster::Cluster;
 use crate::file_error::CheckpointError;
 use crate::kv::{Span, Write};
 use crate::revision::Revision;
@@ -128,6 +129,19 @@ impl Salvage {
     /// of every conditional write.
     pub fn lose(&mut self, what: String) {
         self.report.losses.push(what);
+    }
+
+    /// Takes the v2 keys from `json`, the v2 store after log entry `index`. Returns false if that
+    /// cannot be read.
+    pub fn restore_v2(&mut self, json: &Bytes, index: u64) -> bool {
+        let Ok(cluster) = Cluster::of_v2_json(json) else { return false };
+        if cluster.v2().is_used() {
+            self.store.cluster = cluster;
+            if index != self.store.applied.0 {
+                self.lose(format!("v2 keys are those of entry {index}, and may miss writes"));
+            }
+        }
+        true
     }
 
     /// Skips the lost entries up to `last`. `unverified` has corrupt bytes of some of them.

@@ -13,11 +13,12 @@ use quoin_api::etcdserverpb::{
     LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quoin_raft::{ConfState, HardState, NodeId};
-use quoin_store::DbExport;
+use quoin_store::{DbExport, EntryData};
 use quoin_vfs::{Fault, FaultFs, MemFs, OpKind, OpenMode};
 use quoin_wal::Wal;
 
 use super::*;
+use crate::etcd_db::write_snap_file;
 use crate::recover::tests::{METADATA, OPTIONS, TERM, dir, entries, store_at};
 
 type Keys = BTreeMap<Vec<u8>, Bytes>;
@@ -231,9 +232,11 @@ fn segments_replace_a_missing_checkpoint_and_the_database_its_users() {
     let (store, report) = member.salvage();
     assert_eq!(keys(&store), member.expected());
     assert!(report.losses.contains(&NO_USERS.to_owned()), "{report:?}");
+    assert!(report.losses.contains(&NO_V2.to_owned()), "{report:?}");
     assert_eq!(store.lease(7).unwrap().key_count(), 1);
 
-    member.fs.create_dir_all(&dir().snap()).unwrap();
+    let view = store_at(&member.entries, member.index as u64).view();
+    write_snap_file(member.fs.as_ref(), &dir(), &view).unwrap();
     let database = dir().snap().join("db");
     for (index, is_complete) in [(5, false), (member.index as u64, true)] {
         write_database(member.fs.as_ref(), &database, &store_at(&member.entries, index));
@@ -242,6 +245,22 @@ fn segments_replace_a_missing_checkpoint_and_the_database_its_users() {
         assert_eq!((store.auth().revision(), store.lease(7).unwrap().ttl_s), (2, 60));
         assert_eq!(report.is_complete(), is_complete, "{report:?}");
     }
+}
+
+#[test]
+fn v2_keys_come_from_the_snapshot_file_when_the_checkpoint_is_lost() {
+    let member = Member::new(false, 0);
+    member.fs.remove(&member.file("checkpoint")).unwrap();
+    let mut store = store_at(&member.entries, member.index as u64 - 1);
+    let (method, path, val) = ("PUT".into(), "/1/key".into(), "v2 value".into());
+    let v2 = Some(quoin_api::etcdserverpb::Request { method, path, val, ..Default::default() });
+    let entry = Bytes::from(InternalRaftRequest { v2, ..Default::default() }.encode_to_vec());
+    store.apply(member.index as u64, TERM.0, EntryData::Normal(&entry)).unwrap();
+    write_snap_file(member.fs.as_ref(), &dir(), &store.view()).unwrap();
+    let Salvaged { store, report } = salvage(member.fs.as_ref(), &dir()).unwrap();
+    let json = Bytes::from(store.view().v2().to_json());
+    assert!(str::from_utf8(&json).unwrap().contains("v2 value"));
+    assert!(!report.losses.iter().any(|loss| loss.contains("v2")), "{report:?}");
 }
 
 #[test]
