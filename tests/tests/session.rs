@@ -188,12 +188,7 @@ impl Tool {
         let (stdout, stderr, code) = self.run(member, &["set", "/ts/test/name", "ts2"]);
         let timeout =
             format!("client: endpoint {} exceeded header timeout", self.endpoints[member]);
-        let alone = format!("Error:  {UNAVAILABLE}error #0: {timeout}\n\nerror #0: {timeout}\n\n");
-        let mut frames = both_orders([timeout, self.refused(dead)]);
-        // Our tool stops at the first member that has received the write, which may still commit.
-        if self.program == programs::subject_etcdctl() {
-            frames[0] = alone;
-        }
+        let frames = both_orders([timeout, self.refused(dead)]);
         assert!(frames.contains(&stderr), "{stderr:?} is none of {frames:?}");
         assert_eq!((stdout.as_str(), code), ("", Some(4)));
     }

@@ -27,7 +27,7 @@ use std::time::Duration;
 use base64::Engine;
 use tokio::time::Instant;
 
-use transport::{Limits, MAX_BODY_BYTES, Request, Response, round_trip};
+use transport::{Limits, MAX_BODY_BYTES, Request, Response, dial_error, round_trip};
 
 pub use auth::{Access, Role, User};
 pub use error::Error;
@@ -201,6 +201,13 @@ impl Client {
             }
             errors.push(error);
             if call.method != "GET" && sent.into_inner() {
+                // The write may still commit, so it is not sent again. The error still names the
+                // remaining endpoints that are down, as etcd's client does.
+                for url in
+                    (step + 1..count).map(|step| &self.endpoints[(self.pinned + step) % count])
+                {
+                    errors.extend(dial_error(url, self.dial_timeout, deadline).await);
+                }
                 self.pinned = (index + 1) % count;
                 break;
             }

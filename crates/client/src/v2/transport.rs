@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Error, Url};
+use super::{Deadline, Error, Url};
 use crate::Tls;
 use crate::tls::Handshake;
 
@@ -101,6 +101,12 @@ pub(super) async fn round_trip(
         Some(end) => timeout_at(end, body).await.unwrap_or(Err(Error::Deadline)),
     }?;
     Ok(Response { status: parts.status.as_u16(), headers: parts.headers, body })
+}
+
+/// Returns why a server cannot be reached, if it cannot. Sends nothing.
+pub(super) async fn dial_error(url: &Url, dial: Duration, deadline: Deadline) -> Option<Error> {
+    let left = deadline.map_or(dial, |at| at.saturating_duration_since(Instant::now()));
+    timeout(left.min(dial), connect(url, dial)).await.ok()?.err()
 }
 
 /// Connects, sends the request and returns when the head of the response is there.
