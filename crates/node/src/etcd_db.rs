@@ -302,9 +302,12 @@ fn publish(
 }
 
 fn lock_file(fs: &dyn FileSystem, path: &Path) -> Result<Box<dyn Lock>, EtcdDbError> {
-    fs.lock(path).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => EtcdDbError::InUse { path: path.to_owned() },
-        _ => failed(path)(error),
+    fs.lock(path).map_err(|error| {
+        if error.kind() == io::ErrorKind::WouldBlock {
+            EtcdDbError::InUse { path: path.to_owned() }
+        } else {
+            failed(path)(error)
+        }
     })
 }
 
@@ -319,8 +322,11 @@ fn create_snap_dir(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), EtcdDbError
 }
 
 fn failed(path: &Path) -> impl Fn(io::Error) -> EtcdDbError {
-    move |source| match source.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => EtcdDbError::NoSpace,
-        _ => EtcdDbError::Io { path: path.to_owned(), source },
+    move |source| {
+        if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+            EtcdDbError::NoSpace
+        } else {
+            EtcdDbError::Io { path: path.to_owned(), source }
+        }
     }
 }
