@@ -84,7 +84,7 @@ impl Side {
 
 /// Removes what differs between etcd 3.7.1, which quoin reports, and the reference: the patch
 /// number, and a second `RaftTerm` line in `endpoint status -w fields`.
-fn hide_patch_release(text: &str) -> String {
+pub fn hide_patch_release(text: &str) -> String {
     let text = text.replace("3.7.5", "3.7.1");
     let lines: Vec<&str> = text.split('\n').collect();
     let is_repeated = |at: usize| {

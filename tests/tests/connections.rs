@@ -279,7 +279,12 @@ fn connections_that_say_nothing_end() {
         let is_timeout = ended.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
         assert!(!is_timeout, "{opening:?} is still open");
     }
-    assert!(subject.metric("quoin_client_connections") <= 1.0);
+    // The server releases a connection shortly after the client has seen it close.
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while subject.metric("quoin_client_connections") > 1.0 {
+        assert!(Instant::now() < deadline, "closed connections are still counted");
+        std::thread::sleep(Duration::from_millis(50));
+    }
 }
 
 /// Each page of metrics was made on a thread of its own, whoever asked for however many: 200

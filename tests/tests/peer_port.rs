@@ -12,6 +12,7 @@ use quoin_tests::programs::{
     Version, etcd_version, reference_etcd, reference_etcdctl, subject_etcd,
 };
 use quoin_tests::server::Server;
+use quoin_tests::sides::hide_patch_release;
 use quoin_tests::temp_dir::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -122,6 +123,6 @@ fn members_are_answered_as_by_etcd() {
     let expected = answers(&reference, &member, dir.path(), version);
     let found = answers(&subject_etcd(), &member, dir.path(), version);
     for (expected, found) in expected.iter().zip(&found) {
-        assert_eq!(found, expected);
+        assert_eq!(*found, hide_patch_release(expected));
     }
 }

@@ -8,6 +8,7 @@ use quoin_tests::ctl::{Etcdctl, Outcome};
 use quoin_tests::install::succeed;
 use quoin_tests::programs;
 use quoin_tests::server::{Server, shell_code};
+use quoin_tests::sides::hide_patch_release;
 use quoin_tests::temp_dir::TempDir;
 
 /// A snapshot of an etcd that has written, deleted and compacted.
@@ -195,7 +196,8 @@ fn the_same_commands_print_the_same() {
                         succeed(Command::new("cp").arg("-r").arg(source).arg(dir.join("source")));
                     }
                     let line = line.replace("FILE", text(&file)).replace("SOURCE", "source");
-                    run(program, &dir, &line)
+                    let outcome = run(program, &dir, &line);
+                    Outcome { stdout: hide_patch_release(&outcome.stdout), ..outcome }
                 },
             );
         if expected != found {
