@@ -1,0 +1,92 @@
+//! The edits that a member cannot detect in its own files. It must detect or survive all others.
+//!
+//! | edit | why it is not detected | still checked |
+//! |---|---|---|
+//! | all data files are deleted | that is a new member; the server asks its peers | |
+//! | WAL segments and the `synced` mark both change | that is an older or another member | no mix |
+//! | a segment of a sibling history reaches the mark | the mark is only an offset | no mix |
+//! | a foreign checkpoint comes without its lineage | earlier releases wrote no lineage | |
+//! | etcd's files are corrupt or mixed before an import | etcd has no checksum or lineage | |
+//!
+//! "No mix" means that the member may have lost its promises, but its state and its log are one
+//! point of one history. The first two rows hold for any file format. The others are limits of
+//! ours and of etcd's.
+
+use std::path::Path;
+
+use quoin_node::etcd_db::Origin;
+
+use super::files::{Files, is_wal_segment};
+use crate::simulation::data_dir;
+
+/// What an operator did to a data directory.
+pub(super) struct Change {
+    pub(super) original: Files,
+    pub(super) edited: Files,
+    /// Some files come from a backup.
+    pub(super) has_copies: bool,
+    /// The directories of other histories that files were taken from.
+    pub(super) foreign: Vec<Files>,
+}
+
+impl Change {
+    pub(super) fn leaves_no_data(&self) -> bool {
+        let has_copy = || match Origin::read(&self.edited.mount(), &data_dir().snap().join("db")) {
+            Ok(Origin::Copy(stamp)) => stamp.index > 0,
+            Ok(Origin::Other) => true,
+            Ok(Origin::Marker) | Err(_) => false,
+        };
+        !self.edited.contents().any(|(path, _)| holds_data(path)) && !has_copy()
+    }
+
+    /// Whether both the WAL segments and the record of where they end were changed.
+    pub(super) fn is_log_replaced(&self) -> bool {
+        let mark = data_dir().wal().join("synced");
+        self.affects(|path| path == mark) && self.affects(is_wal_segment)
+    }
+
+    /// Whether the directory may be a valid one of an older member or of another one.
+    pub(super) fn may_be_another_member(&self) -> bool {
+        let has_log = self.edited.contents().any(|(path, _)| is_wal_segment(path));
+        // Members that wrote the same entries have equal marks.
+        let is_peers = self.has_copies && !self.keeps_id() && self.affects(is_wal_segment);
+        has_log && (self.is_log_replaced() || self.has_sibling_log() || is_peers)
+    }
+
+    /// Whether a file other than the log still says which member this is.
+    pub(super) fn keeps_id(&self) -> bool {
+        let list = data_dir().store().join("members");
+        self.edited.content(&list).is_some() && !self.affects(|path| path == list)
+    }
+
+    pub(super) fn affects_import(&self) -> bool {
+        self.affects(|path| path.starts_with(data_dir().snap())) || self.has_sibling_log()
+    }
+
+    /// Whether the newest checkpoint is of another history, and its lineage did not come with it.
+    pub(super) fn has_checkpoint_without_lineage(&self) -> bool {
+        let prefix = data_dir().store().join("checkpoint-").display().to_string();
+        let paths = self.edited.contents().map(|(path, _)| path.display().to_string());
+        let Some(newest) = paths.filter(|path| path.starts_with(&prefix)).max() else {
+            return false;
+        };
+        let lineage = newest.replace("checkpoint-", "lineage-");
+        let is_from = |files: &Files, path: &str| {
+            files.content(Path::new(path)) == self.edited.content(Path::new(path))
+        };
+        let lacks_lineage = |source: &Files| is_from(source, &newest) && !is_from(source, &lineage);
+        !is_from(&self.original, &newest) && self.foreign.iter().any(lacks_lineage)
+    }
+
+    fn has_sibling_log(&self) -> bool {
+        !self.foreign.is_empty() && self.affects(is_wal_segment)
+    }
+
+    fn affects(&self, is_compared: impl Fn(&Path) -> bool) -> bool {
+        self.original.filter(&is_compared) != self.edited.filter(&is_compared)
+    }
+}
+
+pub(super) fn holds_data(path: &Path) -> bool {
+    [data_dir().wal(), data_dir().store()].iter().any(|dir| path.starts_with(dir))
+}

@@ -1,0 +1,163 @@
+//! The data directory of a stopped member as a value, and the edits that an operator makes to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
+
+use crate::rng::Rng;
+use crate::simulation::{DATA_ROOT, data_dir};
+
+/// The zeros that are kept at the end of a preallocated WAL segment, to keep runs cheap.
+const PREALLOCATED_BYTES_MAX: usize = 8 << 10;
+
+/// Every path below the data directory, with the content of a file or `None` for a directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Files(BTreeMap<PathBuf, Option<Bytes>>);
+
+/// A kind of edit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Edit {
+    /// Deletes a file or a directory.
+    Delete,
+    /// Deletes all files whose names begin alike, as `rm checkpoint-*` does.
+    DeleteAlike,
+    Truncate,
+    FlipBit,
+    /// Replaces a file or a directory with that of another copy.
+    Replace,
+    /// Unpacks a directory of another copy over this one, which keeps the files that it lacks.
+    UnpackOver,
+}
+
+impl Files {
+    /// Reads the tree below `root`, as if it were the data directory.
+    pub(super) fn read(disk: &MemFs, root: &str) -> Self {
+        let mut files = BTreeMap::new();
+        let mut pending = vec![PathBuf::new()];
+        while let Some(dir) = pending.pop() {
+            for name in disk.list(&Path::new(root).join(&dir)).unwrap_or_default() {
+                let relative = dir.join(name);
+                let content = read_file(disk, &Path::new(root).join(&relative)).ok();
+                if content.is_none() {
+                    pending.push(relative.clone());
+                }
+                files.insert(Path::new(DATA_ROOT).join(relative), content);
+            }
+        }
+        Self(files)
+    }
+
+    /// Returns a disk on which these files are durable.
+    pub(super) fn mount(&self) -> MemFs {
+        let disk = MemFs::new();
+        let write = |(path, content): (&PathBuf, &Option<Bytes>)| match content {
+            None => disk.create_dir_all(path),
+            Some(content) => {
+                disk.create_dir_all(path.parent().unwrap_or(path))?;
+                disk.create(path)?.write_at(content, 0)
+            }
+        };
+        self.0.iter().try_for_each(write).expect("a new disk does not fail");
+        disk.crash(CrashMode::KeepAll)
+    }
+
+    pub(super) fn write(&mut self, path: PathBuf, content: Bytes) {
+        self.0.insert(path, Some(content));
+    }
+
+    pub(super) fn content(&self, path: &Path) -> Option<&Bytes> {
+        self.0.get(path)?.as_ref()
+    }
+
+    /// Returns the regular files.
+    pub(super) fn contents(&self) -> impl Iterator<Item = (&PathBuf, &Bytes)> {
+        self.0.iter().filter_map(|(path, content)| Some((path, content.as_ref()?)))
+    }
+
+    /// Returns the paths for which `keep` holds.
+    pub(super) fn filter(&self, keep: impl Fn(&Path) -> bool) -> Self {
+        let mut files = self.clone();
+        files.0.retain(|path, _| keep(path));
+        files
+    }
+
+    pub(super) fn unpack(&mut self, archive: Self) {
+        self.0.extend(archive.0);
+    }
+
+    /// Takes back the edits that turned `original` into `edited`, and keeps all later changes.
+    pub(super) fn undo(&mut self, original: &Self, edited: &Self) {
+        for path in edited.0.keys().filter(|path| !original.0.contains_key(*path)) {
+            self.0.retain(|other, _| !other.starts_with(path));
+        }
+        let changed = original.0.iter().filter(|(path, old)| edited.0.get(*path) != Some(old));
+        self.0.extend(changed.map(|(path, old)| (path.clone(), old.clone())));
+    }
+
+    /// Makes an edit at a random path, and returns its description. `other` is the copy that
+    /// files are taken from.
+    pub(super) fn edit(&mut self, edit: Edit, other: &Self, rng: &mut Rng) -> Option<String> {
+        let paths: BTreeSet<&PathBuf> = match edit {
+            Edit::Delete => self.0.keys().collect(),
+            Edit::DeleteAlike | Edit::Truncate | Edit::FlipBit => {
+                self.contents().filter(|it| !it.1.is_empty()).map(|it| it.0).collect()
+            }
+            Edit::Replace => other.0.keys().collect(),
+            Edit::UnpackOver => other.0.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect(),
+        };
+        let position = rng.below(paths.len().max(1));
+        let path = paths.into_iter().nth(position)?.clone();
+        let mut place = path.display().to_string();
+        match edit {
+            Edit::Delete => self.0.retain(|it, _| !it.starts_with(&path)),
+            Edit::DeleteAlike => {
+                place.truncate(place.rfind('-').map_or(place.len(), |dash| dash + 1));
+                self.0.retain(|it, _| !it.to_string_lossy().starts_with(&place));
+            }
+            Edit::Truncate | Edit::FlipBit => {
+                let mut content = self.0.get(&path)?.as_ref()?.to_vec();
+                let is_emptied = edit == Edit::Truncate && rng.chance(300);
+                let offset = if is_emptied { 0 } else { rng.below(used_bytes(&content).max(1)) };
+                if edit == Edit::Truncate {
+                    content.truncate(offset);
+                } else {
+                    content[offset] ^= 1 << rng.below(8);
+                }
+                place += &format!(" at {offset}");
+                self.write(path, content.into());
+            }
+            Edit::Replace | Edit::UnpackOver => {
+                self.0.retain(|it, _| edit == Edit::UnpackOver || !it.starts_with(&path));
+                self.unpack(other.filter(|it| it.starts_with(&path)));
+            }
+        }
+        Some(format!("{edit:?} {place}"))
+    }
+}
+
+pub(super) fn is_wal_segment(path: &Path) -> bool {
+    path.starts_with(data_dir().wal()) && path.extension().is_some_and(|it| it == "wal")
+}
+
+fn read_file(disk: &MemFs, path: &Path) -> io::Result<Bytes> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
+    file.read_exact_at(&mut bytes, 0)?;
+    // Only tools preallocate this much.
+    if path.extension().is_some_and(|it| it == "wal") && bytes.len() >= 1 << 20 {
+        bytes.truncate((used_bytes(&bytes) + PREALLOCATED_BYTES_MAX).next_multiple_of(512));
+        bytes.shrink_to_fit();
+    }
+    Ok(bytes.into())
+}
+
+/// The length without trailing zeros.
+fn used_bytes(bytes: &[u8]) -> usize {
+    const ZEROS: [u8; 512] = [0; 512];
+    let zeros = bytes.rchunks_exact(ZEROS.len()).take_while(|chunk| *chunk == ZEROS).count();
+    let rest = &bytes[..bytes.len() - zeros * ZEROS.len()];
+    rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+}

@@ -1,0 +1,190 @@
+//! The reference of an operator run: every history that the cluster has had.
+//!
+//! A history is a sequence of committed entries with the state after each. The states come from
+//! a store that has no files and no options and never restarts. That the store itself applies
+//! entries correctly is checked by `model`.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use quoin_api::error::Error;
+use quoin_api::etcdserverpb::RangeRequest;
+use quoin_node::recover::data_of;
+use quoin_raft::{Entry, Index};
+use quoin_store::{DbExport, DbImport, Member, Store, View};
+use quoin_vfs::{FileSystem, MemFs};
+
+use super::unexpected;
+use crate::check::{Checked, Violation, ensure};
+use crate::workload::Workload;
+
+#[derive(Debug)]
+pub(super) struct Histories {
+    /// The last one is the current one.
+    all: Vec<History>,
+    /// The state at the end of the current history.
+    store: Store,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct History {
+    /// The snapshot and the members of a restored cluster.
+    origin: Option<(Bytes, Vec<Member>)>,
+    entries: Vec<Entry>,
+    /// The initial state, and the state after each entry.
+    views: Vec<View>,
+}
+
+impl Histories {
+    pub(super) fn new() -> Self {
+        let store = Store::new();
+        let first = History { origin: None, entries: Vec::new(), views: vec![store.view()] };
+        Self { all: vec![first], store }
+    }
+
+    pub(super) fn all(&self) -> &[History] {
+        &self.all
+    }
+
+    pub(super) fn current(&self) -> &History {
+        &self.all[self.current_number()]
+    }
+
+    pub(super) fn current_number(&self) -> usize {
+        self.all.len() - 1
+    }
+
+    /// The newest state of the current history.
+    pub(super) fn latest(&self) -> &View {
+        self.current().views.last().expect("a history has an initial state")
+    }
+
+    pub(super) fn last_index(&self) -> Index {
+        Index(self.store.applied().0)
+    }
+
+    pub(super) fn committed_entries(&self) -> u64 {
+        self.all.iter().map(|history| history.entries.len() as u64).sum()
+    }
+
+    /// Records that a member holds an entry to be committed.
+    pub(super) fn commit(&mut self, entry: &Entry) -> Checked {
+        if entry.index != self.last_index().next() {
+            return self.current().check_entry(entry);
+        }
+        apply(&mut self.store, entry)?;
+        let history = self.all.last_mut().expect("there is always a history");
+        history.entries.push(entry.clone());
+        history.views.push(self.store.view());
+        Ok(())
+    }
+
+    /// Continues an earlier history after `index`, which discards its later entries.
+    pub(super) fn fork(&mut self, history: usize, index: Index) -> Checked {
+        let mut fork = self.all[history].clone();
+        fork.entries.retain(|entry| entry.index <= index);
+        fork.views.truncate(fork.entries.len() + 1);
+        self.store = match &fork.origin {
+            Some((snapshot, members)) => restored(snapshot, members)?,
+            None => Store::new(),
+        };
+        fork.entries.iter().try_for_each(|entry| apply(&mut self.store, entry))?;
+        self.all.push(fork);
+        Ok(())
+    }
+
+    /// Begins the history of a cluster that is restored from a snapshot.
+    pub(super) fn restore(&mut self, snapshot: Bytes, members: Vec<Member>) -> Checked {
+        self.store = restored(&snapshot, &members)?;
+        let (origin, views) = (Some((snapshot, members)), vec![self.store.view()]);
+        self.all.push(History { origin, entries: Vec::new(), views });
+        Ok(())
+    }
+}
+
+impl History {
+    pub(super) fn check_entry(&self, entry: &Entry) -> Checked {
+        let known =
+            self.position(entry.index.0).and_then(|it| self.entries.get(it.checked_sub(1)?));
+        ensure(known == Some(entry), || {
+            format!("its entry {} of term {} is not the committed one", entry.index, entry.term)
+        })
+    }
+
+    /// Compares what is cheap to compare, and returns the expected state.
+    pub(super) fn check_summary(&self, view: &View) -> Result<&View, Violation> {
+        let index = view.applied().0;
+        let Some(expected) = self.state_at(index) else {
+            return Err(format!("the history has no state at its index {index}").into());
+        };
+        let summary = |view: &View| {
+            let members: Vec<_> = view.membership().members().map(|it| it.id).collect();
+            let revisions = (view.revision(), view.compact_revision());
+            (view.applied(), revisions, view.keys(), members, view.state_point().state)
+        };
+        let (found, wanted) = (summary(view), summary(expected));
+        ensure(found == wanted, || {
+            format!("it has (entry, revisions, keys, members, hash) {found:?}, expected {wanted:?}")
+        })?;
+        Ok(expected)
+    }
+
+    /// Compares all keys and leases. A member with corrupt files may fail to read a key, but may
+    /// not return another value.
+    pub(super) fn check_state(&self, view: &View, is_corrupt: bool) -> Checked {
+        let expected = self.check_summary(view)?;
+        for pair in expected.range(&Workload::everything()).map_err(unexpected)?.kvs {
+            let request = RangeRequest { key: pair.key.clone(), ..RangeRequest::default() };
+            let found = view.range(&request).map(|response| response.kvs);
+            let is_lost = is_corrupt && found == Err(Error::Corrupt);
+            ensure(is_lost || found.as_deref() == Ok(std::slice::from_ref(&pair)), || {
+                format!("it returns {found:?}, expected {pair:?}")
+            })?;
+        }
+        let rest = |view: &View| {
+            let leases: Vec<_> = view.leases().map(|lease| (lease.id, lease.ttl_s)).collect();
+            let v2 = view.v2().get(b"/1", true).map(|listing| listing.below).unwrap_or_default();
+            (leases, v2, view.hash_kv(0).ok().filter(|_| !is_corrupt))
+        };
+        let (found, wanted) = (rest(view), rest(expected));
+        ensure(found == wanted, || {
+            format!("it has (leases, v2 keys, hash) {found:?}, expected {wanted:?}")
+        })
+    }
+
+    pub(super) fn state_at(&self, index: u64) -> Option<&View> {
+        self.views.get(self.position(index)?)
+    }
+
+    fn position(&self, index: u64) -> Option<usize> {
+        usize::try_from(index.checked_sub(self.views[0].applied().0)?).ok()
+    }
+}
+
+/// Returns a state as `snapshot save` writes it.
+pub(super) fn snapshot_of(view: &View) -> Result<Bytes, Violation> {
+    collect(DbExport::with_v2(view.clone(), &view.conf()).map_err(unexpected)?)
+}
+
+/// Returns a state as etcd keeps it in `member/snap/db`, which has no v2 keys.
+pub(super) fn database_of(view: &View) -> Result<Bytes, Violation> {
+    collect(DbExport::new(view.clone(), &view.conf()).map_err(unexpected)?)
+}
+
+fn collect(export: DbExport) -> Result<Bytes, Violation> {
+    let chunks: Vec<Bytes> = export.collect::<Result<_, _>>().map_err(unexpected)?;
+    Ok(chunks.concat().into())
+}
+
+/// Returns the initial state of a cluster that is restored from a snapshot.
+pub(super) fn restored(snapshot: &[u8], members: &[Member]) -> Result<Store, Violation> {
+    let (disk, path) = (MemFs::new(), Path::new("snapshot.db"));
+    disk.create(path).and_then(|file| file.write_at(snapshot, 0)).map_err(unexpected)?;
+    let import = DbImport::read(&disk, path).map_err(unexpected)?;
+    Ok(import.into_loaded_with_v2(1).map_err(unexpected)?.store.refound_with_v2(members.to_vec()))
+}
+
+fn apply(store: &mut Store, entry: &Entry) -> Checked {
+    let data = data_of(entry).map_err(unexpected)?;
+    store.apply(entry.index.0, entry.term.0, data).map(drop).map_err(unexpected)
+}

@@ -1,0 +1,131 @@
+//! One machine of an operator run: its flags, its files and its process.
+
+use std::collections::VecDeque;
+
+use quoin_node::etcd_db::EtcdDb;
+use quoin_node::{Node, Options};
+use quoin_raft::{Entry, Index, NodeId, Raft, Term};
+use quoin_store::Member;
+use quoin_vfs::MemFs;
+use quoin_wal::{Metadata, Wal};
+
+use super::files::Files;
+use crate::member::{Input, Requests};
+use crate::rng::Rng;
+
+#[derive(Debug)]
+pub(super) struct Machine {
+    /// The member as of its last stop.
+    pub(super) stopped: Stopped,
+    pub(super) process: Option<Box<Process>>,
+    /// The member is being rebuilt from the others.
+    pub(super) is_rebuilding: bool,
+    /// The member runs on files in which the scrub finds corruption.
+    pub(super) is_corrupt: bool,
+    /// Why the process exited by itself.
+    pub(super) exit: Option<String>,
+}
+
+/// What remains of a member while it is stopped.
+#[derive(Clone, Debug)]
+pub(super) struct Stopped {
+    pub(super) files: Files,
+    pub(super) promises: Promises,
+    /// `--initial-cluster`, which is empty for a member that joined.
+    pub(super) founders: Vec<Member>,
+    /// `--force-new-cluster` is in its configuration.
+    pub(super) has_force_flag: bool,
+}
+
+/// What the other members and the clients count on.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Promises {
+    pub(super) metadata: Metadata,
+    pub(super) term: Term,
+    pub(super) vote: NodeId,
+    pub(super) commit: Index,
+    /// The entries after `commit`, which the member may have acknowledged.
+    pub(super) tail: Vec<Entry>,
+}
+
+#[derive(Debug)]
+pub(super) struct Process {
+    pub(super) node: Node<Requests>,
+    pub(super) wal: Wal,
+    pub(super) database: EtcdDb,
+    pub(super) disk: MemFs,
+    pub(super) segment_bytes: u64,
+    /// `--max-learners`, which the server checks before it proposes an addition.
+    pub(super) max_learners: usize,
+    pub(super) inbox: VecDeque<Input>,
+    /// The highest number of log work that is durable.
+    pub(super) durable: u64,
+    /// Committed entries up to this index were compared with the history.
+    pub(super) compared: Index,
+}
+
+impl Machine {
+    pub(super) fn new(stopped: Stopped) -> Self {
+        Self { stopped, process: None, is_rebuilding: false, is_corrupt: false, exit: None }
+    }
+}
+
+impl Stopped {
+    /// A member that has never run.
+    pub(super) fn new(metadata: Metadata, founders: Vec<Member>) -> Self {
+        let promises = Promises { metadata, ..Promises::default() };
+        Self { files: Files::default(), promises, founders, has_force_flag: false }
+    }
+}
+
+impl Promises {
+    /// Reads the promises of a node whose log work is all durable.
+    pub(super) fn of(metadata: Metadata, raft: &Raft) -> Self {
+        let status = raft.status();
+        let tail = raft.entries_from(status.commit.next(), u64::MAX);
+        Self { metadata, term: status.term, vote: status.vote, commit: status.commit, tail }
+    }
+
+    pub(super) fn last_index(&self) -> Index {
+        self.commit + self.tail.len() as u64
+    }
+}
+
+/// Draws a value for every option. Each start of each member has its own.
+pub(super) fn draw_options(
+    id: NodeId,
+    now_ms: u64,
+    rng: &mut Rng,
+) -> (Options, quoin_wal::Options) {
+    // Without pre-vote, a member with a short timeout and a short log resets the election timers of
+    // the others forever, as in etcd.
+    let pre_vote = rng.chance(800);
+    let options = Options {
+        id,
+        election_ticks: if pre_vote { *rng.pick(&[5, 6, 10, 15]) } else { 15 },
+        heartbeat_ticks: *rng.pick(&[1, 1, 2]),
+        tick_ms: *rng.pick(&[10, 100, 100, 1000]),
+        lease_checkpoint_ticks: rng.between(1, 60),
+        lease_checkpoints: rng.chance(500),
+        request_timeout_ticks: rng.between(10, 60),
+        read_retry_ticks: rng.between(2, 6),
+        snapshot_count: *rng.pick(&[3, 10, 10, 20, 40, 100_000]),
+        memory_budget: *rng.pick(&[0, 0, 4096, 1 << 20]),
+        catchup_entries: *rng.pick(&[0, 5, 50]),
+        pre_vote,
+        seed: rng.seed(),
+        start_ms: now_ms,
+    };
+    let segment_bytes = *rng.pick(&[4 << 10, 16 << 10, 1 << 20, 1 << 20]);
+    (options, quoin_wal::Options { segment_bytes, fill_bytes: rng.between(1, 8) << 10 })
+}
+
+pub(super) fn learner(id: u64) -> Member {
+    Member { is_learner: true, name: String::new(), ..member(id) }
+}
+
+/// The member with this ID, as an operator would describe it.
+pub(super) fn member(id: u64) -> Member {
+    let peer_urls = vec![format!("http://10.0.0.{id}:2380")];
+    Member { id, peer_urls, name: format!("member-{id}"), ..Member::default() }
+}
