@@ -1,0 +1,219 @@
+//! What surrounds a node in an operator run. Log work and checkpoints complete at once.
+
+use bytes::Bytes;
+use quoin_node::driver::{self, Published};
+use quoin_node::etcd_db::write_snap_file;
+use quoin_node::recover::rebuild;
+use quoin_node::{Answer, Counts, Environment, Event, Fatal, LogWork, Node, Status};
+use quoin_raft::{Message, NodeId, Notice, StepError};
+use quoin_store::{V2Changes, WriteOptions};
+
+use super::cluster::{Packet, diverged};
+use super::machine::Process;
+use super::{Run, unexpected};
+use crate::check::{Checked, Violation};
+use crate::coverage::Mark;
+use crate::member::{Input, Requests};
+use crate::sabotage::Sabotage;
+use crate::simulation::data_dir;
+
+/// Turns that one input may cause.
+const TURNS_MAX: usize = 10_000;
+
+struct World<'a> {
+    run: &'a mut Run,
+    id: NodeId,
+}
+
+enum End {
+    /// The process exits with this message.
+    Exit(String),
+    Violated(Violation),
+}
+
+impl From<Violation> for End {
+    fn from(violation: Violation) -> Self {
+        Self::Violated(violation)
+    }
+}
+
+impl Run {
+    /// Hands an input to a member, if it runs, and takes turns until it is idle.
+    pub(super) fn react(&mut self, id: NodeId, input: Input) -> Checked {
+        let process = self.machines.get_mut(&id).and_then(|machine| machine.process.as_mut());
+        let Some(process) = process else { return Ok(()) };
+        process.inbox.push_back(input);
+        match (World { run: self, id }).run_until_idle() {
+            Ok(()) => Ok(()),
+            Err(End::Violated(violation)) => Err(violation),
+            Err(End::Exit(reason)) if self.machine(id).is_corrupt => {
+                self.note(&format!("{id} exits: {reason}"));
+                self.stop(id);
+                self.machine(id).exit = Some(reason);
+                Ok(())
+            }
+            Err(End::Exit(reason)) => Err(format!("member {id} exits: {reason}").into()),
+        }
+    }
+}
+
+impl World<'_> {
+    fn run_until_idle(&mut self) -> Result<(), End> {
+        for _ in 0..TURNS_MAX {
+            while let Some(input) = self.process().inbox.pop_front() {
+                driver::react(self, input)?;
+            }
+            let durable = self.process().durable;
+            let is_idle = driver::turn(self)?;
+            let process = self.process();
+            let has_news = process.durable != durable || !process.inbox.is_empty();
+            if is_idle && !has_news && !process.node.wants_turn() {
+                return self.begin_turn();
+            }
+        }
+        Err(Violation::from(format!("member {} never becomes idle", self.id)).into())
+    }
+
+    fn process(&mut self) -> &mut Process {
+        self.run.machine(self.id).process.as_mut().expect("only a running member takes turns")
+    }
+}
+
+impl Environment for World<'_> {
+    type Clients = Requests;
+    type End = End;
+
+    fn node(&mut self) -> &mut Node<Requests> {
+        &mut self.process().node
+    }
+
+    fn durable(&mut self) -> u64 {
+        self.process().durable
+    }
+
+    fn is_reachable(&mut self, _: NodeId) -> bool {
+        true
+    }
+
+    fn begin_turn(&mut self) -> Result<(), End> {
+        let Process { node, compared, .. } = self.process();
+        let commit = node.raft().commit();
+        if commit <= *compared {
+            return Ok(());
+        }
+        let entries = node.raft().entries_from(compared.next(), u64::MAX);
+        *compared = commit;
+        for entry in entries.iter().take_while(|entry| entry.index <= commit) {
+            // This bug changes what an entry does, so the states must reveal it.
+            let is_known = entry.index <= self.run.histories.last_index();
+            if is_known && self.run.has_bug(Sabotage::LocalLearnerLimit) {
+                continue;
+            }
+            self.run.histories.commit(entry).map_err(|it| diverged(self.id, &it))?;
+        }
+        Ok(())
+    }
+
+    fn end_turn(&mut self, _: Counts, _: &[Event]) {}
+
+    fn note(&mut self, _: &[Notice]) {}
+
+    fn send(&mut self, messages: Vec<Message>) -> Result<(), End> {
+        let packets = messages.into_iter().map(|message| Packet { message, database: None });
+        self.run.network.extend(packets);
+        Ok(())
+    }
+
+    fn write_log(&mut self, work: LogWork) -> Result<(), End> {
+        let Process { wal, disk, durable, .. } = self.process();
+        work.append_to(wal).and_then(|()| wal.sync()).map_err(unexpected)?;
+        work.settle(disk, &data_dir().store()).map_err(unexpected)?;
+        if let Some(index) = work.release {
+            wal.release_to(index).map_err(unexpected)?;
+        }
+        *durable = work.ready.unwrap_or(*durable);
+        self.send(work.messages)
+    }
+
+    fn publish_v2(&mut self, _: V2Changes) -> Result<(), End> {
+        Ok(())
+    }
+
+    fn publish(&mut self, published: Published) -> Result<(), End> {
+        let view = published.view;
+        self.run.trace.note(self.run.now, view.state_point().state ^ self.id.0);
+        // A member that joins has no state until the leader sends one.
+        if view.applied().0 > 0 {
+            let checked = self.run.histories.current().check_summary(&view);
+            checked.map_err(|violation| diverged(self.id, &violation))?;
+        }
+        Ok(())
+    }
+
+    fn publish_status(&mut self, _: Status) {}
+
+    fn handle(&mut self, event: Event) -> Result<(), End> {
+        let disk = self.process().disk.clone();
+        let input = match event {
+            Event::Checkpoint(meta, checkpoint) => {
+                let options = WriteOptions { segment_bytes: self.process().segment_bytes };
+                let dir = data_dir().store();
+                let written = checkpoint.write_paced(&disk, &dir, &options, &mut |_| ());
+                let written = written.map_err(unexpected)?;
+                let metadata = self.run.machine(self.id).stopped.promises.metadata;
+                let members = checkpoint.view().membership().members();
+                rebuild::remember(&disk, &data_dir(), metadata, members).map_err(unexpected)?;
+                write_snap_file(&disk, &data_dir(), checkpoint.view()).map_err(unexpected)?;
+                self.run.refresh_database(self.id, checkpoint.view());
+                Input::Checkpointed(Some(Box::new((meta, written))))
+            }
+            Event::SendSnapshot(message, checkpoint) => {
+                let chunks = checkpoint.export().and_then(Iterator::collect::<Result<Vec<_>, _>>);
+                match chunks {
+                    Ok(chunks) => {
+                        let database = Some(Bytes::from(chunks.concat()));
+                        self.run.network.push_back(Packet { message, database });
+                        return Ok(());
+                    }
+                    Err(_) if self.run.machine(self.id).is_corrupt => {
+                        Input::SnapshotSent(message.to, false)
+                    }
+                    Err(error) => return Err(unexpected(error).into()),
+                }
+            }
+            Event::Backfill(span) => Input::Backfilled(span.read(&disk, &data_dir().wal())),
+            Event::Refilled => {
+                self.run.coverage.hit(Mark::RebuiltAfterEdit);
+                self.run.machine(self.id).is_rebuilding = false;
+                return Ok(rebuild::finish(&disk, &data_dir()).map_err(unexpected)?);
+            }
+            Event::Removed => return Err(End::Exit("it was removed".to_owned())),
+            Event::Leader(_)
+            | Event::Members
+            | Event::Compacted(_)
+            | Event::StateHashed(_)
+            | Event::Auth(_) => return Ok(()),
+        };
+        self.process().inbox.push_back(input);
+        Ok(())
+    }
+
+    fn answer(&mut self, answers: Vec<Answer<Requests>>) -> Result<(), End> {
+        if answers.iter().any(|answer| self.run.is_fatal(answer)) {
+            return Err(End::Exit("a write needs a corrupt value".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn ask_about(&mut self, sender: NodeId) {
+        if self.run.machines.contains_key(&sender) {
+            self.process().inbox.push_back(Input::SenderConfirmed(sender));
+        }
+    }
+
+    fn refused(&mut self, _: StepError) {}
+
+    fn fail(&mut self, fatal: Fatal) -> End {
+        End::Exit(format!("{fatal:?}"))
+    }
+}

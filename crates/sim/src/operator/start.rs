@@ -1,0 +1,204 @@
+//! Starting and stopping members, and the checks on what a start recovers.
+
+use std::sync::Arc;
+
+use quoin_node::etcd_db::{EtcdDb, EtcdDbError, Reason};
+use quoin_node::recover::{Bootstrap, Others, recover_with};
+use quoin_node::{Node, RecoverError};
+use quoin_raft::{Index, NodeId};
+use quoin_store::{Checkpoint, View};
+use quoin_vfs::FileSystem;
+use quoin_wal::Metadata;
+
+use super::Run;
+use super::files::Files;
+use super::histories::History;
+use super::machine::{Process, Promises, draw_options};
+use crate::check::{Checked, Violation, ensure};
+use crate::coverage::Mark;
+use crate::member::{Input, Requests};
+use crate::queue::MS;
+use crate::sabotage::Sabotage;
+use crate::simulation::{DATA_ROOT, data_dir};
+
+const DISK_WORKS: &str = "the disks of operator runs do not fail";
+
+/// A process that has recovered, before it takes its first turn.
+pub(super) struct Started {
+    process: Process,
+    metadata: Metadata,
+    /// The state was imported from an etcd database.
+    pub(super) is_imported: bool,
+    /// What the scrub reports.
+    corruption: Option<String>,
+}
+
+impl Run {
+    /// Stops a member, if it runs.
+    pub(super) fn stop(&mut self, id: NodeId) {
+        if let Some(process) = &self.machines[&id].process {
+            self.refresh_database(id, &process.node.store().view());
+        }
+        let machine = self.machine(id);
+        let Some(process) = machine.process.take() else { return };
+        let stopped = &mut machine.stopped;
+        if !machine.is_rebuilding {
+            stopped.promises = Promises::of(stopped.promises.metadata, process.node.raft());
+        }
+        stopped.files = Files::read(&process.disk, DATA_ROOT);
+    }
+
+    /// Sometimes replaces `member/snap/db` with a copy of a state, as the server does now and then.
+    pub(super) fn refresh_database(&mut self, id: NodeId, view: &View) {
+        let (is_due, now_ms) = (self.rng.chance(300), self.now / MS);
+        let machine = self.machine(id);
+        let Some(process) = machine.process.as_mut().filter(|_| is_due) else { return };
+        if machine.is_rebuilding {
+            process.database.mark(Reason::Rebuilding).expect(DISK_WORKS);
+        } else if let Err(error) = process.database.refresh(view, now_ms, &mut |_| Ok(())) {
+            // A member with corrupt values cannot export its state, and keeps the old copy.
+            let is_expected = machine.is_corrupt || matches!(error, EtcdDbError::Canceled);
+            assert!(is_expected, "member {id} cannot refresh its database: {error}");
+        }
+    }
+
+    /// Starts a member whose files are intact.
+    pub(super) fn start(&mut self, id: NodeId) -> Checked {
+        let started = self.recover(id);
+        let started = started.map_err(|error| format!("member {id} does not start: {error}"))?;
+        if let Some(what) = &started.corruption {
+            return Err(format!("member {id} has corrupted its own files: {what}").into());
+        }
+        self.admit(id, started)
+    }
+
+    /// Recovers a member with newly drawn options. A refusal leaves its files as the attempt
+    /// left them.
+    pub(super) fn recover(&mut self, id: NodeId) -> Result<Started, RecoverError> {
+        let (options, wal_options) = draw_options(id, self.now / MS, &mut self.rng);
+        let stopped = &self.machines[&id].stopped;
+        let disk = self.visible_files(&stopped.files).mount();
+        let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
+        // Once a member has run, `--initial-cluster-state` may have either value.
+        let is_new = stopped.promises.last_index() == Index::ZERO || self.rng.chance(700);
+        let members = if is_new { stopped.founders.clone() } else { Vec::new() };
+        let bootstrap = Bootstrap { metadata: stopped.promises.metadata, members };
+        let others = if stopped.has_force_flag { Others::Removed } else { Others::Kept };
+        let (dir, mut is_imported) = (data_dir(), false);
+        let mut database = EtcdDb::lock(&fs, &dir).expect(DISK_WORKS);
+        let recovered = recover_with(&fs, &dir, &wal_options, options.clone(), &bootstrap, others)
+            .inspect(|recovered| is_imported = recovered.imported.is_some())
+            .map(|recovered| (recovered.node, recovered.wal, recovered.metadata))
+            .or_else(|error| self.recover_without_checkpoint(&fs, options, &wal_options, error));
+        let (node, wal, metadata) = match recovered {
+            Ok(recovered) => recovered,
+            Err(error) => {
+                self.note(&format!("{id} refuses: {error}"));
+                // This bug hides files from the start, and they must not get lost.
+                if !self.has_bug(Sabotage::IndexIsIdentity) {
+                    self.machine(id).stopped.files = Files::read(&disk, DATA_ROOT);
+                }
+                return Err(error);
+            }
+        };
+        database.recovered().expect(DISK_WORKS);
+        let (applied, last) = (node.status().applied, node.raft().last_entry().index);
+        self.note(&format!("{id} starts at {applied} with a log up to {last}"));
+        let newest = Checkpoint::list(&disk, &dir.store()).ok().and_then(|it| it.last().copied());
+        let scrub = |newest| Checkpoint::scrub(&disk, &dir.store(), newest, &mut |_| ()).err();
+        let corruption = newest.and_then(scrub).map(|error| error.to_string());
+        let process = Process {
+            node,
+            wal,
+            database,
+            disk,
+            segment_bytes: wal_options.segment_bytes / 4,
+            max_learners: self.rng.below(3) + 1,
+            inbox: std::collections::VecDeque::new(),
+            durable: 0,
+            compared: applied,
+        };
+        Ok(Started { process, metadata, is_imported, corruption })
+    }
+
+    /// Checks that a member has everything that it promised, and lets it run.
+    pub(super) fn admit(&mut self, id: NodeId, started: Started) -> Checked {
+        let checked = self.check_promises(id, &started);
+        checked.map_err(|violation| format!("member {id} starts, but {violation}"))?;
+        if let Some(what) = &started.corruption {
+            self.coverage.hit(Mark::CorruptValue);
+            self.note(&format!("{id} runs with corruption: {what}"));
+        }
+        if self.machines[&id].stopped.has_force_flag && self.machines.len() > 1 {
+            self.coverage.hit(Mark::ForceFlagLeft);
+        }
+        let machine = self.machine(id);
+        machine.is_corrupt = started.corruption.is_some();
+        machine.is_rebuilding = started.process.node.raft().is_refilling();
+        machine.exit = None;
+        machine.process = Some(Box::new(started.process));
+        self.submit(id, Input::Tick)
+    }
+
+    pub(super) fn check_promises(&self, id: NodeId, started: &Started) -> Checked {
+        let machine = &self.machines[&id];
+        let Promises { metadata, term, vote, commit, tail } = &machine.stopped.promises;
+        ensure(started.metadata == *metadata, || format!("it is now {:?}", started.metadata))?;
+        let raft = started.process.node.raft();
+        if raft.is_refilling() {
+            ensure(machine.is_rebuilding, || "it gives up its log unasked".to_owned())?;
+            return started.check_history(self.histories.current(), Index::ZERO);
+        }
+        let status = raft.status();
+        let has_vote = status.term == *term && (vote.is_none() || status.vote == *vote);
+        ensure(status.term > *term || has_vote, || {
+            format!("it forgot its vote for {vote} in term {term}")
+        })?;
+        let promised = machine.stopped.promises.last_index();
+        // A rebuilt member has the log of a leader, which may have replaced the tail.
+        let (needed, tail) =
+            if machine.is_rebuilding { (*commit, &[][..]) } else { (promised, &tail[..]) };
+        ensure(status.last_index >= needed, || {
+            format!("its log ends at {} instead of {needed}", status.last_index)
+        })?;
+        let log = raft.entries_from(commit.next(), u64::MAX);
+        let mut kept = tail.iter().filter(|entry| entry.index > status.compacted);
+        ensure(kept.all(|entry| log.contains(entry)), || {
+            format!("its entries after {commit} are not those that it acknowledged")
+        })?;
+        started.check_history(self.histories.current(), *commit)
+    }
+
+    /// Checks that a member whose log was replaced as a whole is at one point of one history.
+    pub(super) fn check_not_mixed(&self, id: NodeId, started: &Started) -> Checked {
+        let commit = started.process.node.raft().commit();
+        let fits = |history| started.check_history(history, commit).is_ok();
+        ensure(self.histories.all().iter().any(fits), || {
+            format!("member {id} starts with a state and a log that no single history has")
+        })
+    }
+}
+
+impl Started {
+    /// Returns the files as the start has left them.
+    pub(super) fn files(&self) -> Files {
+        Files::read(&self.process.disk, DATA_ROOT)
+    }
+
+    /// Replaces `member/snap/db` with a marker, as the server does when the copy is disabled.
+    pub(super) fn mark_database(&mut self) {
+        self.process.database.mark(Reason::Disabled).expect(DISK_WORKS);
+    }
+
+    /// Checks that the state, and the log up to `commit`, are those of a history.
+    fn check_history(&self, history: &History, commit: Index) -> Result<(), Violation> {
+        let node: &Node<Requests> = &self.process.node;
+        if node.raft().last_entry().index == Index::ZERO {
+            return Ok(());
+        }
+        history.check_state(&node.store().view(), self.corruption.is_some())?;
+        let entries = node.raft().entries_from(node.status().applied.next(), u64::MAX);
+        let mut committed = entries.iter().take_while(|entry| entry.index <= commit);
+        committed.try_for_each(|entry| history.check_entry(entry))
+    }
+}
