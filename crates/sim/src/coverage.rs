@@ -197,6 +197,38 @@ marks! {
     WatchCompacted,
     /// A client was told of progress.
     WatchProgress,
+    /// The operator restarted members with other options.
+    Reconfigured,
+    /// The operator exported members and took them over again.
+    Exported,
+    /// etcd served on the directories of the members.
+    EtcdServed,
+    /// Members started on etcd's files beside those of an earlier takeover.
+    SecondTakeover,
+    /// The operator rolled all directories back.
+    RolledBack,
+    /// The operator restored a snapshot.
+    Restored,
+    /// The operator forced a new cluster.
+    Forced,
+    /// The operator added a member.
+    Grown,
+    /// A member started on edited files, and had lost nothing.
+    EditSurvived,
+    /// A member refused to start on edited files.
+    EditRefused,
+    /// Such a member started after the edit was undone.
+    EditUndone,
+    /// Such a member was rebuilt from the others.
+    RebuiltAfterEdit,
+    /// An edit left a valid directory of an older, another or a new member.
+    EditUndetectable,
+    /// A member ran with a corrupt value.
+    CorruptValue,
+    /// Keys were salvaged from corrupt files.
+    Salvaged,
+    /// A member with peers started with `--force-new-cluster` left set.
+    ForceFlagLeft,
 }
 
 /// How often each mark was met.

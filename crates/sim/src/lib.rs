@@ -11,6 +11,8 @@
 //! failure needs. [`Sabotage`] breaks rules on purpose, to show that the
 //! checks see it.
 //!
+//! `operator` is a second kind of run, in which the faults are the actions of an operator.
+//!
 //! Not here: the threads, sockets and clocks of the server, which the simulator replaces.
 
 #![warn(clippy::wildcard_enum_match_arm)]
@@ -18,6 +20,8 @@
 pub mod plan;
 
 pub mod simulation;
+
+mod operator;
 
 mod happening;
 

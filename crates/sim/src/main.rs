@@ -1,9 +1,10 @@
 //! `quoin-sim`: runs seeds of the simulator.
 //!
 //! ```text
-//! quoin-sim --seed N [--members M] [--trace] [--minimise] [--sabotage NAME [--only-consequences]]
+//! quoin-sim --seed N [--operator] [--members M] [--trace] [--minimise]
+//!           [--sabotage NAME [--only-consequences]]
 //!           [--variant V] [--simpler A,B] [--strikes 1,2]
-//! quoin-sim --seeds A..B [--members M] [--twice]
+//! quoin-sim --seeds A..B [--operator] [--members M] [--twice]
 //! quoin-sim --planted SEEDS
 //! ```
 
@@ -11,17 +12,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quoin_sim::minimise::{minimise, script};
-use quoin_sim::suite::{Report, first_found};
-use quoin_sim::{Plan, Sabotage, Simulation};
+use quoin_sim::suite::{Report, first_found, operator_members, run_plan};
+use quoin_sim::{Plan, Sabotage};
 
 /// With that of the system a run spends a seventh of its time allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "usage: quoin-sim --seed N [--members M] [--trace] [--minimise]
+const USAGE: &str = "usage: quoin-sim --seed N [--operator] [--members M] [--trace] [--minimise]
                  [--sabotage NAME [--only-consequences]]
                  [--variant V] [--simpler A,B] [--strikes 1,2]
-       quoin-sim --seeds A..B [--members M] [--twice]
+       quoin-sim --seeds A..B [--operator] [--members M] [--twice]
        quoin-sim --planted SEEDS [--sabotage NAME]";
 
 /// Failures that are minimised. One that comes in many seeds would take hours.
@@ -44,6 +45,7 @@ struct Arguments {
     minimise: bool,
     trace: bool,
     twice: bool,
+    operator: bool,
 }
 
 fn main() -> ExitCode {
@@ -102,6 +104,7 @@ impl Arguments {
                 }
                 "--minimise" => arguments.minimise = true,
                 "--trace" => arguments.trace = true,
+                "--operator" => arguments.operator = true,
                 "--twice" => arguments.twice = true,
                 unknown => return Err(format!("unknown argument {unknown}")),
             }
@@ -110,7 +113,9 @@ impl Arguments {
     }
 
     fn plan(&self, seed: u64) -> Result<Plan, String> {
-        let mut plan = Plan::draw(seed, self.members.unwrap_or(3));
+        let usual = if self.operator { operator_members(seed) } else { 3 };
+        let mut plan = Plan::draw(seed, self.members.unwrap_or(usual));
+        plan.operator = self.operator;
         plan.print = self.trace;
         plan.variant = self.variant;
         if let Some(sabotage) = self.sabotage {
@@ -144,7 +149,7 @@ fn one(seed: u64, arguments: &Arguments) -> bool {
             return false;
         }
     };
-    let outcome = Simulation::new(seed, plan).run();
+    let outcome = run_plan(seed, plan);
     println!("{:#?}", outcome.plan);
     println!("{}", outcome.coverage);
     println!("{} steps, {} entries, hash {:016x}", outcome.steps, outcome.entries, outcome.hash);
@@ -164,7 +169,11 @@ fn many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
     let began = now();
     for seed in seeds {
         let before = report.runs;
-        report.run_sizes(seed, arguments.members, arguments.twice);
+        if arguments.operator {
+            report.run_operator(seed, arguments.members, arguments.twice);
+        } else {
+            report.run_sizes(seed, arguments.members, arguments.twice);
+        }
         if before / PROGRESS_RUNS < report.runs / PROGRESS_RUNS {
             println!("up to seed {seed}: {}", pace(&report, began));
         }

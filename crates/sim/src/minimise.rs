@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use crate::plan::{Plan, SIMPLER};
-use crate::simulation::{Outcome, Simulation};
+use crate::simulation::Outcome;
+use crate::suite::run_plan;
 
 /// Runs for one failure, at most.
 const RUNS_MAX: usize = 600;
@@ -46,7 +47,7 @@ impl Search {
             }
             self.runs += 1;
             let plan = Plan { variant, ..plan.clone() };
-            let outcome = Simulation::new(self.best.seed, plan).run();
+            let outcome = run_plan(self.best.seed, plan);
             if outcome.violation.is_some() {
                 self.best = outcome;
                 return true;
@@ -83,7 +84,8 @@ impl Search {
 
     fn simplify(&mut self) -> bool {
         let mut is_simpler = false;
-        for (name, _) in SIMPLER {
+        // Operator runs have none of these faults.
+        for (name, _) in if self.best.plan.operator { &[] } else { SIMPLER } {
             let mut plan = self.best.plan.clone();
             if !plan.simpler.contains(name) && plan.simplify(name) {
                 is_simpler |= self.attempt(&plan);
@@ -98,6 +100,9 @@ impl Search {
 pub fn script(outcome: &Outcome) -> String {
     let Outcome { seed, plan, violation, .. } = outcome;
     let mut text = format!("quoin-sim --seed {seed} --members {}", plan.members);
+    if plan.operator {
+        text += " --operator";
+    }
     if let Some(sabotage) = plan.sabotage {
         write!(text, " --sabotage {sabotage:?}").ok();
     }

@@ -36,6 +36,8 @@ pub const SIMPLER: &[(&str, Simplify)] = &[
 pub struct Plan {
     /// How many members the cluster has.
     pub members: usize,
+    /// The faults are operator actions, instead of network and disk faults.
+    pub operator: bool,
     /// Prints every step as it happens.
     pub print: bool,
     /// A bug to plant.
@@ -166,6 +168,7 @@ impl Plan {
         let mut rng = Rng::new(seed ^ ((members as u64) << 56));
         Self {
             members,
+            operator: false,
             print: false,
             sabotage: None,
             only_consequences: false,

@@ -93,13 +93,31 @@ sabotages! {
     FutureWatch,
     /// The events of one revision come in two responses.
     SplitRevision,
+    /// Apply accepts or rejects a learner by the member's own `--max-learners`.
+    LocalLearnerLimit,
+    /// A checkpoint belongs to any log that has its index and term.
+    IndexIsIdentity,
+    /// A missing checkpoint is taken for one that never existed.
+    MissingMeansNew,
+    /// A write that needs a corrupt value stops the member.
+    CorruptValueIsFatal,
 }
 
 impl Sabotage {
+    /// Returns true if the bug is planted in operator runs.
+    #[must_use]
+    pub fn needs_operator(self) -> bool {
+        Plan::draw(0, 1).sabotaged(self).operator
+    }
+
     /// Makes sure that the bug can matter in a run.
     pub(crate) fn provoke(self, plan: &mut Plan) {
-        let Plan { network, disk, faults, limits, .. } = plan;
+        let Plan { network, disk, faults, limits, operator, .. } = plan;
         match self {
+            Self::LocalLearnerLimit
+            | Self::IndexIsIdentity
+            | Self::MissingMeansNew
+            | Self::CorruptValueIsFatal => *operator = true,
             Self::AckBeforeSync | Self::VoteBeforeSync => {
                 disk.sync = disk.sync.max(200 * MS);
                 disk.written_early = 0;

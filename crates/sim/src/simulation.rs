@@ -64,6 +64,9 @@ use request::{Client, Request};
 /// The length of a tick by a clock that is right.
 const TICK: Time = 100 * MS;
 
+/// The data directory of every member.
+pub(crate) const DATA_ROOT: &str = "/data";
+
 /// A run may have so many events; more means that it does not end.
 const EVENTS_MAX: u64 = 5_000_000;
 
@@ -485,8 +488,8 @@ fn counting_reads(disk: &MemFs) -> FaultFs {
     files
 }
 
-fn data_dir() -> DataDir {
-    DataDir::new(Path::new("/data"))
+pub(crate) fn data_dir() -> DataDir {
+    DataDir::new(Path::new(DATA_ROOT))
 }
 
 /// Returns the member whose process something happens to.
@@ -507,7 +510,7 @@ fn addressee(happening: &Happening) -> Option<usize> {
     }
 }
 
-fn text_of(panic: &(dyn std::any::Any + Send)) -> String {
+pub(crate) fn text_of(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let literal = || panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(literal).unwrap_or_else(|| "without a text".to_owned())

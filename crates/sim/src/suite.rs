@@ -1,6 +1,7 @@
 //! Many seeds in a row.
 
 use crate::coverage::Coverage;
+use crate::operator;
 use crate::plan::Plan;
 use crate::sabotage::Sabotage;
 use crate::simulation::{Outcome, Simulation};
@@ -24,6 +25,23 @@ pub struct Report {
     pub differing: Vec<(u64, usize)>,
 }
 
+/// Runs a seed with a plan.
+#[must_use]
+pub fn run_plan(seed: u64, plan: Plan) -> Outcome {
+    if plan.operator { operator::run(seed, plan) } else { Simulation::new(seed, plan).run() }
+}
+
+/// Returns the initial cluster size of a seed's operator run.
+#[must_use]
+pub fn operator_members(seed: u64) -> usize {
+    match seed % 16 {
+        14 => 2,
+        15 => 5,
+        rest if rest % 2 == 0 => 1,
+        _ => 3,
+    }
+}
+
 /// Runs a seed.
 #[must_use]
 pub fn run(seed: u64, members: usize) -> Outcome {
@@ -39,7 +57,7 @@ pub fn run_sabotaged(
     only_consequences: bool,
 ) -> Outcome {
     let plan = Plan { only_consequences, ..Plan::draw(seed, members).sabotaged(sabotage) };
-    Simulation::new(seed, plan).run()
+    run_plan(seed, plan)
 }
 
 /// Returns the first run of these seeds that finds a planted bug.
@@ -49,7 +67,11 @@ pub fn first_found(
     only_consequences: bool,
     seeds: impl IntoIterator<Item = u64>,
 ) -> Option<Outcome> {
-    let members = |seed| if seed % 2 == 0 { 3 } else { 5 };
+    let members = |seed| match sabotage.needs_operator() {
+        true => operator_members(seed),
+        false if seed % 2 == 0 => 3,
+        false => 5,
+    };
     let run = |seed| run_sabotaged(seed, members(seed), sabotage, only_consequences);
     seeds.into_iter().map(run).find(|outcome| outcome.violation.is_some())
 }
@@ -71,6 +93,16 @@ impl Report {
         }
     }
 
+    /// Runs the operator actions of a seed.
+    pub fn run_operator(&mut self, seed: u64, members: Option<usize>, twice: bool) {
+        let members = members.unwrap_or_else(|| operator_members(seed));
+        let plan = Plan { operator: true, ..Plan::draw(seed, members) };
+        let hash = self.add(run_plan(seed, plan.clone()));
+        if twice && run_plan(seed, plan).hash != hash {
+            self.differing.push((seed, members));
+        }
+    }
+
     /// Runs a seed twice, and notes what it came to.
     pub fn run_twice(&mut self, seed: u64, members: usize) {
         let hash = self.run_once(seed, members);
@@ -81,7 +113,10 @@ impl Report {
 
     /// Runs a seed, and notes what it came to. Returns the hash of the run.
     pub fn run_once(&mut self, seed: u64, members: usize) -> u64 {
-        let outcome = run(seed, members);
+        self.add(run(seed, members))
+    }
+
+    fn add(&mut self, outcome: Outcome) -> u64 {
         let hash = outcome.hash;
         self.runs += 1;
         self.steps += outcome.steps;

@@ -1,7 +1,7 @@
 //! The checks can fail: every planted bug is found by some seed.
 
 use quoin_sim::Sabotage;
-use quoin_sim::suite::{first_found, run_sabotaged};
+use quoin_sim::suite::{first_found, operator_members, run_sabotaged};
 
 /// A bug that this many seeds do not find counts as one that the checks cannot see.
 const SEEDS: u64 = 1000;
@@ -28,8 +28,25 @@ fn check(sabotage: Sabotage, only_consequences: bool) {
 
 #[test]
 fn every_planted_bug_is_found() {
-    for &sabotage in Sabotage::ALL {
+    // The bugs of operator runs have a stricter test below.
+    for &sabotage in Sabotage::ALL.iter().filter(|it| !it.needs_operator()) {
         check(sabotage, false);
+    }
+}
+
+/// An operator run can fail in many ways, so each of its bugs must show its own symptom.
+#[test]
+fn operator_bugs_are_found_by_their_symptoms() {
+    for (sabotage, symptom) in [
+        (Sabotage::LocalLearnerLimit, "diverges: it has"),
+        (Sabotage::IndexIsIdentity, "starts, but it has"),
+        (Sabotage::MissingMeansNew, "starts, but the history has no state at its index 0"),
+        (Sabotage::CorruptValueIsFatal, "one corrupt value stops the only member"),
+    ] {
+        let runs =
+            (0..SEEDS).map(|seed| run_sabotaged(seed, operator_members(seed), sabotage, false));
+        let mut violations = runs.filter_map(|outcome| outcome.violation);
+        assert!(violations.any(|violation| violation.what.contains(symptom)), "{sabotage:?}");
     }
 }
 

@@ -6,6 +6,8 @@ use quoin_sim::suite::Report;
 
 /// Seeds that are run, in clusters of all sizes.
 const SEEDS: u64 = 500;
+/// Seeds whose operator actions are run.
+const OPERATOR_SEEDS: u64 = 200;
 /// Those of them that are run twice.
 const TWICE: u64 = 30;
 
@@ -15,6 +17,9 @@ fn no_fault_breaks_a_promise() {
         let mut report = Report::default();
         for seed in (first..SEEDS).step_by(2) {
             report.run_sizes(seed, None, seed < TWICE);
+        }
+        for seed in (first..OPERATOR_SEEDS).step_by(2) {
+            report.run_operator(seed, None, seed < TWICE);
         }
         report
     };

@@ -1,0 +1,172 @@
+//! Operator runs: a seeded sequence of operator actions on a cluster that serves clients between
+//! them.
+//!
+//! A [`Simulation`](crate::Simulation) checks one history under network and disk faults. An
+//! operator also forks histories, by restoring, rolling back or forcing a new cluster, and mixes
+//! their files. Operator runs therefore keep a tree of histories, and in exchange use a simple
+//! network and disks that sync at once.
+//!
+//! Invariants, checked after every action:
+//! - A member that starts has its identity, its vote and every entry that it acknowledged.
+//!   Otherwise it refuses with an error that names the cause.
+//! - Every state that a member shows is the state of the current history at that index.
+//! - A refusal destroys nothing: the member starts once the operator has undone the edit.
+//! - Only a restore, a cluster-wide rollback or a forced new cluster changes the current history.
+//! - A corrupt value does not keep a lone member from serving the other keys, and salvage returns
+//!   every key that it does not report as lost.
+//!
+//! `evidence` describes the edits that no member can detect, and what is checked for those.
+//!
+//! In reading order: `actions`, `tamper` (edits to the files of stopped members), `files`, `start`
+//! (recovery and its checks), `histories`, `cluster` (time, messages and clients), `environment`
+//! (what surrounds one node), `corruption`, `etcd` (a stand-in for etcd), `planted`.
+
+mod actions;
+mod cluster;
+mod corruption;
+mod environment;
+mod etcd;
+mod evidence;
+mod files;
+mod histories;
+mod machine;
+mod planted;
+mod start;
+mod tamper;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use quoin_raft::NodeId;
+use quoin_store::View;
+
+use crate::check::{Checked, Violation};
+use crate::coverage::Coverage;
+use crate::plan::{Load, Plan};
+use crate::queue::Time;
+use crate::rng::Rng;
+use crate::simulation::{Outcome, text_of};
+use crate::trace::{Trace, hash_of, line};
+use crate::workload::Workload;
+use cluster::Packet;
+use histories::Histories;
+use machine::Machine;
+
+/// Actions in one run.
+const ACTIONS: u64 = 12;
+
+/// An operator run in progress.
+#[derive(Debug)]
+struct Run {
+    seed: u64,
+    plan: Plan,
+    rng: Rng,
+    now: Time,
+    machines: BTreeMap<NodeId, Machine>,
+    /// The highest member ID in use so far.
+    last_id: u64,
+    last_request: u64,
+    network: VecDeque<Packet>,
+    /// The member that neither sends nor receives.
+    isolated: Option<NodeId>,
+    workload: Workload,
+    histories: Histories,
+    backups: Vec<Backup>,
+    coverage: Coverage,
+    trace: Trace<u64>,
+    script: Vec<String>,
+    actions: u64,
+}
+
+/// Copies of the data directories of all members, taken when they had applied the same entry.
+#[derive(Clone, Debug)]
+struct Backup {
+    history: usize,
+    /// The state of the cluster, from which a snapshot is made.
+    view: View,
+    members: BTreeMap<NodeId, machine::Stopped>,
+    /// The directories are exports that no member has started on yet.
+    is_exported: bool,
+}
+
+/// Runs the operator actions of a seed, up to the first violation. A panic is a violation.
+pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
+    let mut rng = Rng::new(seed ^ (plan.variant << 32));
+    let load = Load { alarms: false, ..plan.load.clone() };
+    let mut run = Run {
+        seed,
+        now: 0,
+        machines: BTreeMap::new(),
+        last_id: 0,
+        last_request: 0,
+        network: VecDeque::new(),
+        isolated: None,
+        workload: Workload::new(rng.fork(), &load),
+        histories: Histories::new(),
+        backups: Vec::new(),
+        coverage: Coverage::default(),
+        trace: Trace::new(false),
+        script: Vec::new(),
+        actions: 0,
+        rng,
+        plan,
+    };
+    let violation = match catch_unwind(AssertUnwindSafe(|| run.run_to_end())) {
+        Ok(checked) => checked.err(),
+        Err(panic) => Some(Violation { what: format!("panic: {}", text_of(&*panic)) }),
+    };
+    Outcome {
+        seed,
+        hash: run.trace.hash(),
+        steps: run.trace.notes(),
+        entries: run.histories.committed_entries(),
+        coverage: run.coverage,
+        tail: Vec::new(),
+        script: if violation.is_some() { run.script } else { Vec::new() },
+        violation,
+        strikes: run.actions,
+        simulated_us: run.now,
+        plan: run.plan,
+    }
+}
+
+impl Run {
+    fn run_to_end(&mut self) -> Checked {
+        self.found_cluster()?;
+        for number in 1..=ACTIONS {
+            self.actions = number;
+            if self.plan.strikes.as_ref().is_some_and(|kept| !kept.contains(&number)) {
+                continue;
+            }
+            // Each action has its own sequence, so that the minimiser can leave out the others.
+            self.rng = Rng::new(hash_of(&[self.seed, number].map(u64::to_le_bytes).concat()));
+            self.serve()?;
+            self.act()?;
+            self.settle()?;
+        }
+        Ok(())
+    }
+
+    /// Adds a line to the script that is printed after a violation.
+    fn note(&mut self, text: &str) {
+        self.trace.note(self.now, hash_of(text.as_bytes()));
+        let text = line(self.now, &format_args!("#{} {text}", self.actions));
+        if self.plan.print {
+            println!("{text}");
+        }
+        self.script.push(text);
+    }
+
+    fn ids(&self) -> Vec<NodeId> {
+        self.machines.keys().copied().collect()
+    }
+
+    fn machine(&mut self, id: NodeId) -> &mut Machine {
+        self.machines.get_mut(&id).expect("callers name existing machines")
+    }
+}
+
+/// Turns an unexpected error of the product into a violation.
+fn unexpected(error: impl ToString) -> Violation {
+    error.to_string().into()
+}

@@ -1,0 +1,269 @@
+//! The actions of an operator, apart from edits to files.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use quoin_node::export::export;
+use quoin_node::recover::forced_path;
+use quoin_node::recover::restored::{write_log, write_store};
+use quoin_node::{MemberChange, etcd_db};
+use quoin_raft::{Index, NodeId};
+use quoin_store::{DEFAULT_MAX_LEARNERS, Member};
+use quoin_vfs::{FileSystem, MemFs};
+use quoin_wal::Metadata;
+
+use super::files::Files;
+use super::histories::{restored, snapshot_of};
+use super::machine::{Machine, Stopped, learner, member};
+use super::{Backup, Run, unexpected};
+use crate::check::{Checked, Violation, ensure};
+use crate::coverage::Mark;
+use crate::member::Input;
+use crate::simulation::{DATA_ROOT, data_dir};
+use crate::workload::Ask;
+
+const MEMBERS_MAX: usize = 5;
+/// The ID of the first cluster. A restore with the same token and members has it too.
+const CLUSTER: u64 = 0xc1;
+const EXPORT_ROOT: &str = "/export";
+
+impl Run {
+    pub(super) fn found_cluster(&mut self) -> Checked {
+        self.last_id = self.plan.members as u64;
+        let founders: Vec<Member> = (1..=self.last_id).map(member).collect();
+        for founder in &founders {
+            let metadata = Metadata { node: NodeId(founder.id), cluster: CLUSTER };
+            let stopped = Stopped::new(metadata, founders.clone());
+            self.machines.insert(metadata.node, Machine::new(stopped));
+        }
+        self.start_all()?;
+        // The first write sets the cluster version, as servers do before they serve clients.
+        self.settle()?;
+        let version = self.next_write();
+        self.propose(NodeId(1), version)?;
+        self.serve()?;
+        self.back_up()
+    }
+
+    /// Takes a random action.
+    pub(super) fn act(&mut self) -> Checked {
+        match self.rng.between(0, 99) {
+            0..42 => self.tamper(),
+            42..50 => self.restart(),
+            50..60 => self.back_up(),
+            60..68 => self.export(),
+            68..78 => self.roll_back(),
+            78..85 => self.restore(),
+            85..90 => self.force_new_cluster(),
+            90..97 => self.grow(),
+            _ => self.shrink(),
+        }
+    }
+
+    /// Restarts some members. Every start draws other options.
+    fn restart(&mut self) -> Checked {
+        self.coverage.hit(Mark::Reconfigured);
+        let mut ids = self.ids();
+        ids.retain(|_| self.rng.chance(700));
+        self.note(&format!("restart {ids:?}"));
+        ids.iter().for_each(|id| self.stop(*id));
+        ids.into_iter().try_for_each(|id| self.start(id))
+    }
+
+    /// Copies the directories of all members, and saves a snapshot.
+    fn back_up(&mut self) -> Checked {
+        self.stop_all()?;
+        self.keep_backup(false);
+        self.start_all()
+    }
+
+    fn keep_backup(&mut self, is_exported: bool) {
+        let (history, view) = (self.histories.current_number(), self.histories.latest().clone());
+        self.note(&format!("backup {} at {}", self.backups.len(), view.applied().0));
+        let members = self.machines.iter().map(|(id, it)| (*id, it.stopped.clone())).collect();
+        self.backups.push(Backup { history, view, members, is_exported });
+    }
+
+    /// Exports one member or all, and takes the exported directories over again. If all are
+    /// exported, etcd may serve on them in between.
+    fn export(&mut self) -> Checked {
+        self.coverage.hit(Mark::Exported);
+        let ids = self.ids();
+        if self.rng.chance(300) {
+            let id = *self.rng.pick(&ids);
+            self.stop(id);
+            self.export_member(id)?;
+            return self.start(id);
+        }
+        self.stop_all()?;
+        ids.into_iter().try_for_each(|id| self.export_member(id))?;
+        self.keep_backup(true);
+        if self.rng.chance(500) {
+            ensure(self.serve_with_etcd()?, || "etcd cannot open an export".to_owned())?;
+        }
+        self.start_all()
+    }
+
+    fn export_member(&mut self, id: NodeId) -> Checked {
+        self.note(&format!("export {id}"));
+        let stopped = &mut self.machine(id).stopped;
+        let disk = stopped.files.mount();
+        let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
+        export(&fs, &data_dir(), Path::new(EXPORT_ROOT), None).map_err(unexpected)?;
+        stopped.files = Files::read(&disk, EXPORT_ROOT);
+        stopped.has_force_flag = false;
+        Ok(())
+    }
+
+    /// Returns all members to a backup of their directories, which discards later writes.
+    pub(super) fn roll_back(&mut self) -> Checked {
+        self.coverage.hit(Mark::RolledBack);
+        let count = self.backups.len();
+        let number = self.rng.below(count).max(self.rng.below(count));
+        let backup = self.backups[number].clone();
+        self.note(&format!("roll back to backup {number}"));
+        self.ids().into_iter().for_each(|id| self.stop(id));
+        self.histories.fork(backup.history, Index(backup.view.applied().0))?;
+        let machines = backup.members.iter().map(|(id, it)| (*id, Machine::new(it.clone())));
+        let previous = std::mem::replace(&mut self.machines, machines.collect());
+        if backup.is_exported {
+            // etcd ignores our files, so it serves even if the old directory was not removed first.
+            for (id, machine) in &mut self.machines {
+                let mut files = previous.get(id).map(|it| it.stopped.files.clone());
+                let files = files.get_or_insert_default();
+                files.unpack(machine.stopped.files.clone());
+                machine.stopped.files = files.clone();
+            }
+            self.note("the backup is unpacked over the directories");
+            if self.serve_with_etcd()? {
+                return self.take_over_again();
+            }
+            for (id, stopped) in backup.members {
+                self.machine(id).stopped = stopped;
+            }
+        }
+        self.start_all()
+    }
+
+    /// Restores a new cluster from a snapshot, often with the IDs of the first cluster.
+    fn restore(&mut self) -> Checked {
+        self.coverage.hit(Mark::Restored);
+        let number = self.rng.below(self.backups.len());
+        self.note(&format!("restore the snapshot of backup {number}"));
+        let snapshot = snapshot_of(&self.backups[number].view)?;
+        let members: Vec<Member> = (1..=self.plan.members as u64).map(member).collect();
+        let cluster = if self.rng.chance(700) { CLUSTER } else { CLUSTER + self.actions };
+        self.histories.restore(snapshot.clone(), members.clone())?;
+        self.machines.clear();
+        for id in members.iter().map(|member| NodeId(member.id)) {
+            let mut stopped = Stopped::new(Metadata { node: id, cluster }, members.clone());
+            stopped.files = write_restored(&snapshot, stopped.promises.metadata, &members)?;
+            stopped.promises.commit = self.histories.last_index();
+            self.machines.insert(id, Machine::new(stopped));
+        }
+        self.start_all()?;
+        if self.rng.chance(500) { self.back_up() } else { Ok(()) }
+    }
+
+    /// Continues with one member, which keeps all that its log has. The flag may stay set.
+    fn force_new_cluster(&mut self) -> Checked {
+        self.coverage.hit(Mark::Forced);
+        let ids = self.ids();
+        let id = *self.rng.pick(&ids);
+        self.note(&format!("force a new cluster on {id}"));
+        self.stop(id);
+        self.machines.retain(|other, _| *other == id);
+        let stopped = &mut self.machine(id).stopped;
+        stopped.has_force_flag = true;
+        stopped.files = stopped.files.filter(|path| path != forced_path(&data_dir()));
+        let commit = stopped.promises.commit;
+        self.histories.fork(self.histories.current_number(), commit)?;
+        self.start(id)?;
+        self.machine(id).stopped.has_force_flag = self.rng.chance(500);
+        if self.rng.chance(700) { self.grow() } else { Ok(()) }
+    }
+
+    /// Adds as many learners as the leader allows, and promotes them.
+    fn grow(&mut self) -> Checked {
+        self.settle()?;
+        let Some(leader) = self.leader() else { return Ok(()) };
+        let process = self.machines[&leader].process.as_ref();
+        let allowed = process.map_or(0, |process| process.max_learners);
+        let cluster = self.machines[&leader].stopped.promises.metadata.cluster;
+        let mut learners = Vec::new();
+        for _ in 0..allowed.min(MEMBERS_MAX.saturating_sub(self.machines.len())) {
+            self.last_id += 1;
+            let id = NodeId(self.last_id);
+            let is_default = allowed == DEFAULT_MAX_LEARNERS;
+            let add = if is_default { MemberChange::Add } else { MemberChange::AddCheckedLearner };
+            self.change_members(leader, add(learner(id.0)))?;
+            if !self.histories.latest().conf().learners.contains(&id.0) {
+                break;
+            }
+            self.coverage.hit(Mark::Grown);
+            let stopped = Stopped::new(Metadata { node: id, cluster }, Vec::new());
+            self.machines.insert(id, Machine::new(stopped));
+            self.start(id)?;
+            learners.push(id);
+        }
+        for id in learners {
+            self.settle()?;
+            let Some(leader) = self.leader() else { break };
+            self.change_members(leader, MemberChange::Promote(id.0))?;
+        }
+        Ok(())
+    }
+
+    /// Removes a follower.
+    fn shrink(&mut self) -> Checked {
+        self.settle()?;
+        let (ids, leader) = (self.ids(), self.leader());
+        let id = *self.rng.pick(&ids);
+        let Some(leader) = leader.filter(|leader| *leader != id && ids.len() > 2) else {
+            return Ok(());
+        };
+        self.stop(id);
+        self.change_members(leader, MemberChange::Remove(id.0))?;
+        if self.histories.latest().membership().members().any(|member| member.id == id.0) {
+            return self.start(id);
+        }
+        self.machines.remove(&id);
+        Ok(())
+    }
+
+    fn change_members(&mut self, leader: NodeId, change: MemberChange) -> Checked {
+        self.note(&format!("{change:?}"));
+        let promotes = change.promotes();
+        let data = self.encode(&Ask::Change(Box::new(change)));
+        let id = self.last_request;
+        self.submit(leader, Input::ChangeMembers { id, data, promotes, waiter: id })
+    }
+
+    /// Stops all members when they have applied the same entry.
+    fn stop_all(&mut self) -> Checked {
+        self.settle()?;
+        self.ids().into_iter().for_each(|id| self.stop(id));
+        Ok(())
+    }
+
+    fn start_all(&mut self) -> Checked {
+        self.ids().into_iter().try_for_each(|id| self.start(id))
+    }
+}
+
+/// Writes the directory of a restored member.
+fn write_restored(
+    snapshot: &[u8],
+    metadata: Metadata,
+    members: &[Member],
+) -> Result<Files, Violation> {
+    let disk = MemFs::new();
+    let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());
+    let mut store = restored(snapshot, members)?;
+    let _lock = etcd_db::lock_new(&disk, &data_dir()).map_err(unexpected)?;
+    write_store(&disk, &data_dir(), &mut store).map_err(unexpected)?;
+    etcd_db::write_new(&disk, &data_dir(), &store.view(), 0).map_err(unexpected)?;
+    let options = quoin_wal::Options { fill_bytes: 4096, ..quoin_wal::Options::default() };
+    write_log(&fs, &data_dir(), &options, metadata, members).map_err(unexpected)?;
+    Ok(Files::read(&disk, DATA_ROOT))
+}

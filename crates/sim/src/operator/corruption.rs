@@ -1,0 +1,102 @@
+//! Members that run with corrupt values, and salvage of what corrupt files still hold.
+
+use quoin_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use quoin_api::etcdserverpb::{Compare, TxnRequest};
+use quoin_api::mvccpb::KeyValue;
+use quoin_node::recover::rebuild;
+use quoin_node::salvage::salvage;
+use quoin_raft::NodeId;
+use quoin_store::View;
+
+use super::files::Files;
+use super::{Run, unexpected};
+use crate::check::{Checked, Violation, ensure};
+use crate::coverage::Mark;
+use crate::simulation::{DATA_ROOT, data_dir};
+use crate::workload::Workload;
+
+impl Run {
+    /// Lets clients use members with corrupt values, and then repairs the cluster.
+    ///
+    /// A member may exit at a committed entry that needs such a value, because it must not guess
+    /// the outcome. A lone member must keep those entries out of its log.
+    pub(super) fn live_with_corruption(&mut self) -> Checked {
+        let mut corrupt = self.ids();
+        corrupt.retain(|id| self.machines[id].is_corrupt);
+        if corrupt.is_empty() {
+            return Ok(());
+        }
+        self.await_leader()?;
+        let lone = self.leader().filter(|_| self.machines.len() == 1);
+        self.compare_all_values()?;
+        self.serve()?;
+        if let Some(reason) = lone.and_then(|id| self.machines[&id].exit.as_ref()) {
+            return Err(format!("one corrupt value stops the only member: {reason}").into());
+        }
+        self.check_states()?;
+        for id in corrupt {
+            // What the server does when its scrub or a read has found corruption.
+            self.stop(id);
+            self.await_leader()?;
+            let files = self.machine(id).stopped.files.clone();
+            let disk = files.mount();
+            rebuild::condemn(&disk, &data_dir(), "corrupt value").map_err(unexpected)?;
+            self.machine(id).stopped.files = Files::read(&disk, DATA_ROOT);
+            if !self.begin_rebuild(id, true)? {
+                self.check_salvage(id, &files)?;
+                return self.roll_back();
+            }
+            self.start(id)?;
+        }
+        Ok(())
+    }
+
+    /// Compares the value of every key in a transaction, which has to read it during apply.
+    fn compare_all_values(&mut self) -> Checked {
+        let Some(leader) = self.leader() else { return Ok(()) };
+        for pair in pairs(self.histories.latest())? {
+            let operand = if self.rng.chance(500) { pair.value } else { pair.key.clone() };
+            let compare = Compare {
+                key: pair.key,
+                target: CompareTarget::Value.into(),
+                target_union: Some(TargetUnion::Value(operand)),
+                ..Compare::default()
+            };
+            let txn = TxnRequest { compare: vec![compare], ..TxnRequest::default() };
+            let data = self.encode(&txn.into());
+            self.propose(leader, data)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that salvage returns every key of a stopped member, or reports what it lost.
+    pub(super) fn check_salvage(&mut self, id: NodeId, files: &Files) -> Checked {
+        let machine = &self.machines[&id];
+        let promises = &machine.stopped.promises;
+        // Salvage also applies uncommitted entries, for which no history has a state.
+        let is_known = promises.tail.is_empty() && !machine.is_rebuilding;
+        let expected = self.histories.current().state_at(promises.commit.0).filter(|_| is_known);
+        let Some(expected) = expected else { return Ok(()) };
+        let salvaged = match salvage(&files.mount(), &data_dir()) {
+            Ok(salvaged) => salvaged,
+            Err(error) => {
+                return ensure(!machine.is_corrupt, || format!("salvage of {id} fails: {error}"));
+            }
+        };
+        let report = &salvaged.report;
+        let unreported = |view: &View| {
+            let pairs = pairs(view)?.into_iter().filter(|it| !report.keys.contains_key(&*it.key));
+            Ok::<Vec<_>, Violation>(pairs.map(|pair| (pair.key, pair.value)).collect())
+        };
+        let (found, wanted) = (unreported(&salvaged.store.view())?, unreported(expected)?);
+        ensure(found == wanted || !report.losses.is_empty(), || {
+            format!("salvage of {id} reports {report:?} and has {found:?}, expected {wanted:?}")
+        })?;
+        self.coverage.hit(Mark::Salvaged);
+        Ok(())
+    }
+}
+
+fn pairs(view: &View) -> Result<Vec<KeyValue>, Violation> {
+    Ok(view.range(&Workload::everything()).map_err(unexpected)?.kvs)
+}

@@ -1,0 +1,102 @@
+//! Where the bugs of operator runs are planted.
+//!
+//! Not here: what each bug is (`sabotage`).
+
+use std::sync::Arc;
+
+use prost::Message as _;
+use quoin_api::error::Error;
+use quoin_api::raftpb::{ConfChange, ConfChangeType};
+use quoin_node::recover::MismatchError;
+use quoin_node::{Answer, MemberChange, Node, Options, RecoverError};
+use quoin_raft::{Body, Config, EntryKind, Message, Raft, Restored, SnapshotMeta};
+use quoin_store::{DEFAULT_MAX_LEARNERS, Store};
+use quoin_vfs::FileSystem;
+use quoin_wal::{Metadata, Wal};
+
+use super::Run;
+use super::files::Files;
+use super::machine::learner;
+use crate::member::Requests;
+use crate::sabotage::Sabotage;
+use crate::simulation::data_dir;
+
+impl Run {
+    pub(super) fn has_bug(&self, sabotage: Sabotage) -> bool {
+        self.plan.sabotage == Some(sabotage)
+    }
+
+    /// A member with the default `--max-learners` applies that limit to every addition.
+    pub(super) fn apply_local_limit(&self, message: &mut Message) {
+        let process = self.machines.get(&message.to).and_then(|it| it.process.as_ref());
+        let has_default = process.is_some_and(|it| it.max_learners == DEFAULT_MAX_LEARNERS);
+        let Body::Append { entries, .. } = &mut message.body else { return };
+        if !self.has_bug(Sabotage::LocalLearnerLimit) || !has_default {
+            return;
+        }
+        for entry in entries.iter_mut().filter(|entry| entry.kind == EntryKind::ConfChange) {
+            let Ok(change) = ConfChange::decode(entry.data.clone()) else { continue };
+            if change.r#type() == ConfChangeType::ConfChangeAddLearnerNode {
+                entry.data = MemberChange::Add(learner(change.node_id)).encode(change.id);
+            }
+        }
+    }
+
+    /// Returns the files that recovery looks at. With the bug it reads neither the lineage of a
+    /// checkpoint nor a database beside one.
+    pub(super) fn visible_files(&self, files: &Files) -> Files {
+        let starts_with = |path: &std::path::Path, prefix: &str| {
+            path.parent() == Some(&data_dir().store())
+                && path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix))
+        };
+        let has_checkpoint = files.contents().any(|(path, _)| starts_with(path, "checkpoint-"));
+        if !self.has_bug(Sabotage::IndexIsIdentity) || !has_checkpoint {
+            return files.clone();
+        }
+        files.filter(|path| !starts_with(path, "lineage-") && path != data_dir().snap().join("db"))
+    }
+
+    /// With the bug, a member whose checkpoint is missing replays its log on the empty state.
+    pub(super) fn recover_without_checkpoint(
+        &self,
+        fs: &Arc<dyn FileSystem>,
+        options: Options,
+        wal_options: &quoin_wal::Options,
+        error: RecoverError,
+    ) -> Result<(Node<Requests>, Wal, Metadata), RecoverError> {
+        let is_missing =
+            matches!(error, RecoverError::Mismatch(MismatchError::MissingCheckpoint { .. }));
+        if !self.has_bug(Sabotage::MissingMeansNew) || !is_missing {
+            return Err(error);
+        }
+        let (wal, replay) = Wal::open(Arc::clone(fs), &data_dir().wal(), None, wal_options)?;
+        let config = Config {
+            id: options.id,
+            election_ticks: options.election_ticks,
+            heartbeat_ticks: options.heartbeat_ticks,
+            max_size_per_message: 1 << 20,
+            max_inflight_messages: 512,
+            max_committed_bytes_per_ready: 1 << 20,
+            max_uncommitted_bytes: 1 << 20,
+            pre_vote: options.pre_vote,
+            check_quorum: true,
+            seed: options.seed,
+        };
+        let start = SnapshotMeta::default();
+        let restored = Restored {
+            hard_state: replay.hard_state,
+            first: start.id(),
+            applied: start.index,
+            conf: start.conf,
+            entries: replay.entries,
+            lost_log: None,
+        };
+        Ok((Node::new(options, Raft::new(config, restored)?, Store::new()), wal, replay.metadata))
+    }
+
+    /// With the bug, a write that needs a corrupt value ends the process instead of failing.
+    pub(super) fn is_fatal(&self, answer: &Answer<Requests>) -> bool {
+        self.has_bug(Sabotage::CorruptValueIsFatal)
+            && matches!(answer, Answer::Write(_, Ok(it)) if it.reply() == Err(Error::Corrupt))
+    }
+}

@@ -1,0 +1,217 @@
+//! Edits to the files of stopped members, and what the server and the operator do about them.
+//!
+//! `evidence` says which edits a member cannot detect. Raft guarantees nothing for a cluster with
+//! such a member, so the operator puts its files back before it talks to its peers.
+
+use quoin_node::RecoverError;
+use quoin_node::recover::forced_path;
+use quoin_node::recover::rebuild::{Rebuild, Remains};
+use quoin_raft::NodeId;
+
+use super::evidence::{Change, holds_data};
+use super::files::{Edit, Files};
+use super::{Run, unexpected};
+use crate::check::{Checked, Violation, ensure};
+use crate::coverage::Mark;
+use crate::simulation::{DATA_ROOT, data_dir};
+
+const EDITS: [Edit; 9] = [
+    Edit::Delete,
+    Edit::DeleteAlike,
+    Edit::Truncate,
+    Edit::FlipBit,
+    Edit::FlipBit,
+    Edit::FlipBit,
+    Edit::Replace,
+    Edit::Replace,
+    Edit::UnpackOver,
+];
+
+/// A member that refused to start after an edit.
+struct Refusal {
+    id: NodeId,
+    error: RecoverError,
+    change: Change,
+}
+
+impl Run {
+    /// Edits the files of one member, or of several at once.
+    pub(super) fn tamper(&mut self) -> Checked {
+        let mut victims = self.ids();
+        let first = *self.rng.pick(&victims);
+        let others = *self.rng.pick(&[0, 0, 500, 1000]);
+        victims.retain(|id| *id == first || self.rng.chance(others));
+        victims.iter().for_each(|id| self.stop(*id));
+        let mut refusals = Vec::new();
+        for id in victims {
+            refusals.extend(self.edit_and_start(id)?);
+        }
+        for refusal in refusals {
+            self.await_leader()?;
+            self.resolve(refusal)?;
+        }
+        self.live_with_corruption()
+    }
+
+    fn edit_and_start(&mut self, id: NodeId) -> Result<Option<Refusal>, Violation> {
+        let original = self.machine(id).stopped.files.clone();
+        let mut edited = original.clone();
+        let (mut has_copies, mut foreign) = (false, Vec::new());
+        for _ in 0..*self.rng.pick(&[1, 1, 1, 2]) {
+            let edit = *self.rng.pick(&EDITS);
+            // Recent backups resemble the directory most, so their files are hardest to tell apart.
+            let count = self.backups.len();
+            let number = self.rng.below(count).max(self.rng.below(count));
+            let members = &self.backups[number].members;
+            let ids: Vec<NodeId> = members.keys().copied().collect();
+            let is_own = members.contains_key(&id) && self.rng.chance(700);
+            let source = if is_own { id } else { *self.rng.pick(&ids) };
+            let Some(mut text) = edited.edit(edit, &members[&source].files, &mut self.rng) else {
+                continue;
+            };
+            if matches!(edit, Edit::Replace | Edit::UnpackOver) {
+                has_copies = true;
+                if self.backups[number].history != self.histories.current_number() {
+                    foreign.push(members[&source].files.clone());
+                }
+                text += &format!(" from {source} in backup {number}");
+            }
+            self.note(&format!("{id}: {text}"));
+        }
+        let change = Change { original, edited, has_copies, foreign };
+        if !has_copies && !change.is_log_replaced() {
+            self.check_salvage(id, &change.edited)?;
+        }
+        self.start_edited(id, change)
+    }
+
+    fn start_edited(&mut self, id: NodeId, change: Change) -> Result<Option<Refusal>, Violation> {
+        let edited = &change.edited;
+        if change.leaves_no_data() {
+            return self.put_back(id, change.original).map(|()| None);
+        }
+        let stopped = &mut self.machine(id).stopped;
+        stopped.files = edited.clone();
+        // Deleting this file with the flag set is the documented way to force a cluster again.
+        stopped.has_force_flag &= edited.contents().any(|it| *it.0 == forced_path(&data_dir()));
+        let mut started = match self.recover(id) {
+            Ok(started) => started,
+            Err(error) => {
+                self.coverage.hit(Mark::EditRefused);
+                check_message(&error)?;
+                return Ok(Some(Refusal { id, error, change }));
+            }
+        };
+        let is_trusted_blindly = change.has_checkpoint_without_lineage()
+            || (started.is_imported && change.affects_import());
+        if is_trusted_blindly {
+            return self.put_back(id, change.original).map(|()| None);
+        }
+        if change.may_be_another_member() && self.check_promises(id, &started).is_err() {
+            self.check_not_mixed(id, &started)?;
+            return self.put_back(id, change.original).map(|()| None);
+        }
+        if change.has_copies {
+            // A start rewrites some files, which can expose foreign ones to the next start.
+            self.machine(id).stopped.files = started.files();
+            if let Err(error) = self.recover(id) {
+                check_message(&error)?;
+                self.machine(id).stopped.files = change.original;
+                return self.start(id).map(|()| None);
+            }
+        }
+        if change.affects_import() {
+            started.mark_database();
+        }
+        self.coverage.hit(Mark::EditSurvived);
+        self.admit(id, started).map(|()| None)
+    }
+
+    /// Ends an edit that no member can detect.
+    fn put_back(&mut self, id: NodeId, original: Files) -> Checked {
+        self.coverage.hit(Mark::EditUndetectable);
+        self.note(&format!("{id} cannot detect this, and gets its files back"));
+        self.machine(id).stopped.files = original;
+        self.start(id)
+    }
+
+    /// Rebuilds a member that refused, as the server would, or has the operator undo the edit.
+    fn resolve(&mut self, Refusal { id, error, change }: Refusal) -> Checked {
+        if error.is_damage() && self.begin_rebuild(id, change.keeps_id())? {
+            return self.continue_rebuild(id);
+        }
+        self.undo(id, &change)
+    }
+
+    fn undo(&mut self, id: NodeId, change: &Change) -> Checked {
+        self.coverage.hit(Mark::EditUndone);
+        self.note(&format!("{id}: the edit is undone"));
+        let files = &mut self.machine(id).stopped.files;
+        files.undo(&change.original, &change.edited);
+        // A start that refuses after it has opened the log has moved the mark to that log's end.
+        files.unpack(change.original.filter(|path| path == data_dir().wal().join("synced")));
+        self.start(id)
+    }
+
+    /// Puts the files of a member aside if the others can do without it. Returns false otherwise.
+    /// Unless `knows_id`, only the log identifies the member, and the log may be foreign.
+    pub(super) fn begin_rebuild(&mut self, id: NodeId, knows_id: bool) -> Result<bool, Violation> {
+        let stopped = &self.machines[&id].stopped;
+        let (before, own) = (stopped.files.clone(), stopped.promises.metadata);
+        let disk = before.mount();
+        let remains = Remains::read(&disk, &data_dir());
+        // The server gives up unless its peers list the member that the files name.
+        let is_listed = |it: &quoin_wal::Metadata| {
+            it.cluster == own.cluster && self.machines.contains_key(&it.node)
+        };
+        let Some(metadata) = remains.metadata.filter(is_listed) else { return Ok(false) };
+        if !self.can_spare(id) || (metadata != own && !knows_id) {
+            return Ok(false);
+        }
+        ensure(metadata == own, || format!("member {id} is rebuilt as {}", metadata.node))?;
+        self.note(&format!("{id} is rebuilt"));
+        let rebuild = Rebuild { metadata, term: remains.term, contacts: Vec::new() };
+        rebuild.begin(&disk, &data_dir()).map_err(unexpected)?;
+        let after = Files::read(&disk, DATA_ROOT);
+        for (path, content) in before.contents().filter(|(path, _)| holds_data(path)) {
+            ensure(after.contents().any(|(_, kept)| kept == content), || {
+                format!("member {id} deletes {} before it has another copy", path.display())
+            })?;
+        }
+        let machine = self.machine(id);
+        (machine.stopped.files, machine.is_rebuilding) = (after, true);
+        Ok(true)
+    }
+
+    /// Starts a member that is being rebuilt. The operator may interrupt that with another edit.
+    fn continue_rebuild(&mut self, id: NodeId) -> Checked {
+        self.start(id)?;
+        if !self.machine(id).is_rebuilding || !self.rng.chance(300) {
+            return Ok(());
+        }
+        self.stop(id);
+        match self.edit_and_start(id)? {
+            Some(refusal) => self.undo(id, &refusal.change),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a majority of the voters is intact and has a leader without this member.
+    fn can_spare(&self, id: NodeId) -> bool {
+        let voters = self.histories.latest().conf().voters;
+        let is_intact = |voter: &&u64| {
+            let machine = &self.machines[&NodeId(**voter)];
+            let is_whole = !machine.is_rebuilding && !machine.is_corrupt;
+            **voter != id.0 && machine.process.is_some() && is_whole
+        };
+        self.leader().is_some() && voters.iter().filter(is_intact).count() > voters.len() / 2
+    }
+}
+
+/// A refusal must name a file or directory, or say what is wrong with the log.
+fn check_message(error: &RecoverError) -> Checked {
+    let text = error.to_string();
+    ensure(text.contains(DATA_ROOT) || text.contains("the log"), || {
+        format!("a refusal does not name its cause: {text}")
+    })
+}
