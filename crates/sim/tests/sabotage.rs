@@ -34,17 +34,20 @@ fn every_planted_bug_is_found() {
     }
 }
 
-/// An operator run can fail in many ways, so each of its bugs must show its own symptom.
+/// An operator run can fail in many ways, so each of its bugs must show its own symptom. The
+/// seed that found it last is tried first.
 #[test]
 fn operator_bugs_are_found_by_their_symptoms() {
-    for (sabotage, symptom) in [
-        (Sabotage::LocalLearnerLimit, "diverges: it has"),
-        (Sabotage::IndexIsIdentity, "starts, but it has"),
-        (Sabotage::MissingMeansNew, "starts, but the history has no state at its index 0"),
-        (Sabotage::CorruptValueIsFatal, "one corrupt value stops the only member"),
+    for (sabotage, hint, symptom) in [
+        (Sabotage::LocalLearnerLimit, 1, "diverges: it has"),
+        (Sabotage::IndexIsIdentity, 63, "starts, but it has"),
+        (Sabotage::MissingMeansNew, 32, "starts, but the history has no state at its index 0"),
+        (Sabotage::CorruptValueIsFatal, 304, "one corrupt value stops the only member"),
     ] {
-        let runs =
-            (0..SEEDS).map(|seed| run_sabotaged(seed, operator_members(seed), sabotage, false));
+        let runs = [hint]
+            .into_iter()
+            .chain(0..SEEDS)
+            .map(|seed| run_sabotaged(seed, operator_members(seed), sabotage, false));
         let mut violations = runs.filter_map(|outcome| outcome.violation);
         assert!(violations.any(|violation| violation.what.contains(symptom)), "{sabotage:?}");
     }
