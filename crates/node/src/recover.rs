@@ -192,7 +192,9 @@ impl RecoverError {
         matches!(
             self,
             Self::Mismatch(
-                MismatchError::ForeignCheckpoint { .. } | MismatchError::ShortLog { .. }
+                MismatchError::ForeignCheckpoint { .. }
+                    | MismatchError::ShortLog { .. }
+                    | MismatchError::RolledBack { .. }
             ) | Self::Wal(WalError::SnapshotMismatch { .. } | WalError::SnapshotMissing { .. })
         )
     }
@@ -247,17 +249,14 @@ pub fn recover_with<C: Clients>(
     // Before the newest checkpoint is looked for, because that may be the state that is settled
     // here.
     let received = received::settle(fs.as_ref(), dir)?;
-    let base = Base::choose(fs, dir)?;
+    let explain = |error| base::explain(fs.as_ref(), dir, error);
+    let base = Base::choose(fs, dir).map_err(explain)?;
     drop(lock);
     // The log is read from the checkpoint on, and says whether it continues exactly there.
     let mark = base.state.as_ref().map(|(_, meta)| meta);
-    let (mut wal, mut replay) = Wal::open(Arc::clone(fs), &dir.wal(), mark, wal_options)?;
-    let term = replay.hard_state.term;
-    if rebuild.as_ref().is_some_and(|rebuild| Term::ZERO < term && term <= rebuild.term) {
-        // A refilled log is in a later term. This one would count as complete.
-        let reason = "the log of this rebuild was replaced by an older one".to_owned();
-        return Err(RecoverError::Condemned { path: dir.wal(), reason });
-    }
+    let opened = Wal::open(Arc::clone(fs), &dir.wal(), mark, wal_options);
+    let (mut wal, mut replay) = opened.map_err(|error| explain(error.into()))?;
+    check_refilled_log(dir, rebuild.as_ref(), replay.hard_state.term)?;
     base.confirm(fs.as_ref(), dir, &mut wal, &replay)?;
     // After the log is durable and before anything is promised by it.
     let begun = dir.store().join(LOG_BEGUN);
@@ -289,6 +288,20 @@ pub fn recover_with<C: Clients>(
     }
     remember_members(fs.as_ref(), dir, metadata, node.store(), &bootstrap.members)?;
     Ok(Recovered { node, wal, metadata, repaired, imported, received, forced_from, rebuild })
+}
+
+/// Refuses a log from before the rebuild, which would count as complete. A refilled log is in a
+/// later term.
+fn check_refilled_log(
+    dir: &DataDir,
+    rebuild: Option<&Rebuild>,
+    term: Term,
+) -> Result<(), RecoverError> {
+    if rebuild.is_some_and(|rebuild| Term::ZERO < term && term <= rebuild.term) {
+        let reason = "the log of this rebuild was replaced by an older one".to_owned();
+        return Err(RecoverError::Condemned { path: dir.wal(), reason });
+    }
+    Ok(())
 }
 
 /// Writes the list of members. Without it a corrupt member may need an operator, which is no reason

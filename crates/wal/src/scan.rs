@@ -26,6 +26,17 @@ use crate::record::{Kind, Record};
 use crate::replay::Place;
 use crate::segment::SegmentName;
 
+const SHORTER_THAN_MARK: &str = "a record that was synced is not there";
+
+impl WalError {
+    /// Returns true if the log is readable, but shorter than its synced mark. It was truncated or
+    /// replaced by an older one.
+    #[must_use]
+    pub fn is_shorter_than_mark(&self) -> bool {
+        matches!(self, Self::Corrupt { reason, .. } if *reason == SHORTER_THAN_MARK)
+    }
+}
+
 /// The end of a log.
 #[derive(Debug)]
 pub(crate) struct End {
@@ -115,7 +126,7 @@ impl Scan<'_> {
         // The log ended as after a crash. Only the mark can tell that this record was synced
         // before.
         let mark = self.mark.filter(|mark| mark.sequence == last.sequence)?;
-        (read.reader.offset() < mark.offset).then_some("a record that was synced is not there")
+        (read.reader.offset() < mark.offset).then_some(SHORTER_THAN_MARK)
     }
 }
 

@@ -78,6 +78,20 @@ pub enum MismatchError {
         /// The last index of the log.
         last: Index,
     },
+    /// etcd's files are in place of a history that this member had continued.
+    #[error(
+        "the log in {wal:?} lacks entries that this member wrote, and {database:?} is etcd's: the \
+         directory was rolled back, or the log was truncated; to continue with etcd's data and \
+         discard those entries, move {store:?} away and remove the file `synced` in {wal:?}"
+    )]
+    RolledBack {
+        /// The directory of the log.
+        wal: PathBuf,
+        /// The database.
+        database: PathBuf,
+        /// The directory of the checkpoints.
+        store: PathBuf,
+    },
     /// The log and the store are of different members.
     #[error(
         "the log in {wal:?} is of member {:x} in cluster {:x}, but {store:?} is of member {:x} in \
@@ -216,6 +230,24 @@ pub(crate) fn newest_state(
         check_no_checkpoint_lost(fs, dir)?;
     }
     Ok(state)
+}
+
+/// Replaces the error about a log that lacks this member's entries if etcd's database lies beside
+/// it. The files do not show whether the operator meant to discard the entries, so the start is
+/// still refused, but with the way to etcd's data.
+pub(super) fn explain(fs: &dyn FileSystem, dir: &DataDir, error: RecoverError) -> RecoverError {
+    let is_short = matches!(
+        &error,
+        RecoverError::Wal(log) | RecoverError::Takeover(TakeoverError::Wal(log))
+            if log.is_shorter_than_mark()
+    );
+    let is_foreign =
+        matches!(error, RecoverError::Mismatch(MismatchError::ForeignCheckpoint { .. }));
+    if (is_short || is_foreign) && etcd_index(fs, dir).is_some() {
+        let (wal, database, store) = (dir.wal(), dir.snap().join("db"), dir.store());
+        return MismatchError::RolledBack { wal, database, store }.into();
+    }
+    error
 }
 
 /// Refuses a log of another member than the one that wrote the store.

@@ -6,7 +6,7 @@ use quoin_cluster::{join, rebuild::others_go_on};
 use quoin_config::{Config, texts};
 use quoin_log as log;
 use quoin_node::recover::rebuild::{DIVERGED, Rebuild, Remains, condemn};
-use quoin_node::recover::{forced_path, kept_directories};
+use quoin_node::recover::{MismatchError, forced_path, kept_directories};
 use quoin_node::{DataDir, RecoverError};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
@@ -37,6 +37,10 @@ pub(super) fn log_kept(fs: &dyn FileSystem, dir: &DataDir) {
 
 /// Returns the error for corruption that the other members cannot repair, and logs the remedy.
 pub(super) fn unrepaired(config: &Config, damage: RecoverError) -> BootError {
+    // The error names its own remedy, and nothing is corrupt.
+    if matches!(damage, RecoverError::Mismatch(MismatchError::RolledBack { .. })) {
+        return damage.into();
+    }
     log::error!("this member cannot start; restore a backup, or run etcdutl salvage to recover \
                  the intact keys", "data-dir" => &config.data_dir);
     damage.into()

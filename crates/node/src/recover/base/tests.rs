@@ -171,6 +171,27 @@ fn etcd_is_imported_again_after_a_rollback_and_the_store_is_kept() {
     }
 }
 
+/// An archive of etcd's directory has no synced mark, so the member's own stays in place. The log
+/// was reported as corrupt, with advice that led back to the discarded history.
+#[test]
+fn a_rollback_to_a_shorter_log_names_the_way_to_the_data_of_etcd() {
+    // Without and with a checkpoint.
+    for discarded in [3, 2 * CHECKPOINT_ENTRIES] {
+        let fs = MemFs::new();
+        serve(&fs, "before", 2);
+        let copy = fs.crash(CrashMode::KeepAll);
+        serve(&fs, "discarded", discarded);
+        let expected = serve_as_etcd(&copy, "kept", 1).view();
+        remove(&copy, &dir().wal(), "synced");
+        unpack(&copy, &fs, &dir().wal());
+        unpack(&copy, &fs, &dir().snap());
+        assert!(matches!(mismatch(&fs), MismatchError::RolledBack { .. }), "{discarded}");
+        fs.rename(&dir().store(), Path::new("/d/old-store")).unwrap();
+        remove(&fs, &dir().wal(), "synced");
+        check_same(&start(&fs).unwrap().node.store().view(), &expected);
+    }
+}
+
 #[test]
 fn a_second_import_that_is_cut_off_is_made_again() {
     let (prepared, copy) = with_older_copy();
