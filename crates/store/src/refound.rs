@@ -20,7 +20,7 @@ impl Store {
     /// were removed do not.
     #[must_use]
     pub fn refound(mut self, members: Vec<Member>) -> Self {
-        self.applied = (members.len() as u64, 1);
+        self.restart_log(members.len());
         self.cluster.refound(members);
         self
     }
@@ -28,9 +28,19 @@ impl Store {
     /// As [`Self::refound`], but keys, users and roles of the v2 API stay too.
     #[must_use]
     pub fn refound_with_v2(mut self, members: Vec<Member>) -> Self {
-        self.applied = (members.len() as u64, 1);
+        self.restart_log(members.len());
         self.cluster.refound_with_v2(members);
         self
+    }
+
+    /// Terms start again, so lease checkpoints are dropped: each names a term of the old log, and
+    /// the leader after the new term of that number would trust it despite later renewals.
+    fn restart_log(&mut self, members: usize) {
+        self.applied = (members as u64, 1);
+        let checkpointed = self.leases().filter(|lease| lease.remaining_ttl_s != 0);
+        for id in checkpointed.map(|lease| lease.id).collect::<Vec<_>>() {
+            self.leases.checkpoint(id, 0);
+        }
     }
 
     /// Drops keys, users and roles of the v2 API.
@@ -96,6 +106,17 @@ mod tests {
         assert_eq!(store.applied(), (2, 1));
         assert_eq!(store.membership().members().count(), 2);
         assert_eq!((store.view().revision(), store.view().keys()), (5, 1));
+    }
+
+    #[test]
+    fn lease_checkpoints_of_the_old_log_are_dropped() {
+        for refound in [Store::refound, Store::refound_with_v2] {
+            let mut store = store();
+            store.leases.restore(1, 600, -590);
+            let store = refound(store, vec![member(1)]);
+            let leases: Vec<_> = store.leases().map(|it| (it.ttl_s, it.remaining_ttl_s)).collect();
+            assert_eq!(leases, [(600, 0)]);
+        }
     }
 
     #[test]
