@@ -106,21 +106,23 @@ impl Secure {
 
     /// Returns the files in a member's store whose names have this prefix.
     fn files(&self, position: usize, prefix: &str) -> Vec<PathBuf> {
-        let entries = std::fs::read_dir(self.path(position, "store")).unwrap().map(Result::unwrap);
+        let entries = std::fs::read_dir(self.path(position, "store"))
+            .expect("the store exists")
+            .map(Result::unwrap);
         let entries = entries.filter(|it| it.file_name().to_string_lossy().starts_with(prefix));
         entries.map(|entry| entry.path()).collect()
     }
 
     fn stop_after_checkpoint(&mut self, position: usize) {
         self.wait_log(position, "saved snapshot");
-        self.cluster.server(position).terminate(PATIENCE).unwrap();
+        self.cluster.server(position).terminate(PATIENCE).expect("the member stops");
         self.cluster.kill(position);
     }
 
     fn lose_checkpoint(&self, position: usize) {
         let files = self.files(position, "checkpoint-");
         assert!(!files.is_empty());
-        files.iter().for_each(|file| std::fs::remove_file(file).unwrap());
+        files.iter().for_each(|file| std::fs::remove_file(file).expect("the file exists"));
     }
 
     fn set(&mut self, position: usize, name: &'static str, value: &str) {
@@ -150,7 +152,7 @@ impl Secure {
 
     fn save(&self, name: &str) -> PathBuf {
         let path = self.cluster.dir().join(name);
-        self.retry(0, &["snapshot", "save", path.to_str().unwrap()]);
+        self.retry(0, &["snapshot", "save", path.to_str().expect("the path is UTF-8")]);
         path
     }
 
@@ -158,7 +160,7 @@ impl Secure {
     fn restore(&mut self, position: usize, snapshot: &Path) {
         self.cluster.kill(position);
         let member = &self.cluster.members[position];
-        std::fs::remove_dir_all(&member.data_dir).unwrap();
+        std::fs::remove_dir_all(&member.data_dir).expect("the directory exists");
         run(Command::new(subject_etcdutl())
             .args(["snapshot", "restore", "--name", &member.name])
             .args(["--initial-cluster", &member.initial_cluster])
@@ -169,7 +171,7 @@ impl Secure {
     /// Adds a member with an empty directory to a cluster of the members before it.
     fn add(&mut self, position: usize) {
         let member = self.cluster.members[position].clone();
-        std::fs::remove_dir_all(&member.data_dir).unwrap();
+        std::fs::remove_dir_all(&member.data_dir).expect("the directory exists");
         let urls = format!("--peer-urls={}", member.peer_url);
         self.retry(0, &["member", "add", &member.name, &urls]);
         let all: Vec<&str> = member.initial_cluster.split(',').take(position + 1).collect();
@@ -188,7 +190,7 @@ fn wait(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 fn run(command: &mut Command) {
-    let output = command.output().unwrap();
+    let output = command.output().expect("the tool starts");
     assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
