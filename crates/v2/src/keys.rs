@@ -105,6 +105,10 @@ pub(super) async fn write(
     guards: &dyn Guards,
     request: Request,
 ) -> Result<Done, KeyError> {
+    // Before the quota: a write that can never be stored must not raise NOSPACE.
+    if request.val.len() > v2.member.limits.request_bytes {
+        return Err(KeyError::raft(quoin_api::error::Error::RequestTooLarge));
+    }
     let _charge = v2.admit(guards, Effect::of(&request)).await.map_err(KeyError::rejected)?;
     v2.carry_out(request).await
 }
@@ -160,6 +164,8 @@ pub(super) fn parse(
     }
     // A read through consensus has a method of its own.
     let method = if *method == Method::GET && quorum { "QGET" } else { method.as_str() };
+    // Reads pass no quota and need no login, so they must not carry a payload into the log.
+    let (value, prev_value) = if method == "QGET" { (&[][..], None) } else { (value, prev_value) };
     let request = Request {
         method: method.to_owned(),
         path: Bytes::from(path::join(KEYS_PREFIX, key)),
