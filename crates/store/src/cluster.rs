@@ -145,8 +145,9 @@ impl Cluster {
     ) -> Result<Result<(), Error>, BadChange> {
         let read = Change::read(change)?;
         let membership = Arc::make_mut(&mut self.membership);
-        if let Some(learner) = membership.admit_deferred(&read) {
-            paths::show_new_member(&mut self.v2, learner);
+        if let Some((learner, evicted)) = membership.admit_deferred(&read) {
+            paths::show_new_member(&mut self.v2, &learner);
+            evicted.into_iter().for_each(|id| paths::show_removed(&mut self.v2, id));
         }
         // The membership decides. A change that it refuses must leave the v2 store alone, because
         // every change there takes an index that clients see.

@@ -215,7 +215,7 @@ impl Membership {
     fn check_peer_urls(&self, id: u64, urls: &[String]) -> Result<(), Error> {
         let mut others = self.members().filter(|member| member.id != id);
         let taken = others.any(|member| urls.iter().any(|url| member.peer_urls.contains(url)));
-        if taken { Err(Error::PeerUrlExists) } else { Ok(()) }
+        if taken || self.is_url_deferred(id, urls) { Err(Error::PeerUrlExists) } else { Ok(()) }
     }
 }
 

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | live keys | of each: revision, creation, version, lease |
 //! | leases | their IDs |
-//! | the rest | revision, alarms, members and their votes, revision of users and roles |
+//! | the rest | revision, alarms, voters, revision of users and roles |
 //!
 //! The numbers of a key name the change that made it, and so stand for its value. Values that
 //! differ although the changes are the same are not found here; their checksums are for that.
@@ -75,15 +75,16 @@ pub(crate) struct Rest<'a> {
 
 /// Which hash [`point`] returns. Whoever changes what it covers, or how, gives it the next number:
 /// members with different hashes of the same state must not compare them.
-pub const STATE_HASH_VERSION: u32 = 1;
+pub const STATE_HASH_VERSION: u32 = 2;
 
 /// Returns the hash of a state after an entry.
 pub(crate) fn point(index: u64, keys: KeySums, rest: &Rest<'_>) -> StatePoint {
     let add = |sum: u64, number: u64| sum.wrapping_add(number);
     let alarms = rest.alarms.of_kind(AlarmType::None as i32).into_iter();
     let alarms = alarms.map(|it| mix([it.member_id, it.alarm as u64, 0, 0, 0])).fold(0, add);
-    let members = rest.membership.members();
-    let members = members.map(|it| mix([it.id, it.is_learner.into(), 1, 0, 0])).fold(0, add);
+    // A learner can be deferred on one member and present in a snapshot that another one loaded.
+    let voters = rest.membership.members().filter(|member| !member.is_learner);
+    let members = voters.map(|it| mix([it.id, 0, 1, 0, 0])).fold(0, add);
     let auth = mix([rest.auth.revision(), rest.auth.is_enabled().into(), 0, 0, 0]);
     let cluster = alarms.wrapping_add(members).wrapping_add(auth);
     let state = mix([keys.live, rest.revision as u64, rest.leases, cluster, index]);
@@ -137,7 +138,7 @@ mod tests {
     #[test]
     fn each_version_has_one_hash() {
         let StatePoint { index, state } = full_store().view().state_point();
-        assert_eq!((STATE_HASH_VERSION, index, state), (1, 13, 0x01bf_0ab2_a197_96a3));
+        assert_eq!((STATE_HASH_VERSION, index, state), (2, 13, 0x01bf_0ab2_a197_96a3));
     }
 
     #[test]

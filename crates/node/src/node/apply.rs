@@ -1,7 +1,7 @@
 //! The second half of a turn: committed entries go through the store, and whoever waited is
 //! answered.
 
-use quoin_api::raftpb::ConfChange;
+use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{ConfChangeKind, Entry, EntryKind, Term};
 use quoin_store::{EntryData, V2Changes};
 
@@ -73,6 +73,7 @@ impl<C: Clients> Node<C> {
             }
         };
         let previous = Term(self.store.applied().1);
+        let before = (entry.kind == EntryKind::ConfChange).then(|| self.store.view().conf());
         // Where nobody waits, nothing is kept for a reply: a replay would keep it for every entry.
         let is_awaited = |id| self.writes.is_awaited(id);
         let applied = self.store.apply_for(entry.index.0, entry.term.0, data, is_awaited);
@@ -83,6 +84,14 @@ impl<C: Clients> Node<C> {
         // of each.
         if let Some(change) = applied.conf_change.take() {
             self.apply_conf_change(&change, turn);
+            // Admitting a deferred learner can evict other members, and Raft must drop them too.
+            for id in before.into_iter().flat_map(|conf| [conf.voters, conf.learners].concat()) {
+                if id != change.node_id && self.store.membership().member(id).is_none() {
+                    let r#type = ConfChangeType::ConfChangeRemoveNode.into();
+                    let removal = ConfChange { r#type, node_id: id, ..ConfChange::default() };
+                    self.apply_conf_change(&removal, turn);
+                }
+            }
         }
         self.applied_to_leases(entry, previous, &applied);
         if let Some(waiter) = self.writes.take(applied.request_id) {

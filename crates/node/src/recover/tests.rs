@@ -197,28 +197,47 @@ fn members_are_not_ahead_of_the_index() {
 /// log under the default limit, dropped two voters and elected a second leader.
 #[test]
 fn replay_keeps_every_learner_that_was_promoted() {
-    let learner = |id| Member { is_learner: true, ..member(id) };
     // etcd and older releases write the first form.
     for add in [MemberChange::Add, MemberChange::AddCheckedLearner] {
-        let fs = fs();
         let adds = (2..=4).map(|id| add(learner(id)));
-        let changes = adds.chain((2..=4).map(MemberChange::Promote)).map(|it| it.encode(0));
-        let entry = |(index, data)| Entry {
-            kind: EntryKind::ConfChange,
-            term: TERM,
-            index: Index(index),
-            data,
-        };
-        let changes = std::iter::once(addition(&member(1))).chain(changes);
-        let entries: Vec<Entry> = (1..).zip(changes).map(entry).collect();
-        write_log(&fs, &entries, 7);
-        let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
-        let recovered = recover::<()>(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap);
-        let mut node = recovered.unwrap().node;
-        while !node.turn().idle {}
-        assert_eq!(node.store().view().conf().voters, [1, 2, 3, 4]);
-        assert_eq!(node.raft().conf().voters, [1, 2, 3, 4].map(NodeId));
+        assert_eq!(voters_after(adds.chain((2..=4).map(MemberChange::Promote))), [1, 2, 3, 4]);
     }
+}
+
+/// etcd accepted two learners, and rejected a voter at the URL of the second.
+#[test]
+fn replay_drops_a_voter_that_lost_its_url_to_a_deferred_learner() {
+    let rival = Member { id: 4, name: String::new(), ..member(3) };
+    let adds = [learner(2), learner(3), rival].map(MemberChange::Add);
+    for (last, voters) in [(MemberChange::Remove(3), &[1][..]), (MemberChange::Promote(3), &[1, 3])]
+    {
+        assert_eq!(voters_after(adds.clone().into_iter().chain([last])), voters);
+    }
+}
+
+fn learner(id: u64) -> Member {
+    Member { is_learner: true, name: String::new(), ..member(id) }
+}
+
+/// Replays a log with these changes, and returns the voters on which the store and Raft agree.
+fn voters_after(changes: impl Iterator<Item = MemberChange>) -> Vec<u64> {
+    let fs = fs();
+    let entry = |(index, data)| Entry {
+        kind: EntryKind::ConfChange,
+        term: TERM,
+        index: Index(index),
+        data,
+    };
+    let changes = std::iter::once(addition(&member(1))).chain(changes.map(|it| it.encode(0)));
+    let entries: Vec<Entry> = (1..).zip(changes).map(entry).collect();
+    write_log(&fs, &entries, entries.len() as u64);
+    let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
+    let recovered = recover::<()>(&fs, &dir(), &OPTIONS, crate::tests::options(), &bootstrap);
+    let mut node = recovered.unwrap().node;
+    while !node.turn().idle {}
+    let voters = node.store().view().conf().voters;
+    assert_eq!(node.raft().conf().voters, voters.iter().copied().map(NodeId).collect::<Vec<_>>());
+    voters
 }
 
 /// Most members are lost. What the log has is kept, also where nobody knows that it is committed.

@@ -184,6 +184,10 @@ fn a_deferred_learner_is_admitted_by_a_later_entry() {
     assert!(after(&remove(3)).is_removed(3));
     // If etcd rejected it, its URL is free.
     assert_eq!(after(&add(&member(4, "http://c:1"))).conf().voters, [1, 4]);
+    // If it has started, etcd accepted it.
+    deferred.set_attributes(3, "m3".to_owned(), Vec::new());
+    let rival = add(&member(4, "http://c:1"));
+    assert_eq!(apply(&mut deferred, &rival), Ok(Err(Error::PeerUrlExists)));
 }
 
 #[test]
