@@ -94,6 +94,20 @@ async fn an_explicit_flag_keeps_v2_users_for_keys_but_not_for_members() {
     assert_eq!(stack.cluster.server(0).log_text().matches(WARNING).count(), 1);
 }
 
+#[test]
+fn an_oversized_write_raises_no_alarm_and_a_read_stores_no_payload() {
+    let settings = [("quota-backend-bytes", "15000"), ("max-request-bytes", "10000")];
+    let cluster = Cluster::start_with(&subject_etcd(), 1, "guards-v2-size", &settings);
+    let (url, value) = (cluster.endpoints().remove(0), "v".repeat(16_000));
+    let steps = [
+        (ANONYMOUS, &*format!("PUT /v2/keys/a value={value}"), 500),
+        (ANONYMOUS, "PUT /v2/keys/a value=1", 201),
+        // With its value, the entry would be above the request limit.
+        (ANONYMOUS, &*format!("GET /v2/keys/a?quorum=true&value={value}"), 200),
+    ];
+    check(&url, &steps);
+}
+
 /// Plain anonymous writes take the fast path.
 #[test]
 fn v2_keys_fill_the_quota_and_deletes_free_it() {
