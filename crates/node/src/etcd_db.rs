@@ -186,12 +186,17 @@ impl EtcdDb {
     /// Replaces the file with a marker.
     ///
     /// # Errors
-    /// If the file system fails.
+    /// If the file system fails. On a full disk, a missing file is still created, as zeros.
     pub fn mark(&mut self, reason: Reason) -> Result<(), EtcdDbError> {
         let marker = Origin::marker(reason.text());
         match self.replace(|file, path| file.write_at(&marker, 0).map_err(failed(path))) {
             Err(EtcdDbError::NoSpace) => {}
             other => return other,
+        }
+        if !self.exists(&self.path())? {
+            // Installers need the name. A sparse file takes no block, and bbolt rejects its zeros.
+            self.replace(|file, path| file.set_len(marker.len() as u64).map_err(failed(path)))?;
+            return Err(EtcdDbError::NoSpace);
         }
         // Overwriting needs no free block. The meta pages go first, so a crash leaves no database
         // that looks valid but is truncated.

@@ -1,5 +1,5 @@
 use quoin_store::{DbImport, SnapFile};
-use quoin_vfs::{CrashMode, MemFs};
+use quoin_vfs::{CrashMode, Fault, FaultFs, MemFs, OpKind};
 
 use super::*;
 use crate::recover::tests::{check_same, entries, store_at};
@@ -110,6 +110,20 @@ fn an_existing_member_without_a_database_gets_a_marker_after_recovery() {
     assert_eq!(db.origin(), None);
     db.recovered().unwrap();
     assert_eq!(db.origin(), Some(Origin::Marker));
+}
+
+/// The first start after an upgrade finds no file and no free block.
+#[test]
+fn a_full_disk_still_gets_a_file_that_is_no_database() {
+    let faulty = FaultFs::new(handle(&new_fs()));
+    faulty.create_dir_all(&dir().store()).unwrap();
+    faulty.count_only(&[OpKind::Write]);
+    faulty.fail_after(0, Fault::NoSpace);
+    let fs: Arc<dyn FileSystem> = Arc::new(faulty);
+    let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
+    assert!(matches!(db.recovered(), Err(EtcdDbError::NoSpace)));
+    assert_eq!(db.bytes(), 8192);
+    assert!(DbImport::read(fs.as_ref(), &db.path()).is_err());
 }
 
 #[test]
