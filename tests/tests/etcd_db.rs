@@ -12,8 +12,8 @@ use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::metrics;
 use quoin_tests::programs::{
-    reference_etcd, reference_etcdutl, reference_v2_etcd, subject_etcd, subject_etcdctl,
-    subject_etcdutl,
+    reference_etcd, reference_etcdutl, reference_v2_etcd, reference_v2_etcdctl, subject_etcd,
+    subject_etcdctl, subject_etcdutl,
 };
 use quoin_tests::server::{READY, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
@@ -258,4 +258,23 @@ fn installers_remove_no_member_in_twenty_restarts() {
     }
     assert_eq!(all.ok(&["member", "list"]), members);
     cluster.members.iter().for_each(|member| assert_eq!(key_count(&ctl(member)), 20));
+}
+
+/// etcd 3.7 replays the log from its last snapshot record, and used to panic at a v2 request there.
+#[test]
+fn etcd_starts_after_v2_requests_and_a_clean_stop() {
+    let dir = TempDir::new("after-v2");
+    let member = Member::alone(dir.path(), "m1");
+    let mut quoin = start(&subject_etcd(), &member, dir.path());
+    let v2 = Etcdctl::bare(&reference_v2_etcdctl()).env("ETCDCTL_API", "2");
+    v2.ok(&["--endpoints", &member.client_url, "set", "/old", "kept"]);
+    put_keys(&ctl(&member), "a", 2);
+    // The next process finds the request only by replaying the log.
+    quoin.kill();
+    stop(&mut start(&subject_etcd(), &member, dir.path()));
+    let mut etcd = start(&reference_etcd(), &member, dir.path());
+    assert_eq!(key_count(&ctl(&member)), 2);
+    stop(&mut etcd);
+    let _quoin = start(&subject_etcd(), &member, dir.path());
+    assert_eq!(v2.ok(&["--endpoints", &member.client_url, "get", "/old"]), "kept\n");
 }

@@ -73,6 +73,9 @@ pub(crate) struct Checkpoints {
     removes_unused_files: bool,
     /// A checkpoint that was started and whose lineage the log has yet to record.
     begun: Option<Index>,
+    /// The last v2 request that was applied.
+    last_v2: Index,
+    is_stopping: bool,
     /// A checkpoint that the log shall name with the next turn.
     to_log: Option<SnapshotMeta>,
 }
@@ -97,6 +100,8 @@ impl Checkpoints {
             has_unused_files: false,
             removes_unused_files: false,
             begun: None,
+            last_v2: Index::ZERO,
+            is_stopping: false,
             to_log: None,
         }
     }
@@ -104,6 +109,19 @@ impl Checkpoints {
     /// Takes note of an entry that was applied.
     pub(crate) fn applied(&mut self, bytes: usize) {
         self.log_bytes += bytes as u64;
+    }
+
+    /// Records that a v2 request was applied.
+    pub(crate) fn applied_v2(&mut self, index: Index) {
+        self.last_v2 = index;
+    }
+
+    /// Makes a checkpoint due if there is a v2 request after the last one. etcd replays the log
+    /// from its last snapshot record, and since 3.6 panics at such a request. Returns true once
+    /// that record is on its way to the log, or is not needed.
+    pub(crate) fn prepare_stop(&mut self) -> bool {
+        self.is_stopping = true;
+        self.last_v2 <= self.logged && self.to_log.is_none()
     }
 
     /// Takes note that a state of the leader was installed, which the log knows.
@@ -174,6 +192,7 @@ impl Checkpoints {
         let frees_files = self.rewrites || (self.has_unused_files && applied > Index::ZERO);
         let due = long_log
             || is_expensive
+            || (self.is_stopping && self.last_v2 > self.last_index)
             || (self.now >= self.memory_not_before && is_full)
             || (self.now >= self.files_not_before && frees_files);
         let rests = self.now < self.rest_until && self.backlog(store).factor() < REST_MULTIPLE;

@@ -39,6 +39,8 @@ mod admit;
 const INPUTS_PER_TURN: usize = 4096;
 /// Ticks made up for after a pause. More would start elections that no silence justifies.
 const TICKS_PER_WAKE: u32 = 1;
+/// The longest that a stop waits for its checkpoint; see [`Node::prepare_stop`].
+const STOP_CHECKPOINT_WAIT: Duration = Duration::from_secs(3);
 
 /// Says that a state from the leader has replaced this member's, in the steps that tools wait for.
 fn log_installed(meta: &SnapshotMeta) {
@@ -203,6 +205,7 @@ impl ConsensusThread {
             self.turns();
         }
         let mut next_tick = Instant::now();
+        let mut stop_by: Option<Instant> = None;
         loop {
             let wants_turn = self.node.wants_turn();
             let has_requests = self.take_requests(!wants_turn);
@@ -216,6 +219,9 @@ impl ConsensusThread {
                 Err(RecvTimeoutError::Disconnected) => true,
             };
             if is_stopped {
+                stop_by.get_or_insert_with(|| Instant::now() + STOP_CHECKPOINT_WAIT);
+            }
+            if stop_by.is_some_and(|by| self.node.prepare_stop() || Instant::now() >= by) {
                 return self.stop();
             }
             if !has_requests {

@@ -96,11 +96,13 @@ pub struct Applied {
     pub conf_change: Option<Box<ConfChange>>,
     /// What the entry did to leases, for the member that counts their time.
     pub lease_change: Option<LeaseChange>,
+    /// Whether the entry is a request of the v2 API, which etcd 3.6 and later cannot replay.
+    pub is_v2: bool,
 }
 
 impl Applied {
     pub(crate) fn new(request_id: u64, result: Result<PendingReply, Error>) -> Self {
-        Self { request_id, result, conf_change: None, lease_change: None }
+        Self { request_id, result, conf_change: None, lease_change: None, is_v2: false }
     }
 
     /// Makes the reply; see [`PendingReply::make`].

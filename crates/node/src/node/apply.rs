@@ -78,6 +78,9 @@ impl<C: Clients> Node<C> {
         let is_awaited = |id| self.writes.is_awaited(id);
         let applied = self.store.apply_for(entry.index.0, entry.term.0, data, is_awaited);
         let mut applied = applied.map_err(|fatal| fatal.to_string())?;
+        if applied.is_v2 {
+            self.checkpoints.applied_v2(entry.index);
+        }
         turn.events.extend(self.store.take_compaction().map(Event::Compacted));
         turn.events.extend(self.store.take_state_point().map(Event::StateHashed));
         // Also one that was refused: Raft counts changes that are under way, and must hear the end
@@ -112,6 +115,12 @@ impl<C: Clients> Node<C> {
         if removed && change.node == self.options.id {
             turn.events.push(Event::Removed);
         }
+    }
+
+    /// Returns true if etcd could replay the log after a stop. Otherwise the next turns write a
+    /// checkpoint that covers the v2 requests in it.
+    pub fn prepare_stop(&mut self) -> bool {
+        self.checkpoints.prepare_stop()
     }
 
     fn check_checkpoint(&mut self, turn: &mut Turn<C>) {

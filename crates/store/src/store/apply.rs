@@ -76,6 +76,7 @@ impl Store {
         let is_wanted = is_awaited(request_id);
         // Noted before the request is carried out, which takes it apart.
         let (kind, lease_change) = (kind(&request), lease_change(&request));
+        let is_v2 = matches!(request, Request::V2(_));
         if self.auth.is_enabled() {
             self.note_lease_work(&user, &request);
         }
@@ -98,7 +99,7 @@ impl Store {
         let lease_change = lease_change.filter(|_| result.is_ok());
         self.count(kind, result.is_ok(), lease_change.as_ref());
         let result = result.map(|found| PendingReply::of(found, is_wanted));
-        Ok(Applied { lease_change, ..Applied::new(request_id, result) })
+        Ok(Applied { lease_change, is_v2, ..Applied::new(request_id, result) })
     }
 
     fn count(&mut self, kind: Option<RequestKind>, success: bool, change: Option<&LeaseChange>) {

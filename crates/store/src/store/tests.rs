@@ -500,7 +500,7 @@ fn hostile_entry() -> impl Strategy<Value = Vec<u8>> {
 /// What an entry did, but for its reply.
 fn did(outcome: &Result<Applied, Fatal>) -> String {
     let did = outcome.as_ref().map(|applied| {
-        let Applied { request_id, result, conf_change, lease_change } = applied;
+        let Applied { request_id, result, conf_change, lease_change, .. } = applied;
         (request_id, result.as_ref().map(|_| ()), conf_change, lease_change)
     });
     format!("{did:?}")
