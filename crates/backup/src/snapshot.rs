@@ -62,7 +62,7 @@ impl SnapshotFile {
     pub fn of_view(scratch: &Scratch, view: &View) -> Result<Self, Error> {
         let (index, term) = view.applied();
         let point = Point { time: Timestamp::now(), index, revision: view.revision() };
-        let export = DbExport::new(view.clone(), &view.conf()).map_err(Error::local)?;
+        let export = DbExport::with_v2(view.clone(), &view.conf()).map_err(Error::local)?;
         scratch.check_space(export.file_bytes())?;
         let manifest = Manifest {
             database_bytes: export.file_bytes(),
@@ -139,7 +139,7 @@ impl SnapshotFile {
             import.into_loaded(*term).store
         } else {
             let beside = SnapFile { v2_store: v2_store.clone(), ..SnapFile::default() };
-            import.into_loaded_with(*term, ClusterReplay::new(&beside)?).store
+            import.into_loaded_with_exact_v2(*term, ClusterReplay::new(&beside)?)?.store
         };
         let found = digest(&store.view()).map_err(|error| error.to_string())?;
         if found != self.manifest.digest || store.applied().0 != self.point.index {

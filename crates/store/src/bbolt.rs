@@ -19,7 +19,7 @@
 //! | `meta` | `consistent_index`, `term` | of the last entry applied; 8 bytes, big endian |
 //! | | `confState` | JSON: voters, learners |
 //! | | `scheduledCompactRev`, `finishedCompactRev` | a revision as in `key` |
-//! | | `quoinV2Store` | only in snapshot files, and unknown to etcd: see `v2_row` |
+//! | | `quoinV2Store` | the v2 keys, unknown to etcd: see `v2_row` |
 //! | | `storageVersion` | `3.7.0`; from 3.6 on |
 //!
 //! etcd 3.4 has neither `term` nor `confState`, and leaves them as they are where it finds them, so

@@ -12,7 +12,7 @@ use quoin_vfs::FileSystem;
 use super::keys::{Keys, read_row_key};
 use super::replay::ClusterReplay;
 use super::rows::{ConfStateRow, DowngradeRow};
-use super::v2_row::{V2_STORE, current_json};
+use super::v2_row::{self, V2_STORE};
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
@@ -26,6 +26,7 @@ use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
 use crate::membership::{ClusterVersion, ConfState, Downgrade, Member, Membership, read_member};
 use crate::store::Store;
+use crate::v2::V2Store;
 
 /// The newest minor version of etcd 3 whose files are understood.
 const NEWEST_MINOR: u64 = 7;
@@ -94,7 +95,7 @@ impl DbImport {
             (term, conf) = (None, None);
         }
         let v2_store = source.value(META, V2_STORE)?;
-        let v2_store = v2_store.and_then(|row| current_json(&row, index, kv.revision));
+        let v2_store = v2_store.and_then(|row| v2_row::current_content(&row, index, kv.revision));
         Ok(Self {
             kv,
             leases,
@@ -171,10 +172,30 @@ impl DbImport {
     pub fn into_loaded_with_v2(self, term: u64) -> Result<Loaded, String> {
         let membership = self.membership.clone();
         let cluster = match &self.v2_store {
-            Some(json) => Cluster::of_v2_json(json)?.with_membership(membership),
+            Some(row) => {
+                Cluster::of_both(membership, v2_row::decode(row.clone(), &V2Store::new())?)
+            }
             None => Cluster::of_members(membership),
         };
         Ok(self.load(term, cluster))
+    }
+
+    /// As [`Self::into_loaded_with`], but the v2 keys are those of the file if it has them. `found`
+    /// comes from JSON, which replaces bytes that are not UTF-8.
+    ///
+    /// # Errors
+    /// If the v2 store cannot be read.
+    pub fn into_loaded_with_exact_v2(
+        self,
+        term: u64,
+        found: ClusterReplay,
+    ) -> Result<Loaded, String> {
+        let mut cluster = found.finish();
+        if let Some(row) = &self.v2_store {
+            let v2 = v2_row::decode(row.clone(), cluster.v2())?;
+            cluster = Cluster::of_both(cluster.membership().as_ref().clone(), v2);
+        }
+        Ok(self.into_loaded_with_cluster(term, cluster))
     }
 
     /// The store at the entry of the file, which is of this term, with members and v2 store as they

@@ -3,29 +3,62 @@
 //! | bytes | content |
 //! |---|---|
 //! | 8 + 8 | index and revision of the file, big endian |
-//! | n | the v2 store as JSON, as in etcd's `.snap` files |
+//! | n | the protobuf message `Nodes`; in version 1, etcd's JSON, which starts with `{` |
+//!
+//! The JSON is only read. It replaces bytes that are not UTF-8, and it includes the last events
+//! with their values, which the quota does not count.
 //!
 //! etcd ignores the row, and keeps it unchanged in a database that it restores. Index and revision
 //! show whether the row still belongs to the file.
 
 use bytes::Bytes;
+use prost::Message;
 
 use super::export::{DbExport, ExportError};
 use super::rows::Rows;
 use crate::membership::ConfState;
+use crate::v2::{V2Event, V2Row, V2Store};
 use crate::view::View;
 
 pub(super) const V2_STORE: &[u8] = b"quoinV2Store";
 
+/// The v2 store without its events and statistics.
+#[derive(Message)]
+struct Nodes {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(message, repeated, tag = "2")]
+    nodes: Vec<StoredNode>,
+}
+
+#[derive(Message)]
+struct StoredNode {
+    #[prost(bytes = "bytes", tag = "1")]
+    path: Bytes,
+    #[prost(uint64, tag = "2")]
+    created_index: u64,
+    #[prost(uint64, tag = "3")]
+    modified_index: u64,
+    #[prost(int64, optional, tag = "4")]
+    expiration_ns: Option<i64>,
+    /// Absent for a directory.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    value: Option<Bytes>,
+}
+
 impl DbExport {
-    /// As [`Self::new`], with the v2 store if a client has used it.
+    /// As [`Self::new`], with the keys, users and roles of the v2 API if a client has used it.
     ///
     /// # Errors
     /// If stored bytes cannot be read.
     pub fn with_v2(view: View, conf: &ConfState) -> Result<Self, ExportError> {
         let row = view.v2().is_used().then(|| {
+            let stored = |V2Row { path, created_index, modified_index, expiration_ns, value }| {
+                StoredNode { path, created_index, modified_index, expiration_ns, value }
+            };
+            let nodes = view.v2().rows(None).map(stored).collect();
             let mut row = head(view.applied().0, view.revision());
-            row.extend(Bytes::from(view.v2().to_json()));
+            row.extend(Nodes { index: view.v2().index(), nodes }.encode_to_vec());
             (V2_STORE, row.into())
         });
         let mut rows = Rows::new(view, conf);
@@ -34,11 +67,90 @@ impl DbExport {
     }
 }
 
-/// The JSON of a row, unless the file has changed since the row was written.
-pub(super) fn current_json(row: &Bytes, index: u64, revision: i64) -> Option<Bytes> {
-    row.strip_prefix(head(index, revision).as_slice()).map(|json| row.slice_ref(json))
+/// The content of a row, unless the file has changed since the row was written.
+pub(super) fn current_content(row: &Bytes, index: u64, revision: i64) -> Option<Bytes> {
+    row.strip_prefix(head(index, revision).as_slice()).map(|content| row.slice_ref(content))
+}
+
+/// Builds a store from the content of a row, and the events and statistics of `rest`.
+pub(super) fn decode(content: Bytes, rest: &V2Store) -> Result<V2Store, String> {
+    if content.starts_with(b"{") {
+        return V2Store::from_json(&content);
+    }
+    // Decoded from a slice, which copies: one key must not keep the whole row in memory.
+    let Nodes { index, nodes } = Nodes::decode(&content[..]).map_err(|error| error.to_string())?;
+    let row = |StoredNode { path, created_index, modified_index, expiration_ns, value }| V2Row {
+        path,
+        created_index,
+        modified_index,
+        expiration_ns,
+        value,
+    };
+    let rest = rest.view();
+    let history = rest.history().map(|event| V2Event::clone(event)).collect();
+    V2Store::restored(index, rest.stats(), nodes.into_iter().map(row), history)
 }
 
 fn head(index: u64, revision: i64) -> Vec<u8> {
     [index.to_be_bytes(), revision.to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use quoin_api::etcdserverpb::{InternalRaftRequest, Request};
+    use quoin_vfs::{FileSystem, MemFs};
+
+    use super::*;
+    use crate::{ClusterReplay, DbImport, EntryData, SnapFile, Store};
+
+    fn put(store: &mut Store, path: &'static [u8], value: Vec<u8>) {
+        let (method, path, val) = ("PUT".to_owned(), Bytes::from_static(path), value.into());
+        let v2 = Some(Request { method, path, val, ..Request::default() });
+        let entry = Bytes::from(InternalRaftRequest { v2, ..Default::default() }.encode_to_vec());
+        store.apply(store.applied().0 + 1, 1, EntryData::Normal(&entry)).unwrap();
+    }
+
+    fn export(store: &Store) -> DbExport {
+        DbExport::with_v2(store.view(), &store.view().conf()).unwrap()
+    }
+
+    fn rows(store: &Store) -> Vec<V2Row> {
+        store.view().v2().rows(None).collect()
+    }
+
+    #[test]
+    fn keys_and_values_that_are_not_utf8_are_kept() {
+        let (mut store, fs, path) = (Store::new(), MemFs::new(), Path::new("db"));
+        put(&mut store, b"/1/\xff", vec![0xff, 0xfe]);
+        put(&mut store, b"/1/\xfe", Vec::new());
+        assert_eq!(rows(&store).iter().filter(|row| row.value.is_some()).count(), 2);
+        let chunks: Vec<Bytes> = export(&store).map(Result::unwrap).collect();
+        fs.create(path).unwrap().write_at(&chunks.concat(), 0).unwrap();
+        let import = || DbImport::read(&fs, path).unwrap();
+        assert_eq!(rows(&import().into_loaded_with_v2(1).unwrap().store), rows(&store));
+
+        // A continuous backup takes the events from etcd's JSON.
+        let json = SnapFile { v2_store: store.view().v2().to_json().into(), ..SnapFile::default() };
+        let found = ClusterReplay::new(&json).unwrap();
+        let restored = import().into_loaded_with_exact_v2(1, found).unwrap().store;
+        assert_eq!(rows(&restored), rows(&store));
+        assert_eq!(restored.view().v2().history().count(), store.view().v2().history().count());
+    }
+
+    #[test]
+    fn overwritten_values_take_no_space() {
+        let mut store = Store::new();
+        (0..20).for_each(|_| put(&mut store, b"/1/k", vec![b'x'; 100_000]));
+        assert!((100_000..200_000).contains(&export(&store).file_bytes()));
+    }
+
+    #[test]
+    fn version_1_stays_readable() {
+        let mut store = Store::new();
+        put(&mut store, b"/1/k", b"v".to_vec());
+        let decoded = decode(store.view().v2().to_json().into(), &V2Store::new()).unwrap();
+        assert_eq!(Vec::from_iter(decoded.view().rows(None)), rows(&store));
+    }
 }

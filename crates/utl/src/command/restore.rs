@@ -28,6 +28,7 @@ The file must match the checksum that stands behind it; a database file that was
 member has none and needs --skip-hash-check.
 
 Keys, users and roles of the v2 API are restored if quoin saved the snapshot. etcd saves none.
+The history of v2 events is not, so restart v2 watchers.
 
 Clients that have seen revisions which the snapshot does not have are told apart from others by
 --bump-revision and --mark-compacted: revisions go on behind all that they can have seen, and older
