@@ -125,12 +125,16 @@ impl<'a> Source<'a> {
             let store = self.dir.store();
             self.notes.push(format!("the checkpoint of entry {logged} is missing in {store:?}"));
         }
-        let index = newest.as_ref().map_or(logged, |(index, _)| *index);
+        let mut index = newest.as_ref().map_or(logged, |(index, _)| *index);
+        let has_first_entry = self.log.entries.contains_key(&Index(1));
+        if index == 0 && !has_first_entry {
+            index = self.snap_file(|_| true).map_or(0, |file| file.index);
+        }
         let head = newest.and_then(|(_, path)| Salvage::head_of(self.fs, &path));
         let v2 = head.as_ref().map(|head| head.view().v2().to_json().into());
-        let v2 = v2.or_else(|| self.snap_file(index).map(|file| file.v2_store));
+        let v2 = v2.or_else(|| Some(self.snap_file(|it| it.index == index && index > 0)?.v2_store));
         let mut base = self.without_checkpoint(index, head)?;
-        let is_from_start = index == 0 && base.store().applied().0 == 0;
+        let is_from_start = index == 0 && has_first_entry && base.store().applied().0 == 0;
         self.lacks_v2 = !is_from_start && !v2.is_some_and(|json| base.restore_v2(&json, index));
         if self.lacks_v2 {
             base.lose(NO_V2.to_owned());
@@ -138,13 +142,17 @@ impl<'a> Source<'a> {
         Ok(self.improve(self.replay(base), None))
     }
 
-    /// etcd's snapshot file of an entry, if it is intact. It has the v2 keys.
-    fn snap_file(&self, index: u64) -> Option<SnapFile> {
-        let path = self.dir.snap().join(SnapFile::name(index, self.logged_term(index)?));
-        let file = self.fs.open(&path, OpenMode::Read).ok()?;
-        let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
-        file.read_exact_at(&mut bytes, 0).ok()?;
-        SnapFile::read(&bytes).ok()
+    /// The newest intact snapshot file of etcd that `is_wanted` accepts. Each checkpoint has one,
+    /// with its v2 keys.
+    fn snap_file(&self, is_wanted: impl Fn(&SnapFile) -> bool) -> Option<SnapFile> {
+        let read = |name: &String| {
+            let file = self.fs.open(&self.dir.snap().join(name), OpenMode::Read).ok()?;
+            let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
+            file.read_exact_at(&mut bytes, 0).ok()?;
+            SnapFile::read(&bytes).ok()
+        };
+        let names = self.fs.list(&self.dir.snap()).ok()?;
+        names.iter().rev().filter(|name| name.ends_with(".snap")).filter_map(read).find(is_wanted)
     }
 
     /// Whether the log is proven not to continue the checkpoint at `index`.

@@ -257,10 +257,15 @@ fn v2_keys_come_from_the_snapshot_file_when_the_checkpoint_is_lost() {
     let entry = Bytes::from(InternalRaftRequest { v2, ..Default::default() }.encode_to_vec());
     store.apply(member.index as u64, TERM.0, EntryData::Normal(&entry)).unwrap();
     write_snap_file(member.fs.as_ref(), &dir(), &store.view()).unwrap();
-    let Salvaged { store, report } = salvage(member.fs.as_ref(), &dir()).unwrap();
-    let json = Bytes::from(store.view().v2().to_json());
-    assert!(str::from_utf8(&json).unwrap().contains("v2 value"));
-    assert!(!report.losses.iter().any(|loss| loss.contains("v2")), "{report:?}");
+    for has_log in [true, false] {
+        if !has_log {
+            member.fs.rename(&dir().wal(), Path::new("/elsewhere")).unwrap();
+        }
+        let Salvaged { store, report } = salvage(member.fs.as_ref(), &dir()).unwrap();
+        let json = Bytes::from(store.view().v2().to_json());
+        assert!(str::from_utf8(&json).unwrap().contains("v2 value"));
+        assert!(!report.losses.iter().any(|loss| loss.contains("v2")), "{report:?}");
+    }
 }
 
 #[test]
