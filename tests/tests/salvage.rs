@@ -127,7 +127,8 @@ fn salvage_recovers_a_member_that_cannot_start() {
          etcdutl salvage --data-dir=m1 --output=salvaged.db; echo $?; files m1 | cmp - before",
         "OK\nOK\nOK\nnote: …segment-… is damaged at byte …\nloss: log entry … is lost\n\
          loss: writes after log entry … may be missing: …\nuncertain key: \"second\"\n\
-         lost key: \"victim\"\nRecovered 4 keys at revision …, without history; 1 lost, 1 uncertain\n\
+         lost key: \"victim\"\n\
+         Recovered 4 keys at revision …, without history; 1 lost, 1 uncertain\n\
          Snapshot saved at salvaged.db\nNot everything was recovered…\n3",
     );
     operator.run("etcdutl salvage --data-dir=m1 --output=salvaged.db", "…\"salvaged.db\" already");
@@ -157,7 +158,8 @@ fn a_lost_quorum_comes_back_in_each_way() {
     // A member loses its disk.
     operator.run(
         "kill $!; wait $!; id=$(on 1 etcdctl member list | grep ', m3,' | cut -d, -f1)
-         retry on 1 etcdctl member remove $id; add 3 $all; etcdctl member list | grep -c ', started'",
+         retry on 1 etcdctl member remove $id; add 3 $all
+         etcdctl member list | grep -c ', started'",
         "3",
     );
     // Only the backup is left.

@@ -18,12 +18,13 @@
 
 use std::path::PathBuf;
 
+use quoin_bolt::Origin;
 use quoin_raft::{Entry, EntryKind, Index, SnapshotMeta, Term};
 use quoin_store::salvage::Salvage;
 pub use quoin_store::salvage::{KeyLoss, Report, Salvaged};
 use quoin_store::{Checkpoint, CheckpointError, DbImport, ReceivedId, SnapFile, StatePoint, Store};
 use quoin_vfs::{FileSystem, OpenMode};
-use quoin_wal::{SalvagedLog, WalError};
+use quoin_wal::{Repair, Replay, SalvagedLog, WalError};
 use thiserror::Error;
 
 use crate::DataDir;
@@ -48,6 +49,18 @@ pub enum SalvageError {
     /// The same for a checkpoint or a segment.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
+    /// The files are of two histories, and only the operator knows which one counts.
+    #[error(
+        "{database:?} is etcd's, and the log does not provably continue the checkpoint in \
+         {store:?}: the directory may have been rolled back; salvage a copy without member/store \
+         for etcd's data, or a copy without member/snap/db for the checkpoint's"
+    )]
+    TwoHistories {
+        /// The database that etcd wrote.
+        database: PathBuf,
+        /// The checkpoints.
+        store: PathBuf,
+    },
     /// No file has anything intact.
     #[error("found no intact data in {store:?} or {wal:?}; check --data-dir and --wal-dir")]
     Nothing {
@@ -88,13 +101,25 @@ struct Source<'a> {
     notes: Vec<String>,
     /// Whether no file has the v2 keys from before the log.
     lacks_v2: bool,
+    /// Whether the log is proven not to continue the newest checkpoint.
+    is_log_foreign: bool,
+    /// The revision of the database, if that replaces the checkpoint.
+    unverified_until: Option<i64>,
 }
 
 impl<'a> Source<'a> {
     fn read(fs: &'a dyn FileSystem, dir: &'a DataDir) -> Result<Self, SalvageError> {
         let (log, store) = (quoin_wal::salvage(fs, &dir.wal())?, dir.store());
-        let mut source =
-            Self { fs, dir, log, checkpoints: Vec::new(), notes: Vec::new(), lacks_v2: false };
+        let mut source = Self {
+            fs,
+            dir,
+            log,
+            checkpoints: Vec::new(),
+            notes: Vec::new(),
+            lacks_v2: false,
+            is_log_foreign: false,
+            unverified_until: None,
+        };
         let own = source.unless_corrupt(Checkpoint::list(fs, &store))?;
         let Some(own) = own else { return Ok(source) };
         source.checkpoints.extend(own.into_iter().map(|id| (id.index, id.path(&store))));
@@ -112,12 +137,9 @@ impl<'a> Source<'a> {
     fn best(&mut self) -> Result<Salvaged, SalvageError> {
         let newest = self.checkpoints.first().cloned();
         let loaded = newest.as_ref().map(|(_, path)| Salvage::of_checkpoint(self.fs, path));
-        if let Some(mut base) = self.unless_corrupt(loaded.transpose())?.flatten() {
+        if let Some(base) = self.unless_corrupt(loaded.transpose())?.flatten() {
             let point = base.store().view().state_point();
-            if self.is_foreign(Index(point.index)) {
-                base.lose(FOREIGN_LOG.to_owned());
-                return Ok(base.finish());
-            }
+            self.check_history(Index(point.index))?;
             return Ok(self.improve(self.replay(base), Some(point)));
         }
         let logged = self.log.snapshots.iter().map(|it| it.index.0).max().unwrap_or(0);
@@ -139,7 +161,11 @@ impl<'a> Source<'a> {
         if self.lacks_v2 {
             base.lose(NO_V2.to_owned());
         }
-        Ok(self.improve(self.replay(base), None))
+        let mut partial = self.replay(base);
+        if let Some(revision) = self.unverified_until {
+            partial.doubt_until(revision, None);
+        }
+        Ok(self.improve(partial, None))
     }
 
     /// The newest intact snapshot file of etcd that `is_wanted` accepts. Each checkpoint has one,
@@ -155,11 +181,19 @@ impl<'a> Source<'a> {
         names.iter().rev().filter(|name| name.ends_with(".snap")).filter_map(read).find(is_wanted)
     }
 
-    /// Whether the log is proven not to continue the checkpoint at `index`.
-    fn is_foreign(&self, index: Index) -> bool {
+    /// Checks that the log continues the checkpoint at `index`. If that is in doubt and etcd wrote
+    /// the database, etcd may have served another history here since.
+    fn check_history(&mut self, index: Index) -> Result<(), SalvageError> {
         let position = lineage::read(self.fs, &self.dir.store(), index).ok().flatten();
-        let continues = |at| quoin_wal::continues(self.fs, &self.dir.wal(), at, index);
-        position.is_some_and(|at| matches!(continues(at), Ok(false)))
+        let proof = position.map(|at| quoin_wal::continues(self.fs, &self.dir.wal(), at, index));
+        self.is_log_foreign = matches!(proof, Some(Ok(false)));
+        let continues = proof.map_or(self.last_logged() >= index, |it| matches!(it, Ok(true)));
+        let is_etcds = || self.origin() == Some(Origin::Other) && self.database().is_some();
+        if !continues && !self.log.entries.is_empty() && is_etcds() {
+            let (database, store) = (self.dir.snap().join("db"), self.dir.store());
+            return Err(SalvageError::TwoHistories { database, store });
+        }
+        Ok(())
     }
 
     /// The best state for log entry `index` when its checkpoint is lost, except for its `head`.
@@ -193,6 +227,7 @@ impl<'a> Source<'a> {
         }
         Ok(match self.database() {
             Some(database) => {
+                self.unverified_until = Some(database.revision());
                 let mut base = Salvage::new(database);
                 if !is_young {
                     base.lose(format!("no checkpoint is intact; started from {DATABASE}"));
@@ -212,7 +247,17 @@ impl<'a> Source<'a> {
 
     /// Replaces an incomplete result by a better one from another state, if there is one. `newest`
     /// is the state of the newest checkpoint, if that is known.
-    fn improve(&self, partial: Salvaged, newest: Option<StatePoint>) -> Salvaged {
+    fn improve(&self, mut partial: Salvaged, newest: Option<StatePoint>) -> Salvaged {
+        // A log that was rolled back is intact. Only the database shows that there was more.
+        let (database, reached) = (self.database(), partial.store.applied().0);
+        let mut needed = reached.max(database.as_ref().map_or(0, |it| it.applied().0));
+        if let Some(Origin::Copy(stamp)) = self.origin() {
+            needed = needed.max(stamp.index);
+        }
+        if needed > reached {
+            let loss = format!("{DATABASE} is at entry {needed}, the other files at {reached}");
+            partial.report.losses.push(loss);
+        }
         if partial.report.is_complete() {
             return partial;
         }
@@ -222,15 +267,15 @@ impl<'a> Source<'a> {
         let empty = self.begins_empty().then(Store::new);
         let empty = empty.map(|store| ("the first entry".to_owned(), Salvage::new(store)));
         // Last, because it has no checksums.
-        let database = std::iter::once_with(|| self.database()).flatten();
         let database = database.map(|store| (DATABASE.to_owned(), Salvage::new(store)));
         for (name, base) in older.chain(empty).chain(database) {
-            let result = match newest {
-                Some(point) if base.store().applied().0 > point.index => Some(self.replay(base)),
-                Some(_) | None => self.replay_through(base, newest),
+            let (index, revision) = (base.store().applied().0, base.store().revision());
+            let result = match index > newest.map_or(reached, |point| point.index) {
+                true => Some(self.replay(base)),
+                false => self.replay_through(base, newest),
             };
             let is_better = |it: &Salvaged| {
-                let reaches = it.store.applied().0 >= partial.store.applied().0;
+                let reaches = it.store.applied().0 >= needed;
                 reaches && it.report.keys.len() <= partial.report.keys.len()
             };
             let Some(mut result) = result.filter(|it| is_better(it) && it.agrees_with(&partial))
@@ -243,6 +288,7 @@ impl<'a> Source<'a> {
             result.report.notes.push(format!("replayed the log from {name}"));
             if name == DATABASE {
                 result.report.losses.extend(self.lacks_v2.then(|| NO_V2.to_owned()));
+                result.doubt_until(revision, Some(&partial));
                 result.take_v2_of(partial);
             }
             return result;
@@ -252,7 +298,7 @@ impl<'a> Source<'a> {
 
     /// Applies an intact log. Returns nothing unless it passes through `point` and loses no key.
     fn replay_through(&self, mut base: Salvage, point: Option<StatePoint>) -> Option<Salvaged> {
-        let entries = self.intact_log(base.store()).ok()?;
+        let entries = self.intact_log(base.store()).ok().filter(|_| !self.is_log_foreign)?;
         let before = point.map_or(0, |it| entries.partition_point(|e| e.index.0 <= it.index));
         entries[..before].iter().for_each(|entry| apply(&mut base, entry));
         if point.is_some_and(|point| point != base.store().view().state_point()) {
@@ -278,6 +324,16 @@ impl<'a> Source<'a> {
         (import.index() > 0).then(|| import.into_loaded(term).store)
     }
 
+    fn origin(&self) -> Option<Origin> {
+        Origin::read(self.fs, &self.dir.snap().join("db")).ok()
+    }
+
+    /// The highest index in an intact entry or snapshot record.
+    fn last_logged(&self) -> Index {
+        let snapshots = self.log.snapshots.iter().map(|it| it.index);
+        snapshots.chain(self.log.entries.keys().next_back().copied()).max().unwrap_or_default()
+    }
+
     fn logged_term(&self, index: u64) -> Option<u64> {
         let snapshot = self.log.snapshots.iter().rfind(|it| it.index.0 == index).map(|it| it.term);
         snapshot.or(self.log.entries.get(&Index(index)).map(|it| it.term)).map(|term| term.0)
@@ -288,11 +344,23 @@ impl<'a> Source<'a> {
         let (index, term) = store.applied();
         let from = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
         let from = Some(&from).filter(|_| index > 0);
-        quoin_wal::read(self.fs, &self.dir.wal(), from).map(|replay| replay.entries)
+        let Replay { entries, repaired, .. } = quoin_wal::read(self.fs, &self.dir.wal(), from)?;
+        let last = entries.last().map_or(Index(index), |entry| entry.index);
+        match repaired {
+            // Corruption after the synced mark looks like a torn write.
+            Some(Repair { file: path, offset, .. }) if self.last_logged() > last => {
+                Err(WalError::Corrupt { path, offset, reason: "intact entries follow a torn one" })
+            }
+            Some(_) | None => Ok(entries),
+        }
     }
 
     /// Applies what the log has after a state.
     fn replay(&self, mut base: Salvage) -> Salvaged {
+        if self.is_log_foreign {
+            base.lose(FOREIGN_LOG.to_owned());
+            return base.finish();
+        }
         let error = match self.intact_log(base.store()) {
             Ok(entries) => {
                 entries.iter().for_each(|entry| apply(&mut base, entry));

@@ -3,8 +3,8 @@
 //! A [`Salvage`] starts from the best state that can still be read, applies the log entries that
 //! are left, and finishes with a store that has no unreadable record. It never guesses a value.
 //!
-//! Invariant: unless [`Report::losses`] reports otherwise, every key that is not in [`Report::keys`]
-//! is as the member had it.
+//! Invariant: unless [`Report::losses`] reports otherwise, every key that is not in
+//! [`Report::keys`] is as the member had it.
 //!
 //! Not here: which files to start from (`quoin_node::salvage`).
 
@@ -68,7 +68,7 @@ pub struct Report {
 pub enum KeyLoss {
     /// Its value cannot be read. The key is left out.
     Lost,
-    /// A write or a deletion of it may be missing or wrongly applied.
+    /// A write or a deletion of it may be missing or wrongly applied, or no checksum covers it.
     Uncertain,
 }
 
@@ -91,6 +91,21 @@ impl Salvaged {
             own.index.find(&key.key()).is_none_or(|it| it.latest().modified != revision)
                 || own.pair(revision).ok() == other.pair(revision).ok()
         })
+    }
+
+    /// Lists the keys up to `revision` as uncertain, because they come from a file without
+    /// checksums. Exempts those that a `witness` which [agrees](Self::agrees_with) is certain of.
+    pub fn doubt_until(&mut self, revision: i64, witness: Option<&Self>) {
+        for slot in self.store.kv.index.iter().live_only() {
+            let (key, modified) = (slot.key(), slot.latest().modified);
+            let confirms = |it: &Self| {
+                it.store.kv.index.find(&key).is_some_and(|it| it.latest().modified == modified)
+                    && !it.report.keys.contains_key(&key)
+            };
+            if modified.main <= revision && !witness.is_some_and(confirms) {
+                self.report.keys.insert(key, KeyLoss::Uncertain);
+            }
+        }
     }
 
     /// Takes the v2 keys from another recovery of the same member.
@@ -154,7 +169,7 @@ impl Salvage {
         // Later transactions compare revisions. Most entries take one, so these are assumed to.
         let mut revisions = last - self.store.applied.0;
         for writes in unverified.filter_map(Writes::of) {
-            revisions = revisions.saturating_sub(writes.is_empty().into());
+            revisions = revisions.saturating_sub(writes.keeps_revision.into());
             self.doubt(self.keys_of(&writes));
         }
         self.store.kv.revision = self.store.kv.revision.saturating_add_unsigned(revisions);

@@ -5,6 +5,7 @@
 //! or should have stored. If the predecessor is destroyed, the first record after it is lost too.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -21,6 +22,8 @@ use crate::{segment, wire};
 const SECTOR: usize = 512;
 /// Bytes of a frame before the checksum: the length word, the kind and the tag of the checksum.
 const CHECKSUM_AT: usize = WORD + 3;
+/// Where the payload of a record begins, after two varints of 1 to 5 bytes.
+const PAYLOAD_AT: RangeInclusive<usize> = 6..=14;
 
 /// The records of a log that may have gaps.
 #[derive(Clone, Debug, Default)]
@@ -68,26 +71,27 @@ fn read_sectors(fs: &dyn FileSystem, path: &Path) -> Result<Vec<u8>, WalError> {
 
 impl SalvagedLog {
     fn scan(&mut self, bytes: &[u8]) {
-        // The running checksum as stored and as computed. They differ after a corrupt record.
-        let mut running: [Option<u32>; 2] = [None; 2];
+        // The running checksum. After a corrupt record there are several candidates for it.
+        let mut running: Vec<u32> = Vec::new();
         let (mut at, mut follows_record) = (0, true);
         while at + WORD <= bytes.len() {
             let Some((record, length)) = frame(&bytes[at..]) else {
                 if std::mem::take(&mut follows_record) {
-                    running = [stored_checksum(&bytes[at..]), None];
+                    running = checksums_after(&bytes[at..], running.first().copied());
                 }
                 at += WORD;
                 continue;
             };
-            let computed = running.map(|sum| Some(crc32c::crc32c_append(sum?, record.payload)));
-            if computed.contains(&Some(record.checksum)) {
+            let append = |sum: &u32| crc32c::crc32c_append(*sum, record.payload);
+            if running.iter().any(|sum| append(sum) == record.checksum) {
                 self.add(&record);
-                running = [Some(record.checksum), None];
+                running = vec![record.checksum];
             } else {
                 if let Some(entry) = entry_of(&record) {
                     self.unverified.insert(entry.index, entry.data);
                 }
-                running = [Some(record.checksum), computed[0]];
+                running =
+                    [record.checksum].into_iter().chain(running.first().map(append)).collect();
             }
             (at, follows_record) = (at + length, true);
         }
@@ -132,6 +136,18 @@ fn frame(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
     let size = FrameSize::from_word(u64::from_le_bytes(*word))?;
     let record = Record::parse(body.get(..usize::try_from(size.record).ok()?)?).ok()?;
     Some((record, WORD + size.body() as usize))
+}
+
+/// The candidates for the running checksum after a frame that is not well-formed: the stored one,
+/// and the one computed from `before` for each offset at which the payload can begin.
+fn checksums_after(frame: &[u8], before: Option<u32>) -> Vec<u32> {
+    let record = || {
+        let (word, body) = frame.split_first_chunk()?;
+        body.get(..usize::try_from(FrameSize::from_word(u64::from_le_bytes(*word))?.record).ok()?)
+    };
+    let computed =
+        PAYLOAD_AT.filter_map(|at| Some(crc32c::crc32c_append(before?, record()?.get(at..)?)));
+    stored_checksum(frame).into_iter().chain(computed).collect()
 }
 
 /// The checksum field of a frame that is not well-formed.

@@ -19,7 +19,7 @@ use quoin_wal::Wal;
 
 use super::*;
 use crate::etcd_db::write_snap_file;
-use crate::recover::tests::{METADATA, OPTIONS, TERM, dir, entries, store_at};
+use crate::recover::tests::{METADATA, OPTIONS, TERM, dir, entries, store_at, write_log};
 
 type Keys = BTreeMap<Vec<u8>, Bytes>;
 
@@ -238,12 +238,12 @@ fn segments_replace_a_missing_checkpoint_and_the_database_its_users() {
     let view = store_at(&member.entries, member.index as u64).view();
     write_snap_file(member.fs.as_ref(), &dir(), &view).unwrap();
     let database = dir().snap().join("db");
-    for (index, is_complete) in [(5, false), (member.index as u64, true)] {
+    for (index, is_exact) in [(5, false), (member.index as u64, true)] {
         write_database(member.fs.as_ref(), &database, &store_at(&member.entries, index));
         let (store, report) = member.salvage();
         assert_eq!(keys(&store), member.expected());
         assert_eq!((store.auth().revision(), store.lease(7).unwrap().ttl_s), (2, 60));
-        assert_eq!(report.is_complete(), is_complete, "{report:?}");
+        assert_eq!(report.losses.is_empty(), is_exact, "{report:?}");
     }
 }
 
@@ -279,6 +279,41 @@ fn a_newer_database_replaces_a_missing_log_unless_its_values_differ() {
     let at = member.read(&database).windows(10).position(|it| it == b"value of b").unwrap();
     member.flip(&database, at);
     assert_eq!(keys(&member.salvage().0), keys(&store_at(&member.entries, member.index as u64)));
+}
+
+/// A member whose log was replaced by its first `length` entries, beside a database at `index`.
+fn rolled_back(length: usize, index: u64) -> Member {
+    let member = Member::new(true, 0);
+    member.fs.rename(&dir().wal(), Path::new("/elsewhere")).unwrap();
+    write_log(&member.fs, &member.entries[..length], length as u64);
+    member.fs.create_dir_all(&dir().snap()).unwrap();
+    write_database(member.fs.as_ref(), &dir().snap().join("db"), &store_at(&member.entries, index));
+    member
+}
+
+/// The short log was intact, so the result counted as complete without the database's keys.
+#[test]
+fn a_database_beyond_an_intact_log_is_used_and_its_own_keys_are_uncertain() {
+    for has_checkpoint in [true, false] {
+        let member = rolled_back(12, u64::MAX);
+        if !has_checkpoint {
+            member.fs.remove(&member.file("checkpoint")).unwrap();
+        }
+        let (store, report) = member.salvage();
+        assert_eq!(keys(&store), member.expected());
+        assert_eq!(listed(&report, KeyLoss::Uncertain), ["last", "late"]);
+        assert!(!report.losses.is_empty());
+    }
+}
+
+/// After a rollback to etcd, the leftover checkpoint brought the discarded history back.
+#[test]
+fn the_operator_chooses_between_etcds_history_and_the_checkpoint() {
+    let member = rolled_back(8, 8);
+    let refused = salvage(member.fs.as_ref(), &dir());
+    assert!(matches!(refused, Err(SalvageError::TwoHistories { .. })), "{refused:?}");
+    member.fs.rename(&dir().store(), Path::new("/old-store")).unwrap();
+    assert_eq!(keys(&member.salvage().0), keys(&store_at(&member.entries, 8)));
 }
 
 #[test]

@@ -13,6 +13,8 @@ pub(super) struct Writes {
     pub(super) revoked: Option<i64>,
     /// Whether the outcome depends on the keys that are there.
     pub(super) is_conditional: bool,
+    /// Whether the entry is a common request that never takes a revision.
+    pub(super) keeps_revision: bool,
 }
 
 impl Writes {
@@ -24,14 +26,15 @@ impl Writes {
             deletes: request.delete_range.into_iter().collect(),
             revoked: request.lease_revoke.map(|revoke| revoke.id),
             is_conditional: false,
+            keeps_revision: request.lease_grant.is_some()
+                || request.lease_checkpoint.is_some()
+                || request.compaction.is_some()
+                || request.alarm.is_some()
+                || request.authenticate.is_some(),
         };
         request.txn.into_iter().for_each(|txn| writes.add(txn));
         writes.is_conditional |= writes.puts.iter().any(|it| it.ignore_value || it.ignore_lease);
         Some(writes)
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.puts.is_empty() && self.deletes.is_empty() && self.revoked.is_none()
     }
 
     fn add(&mut self, txn: TxnRequest) {

@@ -30,7 +30,7 @@ Use it when no other member has the data. The directory is only read. With --out
 written as a snapshot, for `etcdutl snapshot restore`. The report has these lines:
 
   lost key       the value cannot be read; the key is not in the snapshot
-  uncertain key  a write or a deletion of the key may be missing
+  uncertain key  a write or a deletion of the key may be missing, or no checksum covers its value
   loss           a loss that may affect more than the listed keys
   note           what was found corrupt, and how it was worked around
 
