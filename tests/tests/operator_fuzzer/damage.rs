@@ -6,11 +6,13 @@
 use std::path::{Path, PathBuf};
 
 use quoin_tests::rng::Rng;
+use quoin_tests::server::READY;
+use tonic::{Code, Status};
 
 use crate::check::{self, Refusal};
 use crate::client::Client;
 use crate::files::{self, text};
-use crate::world::{Node, Program, World};
+use crate::world::{Node, Program, World, wait_for};
 use crate::{Verdict, backups, members, workload};
 
 /// Parts of paths. The kind is drawn first, so that numerous files do not crowd out the others.
@@ -52,12 +54,28 @@ fn damage_spare_member(world: &mut World, at: usize) -> Verdict {
         Some(inflict(world, at, rng))
     };
     world.start(at);
+    if damage.is_none() && has_founded_another_cluster(world, at)? {
+        world.note("refusal: cluster ID mismatch");
+        return members::replace(world, at);
+    }
     let refusal = check::serves_or_exits(world, at)?;
     if refusal.is_some() || damage.is_some_and(|damage| damage.remains()) {
         world.note(format!("refusal: {refusal:?}"));
         members::replace(world, at)?;
     }
     Ok(())
+}
+
+/// A wiped member derives a cluster ID from its flags, which may not be those of the cluster's
+/// origin. As in etcd, it then keeps running without a quorum and logs the mismatch.
+fn has_founded_another_cluster(world: &mut World, at: usize) -> Verdict<bool> {
+    let server = world.nodes[at].server();
+    wait_for("the start of the wiped member", || {
+        let (has_exited, log) = (server.try_exit().is_some(), server.log_text());
+        let is_mismatch = log.contains("cluster ID mismatch");
+        let is_decided = is_mismatch || has_exited || log.contains(READY);
+        is_decided.then_some(is_mismatch).ok_or_else(|| Status::unavailable("not ready"))
+    })
 }
 
 /// The same mistake hits one member or several. If one refuses, all return to a copy from before.
@@ -102,7 +120,7 @@ fn check_one_key_is_lost(world: &mut World) -> Verdict {
         let mut unreadable = Vec::new();
         for write in &live {
             match client.read(&write.key) {
-                Err(status) if status.code() == tonic::Code::DataLoss => unreadable.push(write),
+                Err(status) if status.code() == Code::DataLoss => unreadable.push(write),
                 result => result?,
             }
         }
