@@ -213,7 +213,11 @@ impl DbImport {
         let membership = if self.knows_members(term) {
             self.members(term)
         } else {
-            let found = cluster.membership().as_ref().clone();
+            let mut found = cluster.membership().as_ref().clone();
+            // The v2 store does not show deferred learners, so only a replayed log has any.
+            if found.deferred.is_empty() {
+                found.deferred.clone_from(&self.membership.deferred);
+            }
             Membership { downgrade, ..self.complete(found) }
         };
         self.load(term, cluster.with_membership(membership))
