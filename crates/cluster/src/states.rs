@@ -2,7 +2,7 @@
 //! others, every few seconds.
 //!
 //! Members that have applied the same entries have the same state, and so the same hash after each
-//! entry at which they take one. They ask each other for these: `GET /quoin/states/1` on the peer
+//! entry at which they take one. They ask each other for these: `GET /quoin/states/2` on the peer
 //! port, which an etcd does not have and is not asked for again. The number is that of the hash, so
 //! that a release with another one is not asked either. An answer names member and cluster in its
 //! headers and has a line for each entry, the oldest first: its index and the hash of the state
@@ -319,7 +319,7 @@ mod tests {
             assert!(is_heard || matches!(answer, Answer::None));
         }
         assert!(
-            is_path("/quoin/states/1") && !is_path("/quoin/states") && !is_path("/quoin/states/2")
+            is_path("/quoin/states/2") && !is_path("/quoin/states") && !is_path("/quoin/states/1")
         );
     }
 

@@ -81,11 +81,13 @@ async fn all_reasons_are_told_and_what_may_be_done_is_not_repeated() {
 #[tokio::test]
 async fn a_write_moves_to_the_next_endpoint_only_if_it_was_never_sent() {
     let (failing, _served) = server(&[NO_LEADER]).await;
-    let (good, _served) = server(&[FOUND]).await;
-    let mut first = client(&[failing.clone(), good.clone()]);
+    let (next, dialed) = server(&[""]).await;
+    let mut first = client(&[failing.clone(), next]);
     let error = first.create_in_order(b"queue", b"job", 0, None).await.unwrap_err();
     assert_eq!(error, Error::Cluster(vec![Error::NoLeader(failing)]));
+    assert_eq!(dialed.await.unwrap(), [""], "the next endpoint receives nothing");
 
+    let (good, _served) = server(&[FOUND]).await;
     let (closed, served) = server(&[]).await;
     served.await.unwrap();
     client(&[closed, good]).create_in_order(b"queue", b"job", 0, None).await.unwrap();

@@ -306,7 +306,7 @@ fn golden_bytes_of_a_whole_state() {
     let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let content = [
         "51554f494e434b50", // QUOINCKP
-        "05000000",         // version
+        "07000000",         // version
         "0200000000000000", // index
         "0200000000000000", // term
         "01000000",         // voters
@@ -318,6 +318,7 @@ fn golden_bytes_of_a_whole_state() {
         "00000000",         // removed
         "00",               // version of the cluster
         "00",               // downgrade
+        "00000000",         // deferred learners
         "00000000",         // alarms
         NO_USERS,
         "01", // a lease
@@ -334,11 +335,16 @@ fn golden_bytes_of_a_whole_state() {
         "00",
     ]
     .concat();
-    let expected = format!("6401000052b72ee0{content}00000000c51a98867c01000000000000");
+    let expected = format!("68010000fcbb5b9a{content}000000007a060e1b8001000000000000");
     assert_eq!(text, expected);
-    // Directories of builds that had no users are started on, too.
-    let before = content.replacen("05000000", "03000000", 1).replacen(NO_USERS, "", 1);
-    assert_eq!(load_content(&before).store.view().hash_kv(0), store.view().hash_kv(0));
+    // Version 5 lacks the deferred learners, and version 3 also the users.
+    let never_compacted = "ffffffffffffffff";
+    let fifth = content.replacen("07000000", "05000000", 1);
+    let fifth = fifth.replacen(&format!("{never_compacted}00000000"), never_compacted, 1);
+    let third = fifth.replacen("05000000", "03000000", 1).replacen(NO_USERS, "", 1);
+    for older in [fifth, third] {
+        assert_eq!(load_content(&older).store.view().hash_kv(0), store.view().hash_kv(0));
+    }
 }
 
 #[test]
@@ -398,11 +404,11 @@ fn exchanged_blocks_are_seen() {
 fn a_later_format_is_refused_by_name() {
     let fs = new_fs();
     let mut content = b"QUOINCKP".to_vec();
-    content.extend([7, 0, 0, 0]);
+    content.extend([9, 0, 0, 0]);
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&[0; 8]), &content);
     let block = [&[12, 0, 0, 0], &checksum.to_le_bytes()[..], &content].concat();
     replace(&fs, &CheckpointId { index: 1 }.path(Path::new(DIR)), &block);
-    assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 7, .. })));
+    assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 9, .. })));
 }
 
 /// The state that a leader sent was written while the job of a checkpoint ran. Both took the next

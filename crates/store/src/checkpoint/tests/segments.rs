@@ -69,7 +69,7 @@ fn golden_bytes_of_an_index_and_a_segment() {
     let index = [
         "SUM0SUM1",         // length and checksum of the block
         "51554f494e434b50", // QUOINCKP
-        "06000000",         // version
+        "08000000",         // version
         "0300000000000000", // index
         "0200000000000000", // term
         "01000000",         // voters
@@ -81,6 +81,7 @@ fn golden_bytes_of_an_index_and_a_segment() {
         "00000000",         // removed
         "00",               // version of the cluster
         "00",               // downgrade
+        "00000000",         // deferred learners
         "00000000",         // alarms
         NO_USERS,
         "01", // a lease
