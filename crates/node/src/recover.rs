@@ -21,25 +21,22 @@
 //!   with the name of the file that is in the way.
 //! - No file alone says what the state is: only the log does.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use prost::Message as _;
-use quoin_api::raftpb;
 use quoin_raft::{
-    ConfState, Config, Entry, EntryId, EntryKind, HardState, Index, NodeId, Raft, RestoreError,
-    Restored, SnapshotMeta, Term,
+    Config, EntryId, HardState, Index, Raft, RestoreError, Restored, SnapshotMeta, Term,
 };
-use quoin_store::{CheckpointError, EntryData, Fatal, Loaded, Member, Store};
+use quoin_store::{Member, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Metadata, Repair, Replay, Wal, WalError};
-use thiserror::Error;
 
 use crate::{Clients, DataDir, Node, Options};
 
 mod alone;
 mod base;
+mod convert;
+mod error;
 mod files;
 mod import;
 pub(crate) mod lineage;
@@ -49,10 +46,14 @@ pub mod restored;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use alone::Others;
 pub use alone::forced_path;
 use base::Base;
-pub use base::MismatchError;
 pub(crate) use base::newest_state;
+pub use convert::data_of;
+use error::io_error;
+pub use error::{MismatchError, RecoverError};
+use files::LOG_BEGUN;
 pub use files::kept_directories;
 pub use import::{Imported, TakeoverError};
 pub use rebuild::{Rebuild, RebuildError};
@@ -86,118 +87,6 @@ pub struct Recovered<C: Clients> {
     pub forced_from: Option<Index>,
     /// What is known of the time before the damage, if the log is being refilled.
     pub rebuild: Option<Rebuild>,
-}
-
-/// Whom a member that has run before goes on with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Others {
-    /// The members that its log names.
-    Kept,
-    /// Nobody: the log is made to say that all others were removed. Acts once; see `alone`.
-    Removed,
-}
-
-/// Why a data-dir cannot be recovered.
-#[derive(Debug, Error)]
-pub enum RecoverError {
-    /// The log is damaged or taken.
-    #[error(transparent)]
-    Wal(#[from] WalError),
-    /// A checkpoint is damaged.
-    #[error(transparent)]
-    Checkpoint(#[from] CheckpointError),
-    /// What an etcd left cannot be taken over.
-    #[error(transparent)]
-    Takeover(#[from] TakeoverError),
-    /// Checkpoint, log and database do not belong together.
-    #[error(transparent)]
-    Mismatch(#[from] MismatchError),
-    /// There is a state, or there was a log, but the log is not where it should be. A member that
-    /// began anew would have forgotten its votes and what it acknowledged.
-    #[error(
-        "{store} belongs to a member whose log is not in {wal}: start it with the directory that \
-         its log was written to (--wal-dir), or remove the member and its data directory"
-    )]
-    NoLog {
-        /// The checkpoints.
-        store: PathBuf,
-        /// Where the log should be.
-        wal: PathBuf,
-    },
-    /// The member found damage while it ran.
-    #[error("{path}: {reason}")]
-    Condemned {
-        /// The file that says so.
-        path: PathBuf,
-        /// Which file is damaged, and where.
-        reason: String,
-    },
-    /// The others are to be left out, but this member has not got its data back from them.
-    #[error(
-        "this member is being rebuilt from the others, and has less than it had: to go on alone, \
-         move {wal}, {store} and {snap} away, rename {wal}.damaged, {store}.damaged and \
-         {snap}.damaged to these names, and remove {note}"
-    )]
-    Unfinished {
-        /// Where the log is.
-        wal: PathBuf,
-        /// Where the checkpoints are.
-        store: PathBuf,
-        /// Where the database is.
-        snap: PathBuf,
-        /// The note that says so.
-        note: PathBuf,
-    },
-    /// The files of a damaged member cannot be put aside.
-    #[error("cannot rebuild this member: {0}")]
-    Rebuild(#[from] RebuildError),
-    /// Log and checkpoint contradict each other.
-    #[error("the log does not continue the state: {0}")]
-    Restore(#[from] RestoreError),
-    /// The file system failed.
-    #[error("failed to access {path}: {source}")]
-    Io {
-        /// The file or directory.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-}
-
-impl RecoverError {
-    /// Returns true if files are not what was written. Other members may have what is lost; see
-    /// [`rebuild`].
-    #[must_use]
-    pub fn is_damage(&self) -> bool {
-        match self {
-            Self::Wal(error) => error.is_damage(),
-            Self::Checkpoint(error) => error.is_damage(),
-            Self::Restore(error) => !matches!(error, RestoreError::Config(_)),
-            // A rebuild would run under the other member's ID.
-            Self::Mismatch(error) => !matches!(error, MismatchError::ForeignLog { .. }),
-            Self::Condemned { .. } => true,
-            // An operator who moves a member can put right what is wrong with it. A log that is
-            // not there may be on a disk that is not mounted.
-            Self::Takeover(_)
-            | Self::NoLog { .. }
-            | Self::Unfinished { .. }
-            | Self::Rebuild(_)
-            | Self::Io { .. } => false,
-        }
-    }
-
-    /// Returns true if the files are intact, but of different histories.
-    #[must_use]
-    pub fn is_divergence(&self) -> bool {
-        matches!(
-            self,
-            Self::Mismatch(
-                MismatchError::ForeignCheckpoint { .. }
-                    | MismatchError::ShortLog { .. }
-                    | MismatchError::RolledBack { .. }
-            ) | Self::Wal(WalError::SnapshotMismatch { .. } | WalError::SnapshotMissing { .. })
-        )
-    }
 }
 
 /// Recovers the member in a data-dir, or begins one.
@@ -322,8 +211,6 @@ fn remember_members(
     }
 }
 
-/// The file that says that the member has begun a log. It has no content.
-const LOG_BEGUN: &str = "log-begun";
 /// The prefixes of the files in the store that prove that there was a log.
 const WRITTEN: [&str; 5] = [LOG_BEGUN, "members", "checkpoint-", "segment-", "lineage-"];
 
@@ -363,20 +250,6 @@ fn find_or_create_log(
     Ok(false)
 }
 
-fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> RecoverError {
-    move |source| RecoverError::Io { path: path.to_owned(), source }
-}
-
-fn with_meta(loaded: Loaded) -> (Store, SnapshotMeta) {
-    let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId).collect();
-    let meta = SnapshotMeta {
-        index: Index(loaded.index),
-        term: Term(loaded.term),
-        conf: ConfState { voters: ids(loaded.conf.voters), learners: ids(loaded.conf.learners) },
-    };
-    (loaded.store, meta)
-}
-
 /// Writes the first entries of a new cluster. Every member writes the same.
 fn begin(wal: &mut Wal, replay: &mut Replay, members: &[Member]) -> Result<(), WalError> {
     (replay.hard_state, replay.entries) = restored::first_entries(members);
@@ -384,28 +257,6 @@ fn begin(wal: &mut Wal, replay: &mut Replay, members: &[Member]) -> Result<(), W
     // rest.
     wal.append(Some(&replay.hard_state), &replay.entries)?;
     wal.sync()
-}
-
-fn addition(member: &Member) -> Bytes {
-    let change = raftpb::ConfChange {
-        r#type: raftpb::ConfChangeType::ConfChangeAddNode.into(),
-        node_id: member.id,
-        context: Bytes::from(member.to_json(None)),
-        id: 0,
-    };
-    Bytes::from(change.encode_to_vec())
-}
-
-/// What the store is to apply of an entry.
-pub fn data_of(entry: &Entry) -> Result<EntryData<'_>, Fatal> {
-    match entry.kind {
-        EntryKind::Normal => Ok(EntryData::Normal(&entry.data)),
-        EntryKind::ConfChange => Ok(EntryData::ConfChange(&entry.data)),
-        EntryKind::ConfChangeV2 => {
-            let what = "a joint change, which no etcd proposes".to_owned();
-            Err(Fatal::NotUnderstood { index: entry.index.0, what })
-        }
-    }
 }
 
 /// Builds the node that continues a checkpoint with the entries behind it.

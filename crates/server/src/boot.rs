@@ -19,7 +19,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use quoin_api::error::Error;
 use quoin_audit::AuditLog;
@@ -55,9 +55,9 @@ use tokio::task::JoinHandle;
 
 pub use self::error::BootError;
 use self::etcd_db::DbKeeper;
-pub(crate) use self::etcd_db::DbStatus;
 use self::listeners::{Listeners, PeerListeners, bind, client_urls};
 use crate::backup;
+use crate::clock::now_ms;
 use crate::compactor;
 use crate::exporter::Exporter;
 use crate::http::Listening;
@@ -294,12 +294,6 @@ fn request_timeout_ticks(config: &Config) -> u64 {
 
 fn request_timeout(config: &Config) -> Duration {
     config.heartbeat() * u32::try_from(request_timeout_ticks(config)).unwrap_or(u32::MAX)
-}
-
-/// Returns milliseconds since the epoch.
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn new_member(

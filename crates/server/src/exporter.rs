@@ -18,7 +18,7 @@ use quoin_store::{View, WatchStats};
 
 use quoin_large::ResponseBudget;
 
-use crate::boot::DbStatus;
+use crate::db_status::DbStatus;
 
 mod disk;
 mod network;

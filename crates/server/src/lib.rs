@@ -12,8 +12,10 @@
 mod about;
 mod backup;
 pub mod boot;
+mod clock;
 mod compactor;
 pub mod configure;
+mod db_status;
 mod exporter;
 mod gateway;
 mod http;

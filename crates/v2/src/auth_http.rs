@@ -10,7 +10,8 @@ use quoin_store::push_json_string;
 use tonic::body::Body;
 
 use super::auth::AuthError;
-use super::guards::{Effect, Guards, REJECTED};
+use super::error::REJECTED;
+use super::guards::{Effect, Guards};
 use super::json::Json;
 use super::service::V2;
 use super::users::{Role, User, is_empty};

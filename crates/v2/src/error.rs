@@ -8,6 +8,10 @@ use tonic::body::Body;
 use super::answer;
 use super::path::KEYS_PREFIX;
 
+/// The status of a write that a guard rejects. v2 clients would hide the reason of a 5xx response
+/// and send the write to the next member.
+pub(crate) const REJECTED: StatusCode = StatusCode::FORBIDDEN;
+
 /// Rules that a request breaks before the store sees it, and failures to reach the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Code {
@@ -83,7 +87,7 @@ impl Code {
             Self::RefreshTtlRequired => {
                 (212, Status::BAD_REQUEST, "A TTL must be provided on refresh")
             }
-            Self::Rejected => (300, super::guards::REJECTED, "Raft Internal Error"),
+            Self::Rejected => (300, REJECTED, "Raft Internal Error"),
             Self::RaftInternal => (300, Status::INTERNAL_SERVER_ERROR, "Raft Internal Error"),
         }
     }

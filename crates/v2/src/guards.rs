@@ -15,8 +15,8 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use http::Method;
 use http::request::Parts;
-use http::{Method, StatusCode};
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{AlarmType, Request};
 use quoin_log as log;
@@ -25,10 +25,6 @@ use quoin_store::{RequestUser, V2View};
 use super::audit;
 use super::auth::{authorization, credentials};
 use super::service::V2;
-
-/// The status of a write that a guard rejects. v2 clients would hide the reason of a 5xx response
-/// and send the write to the next member.
-pub(crate) const REJECTED: StatusCode = StatusCode::FORBIDDEN;
 
 /// The pending result of a guard.
 pub type Verdict<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;

@@ -20,9 +20,18 @@ use quoin_store::Member;
 use quoin_vfs::FileSystem;
 use quoin_wal::{Replay, Wal, WalError};
 
+use super::error::{RecoverError, io_error};
 use super::files::{remove_file, touch};
-use super::{Others, RecoverError, io_error};
 use crate::{DataDir, MemberChange};
+
+/// Whom a member that has run before goes on with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Others {
+    /// The members that its log names.
+    Kept,
+    /// Nobody: the log is made to say that all others were removed. Acts once; see `alone`.
+    Removed,
+}
 
 /// Where a member is said to be that the log does not know, until its operator says better. It is
 /// etcd's choice.

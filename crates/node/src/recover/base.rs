@@ -16,99 +16,23 @@
 //! A database that etcd wrote has no lineage. As in etcd, it is matched to the log by its index.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use quoin_bolt::Origin;
 use quoin_raft::{Index, SnapshotMeta};
 use quoin_store::{Checkpoint, CheckpointId, DbImport, Store};
 use quoin_vfs::FileSystem;
-use quoin_wal::{Metadata, Replay, Wal};
-use thiserror::Error;
+use quoin_wal::{Replay, Wal};
 
+use super::convert::with_meta;
+use super::error::{MismatchError, RecoverError, io_error};
+use super::files::LOG_BEGUN;
 use super::import::{self, Imported, TakeoverError};
-use super::{LOG_BEGUN, RecoverError, io_error, lineage, rebuild, received, with_meta};
+use super::{lineage, rebuild, received};
 use crate::DataDir;
 
 #[cfg(test)]
 mod tests;
-
-/// The files of a member do not belong together.
-#[derive(Debug, Error)]
-pub enum MismatchError {
-    /// The log proves that there was a checkpoint, and there is none.
-    #[error(
-        "the checkpoint is missing in {store:?}: the log in {wal:?} continues a state at index \
-         {index}; put the file back, or replace this member, or restore a backup if it is the only \
-         member"
-    )]
-    MissingCheckpoint {
-        /// The directory of the checkpoints.
-        store: PathBuf,
-        /// The directory of the log.
-        wal: PathBuf,
-        /// The index of the newest snapshot record.
-        index: Index,
-    },
-    /// The log is not the one that the checkpoint was written from.
-    #[error(
-        "{checkpoint:?} and the log in {wal:?} are different histories: one of them was replaced \
-         or rolled back; put back all of the data directory from one copy, into an empty \
-         directory, or replace this member"
-    )]
-    ForeignCheckpoint {
-        /// The file.
-        checkpoint: PathBuf,
-        /// The directory of the log.
-        wal: PathBuf,
-    },
-    /// The database has entries that the log lacks.
-    #[error(
-        "{database:?} is at index {index}, but the log in {wal:?} ends at {last}: the log lost \
-         entries, or the database comes from elsewhere; put the right files back, or replace this \
-         member, or restore the database with `etcdutl snapshot restore`"
-    )]
-    ShortLog {
-        /// The file.
-        database: PathBuf,
-        /// The index of its last entry.
-        index: Index,
-        /// The directory of the log.
-        wal: PathBuf,
-        /// The last index of the log.
-        last: Index,
-    },
-    /// etcd's files are in place of a history that this member had continued.
-    #[error(
-        "the log in {wal:?} lacks entries that this member wrote, and {database:?} is etcd's: the \
-         directory was rolled back, or the log was truncated; to continue with etcd's data and \
-         discard those entries, move {store:?} away and remove the file `synced` in {wal:?}"
-    )]
-    RolledBack {
-        /// The directory of the log.
-        wal: PathBuf,
-        /// The database.
-        database: PathBuf,
-        /// The directory of the checkpoints.
-        store: PathBuf,
-    },
-    /// The log and the store are of different members.
-    #[error(
-        "the log in {wal:?} is of member {:x} in cluster {:x}, but {store:?} is of member {:x} in \
-         cluster {:x}; check --data-dir and --wal-dir, and move the wrong directory away",
-        .of_log.node.0, .of_log.cluster, .of_store.node.0, .of_store.cluster
-    )]
-    ForeignLog {
-        /// The directory of the log.
-        wal: PathBuf,
-        /// The member that wrote the log.
-        of_log: Metadata,
-        /// The directory of the checkpoints.
-        store: PathBuf,
-        /// The member that wrote the store.
-        of_store: Metadata,
-    },
-}
 
 /// The state that the log is replayed on.
 pub(super) struct Base {

@@ -8,6 +8,9 @@ use quoin_vfs::{FileSystem, OpenMode};
 
 use crate::DataDir;
 
+/// The file that says that the member has begun a log. It has no content.
+pub(super) const LOG_BEGUN: &str = "log-begun";
+
 /// The largest text file that is read.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 /// Separates the name of a kept directory from its number.

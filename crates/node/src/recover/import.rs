@@ -25,7 +25,7 @@ use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{Wal, WalError};
 use thiserror::Error;
 
-use super::data_of;
+use super::convert::data_of;
 use super::files::{create_durably, keep};
 use crate::DataDir;
 

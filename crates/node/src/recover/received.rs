@@ -16,7 +16,7 @@ use quoin_raft::SnapshotMeta;
 use quoin_store::{Checkpoint, ReceivedDatabase, ReceivedId};
 use quoin_vfs::FileSystem;
 
-use super::RecoverError;
+use super::error::RecoverError;
 use crate::DataDir;
 
 /// What a start did with states that other members had sent.

@@ -15,8 +15,9 @@ use quoin_store::{CheckpointId, Member, Store};
 use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{Metadata, Options, Wal};
 
+use super::error::{RecoverError, io_error};
 use super::files::create_durably;
-use super::{RecoverError, io_error, lineage};
+use super::lineage;
 use crate::DataDir;
 
 /// Bytes of the checkpoint that are read at once.
@@ -82,7 +83,7 @@ pub(super) fn first_entries(members: &[Member]) -> (HardState, Vec<Entry>) {
 /// Returns the entry of term 1 that adds a member.
 #[must_use]
 pub fn addition(index: u64, member: &Member) -> Entry {
-    let data = super::addition(member);
+    let data = super::convert::addition(member);
     Entry { kind: EntryKind::ConfChange, term: Term(1), index: Index(index), data }
 }
 

@@ -13,8 +13,9 @@ use quoin_store::{Checkpoint, EntryData, Member, SnapFile, Store, View};
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use quoin_wal::{Metadata, Options, Wal};
 
+use super::convert::addition;
 use super::import::import;
-use super::{Bootstrap, Others, TakeoverError, addition, recover, recover_with};
+use super::{Bootstrap, Others, TakeoverError, recover, recover_with};
 use crate::{DataDir, MemberChange};
 
 pub(crate) const OPTIONS: Options = Options { segment_bytes: 16 * 1024, fill_bytes: 4 * 1024 };

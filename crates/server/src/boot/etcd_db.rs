@@ -5,7 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -21,7 +21,8 @@ use quoin_store::View;
 use quoin_vfs::FileSystem;
 use quoin_vital::AbortOnPanic;
 
-use super::now_ms;
+use crate::clock::now_ms;
+use crate::db_status::DbStatus;
 
 /// The time between two checks of the file.
 const POLL: Duration = Duration::from_secs(1);
@@ -32,30 +33,6 @@ const NICE: i32 = 10;
 const CLEANUP: Duration = Duration::from_millis(250);
 /// A failure that repeats at every poll is logged this often.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
-
-/// The state of the file, for the metrics.
-#[derive(Debug, Default)]
-pub(crate) struct DbStatus {
-    /// The index in the file; `u64::MAX` unless it is a copy.
-    index: AtomicU64,
-    /// When the file was last known to be current, in milliseconds since the epoch.
-    current_at_ms: AtomicU64,
-    is_marker: AtomicBool,
-}
-
-impl DbStatus {
-    /// Returns for how long the file has lacked changes of `view`.
-    pub(crate) fn age(&self, view: &View) -> Duration {
-        if self.index.load(Relaxed) == view.applied().0 {
-            return Duration::ZERO;
-        }
-        Duration::from_millis(now_ms().saturating_sub(self.current_at_ms.load(Relaxed)))
-    }
-
-    pub(crate) fn is_marker(&self) -> bool {
-        self.is_marker.load(Relaxed)
-    }
-}
 
 /// The running thread.
 pub(super) struct DbKeeper {

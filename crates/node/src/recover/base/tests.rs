@@ -278,7 +278,7 @@ fn the_log_of_another_member_is_refused_and_not_rebuilt() {
     let (fs, other) = (MemFs::new(), MemFs::new());
     serve(&fs, "own", 1);
     other.create_dir_all(&dir().store()).unwrap();
-    let metadata = Metadata { node: NodeId(2), ..METADATA };
+    let metadata = quoin_wal::Metadata { node: NodeId(2), ..METADATA };
     drop(Wal::create(shared(&other), &dir().wal(), &metadata, &OPTIONS).unwrap());
     unpack(&other, &fs, &dir().wal());
     let error = mismatch(&fs);

@@ -1,0 +1,39 @@
+//! Conversions between the types of the store and those of Raft.
+
+use bytes::Bytes;
+use prost::Message as _;
+use quoin_api::raftpb;
+use quoin_raft::{ConfState, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
+use quoin_store::{EntryData, Fatal, Loaded, Member, Store};
+
+/// What the store is to apply of an entry.
+pub fn data_of(entry: &Entry) -> Result<EntryData<'_>, Fatal> {
+    match entry.kind {
+        EntryKind::Normal => Ok(EntryData::Normal(&entry.data)),
+        EntryKind::ConfChange => Ok(EntryData::ConfChange(&entry.data)),
+        EntryKind::ConfChangeV2 => {
+            let what = "a joint change, which no etcd proposes".to_owned();
+            Err(Fatal::NotUnderstood { index: entry.index.0, what })
+        }
+    }
+}
+
+pub(super) fn with_meta(loaded: Loaded) -> (Store, SnapshotMeta) {
+    let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId).collect();
+    let meta = SnapshotMeta {
+        index: Index(loaded.index),
+        term: Term(loaded.term),
+        conf: ConfState { voters: ids(loaded.conf.voters), learners: ids(loaded.conf.learners) },
+    };
+    (loaded.store, meta)
+}
+
+pub(super) fn addition(member: &Member) -> Bytes {
+    let change = raftpb::ConfChange {
+        r#type: raftpb::ConfChangeType::ConfChangeAddNode.into(),
+        node_id: member.id,
+        context: Bytes::from(member.to_json(None)),
+        id: 0,
+    };
+    Bytes::from(change.encode_to_vec())
+}

@@ -1,0 +1,32 @@
+//! The state of `member/snap/db`, shared between the thread that refreshes it and the metrics.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use quoin_store::View;
+
+use crate::clock::now_ms;
+
+/// The state of the file, for the metrics.
+#[derive(Debug, Default)]
+pub(crate) struct DbStatus {
+    /// The index in the file; `u64::MAX` unless it is a copy.
+    pub(crate) index: AtomicU64,
+    /// When the file was last known to be current, in milliseconds since the epoch.
+    pub(crate) current_at_ms: AtomicU64,
+    pub(crate) is_marker: AtomicBool,
+}
+
+impl DbStatus {
+    /// Returns for how long the file has lacked changes of `view`.
+    pub(crate) fn age(&self, view: &View) -> Duration {
+        if self.index.load(Relaxed) == view.applied().0 {
+            return Duration::ZERO;
+        }
+        Duration::from_millis(now_ms().saturating_sub(self.current_at_ms.load(Relaxed)))
+    }
+
+    pub(crate) fn is_marker(&self) -> bool {
+        self.is_marker.load(Relaxed)
+    }
+}
