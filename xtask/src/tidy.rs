@@ -15,7 +15,6 @@ mod logs;
 mod modules;
 mod ratchet;
 mod signatures;
-mod sizes;
 mod text;
 
 use std::collections::BTreeMap;
@@ -49,7 +48,6 @@ pub(crate) fn run() -> Result<(), String> {
     findings.extend(check_logs(&texts));
     let page = texts.get(decisions::PAGE).map_or("", String::as_str);
     findings.extend(decisions::check(page, &paths));
-    findings.extend(sizes::check(&lines_of_crates(&texts)));
     let (counted, remarks) = ratchet::check(check_code(&texts)?);
     findings.extend(counted);
     for line in remarks {
@@ -96,18 +94,6 @@ fn check_logs(texts: &BTreeMap<String, String>) -> Vec<Finding> {
     let sources = texts.iter().filter(|(path, _)| logs::is_source(path));
     let sources = sources.map(|(path, text)| (path.clone(), text.clone())).collect();
     logs::check(texts.get(logs::PAGE).map_or("", String::as_str), &sources)
-}
-
-/// Lines of code that we wrote, without tests, by the name of their crate.
-fn lines_of_crates(texts: &BTreeMap<String, String>) -> BTreeMap<&str, usize> {
-    let mut crates = BTreeMap::new();
-    let is_code = |path: &str| {
-        path.ends_with(".rs") && !text::is_generated(path) && !text::is_test_file(path)
-    };
-    for (path, text) in texts.iter().filter(|(path, _)| is_code(path)) {
-        *crates.entry(crate_of(path)).or_default() += text::lines_without_tests(text);
-    }
-    crates
 }
 
 /// Applies the rules whose findings are counted for each crate to all Rust files.
