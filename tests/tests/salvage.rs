@@ -62,7 +62,9 @@ impl Operator {
         self.run(&step.commands, &step.expected);
     }
 
+    /// `~` in `expected` matches anything.
     fn run(&mut self, commands: &str, expected: &str) {
+        let expected = &expected.replace('~', "\u{2026}");
         let printed = self.session.run(commands);
         let printed = printed.unwrap_or_else(|error| panic!("{commands}\n{error}"));
         if !matches(expected, &printed) {
@@ -74,7 +76,7 @@ impl Operator {
     /// The cluster serves its keys, and only to those who may read them.
     fn check_serves(&mut self) {
         self.run("retry etcdctl put after recovery; etcdctl get greeting", "greeting\nhello");
-        self.run("ETCDCTL_USER=shop:secret etcdctl get greeting", "…\n…permission denied\n…");
+        self.run("ETCDCTL_USER=shop:secret etcdctl get greeting", "~\n~permission denied\n~");
     }
 
     /// Leaves `m1` alone and stopped, with the value of `victim` only in a corrupt record.
@@ -95,19 +97,19 @@ fn a_corrupt_value_costs_one_key() {
     operator.corrupt_a_value();
     operator.run("export ETCDCTL_ENDPOINTS=https://127.0.0.1:12379", "");
     operator.run("member 1 --force-new-cluster; up", "");
-    let refused = "…\n…etcdserver: corrupt cluster\n…";
+    let refused = "~\n~etcdserver: corrupt cluster\n~";
     operator.run(
         r#"printf 'value("victim") = "precious"\n\nput victim new\n\n\n' | etcdctl txn"#,
         refused,
     );
     operator.run("etcdctl put victim --ignore-value", refused);
     operator.run("etcdctl snapshot save failed.db > saved 2>&1 || echo failed", "failed");
-    operator.run("etcdutl salvage --data-dir=m1", "…is in use by another process…");
+    operator.run("etcdutl salvage --data-dir=m1", "~is in use by another process~");
     operator.check_serves();
     operator.run("stop", "");
-    operator.run("etcdutl export --data-dir=m1 --output-dir=e", "…`etcdutl salvage`…");
-    operator.run("etcdutl backup --with-v3 --data-dir=m1 --backup-dir=b", "…`etcdutl salvage`…");
-    operator.run("etcdutl salvage --data-dir=m1 | grep key:", "…\nlost key: \"victim\"\n…");
+    operator.run("etcdutl export --data-dir=m1 --output-dir=e", "~`etcdutl salvage`~");
+    operator.run("etcdutl backup --with-v3 --data-dir=m1 --backup-dir=b", "~`etcdutl salvage`~");
+    operator.run("etcdutl salvage --data-dir=m1 | grep key:", "~\nlost key: \"victim\"\n~");
     // The repair without a restore.
     operator.run("member 1; up; etcdctl del victim", "1");
     operator.follow("etcdctl compaction");
@@ -125,18 +127,18 @@ fn salvage_recovers_a_member_that_cannot_start() {
          corrupt 'second value' m1/member/wal/*.wal
          files() { find $1 -type f | sort | xargs sha256sum; }; files m1 > before
          etcdutl salvage --data-dir=m1 --output=salvaged.db; echo $?; files m1 | cmp - before",
-        "OK\nOK\nOK\nnote: …segment-… is damaged at byte …\nloss: log entry … is lost\n\
-         loss: writes after log entry … may be missing: …\nuncertain key: \"second\"\n\
+        "OK\nOK\nOK\nnote: ~segment-~ is damaged at byte ~\nloss: log entry ~ is lost\n\
+         loss: writes after log entry ~ may be missing: ~\nuncertain key: \"second\"\n\
          lost key: \"victim\"\n\
-         Recovered 4 keys at revision …, without history; 1 lost, 1 uncertain\n\
-         Snapshot saved at salvaged.db\nNot everything was recovered…\n3",
+         Recovered 4 keys at revision ~, without history; 1 lost, 1 uncertain\n\
+         Snapshot saved at salvaged.db\nNot everything was recovered~\n3",
     );
-    operator.run("etcdutl salvage --data-dir=m1 --output=salvaged.db", "…\"salvaged.db\" already");
+    operator.run("etcdutl salvage --data-dir=m1 --output=salvaged.db", "~\"salvaged.db\" already");
     operator.run("member 1; wait $! || grep -q 'etcdutl salvage' m1.log && echo named", "named");
     operator.run(
         "mv m1/member/wal log; files m1 > before; etcdutl salvage --data-dir=m1 | grep -c ^loss
          files m1 | cmp - before",
-        "…\n1\n…",
+        "~\n1\n~",
     );
     operator.follow("restore salvaged.db");
     operator.run("etcdctl get victim; etcdctl get third", "third\nthird value");
@@ -180,7 +182,7 @@ fn the_alarm_nospace_ends_after_a_compaction() {
     operator.run("retry etcdctl del large", "");
     let step = operator.page.steps.iter().find(|step| step.commands.contains("alarm disarm"));
     let commands = step.expect("the page has the remedy").commands.clone();
-    operator.run(&commands, "compacted revision …\n…alarm:NOSPACE\n…");
+    operator.run(&commands, "compacted revision ~\n~alarm:NOSPACE\n~");
     operator.check_serves();
 }
 
@@ -201,12 +203,12 @@ fn a_member_with_another_value_raises_corrupt() {
          export ETCD_CORRUPT_CHECK_TIME=1s; member 1; member 2; on 1 up; member 3
          until on 1 etcdctl alarm list 2>&1 | grep -q CORRUPT; do sleep 0.2; done
          on 1 etcdctl put key other",
-        "…\n…etcdserver: corrupt cluster\n…",
+        "~\n~etcdserver: corrupt cluster\n~",
     );
     operator.run(
         "id=$(on 1 etcdctl member list | grep ', m3,' | cut -d, -f1); kill $!; wait $!
          retry on 1 etcdctl member remove $id; on 1 etcdctl alarm disarm",
-        "…alarm:CORRUPT",
+        "~alarm:CORRUPT",
     );
     operator.run("add 3 $all; on 3 etcdctl get key --consistency=s", "key\nright");
     operator.check_serves();

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | a snapshot is old | the batches shipped after it add up to the retention time |
 //! | what precedes it is not needed | the snapshot was just read, and is intact |
-//! | another timeline is superseded | in two listings it ends before that snapshot, with our entries |
+//! | another timeline is superseded | in two listings it stops before that snapshot, with our log |
 //! | parts belong to no snapshot | a read of their manifest finds none |
 //!
 //! Invariants:

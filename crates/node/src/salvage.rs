@@ -213,7 +213,7 @@ impl<'a> Source<'a> {
         let is_superseded = !has_head && rest_index >= index && rest_index > 0;
         if !is_young && !is_superseded {
             let term = self.logged_term(index).unwrap_or(rest.applied().1);
-            let base = Salvage::of_segments(self.fs, &self.dir.store(), (index, term), rest);
+            let base = Salvage::of_segments(self.fs, &self.dir.store(), index, term, rest);
             if let Some(mut base) = self.unless_corrupt(base)?.flatten() {
                 match (has_head, rest_index) {
                     (true, _) => {}

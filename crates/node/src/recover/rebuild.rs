@@ -45,8 +45,9 @@ use super::files::{
 };
 use crate::DataDir;
 
-/// The suffix of the reason for a rebuild if the files are intact but disagree with each other or with the
-/// other members. [`finish`] then keeps them, because the majority may be the one that lost data.
+/// The suffix of the reason for a rebuild if the files are intact but disagree with each other or
+/// with the other members. [`finish`] then keeps them, because the majority may be the one that
+/// lost data.
 pub const DIVERGED: &str = "the files are kept after the rebuild";
 
 /// Why the files of a damaged member cannot be put aside.

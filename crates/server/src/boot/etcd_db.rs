@@ -95,7 +95,7 @@ impl DbKeeper {
         drop(thread::Builder::new().name("snap-db-stop".to_owned()).spawn(finish));
         if finished.recv_timeout(limit) != Ok(true) {
             log::warn!(
-                "member/snap/db lacks the latest writes; use `etcdutl export` to return to etcd"
+                "member/snap/db lacks the latest writes; use etcdutl export to return to etcd"
             );
         }
     }

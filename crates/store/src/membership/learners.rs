@@ -54,8 +54,8 @@ impl Membership {
         started.any(|learner| shares_url(learner, urls))
     }
 
-    /// Admits the deferred learner that `change` promotes or removes. Returns it, and the IDs of the
-    /// members that were evicted for it.
+    /// Admits the deferred learner that `change` promotes or removes. Returns it, and the IDs of
+    /// the members that were evicted for it.
     pub(crate) fn admit_deferred(&mut self, change: &Change) -> Option<(Member, Vec<u64>)> {
         let id = match change {
             Change::Promote { id } | Change::Remove { id } => *id,

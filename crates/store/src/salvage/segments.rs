@@ -53,7 +53,8 @@ impl Salvage {
     pub fn of_segments(
         fs: &dyn FileSystem,
         dir: &Path,
-        (index, term): (u64, u64),
+        index: u64,
+        term: u64,
         rest: Store,
     ) -> Result<Option<Self>, CheckpointError> {
         // An interrupted checkpoint may have left records of later entries.
