@@ -64,8 +64,7 @@ fn golden_bytes_of_an_index_and_a_segment() {
         "SUM4",
     ]
     .concat();
-    let found = hex(&read(&fs, &segment::path(Path::new(DIR), 0)));
-    check_hex(&found, &segment);
+    check_hex(&hex(&read(&fs, &segment::path(Path::new(DIR), 0))), &segment);
     let index = [
         "SUM0SUM1",         // length and checksum of the block
         "51554f494e434b50", // QUOINCKP
