@@ -6,9 +6,9 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quoin_api::etcdserverpb::{StatusRequest, StatusResponse};
+use quoin_api::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
 use tonic::Response;
 
 use crate::ports::free_port;
@@ -279,6 +279,32 @@ pub async fn leader_known_to(urls: &[String], asked: usize) -> Option<usize> {
         }
     }
     None
+}
+
+/// Transfers leadership to the member at `to`, and waits until all members report it as the leader.
+///
+/// # Panics
+/// If that does not happen in time.
+pub async fn make_leader(urls: &[String], to: usize) {
+    let (deadline, mut last) = (Instant::now() + START_TIMEOUT, None);
+    while Instant::now() < deadline {
+        let mut known = Vec::new();
+        for asked in 0..urls.len() {
+            known.push(leader_known_to(urls, asked).await);
+        }
+        if known.iter().all(|leader| *leader == Some(to)) {
+            return;
+        }
+        let header = status(&urls[to]).await.and_then(|status| status.header);
+        if let (Some(from), Some(header)) = (known[to].filter(|from| *from != to), header) {
+            // An election may overtake the request, so an error only means another attempt.
+            let mut leader = rpc::maintenance(rpc::channel(&urls[from], STATUS_TIMEOUT));
+            last =
+                Some(leader.move_leader(MoveLeaderRequest { target_id: header.member_id }).await);
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    panic!("member {to} does not become the leader: {last:?}");
 }
 
 async fn status(url: &str) -> Option<StatusResponse> {

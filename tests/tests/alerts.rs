@@ -9,10 +9,8 @@ use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use quoin_api::etcdserverpb::auth_client::AuthClient;
-use quoin_api::etcdserverpb::{
-    AuthUserGrantRoleRequest, MoveLeaderRequest, PutRequest, StatusRequest,
-};
-use quoin_tests::cluster::{Cluster, leader_known_to};
+use quoin_api::etcdserverpb::{AuthUserGrantRoleRequest, PutRequest, StatusRequest};
+use quoin_tests::cluster::{Cluster, leader_known_to, make_leader};
 use quoin_tests::flood::Flood;
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::prometheus::Prometheus;
@@ -115,11 +113,7 @@ async fn leader_of(urls: &[String]) -> usize {
 async fn change_leaders(urls: &[String]) {
     for _ in 0..5 {
         let leader = leader_of(urls).await;
-        let next = rpc::maintenance(rpc::channel(&urls[(leader + 1) % urls.len()], CALL_TIMEOUT));
-        let status = { next }.status(StatusRequest {}).await.expect("a status").into_inner();
-        let target_id = status.header.expect("a header").member_id;
-        let mut upkeep = rpc::maintenance(rpc::channel(&urls[leader], CALL_TIMEOUT));
-        upkeep.move_leader(MoveLeaderRequest { target_id }).await.expect("another leader");
+        make_leader(urls, (leader + 1) % urls.len()).await;
         // Prometheus has seen it before the next one.
         tokio::time::sleep(Duration::from_secs(2)).await;
     }

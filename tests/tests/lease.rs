@@ -9,10 +9,9 @@ use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MoveLeaderRequest, PutRequest, RangeRequest,
-    StatusRequest,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest,
 };
-use quoin_tests::cluster::{Cluster, leader_known_to};
+use quoin_tests::cluster::{Cluster, leader_known_to, make_leader};
 use quoin_tests::programs;
 use quoin_tests::rpc;
 use rustix::process::Signal;
@@ -164,19 +163,17 @@ fn a_renewal_under_etcd_lasts_its_whole_ttl() {
     let cluster = Cluster::start_mixed(&[subject.clone(), reference, subject], "lease-renewal");
     let urls = cluster.endpoints();
     runtime().block_on(async {
-        for from in (leader(&urls, 0).await..3).filter(|from| *from > 0) {
-            move_leader(&urls, from).await;
-        }
+        make_leader(&urls, 0).await;
         grant(&urls[0], 1, 60).await.expect("a grant");
         tokio::time::sleep(Duration::from_secs(12)).await;
-        move_leader(&urls, 0).await;
+        make_leader(&urls, 1).await;
         let renewed = Instant::now();
         assert_eq!(renew(&urls[1], &[1]).await.expect("a response"), [60]);
         for leads in [1, 2] {
             let left = time(&urls[leads], 1).await.expect("a response").ttl;
             let least = 58 - i64::try_from(renewed.elapsed().as_secs()).unwrap();
             assert!(left >= least, "member {leads} reports {left} s, expected {least} s");
-            move_leader(&urls, leads).await;
+            make_leader(&urls, (leads + 1) % 3).await;
         }
     });
 }
@@ -209,18 +206,9 @@ fn all_members_serve_leases(programs: &[PathBuf], label: &str) {
             for url in &urls {
                 assert_eq!(keys(url, "short").await.expect("a count").0, 0);
             }
-            move_leader(&urls, leads).await;
+            make_leader(&urls, (leads + 1) % 3).await;
         }
     });
-}
-
-async fn move_leader(urls: &[String], from: usize) {
-    let to = &urls[(from + 1) % urls.len()];
-    let mut client = rpc::maintenance(rpc::channel(to, CALL_TIMEOUT));
-    let status = client.status(StatusRequest {}).await.expect("a status").into_inner();
-    let target_id = status.header.expect("a header").member_id;
-    let mut client = rpc::maintenance(rpc::channel(&urls[from], CALL_TIMEOUT));
-    client.move_leader(MoveLeaderRequest { target_id }).await.expect("a transfer");
 }
 
 /// etcd's next leader starts the time of all leases anew, so a lease that nobody renews may never

@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::{HashKvRequest, PutRequest};
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::{Member, make_leader};
 use quoin_tests::compare::Session;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::generate::{Generator, splits_old_members};
@@ -155,12 +155,7 @@ impl Mixed {
     }
 
     fn move_leader(&self, to: usize) {
-        let ctl = Etcdctl::new(&programs::reference_etcdctl(), &self.urls());
-        let list = ctl.ok(&["member", "list"]);
-        let name = format!(", {},", self.members[to].name);
-        let line = list.lines().find(|line| line.contains(&name)).expect("it is a member");
-        let id = line.split(',').next().expect("a line begins with the ID");
-        ctl.ok(&["move-leader", id]);
+        block_on(make_leader(&self.urls(), to));
     }
 
     /// Hash and revision of the keys.

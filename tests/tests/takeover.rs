@@ -10,7 +10,7 @@ use std::slice::from_ref;
 use std::time::{Duration, Instant};
 
 use quoin_api::etcdserverpb::{HashKvRequest, PutRequest};
-use quoin_tests::cluster::Member;
+use quoin_tests::cluster::{Member, make_leader};
 use quoin_tests::compare::Session;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::generate::{Generator, splits_old_members};
@@ -274,12 +274,7 @@ fn wait_writable(ctl: &Etcdctl) {
 /// Makes one of the members, which are all up, the leader.
 fn move_leader(members: &[Member], to: usize) {
     let urls: Vec<String> = members.iter().map(|member| member.client_url.clone()).collect();
-    let ctl = Etcdctl::new(&programs::reference_etcdctl(), &urls);
-    let list = ctl.ok(&["member", "list"]);
-    let name = format!(", {},", members[to].name);
-    let line = list.lines().find(|line| line.contains(&name)).expect("it is a member");
-    let id = line.split(',').next().expect("a line begins with the ID");
-    ctl.ok(&["move-leader", id]);
+    block_on(make_leader(&urls, to));
 }
 
 /// One member of a cluster of etcd is moved. It lags and is sent the state by an etcd; then it
