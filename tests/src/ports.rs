@@ -1,32 +1,40 @@
 //! Ports on 127.0.0.1 for servers that a test starts.
 //!
 //! They lie below the range from which the kernel takes ports for outgoing connections, so that a
-//! member that is down does not lose its port to a client. A port is tried by binding it and
-//! released at once; two test programs may still pick the same one, so whoever starts a server
-//! tries again with other ports when the server says that the address is taken.
+//! member that is down does not lose its port to a client. Each test program reserves a block of
+//! ports, so that several can run at once.
 
-use std::net::TcpListener;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::net::{TcpListener, UdpSocket};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 const FIRST: u16 = 20_000;
-const COUNT: u16 = 12_000;
+const BLOCKS: u16 = 6;
+const BLOCK_PORTS: u16 = 2_000;
 
-/// Returns a port that nobody listens on and that this process has not given out lately.
+/// The first port of this program's block. A UDP socket on that port is the reservation.
+static BLOCK: LazyLock<(u16, UdpSocket)> = LazyLock::new(|| {
+    let mut firsts = (0..BLOCKS).map(|block| FIRST + block * BLOCK_PORTS);
+    let reserved = firsts.find_map(|port| Some((port, UdpSocket::bind(("127.0.0.1", port)).ok()?)));
+    reserved.expect("too many test programs run at once")
+});
+
+/// Returns a port that has no listener and that this process has not returned recently.
 ///
 /// # Panics
-/// If every port of the range is in use.
+/// If every port of the block is in use.
 pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Programs started one after the other have neighbouring process IDs: spread them.
-    let start = (std::process::id().wrapping_mul(7919) % u32::from(COUNT)) as u16;
-    for _ in 0..COUNT {
-        let step = NEXT.fetch_add(1, Ordering::Relaxed) % COUNT;
-        let port = FIRST + (start + step) % COUNT;
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    // Successive programs get the same block, and connections of the last one may linger.
+    let start = std::process::id().wrapping_mul(7919);
+    for _ in 0..BLOCK_PORTS {
+        let step = start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
+        let port = BLOCK.0 + 1 + (step % u32::from(BLOCK_PORTS - 1)) as u16;
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }
     }
-    panic!("no free port between {FIRST} and {}", FIRST + COUNT);
+    panic!("no free port in the block from {}", BLOCK.0);
 }
 
 #[cfg(test)]
