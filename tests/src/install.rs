@@ -48,13 +48,13 @@ pub fn from_conda_forge(name: &str) -> PathBuf {
     root.join("programs/bin")
 }
 
-/// Returns the folder with the `etcd`, `etcdctl` and `etcdutl` that `tests/upstream` pins.
+/// Returns the folder with the programs of etcd that `tests/<name>/go.mod` pins.
 ///
 /// # Panics
 /// If they cannot be built.
-pub fn upstream_etcd() -> PathBuf {
-    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream");
-    once("upstream", &[&module.join("go.mod"), &module.join("go.sum")], |root| {
+pub fn upstream_etcd(name: &str) -> PathBuf {
+    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
+    once(name, &[&module.join("go.mod"), &module.join("go.sum")], |root| {
         let mut go = Command::new("go");
         go.args(["install", "tool"]).env("GOBIN", root).env("CGO_ENABLED", "0");
         succeed(go.current_dir(&module));

@@ -39,6 +39,11 @@ pub fn reference_etcd() -> PathBuf {
     upstream("QUOIN_REFERENCE_ETCD", "etcd")
 }
 
+/// Upstream `etcd` of the minor version before that, as `tests/previous/go.mod` pins it.
+pub fn previous_etcd() -> PathBuf {
+    install::upstream_etcd("previous").join("etcd")
+}
+
 /// The etcd server whose answers about the v2 API are right: Debian's 3.4, whichever version the
 /// others are compared with, because etcd 3.6 has no such API any more.
 pub fn reference_v2_etcd() -> PathBuf {
@@ -103,7 +108,7 @@ fn chosen(variable: &str, default: Option<PathBuf>) -> PathBuf {
 
 /// Returns the program that `variable` names, or else the pinned one, which is built on first use.
 fn upstream(variable: &str, name: &str) -> PathBuf {
-    let pinned = || install::upstream_etcd().join(name);
+    let pinned = || install::upstream_etcd("upstream").join(name);
     chosen(variable, std::env::var_os(variable).is_none().then(pinned))
 }
 

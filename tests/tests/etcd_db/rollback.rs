@@ -1,14 +1,15 @@
 //! The procedures of `docs/moving.md`, with TLS and passwords.
 
 use std::path::Path;
+use std::process::Command;
 use std::slice::from_ref;
 
 use quoin_tests::certificates::Authority;
 use quoin_tests::cluster::Member;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{
-    reference_etcd, reference_v2_etcd, reference_v2_etcdctl, subject_etcd, subject_etcdctl,
-    subject_etcdutl,
+    previous_etcd, reference_etcd, reference_v2_etcd, reference_v2_etcdctl, subject_etcd,
+    subject_etcdctl, subject_etcdutl,
 };
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
@@ -98,6 +99,18 @@ impl Secured {
         ctl.ok(&[&["--no-sync", "--endpoints", url, "--ca-file", &ca], args].concat())
     }
 
+    /// Waits until `/version` of every member shows the cluster version.
+    fn wait_for_version(&self, version: &str) {
+        let shows = |member: &Member| {
+            let mut curl = Command::new("curl");
+            curl.args(["--silent", "--cacert", &self.authority.path("ca.pem")]);
+            let output = curl.arg(format!("{}/version", member.client_url)).output().expect("curl");
+            String::from_utf8_lossy(&output.stdout)
+                .contains(&format!(r#""etcdcluster":"{version}"#))
+        };
+        wait_until("the cluster has the version", || self.members.iter().all(shows));
+    }
+
     /// Writes enough for a checkpoint, and checks the keys and the need for a password.
     fn write_and_check(&mut self, position: usize) {
         let root = self.root(position);
@@ -132,10 +145,7 @@ fn members_return_to_etcd_3_4() {
 
     // After the version has risen, all members are exported together.
     (0..3).for_each(|position| cluster.swap(position, &quoin));
-    wait_until("the cluster version rises", || {
-        let raised = |log: String| log.lines().any(|line| line.contains(r#""to":"3.7""#));
-        cluster.servers.iter().all(|server| raised(server.log_text()))
-    });
+    cluster.wait_for_version("3.7");
     cluster.servers.iter_mut().for_each(stop);
     (0..3).for_each(|position| cluster.export(position, &["--target-version", "3.4"]));
     cluster.start_all(&old);
@@ -164,4 +174,23 @@ fn a_member_returns_to_etcd_3_7() {
     let [_, upstream] = restore_tools();
     restore(&upstream, &file, &cluster.members[0]).expect("etcd restores the snapshot");
     cluster.swap(0, &etcd);
+}
+
+#[test]
+fn a_downgraded_cluster_returns_to_etcd_3_6() {
+    let (etcd, quoin) = (previous_etcd(), subject_etcd());
+    let mut cluster = Secured::start(&quoin, 3, &[]);
+    cluster.wait_for_version("3.7");
+    cluster.root(0).ok(&["downgrade", "enable", "3.6"]);
+    cluster.wait_for_version("3.6");
+    (0..3).for_each(|position| cluster.swap(position, &etcd));
+}
+
+#[test]
+fn etcd_3_7_starts_on_the_exports_of_all_members() {
+    let mut cluster = Secured::start(&subject_etcd(), 3, &[]);
+    cluster.servers.iter_mut().for_each(stop);
+    (0..3).for_each(|position| cluster.export(position, &[]));
+    cluster.start_all(&reference_etcd());
+    (0..3).for_each(|position| cluster.write_and_check(position));
 }
