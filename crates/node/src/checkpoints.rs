@@ -71,8 +71,6 @@ pub(crate) struct Checkpoints {
     /// remove them.
     has_unused_files: bool,
     removes_unused_files: bool,
-    /// A checkpoint that was started and whose lineage the log has yet to record.
-    begun: Option<Index>,
     /// The last v2 request that was applied.
     last_v2: Index,
     is_stopping: bool,
@@ -99,7 +97,6 @@ impl Checkpoints {
             rewrites: false,
             has_unused_files: false,
             removes_unused_files: false,
-            begun: None,
             last_v2: Index::ZERO,
             is_stopping: false,
             to_log: None,
@@ -174,11 +171,6 @@ impl Checkpoints {
         self.to_log.take()
     }
 
-    /// Takes the index of the checkpoint that was started since the last call.
-    pub(crate) fn take_begun(&mut self) -> Option<Index> {
-        self.begun.take()
-    }
-
     /// Returns true if a checkpoint is to be written now, and takes note of that.
     pub(crate) fn begin_if_due(&mut self, store: &Store) -> bool {
         let applied = Index(store.applied().0);
@@ -203,7 +195,6 @@ impl Checkpoints {
         }
         self.under_way = true;
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
-        self.begun = Some(applied);
         self.last_index = applied;
         self.log_bytes = 0;
         self.last_work = store.replay_work();

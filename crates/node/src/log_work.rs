@@ -30,8 +30,6 @@ pub struct LogWork {
     pub snapshot: Option<SnapshotMeta>,
     /// A state that came from the leader and that the snapshot of this work names.
     pub adopt: Option<ReceivedId>,
-    /// The index of a checkpoint that was started, whose lineage is to be recorded.
-    pub checkpoint: Option<Index>,
     /// The end of the log after this work. [`LogWork::append_to`] sets it.
     pub position: OnceLock<Position>,
     /// States that came from other members and that consensus refused.
@@ -49,7 +47,7 @@ impl LogWork {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let news = self.ready.is_some() || self.snapshot.is_some() || self.release.is_some();
-        let settles = self.adopt.is_some() || self.checkpoint.is_some() || !self.discard.is_empty();
+        let settles = self.adopt.is_some() || !self.discard.is_empty();
         !news && !settles && self.messages.is_empty()
     }
 
@@ -91,9 +89,8 @@ impl LogWork {
 
     /// A failure is no reason to stop: the next start records the lineage and removes old files.
     fn record_lineage(&self, fs: &dyn FileSystem, dir: &Path) {
-        let Some(&position) = self.position.get() else { return };
-        for index in self.checkpoint.into_iter().chain(self.adopt.map(|id| Index(id.index))) {
-            lineage::write_unsynced(fs, dir, index, position).ok();
+        if let (Some(adopted), Some(&position)) = (self.adopt, self.position.get()) {
+            lineage::write(fs, dir, Index(adopted.index), position).ok();
         }
         if let Some(snapshot) = &self.snapshot {
             lineage::remove(fs, dir, |index| index < snapshot.index).ok();

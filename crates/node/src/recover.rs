@@ -56,6 +56,7 @@ pub use error::{MismatchError, RecoverError};
 use files::LOG_BEGUN;
 pub use files::kept_directories;
 pub use import::{Imported, TakeoverError};
+pub use lineage::write_checkpoint;
 pub use rebuild::{Rebuild, RebuildError};
 pub use received::Settled;
 
@@ -135,6 +136,7 @@ pub fn recover_with<C: Clients>(
     let has_run = find_or_create_log(fs, dir, wal_options, metadata, rebuild.is_some())?;
     // No running member or etcd may own the files that the next steps change.
     let lock = Wal::lock(fs.as_ref(), &dir.wal())?;
+    check_refilled_log(fs.as_ref(), dir, rebuild.as_ref())?;
     // Before the newest checkpoint is looked for, because that may be the state that is settled
     // here.
     let received = received::settle(fs.as_ref(), dir)?;
@@ -145,7 +147,6 @@ pub fn recover_with<C: Clients>(
     let mark = base.state.as_ref().map(|(_, meta)| meta);
     let opened = Wal::open(Arc::clone(fs), &dir.wal(), mark, wal_options);
     let (mut wal, mut replay) = opened.map_err(|error| explain(error.into()))?;
-    check_refilled_log(dir, rebuild.as_ref(), replay.hard_state.term)?;
     base.confirm(fs.as_ref(), dir, &mut wal, &replay)?;
     // After the log is durable and before anything is promised by it.
     let begun = dir.store().join(LOG_BEGUN);
@@ -182,11 +183,13 @@ pub fn recover_with<C: Clients>(
 /// Refuses a log from before the rebuild, which would count as complete. A refilled log is in a
 /// later term.
 fn check_refilled_log(
+    fs: &dyn FileSystem,
     dir: &DataDir,
     rebuild: Option<&Rebuild>,
-    term: Term,
 ) -> Result<(), RecoverError> {
-    if rebuild.is_some_and(|rebuild| Term::ZERO < term && term <= rebuild.term) {
+    let Some(rebuild) = rebuild else { return Ok(()) };
+    let term = quoin_wal::remains(fs, &dir.wal()).term;
+    if Term::ZERO < term && term <= rebuild.term {
         let reason = "the log of this rebuild was replaced by an older one".to_owned();
         return Err(RecoverError::Condemned { path: dir.wal(), reason });
     }

@@ -28,7 +28,8 @@ use quoin_wal::{Repair, Replay, SalvagedLog, WalError};
 use thiserror::Error;
 
 use crate::DataDir;
-use crate::recover::{data_of, lineage};
+use crate::recover::data_of;
+use crate::recover::lineage::{self, Lineage};
 
 #[cfg(test)]
 mod tests;
@@ -184,7 +185,10 @@ impl<'a> Source<'a> {
     /// Checks that the log continues the checkpoint at `index`. If that is in doubt and etcd wrote
     /// the database, etcd may have served another history here since.
     fn check_history(&mut self, index: Index) -> Result<(), SalvageError> {
-        let position = lineage::read(self.fs, &self.dir.store(), index).ok().flatten();
+        let position = match lineage::read(self.fs, &self.dir.store(), index) {
+            Ok(Lineage::Known(position)) => Some(position),
+            Ok(Lineage::Missing | Lineage::Corrupt) | Err(_) => None,
+        };
         let proof = position.map(|at| quoin_wal::continues(self.fs, &self.dir.wal(), at, index));
         self.is_log_foreign = matches!(proof, Some(Ok(false)));
         let continues = proof.map_or(self.last_logged() >= index, |it| matches!(it, Ok(true)));

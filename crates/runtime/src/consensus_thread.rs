@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use quoin_log as log;
 use quoin_node::driver::{self, Published};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
-use quoin_node::recover::rebuild;
+use quoin_node::recover::{rebuild, write_checkpoint};
 use quoin_node::wal::{Metadata, Span, Wal};
 use quoin_node::{
     Answer, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, Status, etcd_db,
@@ -386,7 +386,7 @@ impl ConsensusThread {
     /// Writes a checkpoint on a thread of its own. If it fails, the log keeps what it replaces,
     /// and the next one is due after as many entries again.
     fn write_checkpoint(&self, meta: SnapshotMeta, checkpoint: Checkpoint) {
-        let (fs, dir) = (Arc::clone(&self.parts.fs), self.parts.data_dir.store());
+        let fs = Arc::clone(&self.parts.fs);
         let (inputs, metrics) = (self.parts.inputs.clone(), Arc::clone(&self.parts.member.metrics));
         let factor = Arc::clone(&self.backlog_factor);
         let (data_dir, member) = (self.parts.data_dir.clone(), &self.parts.member);
@@ -398,20 +398,21 @@ impl ConsensusThread {
             let mut pace = Pace::begin(metrics, factor);
             let options = WriteOptions::default();
             let paced = &mut |bytes| pace.wrote(bytes);
-            let written = match checkpoint.write_paced(fs.as_ref(), &dir, &options, paced) {
-                Ok(written) => {
-                    log::info!("saved snapshot", "snapshot-index" => meta.index.0);
-                    // Before the log gives up the entries that say who they are.
-                    let members = checkpoint.view().membership().members();
-                    rebuild::remember(fs.as_ref(), &data_dir, metadata, members).ok();
-                    write_snap_file(fs.as_ref(), &data_dir, checkpoint.view());
-                    Some(Box::new((meta, written)))
-                }
-                Err(error) => {
-                    log::warn!("failed to save snapshot", "error" => error.to_string());
-                    None
-                }
-            };
+            let written =
+                match write_checkpoint(fs.as_ref(), &data_dir, &checkpoint, &options, paced) {
+                    Ok(written) => {
+                        log::info!("saved snapshot", "snapshot-index" => meta.index.0);
+                        // Before the log gives up the entries that say who they are.
+                        let members = checkpoint.view().membership().members();
+                        rebuild::remember(fs.as_ref(), &data_dir, metadata, members).ok();
+                        write_snap_file(fs.as_ref(), &data_dir, checkpoint.view());
+                        Some(Box::new((meta, written)))
+                    }
+                    Err(error) => {
+                        log::warn!("failed to save snapshot", "error" => error.to_string());
+                        None
+                    }
+                };
             // The member that wanted it may have stopped.
             drop(inputs.send(Input::Checkpointed(written).into()));
         });

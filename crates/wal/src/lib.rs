@@ -71,7 +71,7 @@ mod wire;
 pub use entry::{decode_entry, encode_entry};
 pub use error::WalError;
 pub use open::{read, read_data_of, snapshots};
-pub use position::{Position, continues};
+pub use position::{Position, continues, synced_position};
 pub use remains::{Remains, metadata, remains};
 pub use salvage::{SalvagedLog, salvage};
 pub use span::Span;

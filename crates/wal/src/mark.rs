@@ -15,6 +15,10 @@
 //! | 8 | 8 | sequence number of the segment, little-endian |
 //! | 16 | 8 | offset in the segment up to which all is durable, little-endian |
 //! | 24 | 4 | CRC-32C of the 24 bytes before, little-endian |
+//! | 28 | 4 | running checksum of the log at that offset, little-endian |
+//! | 32 | 4 | CRC-32C of bytes 0 to 23 and 28 to 31, little-endian |
+//!
+//! Earlier releases read and write only the first 28 bytes, which invalidates the rest.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,13 +31,17 @@ use crate::error::{Context, WalError};
 pub(crate) const FILE_NAME: &str = "synced";
 
 const MAGIC: [u8; 8] = *b"quoinsyn";
-const LEN: usize = 28;
+const LEN: usize = 36;
+/// The length without the running checksum.
+const SHORT_LEN: usize = 28;
 
 /// How far the log was durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) sequence: u64,
     pub(crate) offset: u64,
+    /// The running checksum at the offset, unless an earlier release wrote the mark.
+    pub(crate) checksum: Option<u32>,
 }
 
 impl Mark {
@@ -43,7 +51,11 @@ impl Mark {
         bytes[8..16].copy_from_slice(&self.sequence.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.offset.to_le_bytes());
         let checksum = crc32c::crc32c(&bytes[..24]);
-        bytes[24..].copy_from_slice(&checksum.to_le_bytes());
+        bytes[24..28].copy_from_slice(&checksum.to_le_bytes());
+        if let Some(running) = self.checksum.map(u32::to_le_bytes) {
+            bytes[28..32].copy_from_slice(&running);
+            bytes[32..].copy_from_slice(&crc32c::crc32c_append(checksum, &running).to_le_bytes());
+        }
         bytes
     }
 
@@ -53,9 +65,12 @@ impl Mark {
             number.copy_from_slice(&bytes[at..at + 8]);
             u64::from_le_bytes(number)
         };
-        let mark = Self { sequence: number(8), offset: number(16) };
-        // Encoding it again checks the magic bytes and the checksum at once.
-        (mark.encode() == *bytes).then_some(mark)
+        let checksum = bytes[28..].first_chunk().copied().map(u32::from_le_bytes);
+        let mark = Self { sequence: number(8), offset: number(16), checksum };
+        // Encoding it again checks the magic bytes and the checksums at once.
+        let encoded = mark.encode();
+        let checksum = checksum.filter(|_| encoded == *bytes);
+        (encoded[..SHORT_LEN] == bytes[..SHORT_LEN]).then_some(Self { checksum, ..mark })
     }
 
     /// Reads the mark of a log, if there is an intact one.
@@ -66,14 +81,11 @@ impl Mark {
             other => other.context("open", &path)?,
         };
         let mut bytes = [0; LEN];
-        match file.read_exact_at(&mut bytes, 0) {
-            // A crash came between creating the file and the first mark.
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
-            other => {
-                other.context("read", &path)?;
-                Ok(Self::decode(&bytes))
-            }
-        }
+        // The file is empty if a crash came between its creation and the first mark.
+        let len = file.len().context("measure", &path)?;
+        let len = usize::try_from(len).map_or(LEN, |len| len.min(LEN));
+        file.read_exact_at(&mut bytes[..len], 0).context("read", &path)?;
+        Ok(Self::decode(&bytes))
     }
 }
 
@@ -111,13 +123,22 @@ mod tests {
 
     #[test]
     fn a_damaged_mark_is_no_mark() {
-        let mark = Mark { sequence: 3, offset: 0x1234_5678 };
+        let mark = Mark { sequence: 3, offset: 0x1234_5678, checksum: Some(7) };
         let bytes = mark.encode();
         assert_eq!(Mark::decode(&bytes), Some(mark));
         for bit in 0..LEN * 8 {
             let mut damaged = bytes;
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Mark::decode(&damaged), None, "bit {bit}");
+            let short = (bit / 8 >= SHORT_LEN).then_some(Mark { checksum: None, ..mark });
+            assert_eq!(Mark::decode(&damaged), short, "bit {bit}");
         }
+    }
+
+    #[test]
+    fn a_mark_that_an_earlier_release_moved_has_no_checksum() {
+        let moved = Mark { sequence: 3, offset: 200, checksum: None };
+        let mut bytes = Mark { sequence: 3, offset: 100, checksum: Some(7) }.encode();
+        bytes[..SHORT_LEN].copy_from_slice(&moved.encode()[..SHORT_LEN]);
+        assert_eq!(Mark::decode(&bytes), Some(moved));
     }
 }

@@ -57,6 +57,21 @@ impl Wal {
     }
 }
 
+/// Returns the position of the last sync, if the synced mark records it. The log may be open.
+///
+/// # Errors
+/// If the mark cannot be read.
+pub fn synced_position(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Position>, WalError> {
+    // A read that overlaps a write of the mark can be torn.
+    const ATTEMPTS: usize = 3;
+    for _ in 0..ATTEMPTS {
+        if let Some(Mark { sequence, offset, checksum: Some(checksum) }) = Mark::read(fs, dir)? {
+            return Ok(Some(Position { sequence, offset, checksum }));
+        }
+    }
+    Ok(None)
+}
+
 /// Returns true if the log passes through `position` and does not replace an entry up to `index`
 /// after it. Changes nothing and takes no lock.
 ///

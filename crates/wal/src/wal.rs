@@ -309,7 +309,8 @@ impl Wal {
         let Some(file) = &self.mark else { return Ok(()) };
         // The mark follows the sync, never the other way round: a mark ahead of the disk would make
         // the next start take a torn write for damage, and refuse the log.
-        file.write(Mark { sequence: self.tail_name().sequence, offset: self.tail.end })
+        let checksum = self.encoder.buffer.is_empty().then(|| self.encoder.checksum());
+        file.write(Mark { sequence: self.tail_name().sequence, offset: self.tail.end, checksum })
     }
 
     fn tail_name(&self) -> SegmentName {

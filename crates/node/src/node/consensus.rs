@@ -39,9 +39,7 @@ impl<C: Clients> Node<C> {
         // then.
         turn.log.snapshot = self.checkpoints.take_for_log();
         turn.log.release = turn.log.snapshot.as_ref().map(|meta| meta.index);
-        // The lineage of a checkpoint is a position in the log, which must be durable.
-        turn.log.checkpoint = self.checkpoints.take_begun();
-        turn.log.must_sync = turn.log.snapshot.is_some() || turn.log.checkpoint.is_some();
+        turn.log.must_sync = turn.log.snapshot.is_some();
         let Some(mut ready) = ready else {
             self.discard_refused(turn);
             return Vec::new();

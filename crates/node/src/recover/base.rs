@@ -6,6 +6,7 @@
 //! | the log does not | etcd's, at least as new | the database; the store is kept |
 //! | it is unknown | etcd's, newer | the database; the store is kept |
 //! | it is unknown | any other | the checkpoint, if index and term match |
+//! | it is unknown, and should not be | any other | nothing: [`MismatchError::NoLineage`] |
 //! | the log does not continue it | any other | nothing: [`MismatchError::ForeignCheckpoint`] |
 //! | none | etcd's | the database |
 //! | none | any other | the empty state, unless the log records a snapshot |
@@ -28,11 +29,15 @@ use super::convert::with_meta;
 use super::error::{MismatchError, RecoverError, io_error};
 use super::files::LOG_BEGUN;
 use super::import::{self, Imported, TakeoverError};
-use super::{lineage, rebuild, received};
+use super::lineage::{self, Lineage};
+use super::{rebuild, received};
 use crate::DataDir;
 
 #[cfg(test)]
 mod tests;
+
+/// The first checkpoint format that is written with a lineage file.
+const LINEAGE_SINCE: u32 = 7;
 
 /// The state that the log is replayed on.
 pub(super) struct Base {
@@ -49,6 +54,7 @@ impl Base {
     pub(super) fn choose(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, RecoverError> {
         let disk = fs.as_ref();
         let newest = || Checkpoint::load_newest(disk, &dir.store()).map(|it| it.map(with_meta));
+        check_tail(disk, dir)?;
         let mut database_index = copy_index(disk, dir);
         let imported = match newest()? {
             None => match import::import(fs, dir) {
@@ -122,7 +128,7 @@ impl Base {
             wal.sync()?;
         }
         let file = lineage::path(&path, meta.index);
-        if lineage::read(fs, &path, meta.index).map_err(io_error(&file))?.is_some() {
+        if let Lineage::Known(_) = lineage::read(fs, &path, meta.index).map_err(io_error(&file))? {
             return Ok(());
         }
         match lineage::write(fs, &path, meta.index, wal.position()) {
@@ -140,6 +146,7 @@ pub(crate) fn newest_state(
 ) -> Result<Option<(Store, SnapshotMeta)>, RecoverError> {
     let (fs, store) = (fs.as_ref(), dir.store());
     check_same_member(fs, dir)?;
+    check_tail(fs, dir)?;
     let loaded = if !fs.exists(&store).map_err(io_error(&store))? {
         None
     } else if let Some(id) = received::named(fs, dir)? {
@@ -210,15 +217,49 @@ fn etcd_index(fs: &dyn FileSystem, dir: &DataDir) -> Option<Index> {
 /// Checks that the log continues a checkpoint. Returns false if the checkpoint has no lineage.
 fn prove(fs: &dyn FileSystem, dir: &DataDir, meta: &SnapshotMeta) -> Result<bool, RecoverError> {
     let (store, wal) = (dir.store(), dir.wal());
-    let position = lineage::read(fs, &store, meta.index);
-    let Some(position) = position.map_err(io_error(&lineage::path(&store, meta.index)))? else {
-        return Ok(false);
-    };
-    if quoin_wal::continues(fs, &wal, position, meta.index)? {
+    let checkpoint = CheckpointId { index: meta.index.0 };
+    let file = lineage::path(&store, meta.index);
+    match lineage::read(fs, &store, meta.index).map_err(io_error(&file))? {
+        Lineage::Known(position) if quoin_wal::continues(fs, &wal, position, meta.index)? => {
+            Ok(true)
+        }
+        Lineage::Known(_) => {
+            Err(MismatchError::ForeignCheckpoint { checkpoint: checkpoint.path(&store), wal }
+                .into())
+        }
+        Lineage::Missing if may_lack_lineage(fs, dir, meta)? => Ok(false),
+        Lineage::Missing | Lineage::Corrupt => Err(MismatchError::NoLineage { file, wal }.into()),
+    }
+}
+
+/// Whether other files show that a checkpoint may never have had a lineage file.
+fn may_lack_lineage(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    meta: &SnapshotMeta,
+) -> Result<bool, RecoverError> {
+    let (store, begun) = (dir.store(), dir.store().join(LOG_BEGUN));
+    // An import was interrupted, or an earlier release wrote the checkpoint.
+    if !fs.exists(&begun).map_err(io_error(&begun))?
+        || (CheckpointId { index: meta.index.0 }).format(fs, &store)? < LINEAGE_SINCE
+    {
         return Ok(true);
     }
-    let checkpoint = CheckpointId { index: meta.index.0 }.path(&store);
-    Err(MismatchError::ForeignCheckpoint { checkpoint, wal }.into())
+    let recorded = quoin_wal::snapshots(fs, &dir.wal())?;
+    Ok(recorded.iter().any(|record| (record.index, record.term) == (meta.index, meta.term)))
+}
+
+/// Refuses a log whose last synced records are not those that this member wrote. etcd does not
+/// maintain the synced mark, so the mark proves nothing once etcd has written the database.
+fn check_tail(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
+    let wal = dir.wal();
+    let Some(synced) = quoin_wal::synced_position(fs, &wal)? else { return Ok(()) };
+    // Opening the log reports any error.
+    let is_foreign = matches!(quoin_wal::continues(fs, &wal, synced, Index::ZERO), Ok(false));
+    if is_foreign && etcd_index(fs, dir).is_none() {
+        return Err(MismatchError::ForeignTail { wal }.into());
+    }
+    Ok(())
 }
 
 /// Refuses to replay a log on the empty state if it records a snapshot. The log of a restored

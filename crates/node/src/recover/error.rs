@@ -106,6 +106,7 @@ impl RecoverError {
             self,
             Self::Mismatch(
                 MismatchError::ForeignCheckpoint { .. }
+                    | MismatchError::ForeignTail { .. }
                     | MismatchError::ShortLog { .. }
                     | MismatchError::RolledBack { .. }
             ) | Self::Wal(WalError::SnapshotMismatch { .. } | WalError::SnapshotMissing { .. })
@@ -139,6 +140,28 @@ pub enum MismatchError {
     ForeignCheckpoint {
         /// The file.
         checkpoint: PathBuf,
+        /// The directory of the log.
+        wal: PathBuf,
+    },
+    /// The end of the log is not what this member synced.
+    #[error(
+        "the log in {wal:?} ends with other records than this member wrote: a segment comes from \
+         another copy of the directory; put back all of the data directory from one copy, into an \
+         empty directory, or replace this member"
+    )]
+    ForeignTail {
+        /// The directory of the log.
+        wal: PathBuf,
+    },
+    /// The proof that the log continues the checkpoint is lost.
+    #[error(
+        "{file:?} is corrupt or missing, so the log in {wal:?} may be of another history than the \
+         checkpoint; put the file back, or replace this member; if neither was replaced, remove \
+         the corrupt file, or recover the keys with `etcdutl salvage`"
+    )]
+    NoLineage {
+        /// The lineage file.
+        file: PathBuf,
         /// The directory of the log.
         wal: PathBuf,
     },

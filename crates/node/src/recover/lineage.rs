@@ -9,59 +9,71 @@
 //! | 1 | CRC-32C of line 2 |
 //! | 2 | version (1), sequence number of the segment, offset, running checksum |
 //!
-//! The log thread writes the file when a checkpoint starts, and before a received state is adopted.
-//! It does not sync the file, because client writes would wait for that. A checkpoint without an
-//! intact file (an earlier release wrote it, or the power failed) is matched by index and term, and
-//! gets its file at the next start.
+//! The file is durable before its checkpoint is written. Only a received, imported or restored
+//! state can become a checkpoint without it, and the log has a snapshot record of those.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use quoin_raft::Index;
+use quoin_store::{Checkpoint, CheckpointError, WriteOptions, Written};
 use quoin_vfs::FileSystem;
 use quoin_wal::Position;
 
 use super::files::{checked, read_text, with_checksum, write_text};
+use crate::DataDir;
 
 const PREFIX: &str = "lineage-";
 const VERSION: u64 = 1;
+
+/// The content of a lineage file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lineage {
+    /// The log of the checkpoint passes through this position.
+    Known(Position),
+    Missing,
+    Corrupt,
+}
+
+/// Writes the checkpoint of a running member, after its lineage. Every applied entry is durable, so
+/// the position of the last sync is at or after the entry of the checkpoint.
+///
+/// # Errors
+/// If the file system failed. The previous checkpoint is still in place then.
+pub fn write_checkpoint(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    checkpoint: &Checkpoint,
+    options: &WriteOptions,
+    pace: &mut dyn FnMut(usize),
+) -> Result<Written, CheckpointError> {
+    let (store, index) = (dir.store(), Index(checkpoint.id().index));
+    let failed = |source| CheckpointError::Io { path: path(&store, index), source };
+    let synced = quoin_wal::synced_position(fs, &dir.wal());
+    // A log that was opened on a full disk may have no mark.
+    if let Some(position) = synced.map_err(|error| failed(io::Error::other(error)))? {
+        write(fs, &store, index, position).map_err(failed)?;
+    }
+    checkpoint.write_paced(fs, &store, options, pace)
+}
 
 pub(super) fn path(store: &Path, index: Index) -> PathBuf {
     store.join(format!("{PREFIX}{:016x}", index.0))
 }
 
-/// Returns the position that the log of a checkpoint passes through, if it is known.
-pub(crate) fn read(
-    fs: &dyn FileSystem,
-    store: &Path,
-    index: Index,
-) -> io::Result<Option<Position>> {
-    Ok(read_text(fs, &path(store, index))?.and_then(|bytes| decode(&bytes)))
+pub(crate) fn read(fs: &dyn FileSystem, store: &Path, index: Index) -> io::Result<Lineage> {
+    let Some(bytes) = read_text(fs, &path(store, index))? else { return Ok(Lineage::Missing) };
+    Ok(decode(&bytes).map_or(Lineage::Corrupt, Lineage::Known))
 }
 
 /// Records the lineage of a checkpoint durably.
-pub(super) fn write(
+pub(crate) fn write(
     fs: &dyn FileSystem,
     store: &Path,
     index: Index,
     position: Position,
 ) -> io::Result<()> {
     write_text(fs, &path(store, index), &encode(position))
-}
-
-/// Records the lineage of a checkpoint without a sync. A checkpoint that is written again at the
-/// same index keeps its file.
-pub(crate) fn write_unsynced(
-    fs: &dyn FileSystem,
-    store: &Path,
-    index: Index,
-    position: Position,
-) -> io::Result<()> {
-    let path = path(store, index);
-    if fs.exists(&path)? {
-        return Ok(());
-    }
-    fs.create(&path)?.write_at(encode(position).as_bytes(), 0)
 }
 
 /// Removes the files of the checkpoints that `is_unused` selects.

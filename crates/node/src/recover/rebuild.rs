@@ -131,7 +131,7 @@ impl Remains {
 }
 
 impl Rebuild {
-    /// Reads the note, if there is one. If it is corrupt, or missing while all directories are
+    /// Reads the note, if there is one. If it is corrupt, or missing while the directories are
     /// aside, the rebuild still has to be completed, and the logs identify the member.
     ///
     /// # Errors
@@ -258,12 +258,15 @@ pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuil
     Ok(Some(rebuild))
 }
 
-/// Whether a rebuild put all directories aside and never finished, although there is no note.
+/// Whether a rebuild never finished, although there is no note. The operator may have chosen one
+/// of these names, so that takes three of the four paths that a rebuild creates.
 fn is_note_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
+    let mut signs = usize::from(fs.exists(&alarm_path(dir))?);
     for path in directories(dir) {
-        if !fs.exists(&aside(&path))? {
-            return Ok(false);
-        }
+        signs += usize::from(fs.exists(&aside(&path))?);
+    }
+    if signs < 3 {
+        return Ok(false);
     }
     let note = note_path(dir);
     Ok(!fs.exists(&with_ending(&note, DONE))? && !fs.exists(&with_ending(&note, KEEP))?)

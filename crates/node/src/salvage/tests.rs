@@ -353,8 +353,7 @@ fn a_log_of_another_history_is_not_applied_to_the_checkpoint() {
     let foreign = quoin_wal::Position { checksum: !own.checksum, ..own };
     let (fs, index) = (member.fs.as_ref(), Index(member.index as u64));
     for (position, last) in [(own, u64::MAX), (foreign, index.0)] {
-        lineage::remove(fs, &dir().store(), |_| true).unwrap();
-        lineage::write_unsynced(fs, &dir().store(), index, position).unwrap();
+        lineage::write(fs, &dir().store(), index, position).unwrap();
         let (store, report) = member.salvage();
         assert_eq!(keys(&store), keys(&store_at(&member.entries, last)));
         assert_eq!(report.is_complete(), position == own, "{report:?}");

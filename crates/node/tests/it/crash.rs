@@ -12,6 +12,7 @@ mod script;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use quoin_node::recover::write_checkpoint;
 use quoin_node::wal;
 use quoin_node::{Answer, DataDir, Node, Urgency};
 use quoin_raft::{Entry, EntryKind, SnapshotMeta};
@@ -163,9 +164,8 @@ impl<'a> Subject<'a> {
             self.machine.node.checkpointed(Some(written));
             self.settle();
         } else if let Some((meta, checkpoint)) = self.job.taken.take() {
-            let dir = DataDir::new(Path::new(ROOT)).store();
-            let fs = self.fs.as_ref();
-            let written = checkpoint.write_paced(fs, &dir, &SEGMENTS, &mut |_| ());
+            let (fs, dir) = (self.fs.as_ref(), DataDir::new(Path::new(ROOT)));
+            let written = write_checkpoint(fs, &dir, &checkpoint, &SEGMENTS, &mut |_| ());
             self.job.written = Some((meta, written.expect("memory takes every change")));
             self.job.checkpoints += 1;
         }

@@ -14,6 +14,7 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{
     CompactionRequest, InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use quoin_node::recover::write_checkpoint;
 use quoin_node::wal;
 use quoin_node::{DataDir, Node, Urgency};
 use quoin_raft::SnapshotMeta;
@@ -43,8 +44,8 @@ struct Disk {
 impl Observer for Disk {
     fn checkpoint(&mut self, node: &mut Node<()>, meta: SnapshotMeta, checkpoint: Checkpoint) {
         let options = WriteOptions { segment_bytes: self.segment_bytes };
-        let dir = self.dir.store();
-        let written = checkpoint.write_paced(self.fs.as_ref(), &dir, &options, &mut |_| ());
+        let written =
+            write_checkpoint(self.fs.as_ref(), &self.dir, &checkpoint, &options, &mut |_| ());
         node.checkpointed(Some((meta, written.expect("the checkpoint can be written"))));
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quoin_node::driver::{self, Published};
 use quoin_node::etcd_db::write_snap_file;
-use quoin_node::recover::rebuild;
+use quoin_node::recover::{rebuild, write_checkpoint};
 use quoin_node::{Answer, Counts, Environment, Event, Fatal, LogWork, Node, Status};
 use quoin_raft::{Message, NodeId, Notice, StepError};
 use quoin_store::{V2Changes, WriteOptions};
@@ -157,8 +157,8 @@ impl Environment for World<'_> {
         let input = match event {
             Event::Checkpoint(meta, checkpoint) => {
                 let options = WriteOptions { segment_bytes: self.process().segment_bytes };
-                let dir = data_dir().store();
-                let written = checkpoint.write_paced(&disk, &dir, &options, &mut |_| ());
+                let written =
+                    write_checkpoint(&disk, &data_dir(), &checkpoint, &options, &mut |_| ());
                 let written = written.map_err(unexpected)?;
                 let metadata = self.run.machine(self.id).stopped.promises.metadata;
                 let members = checkpoint.view().membership().members();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoin_raft::{Entry, EntryKind, HardState, Index, NodeId, Term};
+use quoin_store::{ClusterReplay, EntryData};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::Wal;
 
@@ -30,7 +31,12 @@ impl Run {
         let term = Term(terms.max().unwrap_or(0) + 1);
         let mut entries = Vec::new();
         for offset in 1..=self.rng.between(1, 80) {
-            let data = if offset == 1 { Bytes::new() } else { self.next_write() };
+            let mut data = if offset == 1 { Bytes::new() } else { self.next_write() };
+            // No etcd applies a first v2 write as quoin does at the simulated cluster version.
+            let is_v2 = ClusterReplay::concerns(EntryData::Normal(&data));
+            if is_v2 && !self.histories.latest().v2().is_used() {
+                data = Bytes::new();
+            }
             let entry = Entry { kind: EntryKind::Normal, term, index: last + offset, data };
             self.histories.commit(&entry)?;
             entries.push(entry);

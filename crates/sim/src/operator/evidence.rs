@@ -4,8 +4,8 @@
 //! |---|---|---|
 //! | all data files are deleted | that is a new member; the server asks its peers | |
 //! | WAL segments and the `synced` mark both change | that is an older or another member | no mix |
-//! | a segment of a sibling history reaches the mark | the mark is only an offset | no mix |
-//! | a foreign checkpoint comes without its lineage | earlier releases wrote no lineage | |
+//! | a sibling history's segment beside etcd's database | etcd ignores the mark | no mix |
+//! | a foreign checkpoint has the index and term of ours | the lineage proves the log | |
 //! | etcd's files are corrupt or mixed before an import | etcd has no checksum or lineage | |
 //!
 //! "No mix" means that the member may have lost its promises, but its state and its log are one
@@ -31,10 +31,10 @@ pub(super) struct Change {
 
 impl Change {
     pub(super) fn leaves_no_data(&self) -> bool {
-        let has_copy = || match Origin::read(&self.edited.mount(), &data_dir().snap().join("db")) {
-            Ok(Origin::Copy(stamp)) => stamp.index > 0,
-            Ok(Origin::Other) => true,
-            Ok(Origin::Marker) | Err(_) => false,
+        let has_copy = || match self.origin() {
+            Some(Origin::Copy(stamp)) => stamp.index > 0,
+            Some(Origin::Other) => true,
+            Some(Origin::Marker) | None => false,
         };
         !self.edited.contents().any(|(path, _)| holds_data(path)) && !has_copy()
     }
@@ -50,7 +50,8 @@ impl Change {
         let has_log = self.edited.contents().any(|(path, _)| is_wal_segment(path));
         // Members that wrote the same entries have equal marks.
         let is_peers = self.has_copies && !self.keeps_id() && self.affects(is_wal_segment);
-        has_log && (self.is_log_replaced() || self.has_sibling_log() || is_peers)
+        let is_etcds = self.has_sibling_log() && self.origin() == Some(Origin::Other);
+        has_log && (self.is_log_replaced() || is_etcds || is_peers)
     }
 
     /// Whether a file other than the log still says which member this is.
@@ -76,6 +77,10 @@ impl Change {
         };
         let lacks_lineage = |source: &Files| is_from(source, &newest) && !is_from(source, &lineage);
         !is_from(&self.original, &newest) && self.foreign.iter().any(lacks_lineage)
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        Origin::read(&self.edited.mount(), &data_dir().snap().join("db")).ok()
     }
 
     fn has_sibling_log(&self) -> bool {

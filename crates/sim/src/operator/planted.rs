@@ -53,7 +53,9 @@ impl Run {
         if !self.has_bug(Sabotage::IndexIsIdentity) || !has_checkpoint {
             return files.clone();
         }
-        files.filter(|path| !starts_with(path, "lineage-") && path != data_dir().snap().join("db"))
+        // Without `log-begun`, a checkpoint needs no lineage.
+        let is_hidden = |path: &_| starts_with(path, "lineage-") || starts_with(path, "log-begun");
+        files.filter(|path| !is_hidden(path) && path != data_dir().snap().join("db"))
     }
 
     /// With the bug, a member whose checkpoint is missing replays its log on the empty state.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use quoin_node::recover::rebuild::{Rebuild, Remains};
+use quoin_node::recover::write_checkpoint;
 use quoin_node::recover::{Recovered, recover};
 use quoin_node::{LogWork, Options, RecoverError, RequestIds};
 use quoin_raft::{Index, NodeId, SnapshotMeta};
@@ -203,7 +204,7 @@ impl Simulation {
         let disk = self.failing_disk(member);
         let after = self.rng.around(20 * MS);
         let options = WriteOptions { segment_bytes: self.settings(member).segment_bytes / 16 };
-        let written = checkpoint.write_paced(&disk, &data_dir().store(), &options, &mut |_| ());
+        let written = write_checkpoint(&disk, &data_dir(), &checkpoint, &options, &mut |_| ());
         let failed = disk.failed() > 0;
         // What was written is read through the same files later.
         disk.heal();

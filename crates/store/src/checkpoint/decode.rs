@@ -79,6 +79,10 @@ fn load_with(
     Ok(loaded)
 }
 
+pub(super) fn format(fs: &dyn FileSystem, path: &Path) -> Result<u32, CheckpointError> {
+    head(&mut Content::open(fs, path)?).map(|(_, version)| version)
+}
+
 /// Reads the state without its keys, and the version of the format.
 fn head(content: &mut Content) -> Result<(Loaded, u32), CheckpointError> {
     if content.array()? != *MAGIC {

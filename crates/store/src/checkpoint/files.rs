@@ -26,6 +26,11 @@ impl CheckpointId {
     pub fn path(self, dir: &Path) -> PathBuf {
         dir.join(self.to_string())
     }
+
+    /// Reads the version of the format that the checkpoint was written in.
+    pub fn format(self, fs: &dyn FileSystem, dir: &Path) -> Result<u32, CheckpointError> {
+        super::decode::format(fs, &self.path(dir))
+    }
 }
 
 impl fmt::Display for CheckpointId {

@@ -52,7 +52,10 @@ fn settle(fs: &MemFs, Recovered { node, wal, .. }: &mut Recovered<()>) {
         node.persisted(turn.log.ready.unwrap_or(0));
         for event in turn.events {
             if let Event::Checkpoint(meta, checkpoint) = event {
-                let written = checkpoint.write(fs, &dir().store()).unwrap();
+                let options = quoin_store::WriteOptions::default();
+                let written =
+                    lineage::write_checkpoint(fs, &dir(), &checkpoint, &options, &mut |_| ())
+                        .unwrap();
                 node.checkpointed(Some((meta, written)));
             }
         }
@@ -252,6 +255,48 @@ fn a_checkpoint_without_lineage_opens_and_gets_one() {
     serve(&copy, "other", 3 * CHECKPOINT_ENTRIES);
     unpack(&copy, &fs, &dir().wal());
     assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
+}
+
+/// Recovery fell back to index and term, which the other history has too.
+#[test]
+fn a_lost_lineage_does_not_admit_a_log_of_another_history() {
+    for is_corrupt in [true, false] {
+        let (fs, copy) = with_older_copy();
+        serve_as_etcd(&copy, "other", 3 * CHECKPOINT_ENTRIES);
+        unpack(&copy, &fs, &dir().wal());
+        let newest = Checkpoint::list(&fs, &dir().store()).unwrap().pop().unwrap();
+        let file = lineage::path(&dir().store(), Index(newest.index));
+        fs.remove(&file).unwrap();
+        if is_corrupt {
+            fs.create(&file).unwrap();
+        }
+        assert!(matches!(mismatch(&fs), MismatchError::NoLineage { .. }));
+    }
+}
+
+#[test]
+fn a_corrupt_lineage_is_refused_until_the_operator_removes_it() {
+    let (fs, _) = with_older_copy();
+    let expected = serve(&fs, "more", 1);
+    let newest = Checkpoint::list(&fs, &dir().store()).unwrap().pop().unwrap();
+    let file = lineage::path(&dir().store(), Index(newest.index));
+    fs.open(&file, OpenMode::ReadWrite).unwrap().write_at(b"x", 0).unwrap();
+    assert!(matches!(mismatch(&fs), MismatchError::NoLineage { .. }));
+    fs.remove(&file).unwrap();
+    check_same(&start(&fs).unwrap().node.store().view(), &expected);
+}
+
+/// The copy diverged after the checkpoint, so the lineage holds for both logs.
+#[test]
+fn the_segment_of_a_diverged_copy_is_refused() {
+    let (fs, _) = with_older_copy();
+    let copy = fs.crash(CrashMode::KeepAll);
+    serve(&fs, "own", 1);
+    serve(&copy, "other", 2);
+    remove(&copy, &dir().wal(), "synced");
+    unpack(&copy, &fs, &dir().wal());
+    assert!(matches!(mismatch(&fs), MismatchError::ForeignTail { .. }));
+    assert!(newest_state(&shared(&fs), &dir()).is_err(), "an export has the other writes");
 }
 
 /// The log of a restored member is complete, so the member started empty.
