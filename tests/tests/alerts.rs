@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use quoin_api::etcdserverpb::auth_client::AuthClient;
-use quoin_api::etcdserverpb::{AuthUserGrantRoleRequest, PutRequest, StatusRequest};
+use quoin_api::etcdserverpb::{AuthUserGrantRoleRequest, PutRequest};
 use quoin_tests::cluster::{Cluster, leader_known_to, make_leader};
 use quoin_tests::flood::Flood;
 use quoin_tests::hung_disk::HungDisk;
