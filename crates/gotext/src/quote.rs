@@ -21,6 +21,35 @@ pub fn quote(text: impl AsRef<[u8]>) -> String {
     quoted
 }
 
+/// Returns a key or a name as it is, or quoted if a terminal would not show it as one line of text.
+pub fn one_line(text: &[u8]) -> String {
+    match str::from_utf8(text) {
+        Ok(text) if !text.contains(is_control) => text.to_owned(),
+        _ => quote(text),
+    }
+}
+
+/// Escapes invalid UTF-8 and all control characters except line feeds and tabs.
+pub fn escape_controls(text: &[u8]) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for chunk in text.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if is_control(c) && !matches!(c, '\n' | '\t') {
+                quote_char(c, &mut escaped);
+            } else {
+                escaped.push(c);
+            }
+        }
+        escaped.push_str(&hex_escape(chunk.invalid()));
+    }
+    escaped
+}
+
+/// Includes the Unicode controls that break a line or reverse the direction of text.
+fn is_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 fn quote_char(c: char, text: &mut String) {
     match c {
         '"' => text.push_str("\\\""),
@@ -54,6 +83,15 @@ pub fn hex_escape(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn controls_are_escaped_and_text_is_not() {
+        let text = "\u{e9}\\\"\t\n";
+        assert_eq!(escape_controls(text.as_bytes()), text);
+        let escaped = escape_controls(b"\x1b[2J\r\xc2\x9b\x9b\xe2\x80\xae");
+        assert_eq!(escaped, r"\x1b[2J\r\u009b\x9b\u202e");
+        assert_eq!([one_line(b"a b"), one_line(b"a\nb")], ["a b", r#""a\nb""#]);
+    }
 
     #[test]
     fn quoted() {

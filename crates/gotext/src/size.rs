@@ -2,17 +2,27 @@
 
 const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
 
-/// Reads a whole number of bytes, with or without a unit: `512`, `16 kB`, `2GiB`.
+/// Reads a size, with or without a unit: `512`, `16 kB`, `1.5GiB`, or `100Mi` as in Kubernetes.
+/// A fraction of a byte is dropped.
 pub fn parse_size(text: &str) -> Option<u64> {
-    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    let number: u64 = text[..text.len() - unit.len()].parse().ok()?;
-    let (base, unit): (u64, _) = match unit.trim_start().to_ascii_lowercase().as_str() {
-        "" => return Some(number),
-        unit if unit.len() == 3 => (1024, unit.replace("ib", "b")),
-        unit => (1000, unit.to_owned()),
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
+    let number = &text[..text.len() - unit.len()];
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    // In Kubernetes, `100m` is a tenth.
+    let unit = Some(unit.trim_start()).filter(|unit| *unit != "m")?.to_ascii_lowercase();
+    let factor = match *unit.strip_suffix('b').unwrap_or(&unit).as_bytes() {
+        [] if fraction.is_empty() => 1,
+        [letter] => 1000_u128.pow(power(letter)?),
+        [letter, b'i'] => 1024_u128.pow(power(letter)?),
+        _ => return None,
     };
-    let (power, _) = (0..).zip(UNITS).find(|(_, name)| name.eq_ignore_ascii_case(&unit))?;
-    number.checked_mul(base.pow(power))
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    u64::try_from(digits.checked_mul(factor)? / divisor).ok()
+}
+
+fn power(prefix: u8) -> Option<u32> {
+    (1..).zip(*b"kmgtpe").find(|(_, letter)| *letter == prefix).map(|(power, _)| power)
 }
 
 /// Writes a size with a unit, to two digits: `16 kB`, `2.1 GB`.
@@ -36,7 +46,10 @@ mod tests {
         for (text, bytes) in [("0", 0), ("7B", 7), ("16 kB", 16_000), ("2gib", 2 << 30)] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
-        for text in ["", "MB", "-1", "1.5GB", "1M", "1iB", "19EB"] {
+        for (text, bytes) in [("1.5GiB", 3 << 29), ("100Mi", 100 << 20), ("0.25M", 250_000)] {
+            assert_eq!(parse_size(text), Some(bytes), "{text}");
+        }
+        for text in ["", "MB", "-1", "1.5", "1.2.3MB", "100m", "1iB", "19EB"] {
             assert_eq!(parse_size(text), None, "{text}");
         }
     }
