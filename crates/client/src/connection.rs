@@ -23,7 +23,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quoin_gotext::system_error;
-use quoin_tls::Socket;
+use quoin_tls::{DialError, Route, Socket, dial};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::oneshot;
@@ -58,7 +58,6 @@ impl Connection {
             Address::Tcp(address) => {
                 let failed = |error| dial_error("tcp", address, &error);
                 let stream = connect(address).await?;
-                stream.set_nodelay(true).map_err(failed)?;
                 let remote = stream.peer_addr().map_err(failed)?;
                 let local = stream.local_addr().map_err(failed)?;
                 let is_secure = handshake.is_some();
@@ -80,26 +79,15 @@ impl Connection {
     }
 }
 
-/// Connects to the first address of a name that takes the connection.
+/// Connects to `host:port`, through the proxy if the environment names one.
 pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
-    // Without a host, this one is meant.
-    let is_here = address.starts_with(':');
-    let name = if is_here { format!("localhost{address}") } else { address.to_owned() };
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let unknown = || format!("Error while dialing: dial tcp: lookup {host}: no such host");
-    let found = tokio::net::lookup_host(&name).await.map_err(|_| unknown())?;
-    let mut failed = None;
-    for found in found {
-        match TcpStream::connect(found).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => {
-                let shown = if is_here { address.to_owned() } else { found.to_string() };
-                // The first one says most, as in Go.
-                failed.get_or_insert_with(|| dial_error("tcp", &shown, &error));
-            }
+    dial(address, Route::Tunnel, None).await.map_err(|error| match error {
+        // Go repeats an address without a host as it was given.
+        DialError::Connect(_, error) if address.starts_with(':') => {
+            dial_error("tcp", address, &error)
         }
-    }
-    Err(failed.unwrap_or_else(unknown))
+        error => format!("Error while dialing: {error}"),
+    })
 }
 
 /// Speaks TLS if there is a handshake to make, and waits for the greeting.

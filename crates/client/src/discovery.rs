@@ -21,6 +21,9 @@ use tokio::time::timeout;
 /// Where the system says which name servers there are.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
+/// Bits in the third byte of a DNS message.
+const RESPONSE_FLAG: u8 = 0x80;
+const TRUNCATED_FLAG: u8 = 0x02;
 /// How long one answer may take, and how often it is asked for, as the system does by default.
 const ANSWER: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 2;
@@ -138,12 +141,14 @@ async fn ask(server: SocketAddr, service: &str) -> io::Result<Option<Vec<Target>
     let mut answer = vec![0; DATAGRAM_BYTES];
     loop {
         let length = socket.recv(&mut answer).await?;
-        // Whoever guesses the port must also guess the number of the question.
-        let Ok(packet) = Packet::parse(&answer[..length]) else { continue };
-        if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
+        // Only the header is read first: a truncated response can end in the middle of a record.
+        let Some(&[high, low, flags]) = answer[..length].first_chunk() else { continue };
+        // A forged response must also guess the ID of the query.
+        if u16::from_be_bytes([high, low]) != id || flags & RESPONSE_FLAG == 0 {
             continue;
         }
-        if !packet.has_flags(PacketFlag::TRUNCATION) {
+        if flags & TRUNCATED_FLAG == 0 && length < DATAGRAM_BYTES {
+            let Ok(packet) = Packet::parse(&answer[..length]) else { continue };
             return targets(&packet);
         }
         let whole = ask_for_all(server, &query).await?;

@@ -97,6 +97,7 @@ async fn exchange(
     };
     let authority = HeaderValue::from_str(authority).map_err(|error| error.to_string())?;
     request.headers_mut().insert(HOST, authority);
+    dialer.prepare(&mut request, url);
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
     let answer = async {

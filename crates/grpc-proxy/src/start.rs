@@ -143,14 +143,8 @@ fn own_client(address: String, served: &Option<Served>) -> Result<Client, Exit> 
     Client::connect(options).map_err(failed)
 }
 
-/// Listens at an address as Go does: without a host, at all of this machine.
 fn listen(address: &str) -> Result<SocketListener, Exit> {
-    let bound = match address.strip_prefix(':') {
-        Some(port) => BoundSocket::tcp(&format!("[::]:{port}"))
-            .or_else(|_| BoundSocket::tcp(&format!("0.0.0.0:{port}"))),
-        None => BoundSocket::tcp(address),
-    };
-    attach(bound, &format!("listen tcp {address}: bind"))
+    attach(BoundSocket::tcp(address), &format!("listen tcp {address}: bind"))
 }
 
 fn attach(bound: io::Result<BoundSocket>, what: &str) -> Result<SocketListener, Exit> {

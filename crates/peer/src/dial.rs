@@ -22,7 +22,7 @@ use super::dialer::ConnectError;
 use super::io::Deadlined;
 use super::limits;
 use super::shared::Shared;
-use super::urls::PeerUrl;
+use super::urls::{PeerUrl, Scheme};
 
 /// The body of a request to a peer.
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
@@ -98,12 +98,11 @@ pub(super) async fn connect(
 /// Opens the byte stream below HTTP.
 async fn open(shared: &Shared, url: &PeerUrl) -> Result<Stream, ConnectError> {
     let dialer = &shared.options.dialer;
-    // The operating system would try for minutes, while another address of the peer may work.
-    let socket = timeout(shared.dial_timeout(), dialer.reach(url)).await.unwrap_or_else(|_| {
-        let late = io::Error::new(io::ErrorKind::TimedOut, "i/o timeout");
-        Err(ConnectError::unreachable(url, late))
-    })?;
-    dialer.secure(socket, url).await
+    // TCP would retry for minutes at growing intervals, and miss the end of a partition.
+    let late =
+        |_| ConnectError::unreachable(url, io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"));
+    let socket = timeout(shared.dial_timeout(), dialer.reach(url)).await.map_err(late)??;
+    timeout(shared.dial_timeout(), dialer.secure(socket, url)).await.map_err(late)?
 }
 
 /// Runs `work`, which uses the connection, while moving its bytes in the same task. When the
@@ -140,6 +139,9 @@ pub(super) fn request(
     let headers = request.headers_mut();
     headers.insert(HOST, url.host_header());
     shared.identity.introduce(headers);
+    if url.scheme == Scheme::Http {
+        quoin_tls::prepare_request(&mut request, &url.authority);
+    }
     request
 }
 

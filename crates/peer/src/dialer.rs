@@ -1,12 +1,12 @@
 //! Connections to peer URLs, with or without TLS. Whoever uses one sees bytes only.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use quoin_gotext::connect_text;
-use quoin_tls::{Connector, Settings, Socket, Stream, reason};
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use quoin_tls::{Connector, DialError, Route, Settings, Socket, Stream, dial, reason};
+use tokio::net::UnixStream;
 
 use super::urls::{PeerUrl, Scheme, UrlError};
 
@@ -35,6 +35,9 @@ pub enum ConnectError {
         /// What the system says.
         reason: io::Error,
     },
+    /// Its name does not resolve, or no address or proxy accepts the connection.
+    #[error("{0}")]
+    Dial(#[from] DialError),
     /// One of the two does not trust the other.
     #[error("{}", reason(.0))]
     Tls(io::Error),
@@ -71,6 +74,13 @@ impl Dialer {
         self.secure(socket, &url).await
     }
 
+    /// Addresses a request for a peer URL to the HTTP proxy, if [`Self::connect`] uses one.
+    pub fn prepare<B>(&self, request: &mut hyper::Request<B>, url: &str) {
+        if let Some(address) = url.strip_prefix("http://") {
+            quoin_tls::prepare_request(request, address.trim_end_matches('/'));
+        }
+    }
+
     /// Opens the connection below TLS.
     pub(super) async fn reach(&self, url: &PeerUrl) -> Result<Socket, ConnectError> {
         let failed = |error| ConnectError::unreachable(url, error);
@@ -79,14 +89,8 @@ impl Dialer {
         }
         // Others hold the address against the certificate that this member shows. Where a machine
         // has several, the system may choose one that is not in it.
-        let connected = match self.shared.local_address {
-            None => TcpStream::connect(url.authority.as_str()).await,
-            Some(local) => connect_from(local, &url.authority).await,
-        };
-        let stream = connected.map_err(failed)?;
-        // A heartbeat fills no packet and must not wait until something else does.
-        stream.set_nodelay(true).map_err(failed)?;
-        Ok(Socket::Tcp(stream))
+        let route = if url.scheme == Scheme::Http { Route::Forward } else { Route::Tunnel };
+        Ok(Socket::Tcp(dial(&url.authority, route, self.shared.local_address).await?))
     }
 
     /// Makes the handshake if the URL asks for TLS.
@@ -116,23 +120,6 @@ impl Dialer {
         let connector = Connector::new(Settings::default()).map_err(ConnectError::Unusable)?;
         Ok(self.shared.tls.get_or_init(|| connector))
     }
-}
-
-/// Connects from a given address to the first one that takes it.
-async fn connect_from(local: IpAddr, authority: &str) -> io::Result<TcpStream> {
-    let mut last = io::ErrorKind::AddrNotAvailable.into();
-    for remote in lookup_host(authority).await? {
-        let socket = if remote.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        let connected = match socket.bind(SocketAddr::new(local, 0)) {
-            Ok(()) => socket.connect(remote).await,
-            Err(error) => Err(error),
-        };
-        match connected {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
 }
 
 #[cfg(test)]

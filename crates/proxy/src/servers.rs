@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quoin_gotext::connect_text;
 use quoin_log as log;
+use quoin_tls::{Route, dial};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -141,8 +141,8 @@ impl Server {
 /// # Errors
 /// Returns the reason in Go's words.
 pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
-    let Ok(connected) = timeout(CONNECT_TIME_MAX, TcpStream::connect(address)).await else {
+    let Ok(connected) = timeout(CONNECT_TIME_MAX, dial(address, Route::Direct, None)).await else {
         return Err(format!("dial tcp {address}: i/o timeout"));
     };
-    connected.map_err(|error| format!("dial tcp {address}: {}", connect_text(&error)))
+    connected.map_err(|error| error.to_string())
 }

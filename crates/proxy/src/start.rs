@@ -12,6 +12,7 @@ use quoin_cli::output;
 use quoin_client::{Discovered, discover_records};
 use quoin_gotext::{quote, system_error};
 use quoin_log as log;
+use quoin_tls::BoundSocket;
 use tokio::net::{TcpListener, lookup_host};
 
 use crate::address::{Address, host_port};
@@ -52,7 +53,7 @@ async fn listen(text: &str, servers: &[Address]) -> Result<TcpListener, Exit> {
     let Some(own) = Address::parse(text) else {
         return Err(refused(format!("failed to validate listen address: {text}")));
     };
-    let Some(mut own_addresses) = resolve(&own).await else {
+    let Some(own_addresses) = resolve(&own).await else {
         return Err(refused(format!("failed to resolve listen host: {}", own.host)));
     };
     for server in servers {
@@ -70,9 +71,7 @@ async fn listen(text: &str, servers: &[Address]) -> Result<TcpListener, Exit> {
     if servers.is_empty() {
         return Err(refused("no endpoints found".to_owned()));
     }
-    // Go listens at the IPv4 address of a name that has both.
-    own_addresses.sort_by_key(SocketAddr::is_ipv6);
-    let listener = TcpListener::bind(&own_addresses[..]).await;
+    let listener = BoundSocket::tcp(&own.to_string()).and_then(BoundSocket::attach_tcp);
     listener.map_err(|error| {
         let reason = system_error(&error);
         Exit::line(format!("listen tcp {own}: bind: {reason}\n"))
@@ -84,7 +83,8 @@ async fn listen(text: &str, servers: &[Address]) -> Result<TcpListener, Exit> {
 fn reaches(address: SocketAddr, listener: SocketAddr) -> bool {
     let is_local = || {
         // This sends nothing. It asks for the route, which to a local address begins there too.
-        let socket = UdpSocket::bind((listener.ip(), 0)).ok()?;
+        let socket =
+            UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
         socket.connect(address).ok()?;
         let source = socket.local_addr().ok()?.ip().to_canonical();
         Some(address.ip().is_loopback() || source == address.ip())
@@ -174,7 +174,7 @@ mod tests {
         let reaches = |to: &str, own: &str| reaches(to.parse().unwrap(), own.parse().unwrap());
         assert!(reaches("127.0.0.1:7", "0.0.0.0:7") && reaches("127.0.0.2:7", "0.0.0.0:7"));
         assert!(!reaches("127.0.0.2:7", "127.0.0.1:7"));
-        for other in ["127.0.0.1:8", "[::1]:7", "203.0.113.77:7"] {
+        for other in ["127.0.0.1:8", "203.0.113.77:7"] {
             assert!(!reaches(other, "0.0.0.0:7"), "{other}");
         }
     }

@@ -5,15 +5,24 @@
 
 use std::fs;
 use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net as unix;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::net::{TcpListener, UnixListener};
 
 use crate::socket::Socket;
+
+/// Connections that may wait to be accepted. The system may allow fewer.
+const ACCEPT_BACKLOG: i32 = 4096;
+/// The idle time before a TCP keepalive probe, and between probes, as in etcd.
+const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// A socket that is bound, and of no event loop yet.
 #[derive(Debug)]
@@ -25,14 +34,34 @@ pub enum BoundSocket {
 }
 
 impl BoundSocket {
-    /// Binds an address of TCP.
+    /// Listens on `host:port` as Go does: a name stands for its IPv4 address if it has one, and a
+    /// wildcard or empty host for all addresses of both families.
     ///
     /// # Errors
-    /// If it is in use, or not of this machine.
+    /// If the address is in use, or not of this machine.
     pub fn tcp(address: &str) -> io::Result<Self> {
-        let listener = std::net::TcpListener::bind(address)?;
-        listener.set_nonblocking(true)?;
-        Ok(Self::Tcp(listener))
+        Self::tcp_with(address, false)
+    }
+
+    /// As [`Self::tcp`]. With `shares_port`, other processes can listen on the same port.
+    ///
+    /// # Errors
+    /// As [`Self::tcp`].
+    pub fn tcp_with(address: &str, shares_port: bool) -> io::Result<Self> {
+        let (host, port) = split_host_port(address).ok_or(io::ErrorKind::InvalidInput)?;
+        let host = if host.is_empty() { "0.0.0.0" } else { &host };
+        let address = (host, port).to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
+        let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
+        if !address.ip().is_unspecified() {
+            return Ok(listen(address, shares_port)?);
+        }
+        Ok(match listen((Ipv6Addr::UNSPECIFIED, port).into(), shares_port) {
+            // The kernel has no IPv6.
+            Err(Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::ADDRNOTAVAIL) => {
+                listen((Ipv4Addr::UNSPECIFIED, port).into(), shares_port)
+            }
+            other => other,
+        }?)
     }
 
     /// Makes a socket in the file system.
@@ -47,6 +76,7 @@ impl BoundSocket {
         let listener = unix::UnixListener::bind(path)?;
         let file = Arc::new(SocketFile(path.to_owned()));
         listener.set_nonblocking(true)?;
+        rustix::net::listen(&listener, ACCEPT_BACKLOG)?;
         Ok(Self::Unix(listener, file))
     }
 
@@ -71,6 +101,17 @@ impl BoundSocket {
         })
     }
 
+    /// As [`Self::attach`], for a socket of [`Self::tcp`].
+    ///
+    /// # Errors
+    /// If the system refuses it, or it is no TCP socket.
+    pub fn attach_tcp(self) -> io::Result<TcpListener> {
+        match self {
+            Self::Tcp(listener) => TcpListener::from_std(listener),
+            Self::Unix(..) => Err(io::ErrorKind::InvalidInput.into()),
+        }
+    }
+
     /// Gives the socket to the event loop that asks.
     ///
     /// # Errors
@@ -83,6 +124,40 @@ impl BoundSocket {
             }
         })
     }
+}
+
+fn listen(address: SocketAddr, shares_port: bool) -> Result<BoundSocket, Errno> {
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
+    if address.is_ipv6() {
+        sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    sockopt::set_socket_reuseport(&socket, shares_port)?;
+    // Accepted sockets inherit this.
+    keep_alive(&socket)?;
+    rustix::net::bind(&socket, &address)?;
+    rustix::net::listen(&socket, ACCEPT_BACKLOG)?;
+    Ok(BoundSocket::Tcp(socket.into()))
+}
+
+/// Enables TCP keepalive, without which a connection to a vanished host stays open forever.
+pub(crate) fn keep_alive(socket: impl AsFd) -> Result<(), Errno> {
+    sockopt::set_socket_keepalive(&socket, true)?;
+    sockopt::set_tcp_keepidle(&socket, KEEP_ALIVE)?;
+    sockopt::set_tcp_keepintvl(&socket, KEEP_ALIVE)
+}
+
+/// Splits `host:port` or `[address%zone]:port`. URLs escape the percent sign of a zone.
+pub(crate) fn split_host_port(address: &str) -> Option<(String, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let host = match host.strip_prefix('[') {
+        Some(rest) => rest.strip_suffix(']')?.replacen("%25", "%", 1),
+        None if host.contains(':') => return None,
+        None => host.to_owned(),
+    };
+    Some((host, port.parse().ok()?))
 }
 
 impl AsFd for BoundSocket {

@@ -5,6 +5,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net as unix;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -28,7 +29,10 @@ impl Socket {
     /// If the connection has ended, or if it is not over TCP.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::Tcp(stream) => stream.peer_addr(),
+            // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
+            Self::Tcp(stream) => {
+                stream.peer_addr().map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()))
+            }
             Self::Unix(_) => Err(io::ErrorKind::AddrNotAvailable.into()),
         }
     }
@@ -86,6 +90,15 @@ impl DetachedSocket {
             Self::Tcp(stream) => Socket::Tcp(TcpStream::from_std(stream)?),
             Self::Unix(stream) => Socket::Unix(UnixStream::from_std(stream)?),
         })
+    }
+}
+
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Tcp(stream) => stream.as_fd(),
+            Self::Unix(stream) => stream.as_fd(),
+        }
     }
 }
 

@@ -18,9 +18,9 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use quoin_gotext::system_error;
-use quoin_tls::{Protocols, Socket};
+use quoin_tls::{Protocols, Route, Socket};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Deadline, Error, Url};
@@ -148,7 +148,10 @@ async fn send(
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
     // The connection ends with its one response; what breaks it shows in the response as well.
     tokio::spawn(async move { connection.await.ok() });
-    let message = message(request)?;
+    let mut message = message(request)?;
+    if request.url.scheme == "http" {
+        quoin_tls::prepare_request(&mut message, &address(&request.url)?);
+    }
     sender.send_request(message).await.map_err(broken)
 }
 
@@ -168,34 +171,25 @@ fn message(request: &Request) -> Result<http::Request<Full<Bytes>>, Error> {
     builder.body(Full::new(content)).map_err(|error| Error::Text(error.to_string()))
 }
 
-/// Connects to the first address of the host that accepts. The error is the first one.
-async fn connect(url: &Url, limit: Duration) -> Result<(TcpStream, SocketAddr), Error> {
-    const HTTP_PORT: u16 = 80;
-    const HTTPS_PORT: u16 = 443;
+/// Returns `host:port`, with the port of the scheme if the URL has none.
+fn address(url: &Url) -> Result<String, Error> {
     let (host, port) = url.host_and_port();
-    let port: u16 = match port {
-        None if url.scheme == "https" => HTTPS_PORT,
-        None => HTTP_PORT,
-        Some(port) => port
-            .parse()
-            .map_err(|_| Error::Connection(format!("dial tcp: address {port}: invalid port")))?,
-    };
-    let unknown = || Error::Connection(format!("dial tcp: lookup {host}: no such host"));
-    let addresses = lookup_host((host, port)).await.map_err(|_| unknown())?;
-    let mut first = None;
-    for address in addresses {
-        let failed = match timeout(limit, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => {
-                // Small requests must not wait for the acknowledgement of each other.
-                stream.set_nodelay(true).ok();
-                return Ok((stream, address));
-            }
-            Ok(Err(error)) => format!("dial tcp {address}: {}", system_call("connect", &error)),
-            Err(_) => format!("dial tcp {address}: i/o timeout"),
-        };
-        first.get_or_insert(failed);
+    let port = port.unwrap_or(if url.scheme == "https" { "443" } else { "80" });
+    if port.parse::<u16>().is_err() {
+        return Err(Error::Connection(format!("dial tcp: address {port}: invalid port")));
     }
-    Err(first.map_or_else(unknown, Error::Connection))
+    Ok(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+}
+
+async fn connect(url: &Url, limit: Duration) -> Result<(TcpStream, SocketAddr), Error> {
+    let address = address(url)?;
+    let route = if url.scheme == "https" { Route::Tunnel } else { Route::Forward };
+    let dialed = timeout(limit, quoin_tls::dial(&address, route, None)).await;
+    let dialed =
+        dialed.map_err(|_| Error::Connection(format!("dial tcp {address}: i/o timeout")))?;
+    let stream = dialed.map_err(|error| Error::Connection(error.to_string()))?;
+    let remote = stream.peer_addr().map_err(|error| Error::Connection(system_error(&error)))?;
+    Ok((stream, remote))
 }
 
 /// Words an error of the system as Go does: the call, then the reason in lower case.
@@ -210,6 +204,9 @@ fn system_call(call: &str, error: &io::Error) -> String {
 fn broken(error: &hyper::Error, local: SocketAddr, remote: SocketAddr) -> Error {
     let source = std::error::Error::source(error);
     if let Some(error) = source.and_then(|source| source.downcast_ref::<io::Error>()) {
+        if let Some(reason) = quoin_tls::tls_reason(error) {
+            return Error::Text(reason);
+        }
         let reason = system_call("read", error);
         return Error::Connection(format!("read tcp {local}->{remote}: {reason}"));
     }

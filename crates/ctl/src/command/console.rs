@@ -4,7 +4,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_console::{Endpoint, Remote};
-use tokio::net::TcpListener;
+use quoin_tls::BoundSocket;
 
 use super::diagnose::without_user;
 use super::metric;
@@ -40,7 +40,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let endpoints: Vec<Endpoint> = globals.endpoints.iter().map(endpoint).collect();
     let remote = Remote::new(&endpoints, &globals.options, globals.flags.bool("writable"))?;
     let listen = globals.flags.text("listen");
-    let listener = TcpListener::bind(&listen).await;
+    let listener = BoundSocket::tcp(&listen).and_then(BoundSocket::attach_tcp);
     let listener =
         listener.map_err(|error| Exit::failure(format!("--listen={listen}: {error}")))?;
     let address = listener.local_addr()?;

@@ -1,0 +1,143 @@
+//! Outgoing TCP connections, made as Go makes them. Every program dials through this module.
+//!
+//! The addresses of a name are tried in turn, alternating between IPv6 and IPv4. An attempt that
+//! gets no response does not delay the next one for long (RFC 8305).
+
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use quoin_gotext::connect_text;
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::task::JoinSet;
+
+use crate::listener::{keep_alive, split_host_port};
+use crate::proxy::{self, Route};
+
+/// How long an attempt runs alone before the next address is tried beside it.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// Why there is no connection. The text is Go's, because operators search for it.
+#[derive(Debug)]
+pub enum DialError {
+    /// The address has no valid port, or its host does not resolve.
+    Lookup(String),
+    /// The first address that was tried, and why it failed.
+    Connect(SocketAddr, io::Error),
+    /// The proxy is unreachable, or refuses the connection.
+    Proxy(String),
+}
+
+impl fmt::Display for DialError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Lookup(host) => write!(f, "dial tcp: lookup {host}: no such host"),
+            Self::Connect(address, error) => {
+                write!(f, "dial tcp {address}: {}", connect_text(error))
+            }
+            Self::Proxy(reason) => write!(f, "proxyconnect tcp: {reason}"),
+        }
+    }
+}
+
+impl std::error::Error for DialError {}
+
+/// Connects to `host:port`, from `local` if that is given. An empty host is this machine.
+///
+/// # Errors
+/// If no address accepts. There is no timeout, other than the system's.
+pub async fn dial(
+    address: &str,
+    route: Route,
+    local: Option<IpAddr>,
+) -> Result<TcpStream, DialError> {
+    let Some(proxy) = proxy::select(route, address) else { return direct(address, local).await };
+    let proxy = proxy.as_ref().map_err(|reason| DialError::Proxy(reason.clone()))?;
+    let connected = direct(&proxy.address, local).await;
+    let mut stream = connected.map_err(|error| DialError::Proxy(error.to_string()))?;
+    if route == Route::Tunnel {
+        proxy.open_tunnel(&mut stream, address).await.map_err(DialError::Proxy)?;
+    }
+    Ok(stream)
+}
+
+async fn direct(address: &str, local: Option<IpAddr>) -> Result<TcpStream, DialError> {
+    let (host, port) = split_host_port(address).ok_or_else(|| DialError::Lookup(address.into()))?;
+    let unknown = || DialError::Lookup(host.clone());
+    let name = if host.is_empty() { "localhost" } else { &host };
+    let found = lookup_host((name, port)).await.map_err(|_| unknown())?;
+    race(interleave(found.collect()), local).await.map_err(|error| error.unwrap_or_else(unknown))
+}
+
+/// Returns the first connection that is established, or the error of the first attempt that failed.
+async fn race(
+    addresses: Vec<SocketAddr>,
+    local: Option<IpAddr>,
+) -> Result<TcpStream, Option<DialError>> {
+    let (mut waiting, mut attempts) = (addresses.into_iter(), JoinSet::new());
+    let mut failure = None;
+    loop {
+        if let Some(remote) = waiting.next() {
+            attempts.spawn(async move {
+                connect(remote, local).await.map_err(|error| DialError::Connect(remote, error))
+            });
+        }
+        tokio::select! {
+            ended = attempts.join_next() => match ended {
+                Some(Ok(Ok(stream))) => return Ok(stream),
+                Some(Ok(Err(error))) => drop(failure.get_or_insert(error)),
+                Some(Err(_)) | None => return Err(failure),
+            },
+            () = tokio::time::sleep(ATTEMPT_DELAY), if waiting.len() > 0 => {}
+        }
+    }
+}
+
+/// Alternates the address families, and keeps the resolver's order within each.
+fn interleave(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let mut counts = [0, 0];
+    let mut rank = |address: &SocketAddr| {
+        let count = &mut counts[usize::from(address.is_ipv4())];
+        *count += 1;
+        *count
+    };
+    addresses.sort_by_cached_key(&mut rank);
+    addresses
+}
+
+async fn connect(remote: SocketAddr, local: Option<IpAddr>) -> io::Result<TcpStream> {
+    let socket = if remote.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(local) = local {
+        socket.bind(SocketAddr::new(local, 0))?;
+    }
+    keep_alive(&socket)?;
+    // A heartbeat or a small request must not wait until a packet is full.
+    socket.set_nodelay(true)?;
+    socket.connect(remote).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_families_alternate() {
+        let parse = |all: [&str; 4]| all.map(|it| it.parse::<SocketAddr>().unwrap()).to_vec();
+        let sorted = interleave(parse(["[::2]:1", "[::1]:1", "[::3]:1", "10.0.0.1:1"]));
+        assert_eq!(sorted, parse(["[::2]:1", "10.0.0.1:1", "[::1]:1", "[::3]:1"]));
+    }
+
+    /// A listener whose accept queue is full drops every SYN.
+    #[tokio::test]
+    async fn an_address_that_drops_packets_does_not_block_the_next() {
+        let silent = TcpSocket::new_v4().unwrap();
+        silent.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let silent = silent.listen(0).unwrap();
+        let _queued = TcpStream::connect(silent.local_addr().unwrap()).await.unwrap();
+        let open = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let addresses = vec![silent.local_addr().unwrap(), open.local_addr().unwrap()];
+        let stream = race(addresses, None).await.unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), open.local_addr().unwrap());
+    }
+}
