@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quoin_api::error::Error;
 use quoin_gotext::GoDuration;
 use quoin_log as log;
 use quoin_store::RequestUser;
-use ring::digest::{SHA256, digest};
 use serde_json::{Map, Value, json};
 
 use crate::INVALID_OPTIONS;
@@ -28,6 +28,7 @@ use crate::keys::Key;
 
 /// How long a token lives if the settings do not say, as in etcd.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
+const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Tokens whose signature is known to be right. A client shows the same one again and again.
 const KNOWN_MAX: usize = 4096;
 const OPTIONS: [&str; 4] = ["priv-key", "pub-key", "sign-method", "ttl"];
@@ -59,7 +60,10 @@ impl SignedTokens {
         };
         let ttl = option("ttl").map(GoDuration::parse).transpose().map_err(invalid)?;
         let read = |name: &str| {
-            let read = |path| std::fs::read(path).map_err(|error| format!("open {path}: {error}"));
+            let read = |path| {
+                let read = quoin_gotext::read_file(path, KEY_FILE_BYTES_MAX);
+                read.map_err(|error| format!("open {path}: {error}"))
+            };
             option(name).map(read).transpose().map_err(invalid)
         };
         let (public, private) = (read("pub-key")?, read("priv-key")?);

@@ -12,13 +12,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::SystemRandom;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quoin_api::error::Error;
 use quoin_log as log;
 use quoin_store::Password;
-use ring::hmac;
-use ring::rand::SystemRandom;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Costs that bcrypt knows, and the one that counts instead of others, as in etcd.

@@ -27,8 +27,7 @@ pub(crate) struct Clients {
 /// `retry_timeout` has passed.
 pub(crate) fn clients(bucket: &str, retry_timeout: Duration) -> Result<Clients, Error> {
     // The HTTP client uses the provider of the process. It is no error if there is one already.
-    #[expect(deprecated, reason = "decision 16 says why ring is used")]
-    rustls::crypto::ring::default_provider().install_default().ok();
+    rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
     let builder = AmazonS3Builder::from_env();
     check_variables(&builder).map_err(Error::Settings)?;
     let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };

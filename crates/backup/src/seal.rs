@@ -14,13 +14,12 @@
 //! nonce can be constant, and why there is no limit on the objects of one key.
 
 use std::fmt;
-use std::io::Read;
 use std::path::Path;
 
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::{digest, hkdf, hmac};
 use bytes::Bytes;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
-use ring::rand::{SecureRandom, SystemRandom};
-use ring::{digest, hkdf, hmac};
 
 use crate::error::Error;
 
@@ -46,11 +45,9 @@ struct Key([u8; KEY_BYTES]);
 
 impl Keys {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        let mut text = String::new();
-        std::fs::File::open(path)
-            .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_string(&mut text))
+        let text = quoin_gotext::read_file(path, KEY_FILE_BYTES_MAX)
             .map_err(|error| Error::Settings(format!("cannot read key file {path:?}: {error}")))?;
-        Self::parse(&text).ok_or_else(|| {
+        Self::parse(&String::from_utf8_lossy(&text)).ok_or_else(|| {
             Error::Settings(format!(
                 "key file {path:?} must have one key of 64 hexadecimal digits on each line; make \
                  one with `openssl rand -hex 32`"

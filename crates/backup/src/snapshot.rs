@@ -7,12 +7,12 @@ use std::fs::File;
 use std::io::Read;
 use std::path::PathBuf;
 
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use prost::Message;
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_store::{ClusterReplay, DbExport, DbImport, SnapFile, Store, View};
 use quoin_vfs::OsFs;
-use ring::digest;
 
 use crate::clock::Timestamp;
 use crate::error::Error;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -28,7 +28,6 @@ pub struct Access {
 
 impl Access {
     /// Speaks TLS with servers whose certificate is in this file, or signed by one that is.
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange; decision 16")]
     pub fn with_tls(mut self, trusted: &Path) -> Result<Self, Error> {
         let file = trusted.display().to_string();
         let broken = |error: String| Error::Usage(format!("{file}: {error}"));
@@ -38,7 +37,7 @@ impl Access {
             let certificate = certificate.map_err(|error| broken(error.to_string()))?;
             roots.add(certificate).map_err(|error| broken(error.to_string()))?;
         }
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
         let builder = builder.with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| broken(error.to_string()))?;
         let mut config = builder.with_root_certificates(roots).with_no_client_auth();

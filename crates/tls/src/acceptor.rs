@@ -20,7 +20,6 @@ use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
 use crate::certificate::Certificate;
-use crate::config;
 use crate::names::{Names, texts};
 use crate::places::Places;
 use crate::reason::{reason, refused_names};
@@ -28,6 +27,7 @@ use crate::reloaded::Reloaded;
 use crate::settings::Settings;
 use crate::socket::Socket;
 use crate::stream::Stream;
+use crate::{config, odd_sni};
 
 /// How long a handshake may take, as in etcd.
 pub(crate) const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -147,15 +147,17 @@ impl Acceptor {
 
 /// Reads what a client speaks.
 async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
-    let (mut hello, mut bytes) = (Hello::default(), 0);
-    while bytes < HELLO_BYTES_MAX {
+    let mut records = Vec::new();
+    while records.len() < HELLO_BYTES_MAX {
         let mut buffer = [0; READ_BYTES];
         let count = socket.read(&mut buffer).await?;
         if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        bytes += count;
-        let mut unread = &buffer[..count];
+        records.extend_from_slice(&buffer[..count]);
+        // A hello almost always arrives at once, so it is parsed again after each read.
+        odd_sni::hide(&mut records);
+        let (mut hello, mut unread) = (Hello::default(), records.as_slice());
         while !unread.is_empty() {
             hello.read_tls(&mut unread)?;
         }

@@ -7,7 +7,8 @@
 //! | fields | version, number, algorithm, issuer, two times, subject, key, extensions |
 //! | extension | a sequence: identifier, whether it is critical, value in a string of bytes |
 //!
-//! Version 1 has neither a version nor extensions. Small tools still write it.
+//! Version 1 has no version field. Small tools still write it, some with extensions, which Go
+//! ignores.
 //!
 //! Not here: signatures and names of hosts, which the library checks (`trust`).
 
@@ -17,13 +18,16 @@ use rustls::pki_types::UnixTime;
 use time::{Date, Month};
 use webpki::Error;
 
-use crate::der::{BOOLEAN, INTEGER, SEQUENCE, Value, next, take, write};
+use crate::constraints::{EMAIL, POLICY_EXTENSIONS, URI};
+use crate::der::{BOOLEAN, INTEGER, OCTET_STRING, SEQUENCE, Value, next, take, values, write};
 
 /// The marks of the version and of the extensions in what is signed.
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
 /// The only version with extensions, and the only one that the library reads.
 const VERSION_3: &[u8] = &[VERSION, 3, INTEGER, 1, 2];
+/// Versions 1 and 2, spelled out.
+const OLD_VERSIONS: [&[u8]; 2] = [&[VERSION, 3, INTEGER, 1, 0], &[VERSION, 3, INTEGER, 1, 1]];
 /// A time with two digits for its year; others have four.
 const UTC_TIME: u8 = 0x17;
 
@@ -32,6 +36,17 @@ const KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x0f];
 pub(crate) const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
+
+/// The algorithm of an RSA key, and the sizes that the crypto provider supports.
+const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
+const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
+/// The algorithms of the other supported keys end with these: P-256, P-384, P-521 and Ed25519.
+const CURVES: [&[u8]; 4] = [
+    b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07",
+    b"\x06\x05\x2b\x81\x04\x00\x22",
+    b"\x06\x05\x2b\x81\x04\x00\x23",
+    b"\x06\x03\x2b\x65\x70",
+];
 
 /// The bit among the usages of a key that lets it sign certificates.
 const SIGNS_CERTIFICATES: u8 = 0x04;
@@ -57,10 +72,10 @@ pub(crate) struct Certificate<'a> {
     pub(crate) serial: &'a [u8],
     validity: &'a [u8],
     pub(crate) subject: &'a [u8],
+    pub(crate) issuer: &'a [u8],
+    /// The content of the public key field.
     pub(crate) key: &'a [u8],
     is_version_3: bool,
-    /// Whether it has fields behind its key that are no extensions.
-    has_other_fields: bool,
     extensions: &'a [u8],
 }
 
@@ -78,27 +93,26 @@ impl<'a> Certificate<'a> {
         let signed = take(SEQUENCE, &mut whole)?;
         let mut rest = signed.content;
         let is_version_3 = rest.starts_with(VERSION_3);
+        // A misread version would drop the extensions, and with them every constraint.
         if rest.first() == Some(&VERSION) {
-            next(&mut rest)?;
+            next(&mut rest).filter(|it| is_version_3 || OLD_VERSIONS.contains(&it.encoded))?;
         }
         let start = rest;
         let serial = take(INTEGER, &mut rest)?.content;
         let mut field = || take(SEQUENCE, &mut rest).map(|value| value.content);
-        let (_algorithm, _issuer) = (field()?, field()?);
+        let (_algorithm, issuer) = (field()?, field()?);
         let (validity, subject, key) = (field()?, field()?, field()?);
         if serial.first().is_none_or(|first| *first >= 0x80) {
             return None;
         }
         let (fields, _) = start.split_at(start.len() - rest.len());
-        let (mut extensions, mut has_other_fields) = (&[][..], false);
+        let mut extensions = &[][..];
         while !rest.is_empty() {
             let field = next(&mut rest)?;
-            if field.kind != EXTENSIONS {
-                has_other_fields = true;
+            if field.kind != EXTENSIONS || !is_version_3 {
                 continue;
             }
-            // What limits a certificate must not get lost, however its version is written.
-            if !is_version_3 || !rest.is_empty() {
+            if !rest.is_empty() {
                 return None;
             }
             let mut list = field.content;
@@ -111,36 +125,67 @@ impl<'a> Certificate<'a> {
             serial,
             validity,
             subject,
+            issuer,
             key,
             is_version_3,
-            has_other_fields,
             extensions,
         })
     }
 
-    /// Whether the library takes it for the certificate of a host or client: not if it is of an old
-    /// version, or may sign others, too.
-    pub(crate) fn is_plain(&self) -> bool {
-        let is_authority = self.basic_constraints().is_some_and(|it| it.is_authority);
-        self.is_version_3 && !self.has_other_fields && !is_authority
-    }
-
-    /// Returns the same certificate as one that the library takes: of version 3, and without a word
-    /// on whether it may sign others. Its signature does not fit any more.
-    pub(crate) fn to_plain(&self) -> Option<Vec<u8>> {
+    /// Returns the certificate in a form that webpki accepts, whose signature no longer fits.
+    ///
+    /// It has version 3, and lacks what `constraints` checks instead of webpki. A leaf also lacks
+    /// its basic constraints, because webpki rejects a leaf that is a CA.
+    pub(crate) fn to_plain(&self, is_leaf: bool) -> Option<Vec<u8>> {
         let (mut rest, mut extensions) = (self.extensions, Vec::new());
         while let Some(mut extension) = next(&mut rest) {
-            if next(&mut extension.content)?.content != BASIC_CONSTRAINTS {
-                extensions.push(extension.encoded);
+            let id = next(&mut extension.content)?;
+            if id.content == ALTERNATIVE_NAMES {
+                let mut value = values(extension.content).last()?.content;
+                let names = values(take(SEQUENCE, &mut value)?.content);
+                let kept = names.filter(|name| ![EMAIL, URI].contains(&name.kind));
+                let names = write(SEQUENCE, &kept.map(|name| name.encoded).collect::<Vec<_>>())?;
+                extensions
+                    .extend(write(SEQUENCE, &[id.encoded, &write(OCTET_STRING, &[&names])?])?);
+            } else if !(POLICY_EXTENSIONS.contains(&id.content)
+                || is_leaf && id.content == BASIC_CONSTRAINTS)
+            {
+                extensions.extend(extension.encoded);
             }
         }
         // One that cannot be read may hide another.
         if !rest.is_empty() {
             return None;
         }
-        let extensions = write(EXTENSIONS, &[&write(SEQUENCE, &extensions)?])?;
+        let extensions = write(EXTENSIONS, &[&write(SEQUENCE, &[&extensions])?])?;
         let signed = write(SEQUENCE, &[VERSION_3, self.fields, &extensions])?;
         write(SEQUENCE, &[&signed, self.signature])
+    }
+
+    /// Returns why the crypto provider cannot use the key of this certificate, if it cannot.
+    pub(crate) fn unsupported_key(&self) -> Option<String> {
+        let mut parts = values(self.key);
+        let (algorithm, key) = (parts.next()?.content, parts.next()?.content);
+        if !algorithm.starts_with(RSA) {
+            let reason =
+                "unsupported key type: use RSA, ECDSA with P-256, P-384 or P-521, or Ed25519";
+            return (!CURVES.iter().any(|it| algorithm.ends_with(it))).then(|| reason.to_owned());
+        }
+        let modulus = values(values(key.get(1..)?).next()?.content).next()?.content;
+        let bits = 8 * modulus.len() - modulus.first()?.leading_zeros() as usize;
+        let reason = || format!("unsupported RSA key of {bits} bits: use 2048 to 8192 bits");
+        (!RSA_BITS.contains(&bits)).then(reason)
+    }
+
+    /// Returns the entries of the extension that lists alternative names.
+    pub(crate) fn alternative_names(&self) -> impl Iterator<Item = Value<'a>> + use<'a> {
+        self.list(ALTERNATIVE_NAMES)
+    }
+
+    /// Returns the entries of an extension whose value is a sequence.
+    pub(crate) fn list(&self, identifier: &[u8]) -> impl Iterator<Item = Value<'a>> + use<'a> {
+        let list = values(self.extension(identifier).unwrap_or_default()).next();
+        values(list.map(|list| list.content).unwrap_or_default())
     }
 
     /// Returns from when to when it is valid; none if it does not say so in a known form.
@@ -211,6 +256,11 @@ impl<'a> Certificate<'a> {
         }
         Some(BasicConstraints { is_authority, authorities_max })
     }
+}
+
+/// Returns the public key of a certificate in DER, or none if the bytes are not a certificate.
+pub fn key_of_certificate(der: &[u8]) -> Option<&[u8]> {
+    values(Certificate::read(der)?.fields).last().map(|key| key.encoded)
 }
 
 /// Reads `YYMMDDhhmmssZ`, or the same with four digits for the year.

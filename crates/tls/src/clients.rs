@@ -5,11 +5,10 @@ use std::sync::Arc;
 use quoin_gotext::quote;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use webpki::EndEntityCert;
 
 use crate::certificate::Certificate;
 use crate::files::trusted_certificates;
@@ -18,7 +17,7 @@ use crate::reason::bad_name;
 use crate::revocations::Revocations;
 use crate::settings::Settings;
 use crate::subject::common_name;
-use crate::trust::{Purpose, Trusted, plain};
+use crate::trust::{Purpose, Trusted};
 
 /// What a certificate must be besides trusted.
 #[derive(Debug)]
@@ -32,7 +31,7 @@ pub(crate) struct Rules {
 pub(crate) enum Allowed {
     All,
     CommonNames(Vec<String>),
-    HostNames(Vec<ServerName<'static>>),
+    HostNames(Vec<String>),
 }
 
 /// Checks certificates of clients.
@@ -77,13 +76,7 @@ impl Allowed {
         match (common.is_empty(), hosts.is_empty()) {
             (true, true) => Ok(Self::All),
             (false, true) => Ok(Self::CommonNames(common.clone())),
-            (true, false) => {
-                let parse = |name: &String| {
-                    let parsed = ServerName::try_from(name.clone());
-                    parsed.map_err(|_| format!("invalid allowed hostname {}", quote(name)))
-                };
-                Ok(Self::HostNames(hosts.iter().map(parse).collect::<Result<_, _>>()?))
-            }
+            (true, false) => Ok(Self::HostNames(hosts.clone())),
             (false, false) => Err(format!(
                 "AllowedCNs and AllowedHostnames are mutually exclusive (cns={}, hostnames={})",
                 list(common),
@@ -104,10 +97,8 @@ impl Allowed {
 }
 
 /// Whether a certificate names this host.
-pub(crate) fn is_valid_for(shown: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
-    let Ok(plain) = plain(shown) else { return false };
-    let certificate = EndEntityCert::try_from(&plain);
-    certificate.is_ok_and(|it| it.verify_is_valid_for_subject_name(host).is_ok())
+pub(crate) fn is_valid_for(shown: &CertificateDer<'_>, host: &str) -> bool {
+    Certificate::read(shown).is_some_and(|certificate| Names::of(&certificate).cover(host))
 }
 
 /// Writes a list as Go does.
@@ -124,7 +115,8 @@ pub(crate) fn verifier(
     if settings.trusted_ca_file.is_empty() {
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
-    let trusted = Trusted::new(trusted_certificates(&settings.trusted_ca_file)?, provider);
+    let path = &settings.trusted_ca_file;
+    let trusted = Trusted::new(path, trusted_certificates(path)?, provider);
     let subjects = trusted.anchors().subjects();
     Ok(Arc::new(Clients { trusted, subjects, rules: Rules::new(settings)? }))
 }

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::PrivateKeyDer;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::certificate::Certificate;
 use crate::clients::{Allowed, verifier};
 use crate::der::{SEQUENCE, take};
-use crate::files::{certificates, key, malformed};
+use crate::files::{certificates, in_file, key, malformed};
+use crate::odd_sni;
 use crate::reloaded::Reloaded;
 use crate::settings::Settings;
 
@@ -47,7 +49,7 @@ fn check(settings: &Settings) -> Result<(), String> {
 }
 
 fn load(settings: &Settings) -> Result<ServerConfig, String> {
-    let provider = settings.cipher_suites.provider();
+    let provider = odd_sni::provider(&settings.cipher_suites.provider());
     let shown = shown(settings, &provider)?;
     let clients = verifier(settings, &provider)?;
     let builder = ServerConfig::builder_with_provider(provider);
@@ -70,18 +72,26 @@ pub(crate) fn shown(
 ) -> Result<Arc<SingleCertAndKey>, String> {
     check_pair(settings)?;
     let chain = certificates(&settings.cert_file)?;
-    let key = provider.key_provider.load_private_key(key(&settings.key_file)?);
-    let key = key.map_err(|_| {
-        "tls: failed to parse private key: it must be RSA with 2048 bits or more, ECDSA with P-256 \
-         or P-384, or Ed25519"
-    })?;
+    let Settings { cert_file, key_file, .. } = settings;
+    let der = key(key_file)?;
     let certificate = chain.first().and_then(|shown| Certificate::read(shown));
-    let certificate = certificate.ok_or_else(malformed)?;
+    let certificate = certificate.ok_or_else(|| in_file(&malformed(), cert_file))?;
+    if let Some(reason) = certificate.unsupported_key() {
+        return Err(in_file(&format!("tls: {reason}"), cert_file));
+    }
+    let formats = [
+        PrivateKeyDer::Pkcs8(der.clone().into()),
+        PrivateKeyDer::Pkcs1(der.clone().into()),
+        PrivateKeyDer::Sec1(der.into()),
+    ];
+    let key = formats.into_iter().find_map(|key| provider.key_provider.load_private_key(key).ok());
+    let key = key.ok_or_else(|| in_file("tls: failed to parse private key", key_file))?;
     let fits = key.public_key().is_none_or(|public| {
         take(SEQUENCE, &mut public.as_ref()).is_some_and(|value| value.content == certificate.key)
     });
     if !fits {
-        return Err("tls: private key does not match public key".to_owned());
+        let files = format!("{key_file}, {cert_file}");
+        return Err(in_file("tls: private key does not match public key", &files));
     }
     Ok(Arc::new(CertifiedKey::new(chain, key).into()))
 }

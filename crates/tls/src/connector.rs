@@ -6,12 +6,12 @@ use std::sync::Arc;
 use quoin_gotext::quote;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
-use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::acceptor::HANDSHAKE_TIME_MAX;
 use crate::config::shown;
+use crate::odd_sni;
 use crate::reloaded::Reloaded;
 use crate::servers::verifier;
 use crate::settings::{Protocols, Settings};
@@ -39,10 +39,10 @@ impl Connector {
     /// # Errors
     /// If it fails, or takes too long. [`crate::reason()`] has etcd's words for it.
     pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<Stream> {
-        let name = ServerName::try_from(host.trim_end_matches('.').to_owned());
-        let invalid = |_| io::Error::other(format!("tls: invalid server name {}", quote(host)));
-        let name = name.map_err(invalid)?;
-        let connector = TlsConnector::from(self.config.current());
+        let mut config = self.config.current();
+        let name = odd_sni::server_name(host, &mut config);
+        let invalid = || io::Error::other(format!("tls: invalid server name {}", quote(host)));
+        let (name, connector) = (name.ok_or_else(invalid)?, TlsConnector::from(config));
         let stream = timeout(HANDSHAKE_TIME_MAX, connector.connect(name, socket)).await??;
         Ok(Stream::Tls(Box::new(stream.into())))
     }

@@ -9,6 +9,7 @@
 /// The kinds that certificates are made of.
 pub(crate) const BOOLEAN: u8 = 0x01;
 pub(crate) const INTEGER: u8 = 0x02;
+pub(crate) const OCTET_STRING: u8 = 0x04;
 pub(crate) const SEQUENCE: u8 = 0x30;
 
 /// One value.
@@ -33,6 +34,11 @@ pub(crate) fn next<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     let (encoded, _) = bytes.split_at(bytes.len() - rest.len());
     *bytes = rest;
     Some(Value { kind, content, encoded })
+}
+
+/// Iterates over consecutive values, up to the first malformed one.
+pub(crate) fn values(mut bytes: &[u8]) -> impl Iterator<Item = Value<'_>> {
+    std::iter::from_fn(move || next(&mut bytes))
 }
 
 /// Takes the first value off `bytes` if it is of this kind.

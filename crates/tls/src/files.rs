@@ -1,15 +1,14 @@
 //! The files of a listener: what is in them, and whether they have changed. Errors are Go's texts.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 
-use quoin_gotext::system_error;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use quoin_gotext::{pem_blocks, read_file, system_error};
+use rustls::pki_types::CertificateDer;
 
-/// Bytes that are read of a file. Lists of revoked certificates can have many megabytes.
-const FILE_BYTES_MAX: u64 = 256 << 20;
+use crate::certificate::Certificate;
+
+/// The largest file of keys or certificates.
+const PEM_BYTES_MAX: u64 = 16 << 20;
 
 /// Tells whether a file is the one that was read. It costs one system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,46 +36,58 @@ impl Stamp {
 }
 
 /// Reads a whole file.
-pub(crate) fn read(path: &str) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
-    let opened = File::open(path);
-    let opened = opened.map_err(|error| format!("open {path}: {}", system_error(&error)))?;
-    let read = opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
-    read.map_err(|error| format!("read {path}: {}", system_error(&error)))?;
-    Ok(bytes)
+pub(crate) fn read(path: &str, bytes_max: u64) -> Result<Vec<u8>, String> {
+    read_file(path, bytes_max).map_err(|error| {
+        let action = if error.kind() == std::io::ErrorKind::IsADirectory { "read" } else { "open" };
+        format!("{action} {path}: {}", system_error(&error))
+    })
 }
 
 /// Reads the certificate that is shown and those behind it.
 pub(crate) fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let text = read(path)?;
-    let chain = parse_certificates(&text)?;
+    let blocks = pem_blocks(&read(path, PEM_BYTES_MAX)?);
+    let has_key = blocks.iter().any(|block| is_key(&block.label));
+    let chain = blocks.into_iter().filter(|block| block.label == "CERTIFICATE");
+    let chain: Vec<CertificateDer<'static>> = chain.map(|block| block.der.into()).collect();
     if !chain.is_empty() {
         return Ok(chain);
     }
-    let reason = if PrivateKeyDer::from_pem_slice(&text).is_ok() {
+    let reason = if has_key {
         "tls: failed to find certificate PEM data in certificate input, but did find a private \
          key; PEM inputs may have been switched"
     } else {
         "tls: failed to find any PEM data in certificate input"
     };
-    Err(reason.to_owned())
+    Err(in_file(reason, path))
 }
 
-/// Reads the key of the certificate that is shown.
-pub(crate) fn key(path: &str) -> Result<PrivateKeyDer<'static>, String> {
-    let key = PrivateKeyDer::from_pem_slice(&read(path)?);
-    key.map_err(|_| "tls: failed to find any PEM data in key input".to_owned())
+/// Reads a private key in DER. As in Go, its label need not name its format.
+pub(crate) fn key(path: &str) -> Result<Vec<u8>, String> {
+    let blocks = pem_blocks(&read(path, PEM_BYTES_MAX)?);
+    let reason = match blocks.into_iter().find(|block| is_key(&block.label)) {
+        Some(key) if key.is_encrypted => "tls: failed to parse private key: it is encrypted",
+        Some(key) => return Ok(key.der),
+        None => "tls: failed to find any PEM data in key input",
+    };
+    Err(in_file(reason, path))
 }
 
-/// Reads the certificates that are trusted.
+fn is_key(label: &str) -> bool {
+    label == "PRIVATE KEY" || label.ends_with(" PRIVATE KEY")
+}
+
+/// Reads CA certificates. As in etcd, a certificate counts under any label.
 pub(crate) fn trusted_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let trusted = parse_certificates(&read(path)?)?;
-    // Without any, nobody could ever connect.
+    let blocks = pem_blocks(&read(path, PEM_BYTES_MAX)?).into_iter();
+    let trusted = blocks.filter(|block| Certificate::read(&block.der).is_some());
+    let trusted: Vec<CertificateDer<'static>> = trusted.map(|block| block.der.into()).collect();
+    // Without any, no handshake could succeed.
     if trusted.is_empty() { Err(format!("no certificate in {path}")) } else { Ok(trusted) }
 }
 
-fn parse_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().map_err(|_| malformed())
+/// Adds the file to Go's error text, which does not name it.
+pub(crate) fn in_file(reason: &str, path: &str) -> String {
+    format!("{reason} ({path})")
 }
 
 pub(crate) fn malformed() -> String {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::Certificate;
 use crate::clients::is_valid_for;
@@ -29,14 +29,14 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
         (name, Names::of(it), it.validity(), it.serial.to_vec(), it.key.to_vec())
     };
     let claimed = claims(&certificate);
-    if let Some(plain) = certificate.to_plain() {
+    if let Some(plain) = certificate.to_plain(true) {
         let plain = Certificate::read(&plain).expect("what was written is read");
-        assert!(plain.is_plain());
         assert_eq!(claims(&plain), claimed);
     }
     let [shown, between, authority] = chain.map(CertificateDer::from);
-    is_valid_for(&shown, &ServerName::try_from("good.test").expect("a host name"));
-    let trusted = Trusted::new(vec![authority.into_owned()], &CipherSuites::default().provider());
+    is_valid_for(&shown, "good.test");
+    let trusted =
+        Trusted::new("", vec![authority.into_owned()], &CipherSuites::default().provider());
     let now = UnixTime::since_unix_epoch(NOW);
     let checked = trusted.check(&shown, &[between], now, Purpose::Client);
     checked.map_err(|error| certificate_reason(&error)).ok()?;

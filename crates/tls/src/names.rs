@@ -12,8 +12,7 @@ use std::net::IpAddr;
 
 use quoin_gotext::quote;
 
-use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
-use crate::der::next;
+use crate::certificate::Certificate;
 
 /// Marks of names: of a host, of an address.
 const HOST: u8 = 0x82;
@@ -32,9 +31,7 @@ impl Names {
     /// Reads the names of a certificate; none if it has none.
     pub(crate) fn of(certificate: &Certificate<'_>) -> Self {
         let mut names = Self::default();
-        let mut value = certificate.extension(ALTERNATIVE_NAMES).unwrap_or_default();
-        let mut rest = next(&mut value).map(|list| list.content).unwrap_or_default();
-        while let Some(name) = next(&mut rest) {
+        for name in certificate.alternative_names() {
             match name.kind {
                 HOST => names.hosts.extend(String::from_utf8(name.content.to_vec())),
                 ADDRESS => names.addresses.extend(address(name.content)),
@@ -42,6 +39,21 @@ impl Names {
             }
         }
         names
+    }
+
+    /// Whether these names cover a host name or address, by the rules of Go's `VerifyHostname`.
+    pub(crate) fn cover(&self, host: &str) -> bool {
+        // A zone belongs to the route, not to the address.
+        let address = host.trim_matches(['[', ']']).split('%').next().unwrap_or(host);
+        if let Ok(address) = address.parse::<IpAddr>() {
+            return self.addresses.iter().any(|it| it.to_canonical() == address.to_canonical());
+        }
+        let host = host.strip_suffix('.').unwrap_or(host);
+        let parent = host.split_once('.').filter(|(first, _)| !first.is_empty()).map(|it| it.1);
+        self.hosts.iter().any(|pattern| match pattern.strip_prefix("*.") {
+            Some(domain) => parent.is_some_and(|parent| parent.eq_ignore_ascii_case(domain)),
+            None => !host.is_empty() && pattern.eq_ignore_ascii_case(host),
+        })
     }
 
     /// Checks that a member which connects from `remote` is one of those in its certificate: by its
@@ -124,6 +136,18 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wildcard_covers_exactly_one_label() {
+        let hosts = vec!["*.etcd".to_owned(), "Node.1".to_owned(), "10.0.0.2".to_owned()];
+        let names = Names { hosts, addresses: vec![[10, 0, 0, 1].into()] };
+        for host in ["etcd-0.etcd", "A.ETCD.", "node.1", "10.0.0.1", "[::ffff:10.0.0.1]"] {
+            assert!(names.cover(host), "{host}");
+        }
+        for host in ["etcd", ".etcd", "a.b.etcd", "a.etcd.test", "10.0.0.2", ""] {
+            assert!(!names.cover(host), "{host}");
+        }
+    }
 
     #[test]
     fn hosts_are_compared_as_etcd_does() {

@@ -172,5 +172,10 @@ pub(crate) fn refusal(error: &webpki::Error) -> CertificateError {
         webpki::Error::UnsupportedCriticalExtension => "unhandled critical extension".to_owned(),
         ref error => error.to_string(),
     };
-    bad_certificate(format!("{UNVERIFIED}{text}"))
+    unverified(&text)
+}
+
+/// Refuses a certificate with Go's prefix before the reason.
+pub(crate) fn unverified(reason: &str) -> CertificateError {
+    bad_certificate(format!("{UNVERIFIED}{reason}"))
 }

@@ -3,12 +3,14 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use quoin_gotext::pem_blocks;
+use rustls::pki_types::CertificateDer;
 use webpki::{CertRevocationList, OwnedCertRevocationList};
 
 use crate::certificate::Certificate;
 use crate::files::{Stamp, malformed, read};
+
+const LIST_BYTES_MAX: u64 = 256 << 20;
 
 /// A file with revoked certificates.
 #[derive(Debug)]
@@ -54,7 +56,7 @@ impl Revocations {
         {
             return Ok(Arc::clone(&read.list));
         }
-        let list = Arc::new(parse(&read(&self.path)?)?);
+        let list = Arc::new(parse(&read(&self.path, LIST_BYTES_MAX)?)?);
         *last = stamp.map(|stamp| Read { stamp, list: Arc::clone(&list) });
         Ok(list)
     }
@@ -62,8 +64,8 @@ impl Revocations {
 
 /// Reads a list in DER, the only form that etcd reads, or in PEM.
 pub(crate) fn parse(bytes: &[u8]) -> Result<CertRevocationList<'static>, String> {
-    let unwrapped = CertificateRevocationListDer::from_pem_slice(bytes);
-    let der = unwrapped.as_ref().map_or(bytes, |list| list);
+    let unwrapped = pem_blocks(bytes).into_iter().find(|block| block.label == "X509 CRL");
+    let der = unwrapped.as_ref().map_or(bytes, |block| &block.der);
     let list = OwnedCertRevocationList::from_der(der);
     list.map(Into::into).map_err(|error| format!("x509: malformed crl: {error}"))
 }

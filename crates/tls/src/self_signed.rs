@@ -6,6 +6,8 @@ use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use quoin_gotext::system_error;
@@ -14,8 +16,6 @@ use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm, SigningKey,
 };
-use ring::rand::{SecureRandom as _, SystemRandom};
-use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
@@ -23,8 +23,6 @@ use time::{Duration, OffsetDateTime};
 const YEARS_MAX: usize = 1000;
 /// Columns of a file in PEM.
 const PEM_COLUMNS: usize = 64;
-/// How a key on the curve P-521 names its curve. etcd makes such keys.
-const P521: &[u8] = &[0x2b, 0x81, 0x04, 0x00, 0x23];
 
 /// Where a certificate and its key are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +48,7 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<Pair, Str
     let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
     let text = |path: &PathBuf| path.display().to_string();
     let pair = Pair { cert_file: text(&cert), key_file: text(&key) };
-    if cert.exists() && key.exists() && !is_on_p521(&pair.key_file) {
+    if cert.exists() && key.exists() {
         return Ok(pair);
     }
     let days = i64::try_from(years.min(YEARS_MAX) * 365).unwrap_or(i64::MAX);
@@ -64,13 +62,6 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<Pair, Str
     write_pem(&cert, "CERTIFICATE", &made.certificate, 0o644)?;
     log::info!("created cert file", "path" => &pair.cert_file);
     Ok(pair)
-}
-
-/// Whether etcd made a key: it cannot be used here, and is replaced. Any other file is left for the
-/// operator to look at.
-fn is_on_p521(key_file: &str) -> bool {
-    let key = crate::files::key(key_file);
-    key.is_ok_and(|key| key.secret_der().windows(P521.len()).any(|bytes| bytes == P521))
 }
 
 /// A certificate and its key in DER.
@@ -111,7 +102,7 @@ impl Key {
         let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_ASN1_SIGNING);
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random);
         let pkcs8 = pkcs8.map_err(|_| rcgen::Error::RingUnspecified)?.as_ref().to_vec();
-        let pair = EcdsaKeyPair::from_pkcs8(algorithm, &pkcs8, &random);
+        let pair = EcdsaKeyPair::from_pkcs8(algorithm, &pkcs8);
         let pair = pair.map_err(|error| rcgen::Error::RingKeyRejected(error.to_string()))?;
         Ok(Self { pair, random, pkcs8 })
     }

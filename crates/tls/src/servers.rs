@@ -12,6 +12,7 @@ use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
 use crate::clients::{Rules, is_valid_for};
 use crate::files::{malformed, trusted_certificates};
 use crate::names::Names;
+use crate::odd_sni;
 use crate::reason::{bad_certificate, certificate_reason};
 use crate::settings::Settings;
 use crate::subject::common_name;
@@ -34,16 +35,14 @@ pub(crate) fn verifier(
     provider: &CryptoProvider,
 ) -> Result<Arc<dyn ServerCertVerifier>, String> {
     if settings.trusts_all {
-        let mut schemes = provider.signature_verification_algorithms.supported_schemes();
-        // The keys that etcd makes by itself are of this kind.
-        schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);
+        let schemes = provider.signature_verification_algorithms.supported_schemes();
         return Ok(Arc::new(Anybody(schemes)));
     }
-    let trusted = match settings.trusted_ca_file.as_str() {
-        "" => rustls_native_certs::load_native_certs().certs,
-        path => trusted_certificates(path)?,
+    let (source, trusted) = match settings.trusted_ca_file.as_str() {
+        "" => ("the system's store", rustls_native_certs::load_native_certs().certs),
+        path => (path, trusted_certificates(path)?),
     };
-    let trusted = Trusted::new(trusted, provider);
+    let trusted = Trusted::new(source, trusted, provider);
     Ok(Arc::new(Servers { trusted, rules: Rules::new(settings)? }))
 }
 
@@ -56,8 +55,9 @@ impl Servers {
         now: UnixTime,
     ) -> Result<(), CertificateError> {
         self.trusted.check(end_entity, intermediates, now, Purpose::Server)?;
-        if !is_valid_for(end_entity, server) {
-            let reason = mismatch(end_entity, &server.to_str());
+        let host = odd_sni::host_of(server);
+        if !is_valid_for(end_entity, &host) {
+            let reason = mismatch(end_entity, &host);
             return Err(bad_certificate(format!("tls: failed to verify certificate: {reason}")));
         }
         self.rules.check(end_entity, intermediates)

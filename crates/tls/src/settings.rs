@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use quoin_gotext::quote;
+use quoin_log as log;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{self, kx_group};
+use rustls::crypto::aws_lc_rs::{self, kx_group};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 
 /// How one side of connections speaks TLS. An empty text names no file.
@@ -117,12 +118,12 @@ impl CipherSuites {
     /// Reads Go's names. No name at all means every suite.
     ///
     /// # Errors
-    /// Returns etcd's text for a name that is unknown, and another for a suite that is not safe.
+    /// Returns etcd's text for a name that is unknown, and another if all suites are unsupported.
     pub fn parse(names: &[String]) -> Result<Self, String> {
         if names.is_empty() {
             return Ok(Self::default());
         }
-        let mut chosen = Vec::new();
+        let (mut chosen, mut unsupported) = (Vec::new(), Vec::new());
         for name in names {
             // Go had these names before the suites had their last part.
             let full = match name.as_str() {
@@ -137,31 +138,35 @@ impl CipherSuites {
             match tls12().find(|suite| suite.suite().as_str() == Some(full)) {
                 Some(suite) => chosen.push(suite),
                 None if TLS13.contains(&full) => {}
-                None if UNSAFE.contains(&full) => {
-                    return Err(format!(
-                        "TLS cipher suite {} is not supported: use suites with ECDHE, and with GCM \
-                         or CHACHA20_POLY1305",
-                        quote(name)
-                    ));
-                }
+                None if UNSAFE.contains(&full) => unsupported.push(name.clone()),
                 None => return Err(format!("unexpected TLS cipher suite {}", quote(name))),
             }
+        }
+        if unsupported.len() == names.len() {
+            return Err(format!(
+                "TLS cipher suite {} is not supported: use suites with ECDHE, and with GCM or \
+                 CHACHA20_POLY1305",
+                quote(&names[0])
+            ));
+        }
+        if !unsupported.is_empty() {
+            log::warn!("ignoring unsupported TLS cipher suites", "cipher-suites" => unsupported);
         }
         Ok(Self(chosen))
     }
 
     /// Returns the cryptography of a listener that speaks these suites.
-    #[expect(
-        deprecated,
-        reason = "ring has no post-quantum key exchange; decision 16 says why it is used"
-    )]
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
-        let mut provider = ring::default_provider();
+        let mut provider = aws_lc_rs::default_provider();
         provider.cipher_suites.retain(|suite| suite.tls13().is_some());
         provider.cipher_suites.extend(&self.0);
-        // The library would always ask for P-384. Clients begin with one of these two, so that
-        // would cost another round trip, and several times the work.
-        provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
+        // A client sends a key share for the first group only, and every server has X25519.
+        provider.kx_groups = vec![
+            kx_group::X25519,
+            kx_group::SECP256R1,
+            kx_group::SECP384R1,
+            kx_group::X25519MLKEM768,
+        ];
         Arc::new(provider)
     }
 }
@@ -173,5 +178,5 @@ impl Default for CipherSuites {
 }
 
 fn tls12() -> impl Iterator<Item = SupportedCipherSuite> {
-    ring::ALL_CIPHER_SUITES.iter().copied().filter(|suite| suite.tls13().is_none())
+    aws_lc_rs::ALL_CIPHER_SUITES.iter().copied().filter(|suite| suite.tls13().is_none())
 }

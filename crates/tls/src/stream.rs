@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
@@ -30,8 +30,7 @@ pub struct PeerCertificate(Option<CertificateDer<'static>>);
 impl PeerCertificate {
     /// Whether there is one, and it names this host or address.
     pub fn is_valid_for(&self, host: &str) -> bool {
-        let both = self.0.as_ref().zip(ServerName::try_from(host).ok());
-        both.is_some_and(|(certificate, host)| is_valid_for(certificate, &host))
+        self.0.as_ref().is_some_and(|certificate| is_valid_for(certificate, host))
     }
 }
 

@@ -208,6 +208,7 @@ fn cipher_suites_have_the_names_of_go() {
     let chacha = "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
     assert_eq!(parse(&[chacha, "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"]), Ok(5));
     assert_eq!(parse(&["TLS_AES_128_GCM_SHA256"]), Ok(3));
+    assert_eq!(parse(&[chacha, "TLS_RSA_WITH_AES_128_CBC_SHA"]), Ok(4));
     assert_eq!(parse(&["foo"]), Err("unexpected TLS cipher suite \"foo\"".to_owned()));
     let refused = parse(&["TLS_RSA_WITH_AES_128_GCM_SHA256"]).unwrap_err();
     assert!(refused.contains("is not supported"), "{refused}");
@@ -328,7 +329,7 @@ async fn a_client_needs_a_good_certificate() {
 fn old_forms_of_certificates_are_read() {
     let authority = Authority::new("authority");
     let provider = CipherSuites::default().provider();
-    let trusted = Trusted::new(vec![authority.certificate.clone()], &provider);
+    let trusted = Trusted::new("", vec![authority.certificate.clone()], &provider);
     let now = UnixTime::now();
     let check = |certificate: Vec<u8>| {
         trusted.check(&certificate.into(), &[], now, Purpose::Client).map_err(|it| it.to_string())
@@ -355,7 +356,7 @@ fn old_forms_of_certificates_are_read() {
     assert_eq!(check(sign(&serial, &[&[0x81, 2, 0, 1]])), Ok(()), "with the number of its issuer");
     assert!(check(sign(&[0xfb], &[])).is_err(), "a number below zero, as Go refuses it");
     let extensions = [0xa3, 2, 0x30, 0];
-    assert!(check(sign(&serial, &[&extensions])).is_err(), "version 1 has no extensions");
+    assert!(check(sign(&serial, &[&extensions])).is_ok(), "Go ignores extensions of version 1");
     // Whatever is changed in it, the signature is for what was signed.
     for position in 0..old.len() {
         let mut changed = old.clone();
@@ -521,11 +522,6 @@ async fn a_certificate_is_made_once() {
     let acceptor = Acceptor::new(settings.clone()).unwrap();
     assert!(connect(&acceptor, &root, None).await.client.is_ok(), "a client can trust it");
 
-    // etcd left a key on another curve: only then is it made again.
-    let curve = [0x30, 0x07, 0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
-    write_pem(settings.key_file.as_ref(), "EC PRIVATE KEY", &curve, 0o600).unwrap();
-    make();
-    assert!(Acceptor::new(settings.clone()).is_ok());
     fs::write(&settings.key_file, "damaged").unwrap();
     make();
     assert!(Acceptor::new(settings).is_err());

@@ -9,6 +9,7 @@
 //! | one that is in the file of authorities itself | needs nobody who signed it |
 //! | one that may sign others, too (`openssl req -x509`) | as any other |
 //! | one of version 1 (`openssl x509 -req`) | as any other |
+//! | one with critical policies, or constraints on URIs or mail | checked by `constraints` |
 //! | an authority that has expired or may not sign, or for other purposes | has signed nothing |
 //!
 //! Not here: which names and which numbers are refused (`clients`), the host (`servers`).
@@ -29,7 +30,8 @@ use webpki::{
 };
 
 use crate::certificate::Certificate;
-use crate::reason::refusal;
+use crate::reason::{refusal, unverified};
+use crate::{constraints, odd_sni};
 
 /// What a certificate is shown for.
 #[derive(Clone, Copy, Debug)]
@@ -38,8 +40,13 @@ pub(crate) enum Purpose {
     Client,
 }
 
+/// The most intermediate certificates that a peer may send.
+const INTERMEDIATES_MAX: usize = 32;
+
 /// The certificates that are trusted.
 pub(crate) struct Trusted {
+    /// Where the certificates come from, for error messages.
+    source: String,
     certificates: Vec<CertificateDer<'static>>,
     /// What the library wants to know of them.
     anchors: RootCertStore,
@@ -49,13 +56,15 @@ pub(crate) struct Trusted {
 impl Trusted {
     /// Trusts these certificates, but for those that nobody can read.
     pub(crate) fn new(
+        source: &str,
         certificates: Vec<CertificateDer<'static>>,
         provider: &CryptoProvider,
     ) -> Self {
         let mut anchors = RootCertStore::empty();
-        anchors.add_parsable_certificates(certificates.iter().cloned());
+        let plain = certificates.iter().filter_map(|it| Certificate::read(it)?.to_plain(false));
+        anchors.add_parsable_certificates(plain.map(CertificateDer::from));
         let algorithms = provider.signature_verification_algorithms;
-        Self { certificates, anchors, algorithms }
+        Self { source: source.to_owned(), certificates, anchors, algorithms }
     }
 
     /// The trusted certificates as the library knows them.
@@ -71,33 +80,55 @@ impl Trusted {
         now: UnixTime,
         purpose: Purpose,
     ) -> Result<(), CertificateError> {
-        let certificate = Certificate::read(shown).ok_or(CertificateError::BadEncoding)?;
-        let plain = plain(shown)?;
-        let end_entity = EndEntityCert::try_from(&plain).map_err(|error| refusal(&error))?;
-        certificate.check_time(now).map_err(|error| refusal(&error))?;
-        if self.certificates.contains(shown) {
-            return purpose.check(&certificate).map_err(|error| refusal(&error));
+        let leaf = Presented::read(shown, true).ok_or(CertificateError::BadEncoding)?;
+        if let Some(reason) = leaf.original.unsupported_key() {
+            return Err(unverified(&reason));
         }
-        let changed = Certificate::read(&plain).ok_or(CertificateError::BadEncoding)?.signed;
-        let algorithms = self.algorithms.all.iter().map(|&algorithm| AsSigned {
-            algorithm,
-            changed,
-            signed: certificate.signed,
-        });
+        let end_entity = EndEntityCert::try_from(&leaf.plain).map_err(|error| refusal(&error))?;
+        leaf.original.check_time(now).map_err(|error| refusal(&error))?;
+        if self.certificates.contains(shown) {
+            return purpose.check(&leaf.original).map_err(|error| refusal(&error));
+        }
+        let others = others.iter().take(INTERMEDIATES_MAX);
+        let others: Vec<_> = others.filter_map(|other| Presented::read(other, false)).collect();
+        let mut presented: Vec<&Presented<'_>> = vec![&leaf];
+        // One plain form must stand for one certificate, or a forged one could borrow a signature.
+        for other in &others {
+            if presented.iter().all(|known| known.plain_signed() != other.plain_signed()) {
+                presented.push(other);
+            }
+        }
+        let presented = presented.as_slice();
+        let others: Vec<_> = presented[1..].iter().map(|it| it.plain.as_ref().into()).collect();
+        let algorithms =
+            self.algorithms.all.iter().map(|&algorithm| AsSigned { algorithm, presented });
         let algorithms: Vec<AsSigned<'_>> = algorithms.collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             algorithms.iter().map(|algorithm| algorithm as _).collect();
-        let check_path = |path: &VerifiedPath<'_>| self.check_path(path, now, purpose);
+        let check_path = |path: &VerifiedPath<'_>| self.check_path(path, presented, now, purpose);
         let path = end_entity.verify_for_usage(
             &algorithms,
             &self.anchors.roots,
-            others,
+            &others,
             now,
             purpose,
             None,
             Some(&check_path),
         );
-        path.map(|_| ()).map_err(|error| refusal(&error))
+        path.map(|_| ())
+            .map_err(|error| self.unsupported_issuer(presented).unwrap_or(refusal(&error)))
+    }
+
+    /// Names an issuer whose key is unsupported, which webpki would report as an unknown one.
+    fn unsupported_issuer(&self, presented: &[&Presented<'_>]) -> Option<CertificateError> {
+        let reason = |issuer: &Certificate<'_>, place: &str| {
+            let is_issuer = presented.iter().any(|it| it.original.issuer == issuer.subject);
+            let reason = is_issuer.then(|| issuer.unsupported_key()).flatten()?;
+            Some(unverified(&format!("a CA in {place} has an {reason}")))
+        };
+        let mut trusted = self.certificates.iter().filter_map(|it| Certificate::read(it));
+        let in_chain = || presented.iter().find_map(|it| reason(&it.original, "the chain"));
+        trusted.find_map(|it| reason(&it, &self.source)).or_else(in_chain)
     }
 
     /// Checks what the library does not look at: whether those on the way may sign, and everything
@@ -105,17 +136,17 @@ impl Trusted {
     fn check_path(
         &self,
         path: &VerifiedPath<'_>,
+        presented: &[&Presented<'_>],
         now: UnixTime,
         purpose: Purpose,
     ) -> Result<(), Error> {
-        let mut between = 0;
+        let mut chain = vec![&presented[0].original];
         for authority in path.intermediate_certificates() {
-            let authority = authority.der();
-            if !Certificate::read(&authority).is_some_and(|it| it.may_sign()) {
-                return Err(Error::UnknownIssuer);
-            }
-            between += 1;
+            let found = presented.iter().find(|it| it.plain == authority.der());
+            let found = found.map(|it| &it.original).filter(|it| it.may_sign());
+            chain.push(found.ok_or(Error::UnknownIssuer)?);
         }
+        let between = chain.len() - 1;
         // An authority can be there twice, with the same key: as it was, and renewed.
         let (subject, key) = (&path.anchor().subject, &path.anchor().subject_public_key_info);
         let mut failure = Error::UnknownIssuer;
@@ -130,7 +161,7 @@ impl Trusted {
                 }
                 true => trusted.check_time(now).and_then(|()| purpose.check(&trusted)),
             };
-            match checked {
+            match checked.and_then(|()| constraints::check(&chain, &trusted)) {
                 Ok(()) => return Ok(()),
                 Err(error) => failure = error,
             }
@@ -145,7 +176,13 @@ impl Trusted {
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, &plain(shown)?, signature, &self.algorithms)
+        // A TLS 1.2 client signs the messages of the handshake themselves.
+        verify_tls12_signature(
+            &odd_sni::restore(message),
+            &plain(shown)?,
+            signature,
+            &self.algorithms,
+        )
     }
 
     /// The same for TLS 1.3.
@@ -170,24 +207,38 @@ impl fmt::Debug for Trusted {
     }
 }
 
-/// Returns a certificate in the form that the library takes from hosts and clients.
-pub(crate) fn plain<'a>(
-    shown: &'a CertificateDer<'_>,
-) -> Result<CertificateDer<'a>, CertificateError> {
-    let certificate = Certificate::read(shown).ok_or(CertificateError::BadEncoding)?;
-    if certificate.is_plain() {
-        return Ok(CertificateDer::from(shown.as_ref()));
-    }
-    certificate.to_plain().map(CertificateDer::from).ok_or(CertificateError::BadEncoding)
+/// Returns a leaf certificate in the form that webpki accepts.
+fn plain(shown: &CertificateDer<'_>) -> Result<CertificateDer<'static>, CertificateError> {
+    Presented::read(shown, true).map(|it| it.plain).ok_or(CertificateError::BadEncoding)
 }
 
-/// An algorithm for signatures. The library reads a certificate whose form was changed (`plain`);
-/// the signature is checked for what was signed.
-#[derive(Debug)]
+/// A certificate that the other side sent, and the form of it that webpki is given.
+struct Presented<'a> {
+    original: Certificate<'a>,
+    plain: CertificateDer<'static>,
+}
+
+impl<'a> Presented<'a> {
+    fn read(der: &'a [u8], is_leaf: bool) -> Option<Self> {
+        let original = Certificate::read(der)?;
+        Some(Self { plain: original.to_plain(is_leaf)?.into(), original })
+    }
+
+    fn plain_signed(&self) -> Option<&[u8]> {
+        Certificate::read(&self.plain).map(|it| it.signed)
+    }
+}
+
+/// A signature algorithm that verifies the original of each certificate that webpki asks about.
 struct AsSigned<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
-    changed: &'a [u8],
-    signed: &'a [u8],
+    presented: &'a [&'a Presented<'a>],
+}
+
+impl fmt::Debug for AsSigned<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.algorithm.fmt(f)
+    }
 }
 
 impl SignatureVerificationAlgorithm for AsSigned<'_> {
@@ -197,8 +248,9 @@ impl SignatureVerificationAlgorithm for AsSigned<'_> {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        let message = if message == self.changed { self.signed } else { message };
-        self.algorithm.verify_signature(public_key, message, signature)
+        let found = self.presented.iter().find(|it| it.plain_signed() == Some(message));
+        let signed = found.ok_or(InvalidSignature)?.original.signed;
+        self.algorithm.verify_signature(public_key, signed, signature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {

@@ -9,13 +9,13 @@
 use std::io;
 use std::net::IpAddr;
 
+use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use http::header::{HOST, HeaderValue, ORIGIN};
 use http::uri::Authority;
-use ring::digest::{SHA256, digest};
-use ring::rand::{SecureRandom as _, SystemRandom};
 use tonic::Status;
 
 /// A header and not a cookie, which a browser would also send to every other port of this host.
