@@ -99,6 +99,10 @@ fn clean(line: &mut String, text: &str) {
         match character {
             '\n' => line.push_str("\\n"),
             '\r' => line.push_str("\\r"),
+            '\t' => line.push('\t'),
+            control if control.is_control() => {
+                put(line, format_args!("\\u{:04x}", u32::from(control)));
+            }
             other => line.push(other),
         }
     }

@@ -104,7 +104,7 @@ fn string(line: &mut String, text: &str) {
     line.push('"');
 }
 
-/// Escapes what JSON requires and no more, as zap does: `<`, `>` and `&` stay.
+/// Escapes quotes and control characters. `<`, `>` and `&` stay, as in zap.
 fn escape(line: &mut String, text: &str) {
     for character in text.chars() {
         match character {
@@ -113,7 +113,7 @@ fn escape(line: &mut String, text: &str) {
             '\n' => line.push_str("\\n"),
             '\r' => line.push_str("\\r"),
             '\t' => line.push_str("\\t"),
-            control if u32::from(control) < 0x20 => {
+            control if control.is_control() => {
                 put(line, format_args!("\\u{:04x}", u32::from(control)));
             }
             other => line.push(other),

@@ -27,6 +27,8 @@ const SEND_TIME_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Journal {
     socket: UnixDatagram,
+    /// Looked up for each record, because journald may recreate its socket.
+    path: String,
     identifier: String,
 }
 
@@ -47,7 +49,7 @@ impl Journal {
         })?;
         let program = std::env::args_os().next().unwrap_or_default();
         let name = Path::new(&program).file_name().unwrap_or_default();
-        Ok(Self { socket, identifier: name.to_string_lossy().into_owned() })
+        Ok(Self { socket, path: path.to_owned(), identifier: name.to_string_lossy().into_owned() })
     }
 
     /// Sends a record, whose line is `line`.
@@ -67,7 +69,7 @@ impl Journal {
         field(&mut datagram, "PRIORITY", &priority.to_string());
         field(&mut datagram, "PACKAGE", package);
         field(&mut datagram, "SYSLOG_IDENTIFIER", &self.identifier);
-        self.socket.send(&datagram).map(drop)
+        self.socket.send_to(&datagram, &self.path).map(drop)
     }
 }
 
@@ -111,6 +113,13 @@ mod tests {
         let rest = "PRIORITY=4\nPACKAGE=log\nSYSLOG_IDENTIFIER=etcd\n";
         assert_eq!(next(), format!("MESSAGE=the line\n{rest}"));
         assert_eq!(next(), format!("MESSAGE\n\u{9}\0\0\0\0\0\0\0two\nlines\n{rest}"));
+
+        std::fs::remove_file(&path).unwrap();
+        let recreated = UnixDatagram::bind(&path).unwrap();
+        recreated.set_nonblocking(true).unwrap();
+        sent.send(&record, "again").unwrap();
+        let length = recreated.recv(&mut buffer).unwrap();
+        assert!(buffer[..length].starts_with(b"MESSAGE=again\n"));
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -148,6 +148,7 @@ pub(super) const TABLE: &[Old] = &[
     )
     .at('I')]),
     old("discovery failed", &[line(MAIN, "{error}")]),
+    old("invalid TLS configuration", &[line(MAIN, "{error}")]),
     // The way up.
     old("starting local member", &[line(
         SERVER,
