@@ -57,7 +57,7 @@ impl Head {
         let method = pseudo.method.ok_or(Malformed("a request without a method"))?;
         let method = Method::from_bytes(&method).map_err(|_| Malformed("an unknown method"))?;
         pseudo.scheme.ok_or(Malformed("a request without a scheme"))?;
-        let path = pseudo.path.ok_or(Malformed("a request without a path"))?;
+        let path = crate::target::escape(pseudo.path.ok_or(Malformed("a request without a path"))?);
         let path = PathAndQuery::from_maybe_shared(path).map_err(|_| Malformed("a broken path"))?;
         if let Some(authority) = pseudo.authority
             && !headers.contains_key(HOST)

@@ -183,7 +183,7 @@ fn target_of(method: &Method, target: Bytes) -> Result<Uri, Refusal> {
     if !path.split(|byte| *byte == b'%').skip(1).all(is_escape) {
         return Err(MALFORMED);
     }
-    Uri::from_maybe_shared(target).map_err(|_| MALFORMED)
+    Uri::from_maybe_shared(crate::target::escape(target)).map_err(|_| MALFORMED)
 }
 
 /// Reads the fields. Beside them comes what is wrong with one, if nothing worse is found.

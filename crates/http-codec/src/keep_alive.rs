@@ -17,7 +17,7 @@ pub struct KeepAliveTimes {
     pub interval_ms: Option<u64>,
     /// How long it may take for a sign of life then.
     pub timeout_ms: u64,
-    /// The least time between two questions of a client.
+    /// The least time between two pings of a client. Zero allows any, also without a call.
     pub min_time_ms: u64,
 }
 
@@ -64,7 +64,7 @@ impl KeepAlive {
     /// The client asks. Returns false if it asked too often.
     pub(crate) fn asked(&mut self, now_ms: u64, has_calls: bool) -> bool {
         let before_ms = self.asked_us_ms.replace(now_ms);
-        if std::mem::take(&mut self.is_forgiven) {
+        if std::mem::take(&mut self.is_forgiven) || self.times.min_time_ms == 0 {
             self.strikes = 0;
             return true;
         }
@@ -138,5 +138,11 @@ mod tests {
             state.answered();
             assert!(state.asked(number, true));
         }
+    }
+
+    #[test]
+    fn without_a_policy_an_idle_client_may_ping() {
+        let mut state = KeepAlive::new(KeepAliveTimes { min_time_ms: 0, ..TIMES }, 0);
+        assert!((0..10).all(|now_ms| state.asked(now_ms, false)));
     }
 }

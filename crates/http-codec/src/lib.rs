@@ -19,6 +19,7 @@ pub mod http1;
 mod keep_alive;
 mod output;
 mod streams;
+mod target;
 
 pub use bounds::Limits;
 pub use connection::{Connection, Envelope, Event};
