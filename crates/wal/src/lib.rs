@@ -47,6 +47,7 @@ use std::path::PathBuf;
 
 use quoin_raft::{Entry, HardState, NodeId, SnapshotMeta};
 
+mod create;
 mod entry;
 mod error;
 mod frame;

@@ -1,10 +1,10 @@
-//! Creating a log, opening it after a crash, and reading it without changing it.
+//! Opening a log after a crash, and reading it without changing it.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use quoin_raft::{Entry, HardState, Index, SnapshotMeta};
+use quoin_raft::{Entry, Index, SnapshotMeta};
 use quoin_vfs::{FileSystem, Lock, OpenMode};
 
 use crate::error::{Context, WalError};
@@ -14,7 +14,7 @@ use crate::replay::Replayer;
 use crate::scan::{End, Scan};
 use crate::segment::{self, SegmentName, Tail, write_zeros};
 use crate::wal::{SpareState, Wal};
-use crate::{Metadata, Options, Repair, Replay};
+use crate::{Options, Repair, Replay};
 
 impl Wal {
     /// Returns true if there is a log in the directory.
@@ -38,83 +38,6 @@ impl Wal {
             return Ok(None);
         }
         Ok(Some(Arc::new(LogLock { _dir: lock_dir(fs, dir)?, _tail: lock_tail(fs, dir)? })))
-    }
-
-    /// Creates an empty log. It is made in a directory beside `dir` that is renamed when it is
-    /// complete, so a crash leaves a whole log or none. The parent directory must exist.
-    ///
-    /// # Errors
-    /// [`WalError::Exists`] if there is a log already, [`WalError::Locked`] if another process
-    /// is creating it, and errors of the file system.
-    pub fn create(
-        fs: Arc<dyn FileSystem>,
-        dir: &Path,
-        metadata: &Metadata,
-        options: &Options,
-    ) -> Result<Self, WalError> {
-        if Self::exists(&*fs, dir)? {
-            return Err(WalError::Exists { dir: dir.to_owned() });
-        }
-        let draft = draft_dir(dir);
-        fs.create_dir_all(&draft).context("create", &draft)?;
-        let lock = lock_dir(&*fs, &draft)?;
-        // A crash left an earlier draft unfinished. Nothing in it was ever acknowledged, or it
-        // would have its name. It is emptied under the lock, because another process may be
-        // creating its log here.
-        for name in fs.list(&draft).context("list", &draft)? {
-            let path = draft.join(name);
-            fs.remove(&path).context("remove", &path)?;
-        }
-        let mark = MarkFile::create(&*fs, &draft)?;
-        let name = SegmentName { sequence: 0, first: Index::ZERO };
-        let path = name.path(&draft);
-        let file = fs.create(&path).context("create", &path)?;
-        let tail_lock = fs.lock(&path).context("lock", &path)?;
-        let mut wal = Self {
-            fs,
-            dir: draft,
-            lock,
-            tail_lock,
-            previous_lock: None,
-            growth: options.into(),
-            metadata: record::encode_metadata(metadata),
-            segments: vec![name],
-            tail: Tail { path, file, end: 0, zeroed: 0 },
-            encoder: Encoder::new(0),
-            mark: Some(mark),
-            hard_state: HardState::default(),
-            last: Index::ZERO,
-            unsynced: false,
-            segments_min: 1,
-            failed: false,
-            written: 0,
-            spare: SpareState::default(),
-        };
-        // What etcd writes first. Its readers look for the snapshot that they start from, and a
-        // member without any starts from this empty one.
-        wal.encoder.put_checksum();
-        wal.encoder.put_metadata(&wal.metadata);
-        wal.encoder.put_snapshot(&SnapshotMeta::default());
-        wal.sync()?;
-        wal.publish(dir)?;
-        Ok(wal)
-    }
-
-    /// Gives the new log its name.
-    fn publish(&mut self, dir: &Path) -> Result<(), WalError> {
-        // The names in the draft become durable before the draft gets its own: in the other order a
-        // crash could leave the directory of a log without its segment.
-        self.fs.sync_dir(&self.dir).context("sync", &self.dir)?;
-        self.fs.rename(&self.dir, dir).context("rename", &self.dir)?;
-        // A relative path of one name has the parent "", which cannot be opened.
-        let parent = match dir.parent() {
-            Some(parent) if parent != Path::new("") => parent,
-            _ => Path::new("."),
-        };
-        self.fs.sync_dir(parent).context("sync", parent)?;
-        dir.clone_into(&mut self.dir);
-        self.tail.path = self.segments[0].path(dir);
-        Ok(())
     }
 
     /// Opens a log and reads what follows the snapshot `from`, or all of it.
@@ -330,7 +253,7 @@ struct LogLock {
 impl Lock for LogLock {}
 
 /// Excludes quoin on the same machine, also while the directory has no segment.
-fn lock_dir(fs: &dyn FileSystem, dir: &Path) -> Result<Arc<dyn Lock>, WalError> {
+pub(crate) fn lock_dir(fs: &dyn FileSystem, dir: &Path) -> Result<Arc<dyn Lock>, WalError> {
     lock_in(fs, dir, dir).map(Arc::from)
 }
 
@@ -348,11 +271,4 @@ fn lock_in(fs: &dyn FileSystem, dir: &Path, path: &Path) -> Result<Box<dyn Lock>
         }
         other => other.context("lock", path),
     }
-}
-
-/// Returns where a log is made before it gets its name, as etcd calls it.
-fn draft_dir(dir: &Path) -> PathBuf {
-    let mut name = dir.as_os_str().to_owned();
-    name.push(".tmp");
-    PathBuf::from(name)
 }

@@ -373,3 +373,33 @@ fn a_gap_is_never_written() {
     let mut wal = create(&new_fs());
     wal.append(None, &[entry(1, 1, 1), entry(3, 1, 1)]).unwrap();
 }
+
+/// A mount point cannot be replaced, so the log is created inside it.
+#[test]
+fn a_crash_in_an_existing_directory_leaves_a_whole_log_or_none() {
+    let mounted = || {
+        let fs = new_fs();
+        fs.create_dir_all(&dir().join("lost+found")).unwrap();
+        [dir(), dir().parent().unwrap()].iter().for_each(|dir| fs.sync_dir(dir).unwrap());
+        fs
+    };
+    let run = |faulty: &FaultFs| {
+        Wal::create(Arc::new(faulty.clone()), dir(), &METADATA, &options()).is_ok()
+    };
+    let healthy = FaultFs::new(handle(&mounted()));
+    assert!(run(&healthy));
+    for operations in 0..=healthy.count() {
+        let fs = mounted();
+        let faulty = FaultFs::new(handle(&fs));
+        faulty.fail_after(operations, Fault::Device);
+        let is_created = run(&faulty);
+        for after in [fs.crash(CrashMode::KeepSynced), fs] {
+            if !Wal::exists(&after, dir()).unwrap() {
+                assert!(!is_created, "{operations}");
+                drop(create(&after));
+            }
+            assert_eq!(open(&after, None).unwrap().1.metadata, METADATA, "{operations}");
+            assert!(after.exists(&dir().join("lost+found")).unwrap());
+        }
+    }
+}

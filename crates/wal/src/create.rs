@@ -1,0 +1,154 @@
+//! Creates an empty log. A crash leaves a whole log or none.
+//!
+//! A missing directory is written under another name and renamed. An existing one may be a mount
+//! point or a symbolic link, which cannot be replaced, so its first segment is renamed instead.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quoin_raft::{HardState, Index, SnapshotMeta};
+use quoin_vfs::{FileSystem, Lock};
+
+use crate::error::Context as _;
+use crate::mark::MarkFile;
+use crate::open::lock_dir;
+use crate::record::{self, Encoder};
+use crate::segment::{SegmentName, Tail};
+use crate::wal::SpareState;
+use crate::{Metadata, Options, Wal, WalError};
+
+const FIRST: SegmentName = SegmentName { sequence: 0, first: Index::ZERO };
+/// The name of the first segment in an existing directory until it is complete.
+const DRAFT: &str = "first.tmp";
+
+impl Wal {
+    /// Returns true if the directory exists and holds nothing of a log or of another program.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    pub fn is_vacant(fs: &dyn FileSystem, dir: &Path) -> Result<bool, WalError> {
+        let is_harmless = |name: &String| name == "lost+found" || name == DRAFT;
+        Ok(fs.exists(dir).context("look for", dir)?
+            && fs.list(dir).context("list", dir)?.iter().all(is_harmless))
+    }
+
+    /// Creates an empty log in `dir`, which is missing or vacant. The parent directory must exist.
+    ///
+    /// # Errors
+    /// [`WalError::Exists`] if there is a log already, [`WalError::Locked`] if another process
+    /// is creating it, and errors of the file system.
+    pub fn create(
+        fs: Arc<dyn FileSystem>,
+        dir: &Path,
+        metadata: &Metadata,
+        options: &Options,
+    ) -> Result<Self, WalError> {
+        if Self::exists(&*fs, dir)? {
+            return Err(WalError::Exists { dir: dir.to_owned() });
+        }
+        let mut wal = if Self::is_vacant(&*fs, dir)? {
+            Self::create_in_place(fs, dir, metadata, options)?
+        } else {
+            Self::create_beside(fs, dir, metadata, options)?
+        };
+        // A relative path of one name has the parent "", which cannot be opened.
+        let parent = dir.parent().filter(|parent| *parent != Path::new(""));
+        let parent = parent.unwrap_or(Path::new("."));
+        wal.fs.sync_dir(parent).context("sync", parent)?;
+        dir.clone_into(&mut wal.dir);
+        wal.tail.path = FIRST.path(dir);
+        Ok(wal)
+    }
+
+    fn create_beside(
+        fs: Arc<dyn FileSystem>,
+        dir: &Path,
+        metadata: &Metadata,
+        options: &Options,
+    ) -> Result<Self, WalError> {
+        // The name that etcd uses.
+        let mut draft = dir.as_os_str().to_owned();
+        draft.push(".tmp");
+        let draft = PathBuf::from(draft);
+        fs.create_dir_all(&draft).context("create", &draft)?;
+        let lock = lock_dir(&*fs, &draft)?;
+        // Nothing in an earlier draft was acknowledged. It is emptied under the lock, because
+        // another process may be creating its log here.
+        for name in fs.list(&draft).context("list", &draft)? {
+            let path = draft.join(name);
+            fs.remove(&path).context("remove", &path)?;
+        }
+        let mark = MarkFile::create(&*fs, &draft)?;
+        let mut wal = Self::begin(fs, FIRST.path(&draft), lock, metadata, options)?;
+        wal.mark = Some(mark);
+        wal.sync()?;
+        // Otherwise a crash could leave the directory of a log without its segment.
+        wal.fs.sync_dir(&draft).context("sync", &draft)?;
+        wal.fs.rename(&draft, dir).context("rename", &draft)?;
+        Ok(wal)
+    }
+
+    fn create_in_place(
+        fs: Arc<dyn FileSystem>,
+        dir: &Path,
+        metadata: &Metadata,
+        options: &Options,
+    ) -> Result<Self, WalError> {
+        let lock = lock_dir(&*fs, dir)?;
+        // Another process may have created its log and exited before the lock was taken.
+        if Self::exists(&*fs, dir)? {
+            return Err(WalError::Exists { dir: dir.to_owned() });
+        }
+        let draft = dir.join(DRAFT);
+        if fs.exists(&draft).context("look for", &draft)? {
+            fs.remove(&draft).context("remove", &draft)?;
+        }
+        let mut wal = Self::begin(fs, draft.clone(), lock, metadata, options)?;
+        wal.sync()?;
+        wal.fs.rename(&draft, &FIRST.path(dir)).context("rename", &draft)?;
+        wal.fs.sync_dir(dir).context("sync", dir)?;
+        // Last, because a mark without a segment means that a log was lost.
+        wal.mark = Some(MarkFile::create(&*wal.fs, dir)?);
+        wal.write_mark()?;
+        wal.fs.sync_dir(dir).context("sync", dir)?;
+        Ok(wal)
+    }
+
+    /// Creates the first segment at `path` and buffers its first records.
+    fn begin(
+        fs: Arc<dyn FileSystem>,
+        path: PathBuf,
+        lock: Arc<dyn Lock>,
+        metadata: &Metadata,
+        options: &Options,
+    ) -> Result<Self, WalError> {
+        let file = fs.create(&path).context("create", &path)?;
+        let tail_lock = fs.lock(&path).context("lock", &path)?;
+        let mut wal = Self {
+            fs,
+            dir: path.parent().unwrap_or(&path).to_owned(),
+            lock,
+            tail_lock,
+            previous_lock: None,
+            growth: options.into(),
+            metadata: record::encode_metadata(metadata),
+            segments: vec![FIRST],
+            tail: Tail { path, file, end: 0, zeroed: 0 },
+            encoder: Encoder::new(0),
+            mark: None,
+            hard_state: HardState::default(),
+            last: Index::ZERO,
+            unsynced: false,
+            segments_min: 1,
+            failed: false,
+            written: 0,
+            spare: SpareState::default(),
+        };
+        // etcd's readers look for the snapshot that they start from. A member without one starts
+        // from this empty record.
+        wal.encoder.put_checksum();
+        wal.encoder.put_metadata(&wal.metadata);
+        wal.encoder.put_snapshot(&SnapshotMeta::default());
+        Ok(wal)
+    }
+}
