@@ -71,9 +71,11 @@ pub(crate) struct Checkpoints {
     /// remove them.
     has_unused_files: bool,
     removes_unused_files: bool,
-    /// The last v2 request that was applied.
-    last_v2: Index,
+    /// The last entry that etcd must not replay.
+    last_unreplayable: Index,
     is_stopping: bool,
+    /// The last entry that lowered the cluster version.
+    last_downgrade: Index,
     /// A checkpoint that the log shall name with the next turn.
     to_log: Option<SnapshotMeta>,
 }
@@ -97,8 +99,9 @@ impl Checkpoints {
             rewrites: false,
             has_unused_files: false,
             removes_unused_files: false,
-            last_v2: Index::ZERO,
+            last_unreplayable: Index::ZERO,
             is_stopping: false,
+            last_downgrade: Index::ZERO,
             to_log: None,
         }
     }
@@ -110,7 +113,13 @@ impl Checkpoints {
 
     /// Records that a v2 request was applied.
     pub(crate) fn applied_v2(&mut self, index: Index) {
-        self.last_v2 = index;
+        self.last_unreplayable = index;
+    }
+
+    /// Makes a checkpoint due at once, because the cluster version was lowered. The older etcd
+    /// panics if it replays the entry that set the higher version.
+    pub(crate) fn applied_downgrade(&mut self, index: Index) {
+        (self.last_downgrade, self.last_unreplayable) = (index, index);
     }
 
     /// Makes a checkpoint due if there is a v2 request after the last one. etcd replays the log
@@ -118,7 +127,7 @@ impl Checkpoints {
     /// that record is on its way to the log, or is not needed.
     pub(crate) fn prepare_stop(&mut self) -> bool {
         self.is_stopping = true;
-        self.last_v2 <= self.logged && self.to_log.is_none()
+        self.last_unreplayable <= self.logged && self.to_log.is_none()
     }
 
     /// Takes note that a state of the leader was installed, which the log knows.
@@ -184,7 +193,8 @@ impl Checkpoints {
         let frees_files = self.rewrites || (self.has_unused_files && applied > Index::ZERO);
         let due = long_log
             || is_expensive
-            || (self.is_stopping && self.last_v2 > self.last_index)
+            || self.last_downgrade > self.last_index
+            || (self.is_stopping && self.last_unreplayable > self.last_index)
             || (self.now >= self.memory_not_before && is_full)
             || (self.now >= self.files_not_before && frees_files);
         let rests = self.now < self.rest_until && self.backlog(store).factor() < REST_MULTIPLE;

@@ -21,7 +21,8 @@ impl DataDir {
     /// Moves the log to a directory of its own.
     #[must_use]
     pub fn with_wal(self, wal: &Path) -> Self {
-        Self { wal: wal.to_owned(), ..self }
+        // Without a trailing slash, so that a suffix names a sibling and not a child.
+        Self { wal: wal.components().collect(), ..self }
     }
 
     /// The log.

@@ -156,7 +156,7 @@ pub struct Settled {
     /// The members and the v2 store.
     pub snap_file: SnapFile,
     /// The files that the view reads from must stay.
-    _lock: Arc<dyn Lock>,
+    _lock: Option<Arc<dyn Lock>>,
 }
 
 /// Reads a member that is stopped and changes nothing. It cannot be started while the value lives.
@@ -165,9 +165,27 @@ pub struct Settled {
 /// As the type says.
 pub fn settled(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Settled, ExportDirError> {
     let lock = lock(fs.as_ref(), &source.wal())?;
-    let State { checkpoint, hard_state, .. } = State::read(fs, source, None)?;
-    let (view, snap_file) = (checkpoint.view().clone(), checkpoint.snap_file());
-    Ok(Settled { hard_state, view, snap_file, _lock: lock })
+    Ok(State::read(fs, source, None)?.settled(Some(lock)))
+}
+
+/// Reads a member that may be running. Only the v2 store and the membership of the result may be
+/// used: they are in memory, while the member may delete the files of v3 values.
+///
+/// # Errors
+/// As the type says.
+pub fn settled_v2(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Settled, ExportDirError> {
+    /// A checkpoint of the member deletes files that an attempt was about to read.
+    const ATTEMPTS: usize = 5;
+    let mut read = settled(fs, source);
+    if matches!(read, Err(ExportDirError::InUse { .. })) {
+        for _ in 0..ATTEMPTS {
+            read = State::read(fs, source, None).map(|state| state.settled(None));
+            if read.is_ok() {
+                break;
+            }
+        }
+    }
+    read
 }
 
 /// A running member holds this lock, whether it is quoin or etcd.
@@ -194,6 +212,11 @@ struct State {
 }
 
 impl State {
+    fn settled(self, lock: Option<Arc<dyn Lock>>) -> Settled {
+        let (view, snap_file) = (self.checkpoint.view().clone(), self.checkpoint.snap_file());
+        Settled { hard_state: self.hard_state, view, snap_file, _lock: lock }
+    }
+
     fn read(
         fs: &Arc<dyn FileSystem>,
         source: &DataDir,

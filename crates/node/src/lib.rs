@@ -26,6 +26,7 @@ mod data_dir;
 pub mod driver;
 pub mod etcd_db;
 pub mod export;
+mod forwarded;
 mod leadership;
 mod lessor;
 pub mod log_work;

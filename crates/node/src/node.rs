@@ -19,6 +19,7 @@ use quoin_raft::{
 use quoin_store::{EntryData, Store, V2Changes, Written};
 
 use crate::checkpoints::{Backlog, Checkpoints};
+use crate::forwarded::Forwarded;
 use crate::leadership::Leadership;
 use crate::lessor::Clock;
 use crate::reads::Reads;
@@ -63,6 +64,7 @@ pub struct Node<C: Clients> {
 
     // Who waits, and what they are told with the next turn.
     writes: Writes<C::Write>,
+    forwarded: Forwarded,
     reads: Reads<Reader<C>>,
     leases: Leases<C>,
     answers: Vec<Answer<C>>,
@@ -100,6 +102,7 @@ impl<C: Clients> Node<C> {
             is_refilling: raft.is_refilling(),
             raft,
             writes: Writes::new(),
+            forwarded: Forwarded::default(),
             reads: Reads::new(first_context),
             leases: Leases::new(clock),
             answers: Vec::new(),
@@ -179,6 +182,16 @@ impl<C: Clients> Node<C> {
             && !entries.iter().all(can_apply)
         {
             return Err(StepError::Malformed("a proposal that no member could apply"));
+        }
+        // A follower proposes them as its own: Raft would forward them under their sender's ID,
+        // and the sender rejects that if it has become the leader.
+        if let Body::Propose { entries } = &message.body
+            && (self.raft.role() != Role::Leader || self.raft.is_transferring())
+            && entries.iter().all(|entry| entry.kind == EntryKind::Normal)
+        {
+            let deadline = self.now + 2 * u64::from(self.options.election_ticks);
+            self.forwarded.push(entries.iter().map(|entry| entry.data.clone()).collect(), deadline);
+            return Ok(());
         }
         self.raft.step(message)
     }

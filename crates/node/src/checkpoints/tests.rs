@@ -72,6 +72,20 @@ fn a_long_log_makes_one_due_and_only_one_at_a_time() {
     assert!(member.begins());
 }
 
+/// etcd 3.6 panics if it replays the entry that raised the cluster version to 3.7.
+#[test]
+fn a_downgrade_makes_one_due_and_a_stop_waits_for_it() {
+    let mut member = Member::new(10, 0);
+    member.put(1);
+    member.checkpoints.applied_downgrade(Index(1));
+    assert!(member.begins());
+    assert!(!member.checkpoints.prepare_stop());
+    member.checkpoints.ended(member.now, Some(100));
+    member.checkpoints.announce(SnapshotMeta { index: Index(1), ..SnapshotMeta::default() });
+    assert!(member.checkpoints.take_for_log().is_some() && member.checkpoints.prepare_stop());
+    assert!(!member.begins());
+}
+
 /// The index of a large store is not written for a few entries.
 #[test]
 fn the_log_grows_in_proportion_to_the_index() {

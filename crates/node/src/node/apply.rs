@@ -74,12 +74,16 @@ impl<C: Clients> Node<C> {
         };
         let previous = Term(self.store.applied().1);
         let before = (entry.kind == EntryKind::ConfChange).then(|| self.store.view().conf());
+        let version = self.store.membership().version();
         // Where nobody waits, nothing is kept for a reply: a replay would keep it for every entry.
         let is_awaited = |id| self.writes.is_awaited(id);
         let applied = self.store.apply_for(entry.index.0, entry.term.0, data, is_awaited);
         let mut applied = applied.map_err(|fatal| fatal.to_string())?;
         if applied.is_v2 {
             self.checkpoints.applied_v2(entry.index);
+        }
+        if self.store.membership().version() < version {
+            self.checkpoints.applied_downgrade(entry.index);
         }
         turn.events.extend(self.store.take_compaction().map(Event::Compacted));
         turn.events.extend(self.store.take_state_point().map(Event::StateHashed));
@@ -118,7 +122,7 @@ impl<C: Clients> Node<C> {
     }
 
     /// Returns true if etcd could replay the log after a stop. Otherwise the next turns write a
-    /// checkpoint that covers the v2 requests in it.
+    /// checkpoint that covers the v2 requests and downgrades in it.
     pub fn prepare_stop(&mut self) -> bool {
         self.checkpoints.prepare_stop()
     }

@@ -20,6 +20,8 @@ impl<C: Clients> Node<C> {
         if self.writes.has_proposals() && can_propose && !is_held {
             self.writes.offer(|batch| self.raft.propose(batch).is_ok());
         }
+        let raft = &mut self.raft;
+        self.forwarded.offer(self.now, |batch| can_propose && raft.propose(batch.to_vec()).is_ok());
         self.propose_for_leases();
         // After the lessor, which may have asked for a confirmation that the same round can give.
         let retry_at = self.now + self.options.read_retry_ticks;

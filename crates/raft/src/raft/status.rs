@@ -24,6 +24,12 @@ impl Raft {
         self.ballot.term()
     }
 
+    /// Returns true if this node leads and is transferring leadership.
+    #[must_use]
+    pub fn is_transferring(&self) -> bool {
+        self.role.leadership().is_some_and(|own| !own.transferee().is_none())
+    }
+
     /// Returns the part that the node plays in its term.
     #[must_use]
     pub fn role(&self) -> Role {

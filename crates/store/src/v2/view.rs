@@ -52,6 +52,15 @@ impl V2View {
         self.nodes.count().live > 0
     }
 
+    /// Whether the store holds keys, users or roles, rather than only the membership.
+    #[must_use]
+    pub fn has_content(&self) -> bool {
+        [&b"/1"[..], b"/2/users", b"/2/roles"].into_iter().any(|directory| {
+            let (from, end) = path::below(&path::encode(directory));
+            self.nodes.range(&from, Some(&end)).next().is_some()
+        })
+    }
+
     /// Whether a client has ever changed something: there is a node below `/1` or `/2`, or the
     /// history has an event outside `/0`.
     #[must_use]
