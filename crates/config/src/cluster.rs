@@ -58,6 +58,10 @@ impl InitialCluster {
         let urls: Result<Vec<Url>, String> = peer_urls.iter().map(|url| Url::parse(url)).collect();
         let mut urls = urls?;
         urls.sort();
+        // A name that needs no lookup must not wait for another member's name to resolve.
+        if let Some((name, _)) = self.0.iter().find(|(_, known)| **known == urls) {
+            return Ok(name);
+        }
         let mut last = "there is no member".to_owned();
         for (name, known) in &self.0 {
             match same_places(&urls, known, &mut resolve) {

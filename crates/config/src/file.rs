@@ -3,6 +3,7 @@
 //! It replaces flags and environment altogether. Keys are looked up without regard to case; a key
 //! given twice counts as given last; null changes nothing; unknown keys are logged and ignored.
 //! The values are typed as JSON is, so a number is not a string, and durations are nanoseconds.
+//! quoin's own keys also take units, such as `72h` and `8GiB`.
 //!
 //! Not here: how the text of the file becomes values (`yaml`).
 
@@ -58,18 +59,27 @@ pub(super) fn load(
         }
     }
     for (path, node) in leaves {
+        let invalid = |reason| FileError::Logged(format!("invalid value for {path}: {reason}"));
         if let Some(row) = ROWS.iter().find(|row| row.key == path && !path.is_empty()) {
-            (row.load)(config, &node).map_err(|refusal| refused(row, refusal))?;
-        } else if legacy::find(&path).is_none() && !TOLERATED.contains(&path.as_str()) {
+            if let Node::Text(text) = &node
+                && let Some(text) = row.with_unit(text)
+            {
+                (row.set)(config, &text).map_err(invalid)?;
+            } else {
+                (row.load)(config, &node).map_err(|refusal| refused(row, refusal))?;
+            }
+        } else if path == "v2-deprecation" {
+            let Node::Text(stage) = &node else { return Err(invalid("not a string".to_owned())) };
+            if !stage.is_empty() {
+                config.set_v2_deprecation(stage).map_err(invalid)?;
+            }
+        } else if legacy::find(&path).is_none() {
             let message = "unrecognized key in the configuration file";
             notes.push(record!(Warn, message, "key" => path));
         }
     }
     Ok((notes, keys))
 }
-
-/// Keys that are known and have no effect.
-const TOLERATED: [&str; 1] = ["v2-deprecation"];
 
 /// The mappings that hold settings, and the names of their types in Go.
 const BLOCKS: [(&str, &str); 7] = [

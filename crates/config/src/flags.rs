@@ -29,18 +29,8 @@ const IGNORED: [&str; 15] = [
 ];
 
 /// Deprecated flags that still exist, and what is said when they are used.
-const DEPRECATED: [(&str, &str); 2] = [
-    ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
-    (
-        "v2-deprecation",
-        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is \
-         enforced, ignoring user input.",
-    ),
-];
-
-/// The phases that `--v2-deprecation` may name; which one has no effect.
-const V2_PHASES: [&str; 4] =
-    ["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
+const DEPRECATED: [(&str, &str); 1] =
+    [("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.")];
 
 /// What a flag is.
 enum Flag {
@@ -169,7 +159,9 @@ impl Draft {
     pub(super) fn assign(&mut self, name: &str, text: &str) -> Result<(), String> {
         let invalid = || "invalid value".to_owned();
         match Flag::find(name).ok_or_else(|| format!("no such flag -{name}"))? {
-            Flag::Setting(row) => (row.set)(&mut self.config, text)?,
+            Flag::Setting(row) => (row.set)(&mut self.config, text).or_else(|reason| {
+                (row.set)(&mut self.config, &row.with_unit(text).ok_or(reason)?)
+            })?,
             Flag::Legacy(legacy) => {
                 let taken = legacy.target().is_some_and(|target| self.given.contains(target));
                 let note = if taken {
@@ -188,11 +180,7 @@ impl Draft {
                     _ => return Err(invalid()),
                 };
             }
-            Flag::V2Deprecation => {
-                if let Some(phase) = text.split(',').find(|phase| !V2_PHASES.contains(phase)) {
-                    return Err(format!("invalid value {}", quote(phase)));
-                }
-            }
+            Flag::V2Deprecation => self.config.set_v2_deprecation(text)?,
             Flag::Version => {
                 self.version = parse_bool(text).map_err(|error| error.flag_text())?;
             }

@@ -85,7 +85,7 @@ pub(super) fn flags() -> String {
         "\nOthers:\n  \
            --config-file ''\n    Path of the configuration file.\n  \
            --discovery-fallback 'exit'\n    What follows when discovery fails; only 'exit'.\n  \
-           --v2-deprecation 'write-only'\n    Accepted for compatibility and ignored.\n  \
+           --v2-deprecation 'not-yet'\n    'write-only' turns the v2 API off.\n  \
            --version 'false'\n    Prints the version and ends.\n\n\
          Every flag can be set by a variable instead: ETCD_ and its name in upper case with\n\
          underscores. A flag and its variable together are an error. Flags of older releases\n\

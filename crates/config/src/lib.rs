@@ -25,6 +25,7 @@ mod startup;
 mod support;
 #[cfg(test)]
 mod tests;
+mod v2_deprecation;
 mod validate;
 mod value;
 pub mod version;
@@ -210,7 +211,7 @@ fn finish(
         Ok(log) => log,
         Err(reason) => return Err(refuse(args, notes, None, &reason)),
     };
-    let checked = config.validate(&mut notes.configured);
+    let checked = config.validate(&mut notes.configured).and(config.apply_v2_deprecation());
     if let (Some(path), Ok(())) = (&source.path, &checked) {
         notes.configured.push(record!(
             Info,

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use quoin_gotext::{GoDuration, Url};
+use quoin_gotext::{GoDuration, Url, parse_size};
 use quoin_yaml::Node;
 
 use super::gates::FeatureGates;
@@ -29,6 +29,20 @@ pub(super) struct Row {
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
     pub(super) load: fn(&mut Config, &Node) -> Result<(), Refusal>,
     pub(super) show: fn(&Config) -> String,
+}
+
+impl Row {
+    /// Returns the flag syntax of a duration or a size with a unit, if this setting is quoin's own.
+    /// etcd's settings take no units in the file, so that the file stays valid for etcd.
+    pub(super) fn with_unit(&self, text: &str) -> Option<String> {
+        if !self.help.ends_with("quoin only.") && !self.flag.starts_with("backup-") {
+            return None;
+        }
+        if self.flag.ends_with("-bytes") {
+            return parse_size(text).map(|bytes| bytes.to_string());
+        }
+        (self.go_type == GoDuration::GO_TYPE).then(|| text.to_owned())
+    }
 }
 
 /// Returns the row of a flag.
@@ -62,11 +76,13 @@ macro_rules! settings {
             $( $( #[doc = $help] pub $field: $type, )* )*
             /// Whether `enable-v2` was set to true explicitly, rather than by default.
             pub v2_is_explicit: bool,
+            /// The stage that `v2-deprecation` names; empty if it is not set.
+            pub v2_deprecation: String,
         }
 
         impl Default for Config {
             fn default() -> Self {
-                Self { $( $( $field: $default, )* )* v2_is_explicit: false }
+                Self { $( $( $field: $default, )* )* v2_is_explicit: false, v2_deprecation: String::new() }
             }
         }
 

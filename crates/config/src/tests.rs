@@ -942,8 +942,6 @@ fn the_use_of_old_and_deprecated_flags_is_logged() {
         "warn flag has another name now flag=experimental-max-learners use=max-learners",
         "warn flag is a feature gate now flag=experimental-initial-corrupt-check gate=InitialCorruptCheck",
         "warn --max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
-        "warn --v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is \
-         enforced, ignoring user input.",
     ] {
         assert!(lines.iter().any(|given| given == line), "{line} in {lines:#?}");
     }
@@ -1152,4 +1150,33 @@ fn the_line_of_a_start_has_the_fields_of_etcd() {
     assert_eq!(value("discovery-insecure-transport"), Some(true.into()));
     let later = given.starting_record(true);
     assert!(later.fields.contains(&("initial-cluster", "".into())));
+}
+
+#[test]
+fn v2_deprecation_turns_v2_off_and_refuses_its_data() {
+    let config = |args: &[&str]| parse(args, &[], None).map(|parsed| parsed.config);
+    let served = config(&["--v2-deprecation=not-yet"]).unwrap();
+    assert!(served.enable_v2 && served.check_v2_content().unwrap().is_none());
+    let file = parse(&["--config-file=f"], &[], Some("v2-deprecation: write-only")).unwrap().config;
+    assert!(!file.enable_v2 && file.check_v2_content().is_err());
+    let skipped = config(&["--v2-deprecation=write-only-skip-check"]).unwrap();
+    assert!(!skipped.enable_v2 && skipped.check_v2_content().unwrap().is_some());
+    assert!(config(&["--v2-deprecation=write-only", "--enable-v2"]).is_err());
+}
+
+#[test]
+fn own_keys_take_units_and_those_of_etcd_do_not() {
+    let config = |file| parse(&["--config-file=f"], &[], Some(file)).map(|parsed| parsed.config);
+    let own =
+        config("scrub-interval: 72h\nbackup-retention: 1h\nmemory-budget-bytes: 8GiB").unwrap();
+    assert_eq!(
+        [own.scrub_interval, own.backup_retention].map(|it| it.std().as_secs()),
+        [259_200, 3600]
+    );
+    assert_eq!(own.memory_budget_bytes, 8 << 30);
+    let flag = parse(&["--memory-budget-bytes=1.5Mi"], &[], None).unwrap().config;
+    assert_eq!(flag.memory_budget_bytes, 3 << 19);
+    for file in ["quota-backend-bytes: 8GiB", "scrub-interval: soon", "memory-budget-bytes: x"] {
+        assert!(config(file).is_err(), "{file}");
+    }
 }

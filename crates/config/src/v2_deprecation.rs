@@ -1,0 +1,58 @@
+//! `--v2-deprecation`, as in etcd 3.5: every stage after `not-yet` turns the v2 API off, and
+//! refuses to start on v2 data that would become unreachable.
+
+use quoin_gotext::quote;
+use quoin_log::{Record, record};
+
+use crate::Config;
+
+const NOT_YET: &str = "not-yet";
+const SKIP_CHECK: &str = "write-only-skip-check";
+const STAGES: [&str; 5] = [NOT_YET, "write-only", SKIP_CHECK, "write-only-drop-data", "gone"];
+
+impl Config {
+    /// Sets the stage. Of a list, the last one counts.
+    pub(crate) fn set_v2_deprecation(&mut self, list: &str) -> Result<(), String> {
+        for stage in list.split(',') {
+            if !STAGES.contains(&stage) {
+                return Err(format!("invalid value {}", quote(stage)));
+            }
+            stage.clone_into(&mut self.v2_deprecation);
+        }
+        Ok(())
+    }
+
+    /// Turns the v2 API off if the stage demands it.
+    pub(crate) fn apply_v2_deprecation(&mut self) -> Result<(), String> {
+        if self.is_v2_deprecated() {
+            if self.v2_is_explicit {
+                let stage = &self.v2_deprecation;
+                return Err(format!(
+                    "--enable-v2 and --v2-deprecation={stage} are mutually exclusive"
+                ));
+            }
+            self.enable_v2 = false;
+        }
+        Ok(())
+    }
+
+    /// Decides whether a member may start with v2 keys, users or roles. Returns a warning to log.
+    ///
+    /// # Errors
+    /// If the stage forbids v2 data.
+    pub fn check_v2_content(&self) -> Result<Option<Record>, String> {
+        match self.v2_deprecation.as_str() {
+            SKIP_CHECK => {
+                Ok(Some(record!(Warn, "v2 content is kept, but --v2-deprecation hides it")))
+            }
+            stage if self.is_v2_deprecated() => Err(format!(
+                "detected disallowed custom content in v2store for stage --v2-deprecation={stage}"
+            )),
+            _ => Ok(None),
+        }
+    }
+
+    fn is_v2_deprecated(&self) -> bool {
+        !["", NOT_YET].contains(&self.v2_deprecation.as_str())
+    }
+}
