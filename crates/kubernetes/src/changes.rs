@@ -26,7 +26,8 @@ pub fn difference(old: Option<&[u8]>, new: Option<&[u8]>) -> String {
                 ChangeTag::Delete => "- ",
                 ChangeTag::Insert => "+ ",
             });
-            text.push_str(change.value().trim_end_matches('\n'));
+            let line = change.value().trim_end_matches('\n');
+            text.push_str(&quoin_gotext::escape_controls(line.as_bytes()));
             text.push('\n');
         }
     }

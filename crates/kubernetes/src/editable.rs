@@ -2,7 +2,7 @@
 
 use quoin_yaml::Node;
 
-use crate::{Content, Refusal, open, replace};
+use crate::{Content, Refusal, cbor, open, replace};
 
 /// A value as the text that an editor begins with.
 #[derive(Debug)]
@@ -21,7 +21,9 @@ impl Editable {
     pub fn new(name: &str, value: &[u8]) -> Result<Self, Refusal> {
         let (node, has_unknown_fields) = match open(value) {
             // What is no object of Kubernetes keeps its form and its order.
-            Ok(Content::Object { node, .. }) if !is_of_kubernetes(&node) => {
+            Ok(Content::Object { node, .. })
+                if !is_of_kubernetes(&node) && !value.starts_with(cbor::PREFIX) =>
+            {
                 return Ok(Self { text: value.into(), is_object: false });
             }
             Ok(Content::Object { node, has_unknown_fields }) => (node, has_unknown_fields),

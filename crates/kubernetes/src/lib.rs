@@ -1,10 +1,10 @@
 //! The values that Kubernetes stores, as documents that a person can read and change.
 //!
-//! Built-in kinds are stored as messages of protobuf behind a prefix, custom resources as JSON.
-//! Both become an object with the fields that `kubectl` shows. `envelope` takes the prefix off,
-//! `schema` knows the fields of all kinds, `decode` and `encode` go there and back, `special` has
-//! the types whose JSON is not that of their fields. `changes` compares two values, `editable` is
-//! what an editor gets.
+//! Built-in kinds are stored as messages of protobuf behind a prefix, custom resources as JSON
+//! or CBOR. All become an object with the fields that `kubectl` shows. `envelope` takes the prefix
+//! off, `schema` knows the fields of all kinds, `decode` and `encode` go there and back, `special`
+//! has the types whose JSON is not that of their fields. `changes` compares two values, `editable`
+//! is what an editor gets.
 //!
 //! Invariants:
 //! - An object that was not changed is written back byte for byte, and so is each part of it.
@@ -13,6 +13,7 @@
 //!
 //! Not here: keys, servers, what a field means to Kubernetes.
 
+mod cbor;
 mod changes;
 mod decode;
 mod editable;
@@ -96,6 +97,10 @@ pub fn open(value: &[u8]) -> Result<Content, Refusal> {
         let has_unknown_fields = seen.has_unknown;
         return Ok(Content::Object { node: Node::Map(fields), has_unknown_fields });
     }
+    if let Some(rest) = value.strip_prefix(cbor::PREFIX) {
+        let node = cbor::decode(rest).map_err(Refusal::Damaged)?;
+        return Ok(Content::Object { node, has_unknown_fields: false });
+    }
     if value.trim_ascii_start().starts_with(b"{")
         && let Ok(node) = Node::from_json(value)
     {
@@ -123,6 +128,9 @@ pub fn replace(stored: &[u8], object: &Node) -> Result<Vec<u8>, String> {
     let Node::Map(fields) = &object else {
         return Err(format!("an object is needed, not {}", object.type_name()));
     };
+    if stored.starts_with(cbor::PREFIX) {
+        return cbor::encode(&object);
+    }
     let Some(mut envelope) = Envelope::open(stored)? else {
         // The encoder of Kubernetes ends JSON with a line break.
         let end = &stored[stored.trim_ascii_end().len()..];
