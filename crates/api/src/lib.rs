@@ -14,6 +14,7 @@ mod generated;
 
 pub mod error;
 pub mod keys;
+pub mod metadata;
 
 #[cfg(feature = "grpc")]
 pub use bytes_codec::BytesCodec;

@@ -4,9 +4,13 @@
 //! when it starts again, when they were not used for long and when users change; then the client
 //! asks for another one.
 
+use std::sync::atomic::Ordering;
+
 use quoin_api::error::Error as Known;
 use quoin_api::etcdserverpb as pb;
+use quoin_api::metadata::{STATUS_PASSWORD, STATUS_USER};
 use tokio::time::Instant;
+use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::call::{Method, Repeat, deadline_after};
@@ -23,8 +27,43 @@ impl Client {
         self.renew_token(deadline_after(limit)).await
     }
 
-    /// The same, for a call that ends at `deadline`.
+    /// Like [`Self::authenticate`], but also succeeds if the server has no leader and so cannot
+    /// issue a token. [`Self::status`] and a serializable [`Self::member_list`] then send the
+    /// password, which a quoin member checks locally.
+    pub async fn authenticate_for_status(&self) -> Result<(), Error> {
+        let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
+        let method = Method::new(AUTHENTICATE, Repeat::IfUnavailable).requiring_leader();
+        match self.log_in(method, deadline_after(limit)).await {
+            // A member needs an election timeout to notice that its leader is gone.
+            Err(Error::Server(Known::NoLeader) | Error::Deadline { unreachable: None }) => {
+                self.token.is_deferred.store(true, Ordering::Relaxed);
+                Ok(())
+            }
+            other => other,
+        }
+    }
+
+    /// Adds the password to a status request, if the login failed for lack of a leader.
+    pub(crate) fn add_status_password<T>(&self, path: &str, request: &mut Request<T>) {
+        if self.token.is_deferred.load(Ordering::Relaxed)
+            && self.token.current().is_none()
+            && (path.ends_with("Maintenance/Status") || path.ends_with("/MemberList"))
+            && let Some(Credentials::Password { user, password }) = &self.options.credentials
+        {
+            for (name, value) in [(STATUS_USER, user), (STATUS_PASSWORD, password)] {
+                let mut value = MetadataValue::from_bytes(value.as_bytes());
+                value.set_sensitive(true);
+                request.metadata_mut().insert_bin(name, value);
+            }
+        }
+    }
+
+    /// Gets a new token for a call that expires at `deadline`.
     pub(crate) async fn renew_token(&self, deadline: Instant) -> Result<(), Error> {
+        self.log_in(Method::new(AUTHENTICATE, Repeat::IfUnavailable), deadline).await
+    }
+
+    async fn log_in(&self, method: Method, deadline: Instant) -> Result<(), Error> {
         let (user, password) = match &self.options.credentials {
             None => return Ok(()),
             Some(Credentials::Token(token)) => return self.token.set(token),
@@ -34,7 +73,6 @@ impl Client {
         if user.is_empty() || password.is_empty() {
             return Ok(());
         }
-        let method = Method::new(AUTHENTICATE, Repeat::IfUnavailable);
         let request = pb::AuthenticateRequest { name: user, password };
         let answer: Result<pb::AuthenticateResponse, Error> =
             self.repeat(&self.pool, method, &request, deadline, &mut 0).await;

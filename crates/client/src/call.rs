@@ -40,11 +40,17 @@ pub(crate) const FAR: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 pub(crate) struct Method {
     path: &'static str,
     repeat: Repeat,
+    requires_leader: bool,
 }
 
 impl Method {
     pub(crate) fn new(path: &'static str, repeat: Repeat) -> Self {
-        Self { path, repeat }
+        Self { path, repeat, requires_leader: false }
+    }
+
+    /// Asks the server to fail at once if it has no leader. The caller expects that error.
+    pub(crate) fn requiring_leader(self) -> Self {
+        Self { requires_leader: true, ..self }
     }
 }
 
@@ -126,6 +132,9 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
+            if method.requires_leader && failure.error == Error::Server(Known::NoLeader) {
+                return Err(failure.error);
+            }
             self.observe(pool, method, *attempt, &failure);
             *attempt += 1;
             let left = deadline.saturating_duration_since(Instant::now());
@@ -200,7 +209,11 @@ impl Client {
             };
             let addresses = connection.addresses;
             let failed = |error| Failure { error, addresses };
-            let request = self.request(request, deadline).map_err(failed)?;
+            let mut request = self.request(request, deadline).map_err(failed)?;
+            if method.requires_leader {
+                request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+            }
+            self.add_status_password(method.path, &mut request);
             let path = PathAndQuery::from_static(method.path);
             let codec: ProstCodec<Req, Resp> = ProstCodec::default();
             let mut grpc = self.grpc(connection);

@@ -3,6 +3,7 @@
 //! Not here: how a token is given (see `authenticate`), and certificates, which also name users.
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{PoisonError, RwLock};
 
 use quoin_api::error::Error as Known;
@@ -42,7 +43,11 @@ impl fmt::Debug for Credentials {
 
 /// The token that requests carry; none until there is one.
 #[derive(Default)]
-pub(crate) struct Token(RwLock<Option<MetadataValue<Ascii>>>);
+pub(crate) struct Token {
+    value: RwLock<Option<MetadataValue<Ascii>>>,
+    /// Whether the login was put off because the server had no leader.
+    pub(crate) is_deferred: AtomicBool,
+}
 
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -60,7 +65,7 @@ impl Token {
 
     pub(crate) fn current(&self) -> Option<MetadataValue<Ascii>> {
         // A token is replaced as a whole.
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.value.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Takes another token; an empty one is none.
@@ -69,7 +74,7 @@ impl Token {
             "" => None,
             text => Some(text.parse().map_err(|_| Error::Server(Known::InvalidAuthToken))?),
         };
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = token;
+        *self.value.write().unwrap_or_else(PoisonError::into_inner) = token;
         Ok(())
     }
 }

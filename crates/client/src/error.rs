@@ -164,6 +164,7 @@ fn is_familiar(known: Known) -> bool {
             | Known::WatchCanceled
             | Known::UnknownMethod
             | Known::NoPasswordUser
+            | Known::PasswordTooLong
             | Known::PermissionNotGiven
             | Known::AuthVerifyOnly
             | Known::TimeoutAppliedIndex

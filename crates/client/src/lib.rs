@@ -86,6 +86,13 @@ impl Client {
         Ok(Self { options: Arc::new(options), pool, token: Arc::default() })
     }
 
+    /// Returns a handle on the same connections that reports no failed attempts.
+    #[must_use]
+    pub fn without_observer(&self) -> Self {
+        let options = Options { observer: None, ..Options::clone(&self.options) };
+        Self { options: Arc::new(options), ..self.clone() }
+    }
+
     /// Stores a value under a key.
     pub async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, Error> {
         self.unary(&self.pool, Method::new("/etcdserverpb.KV/Put", Repeat::IfRefused), request)

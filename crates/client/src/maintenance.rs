@@ -27,6 +27,12 @@ impl Client {
         self.unary(&pool, method, pb::StatusRequest {}).await
     }
 
+    /// Asks any connected member for its state.
+    pub async fn any_status(&self) -> Result<pb::StatusResponse, Error> {
+        let method = Method::new("/etcdserverpb.Maintenance/Status", Repeat::IfUnavailable);
+        self.unary(&self.pool, method, pb::StatusRequest {}).await
+    }
+
     /// Asks the member behind `endpoint` for the hash of its history up to `revision`, 0 for all.
     pub async fn hash_kv(
         &self,

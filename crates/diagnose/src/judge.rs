@@ -9,7 +9,7 @@ mod quorum;
 mod space;
 mod times;
 
-use crate::{Finding, Observed};
+use crate::{Finding, Kind, Observed};
 
 /// Finds what is wrong, in no order.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
@@ -39,5 +39,15 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         load::requests,
         backups::stale,
     ];
-    CHECKS.iter().flat_map(|check| check(observed)).collect()
+    let mut findings: Vec<Finding> = CHECKS.iter().flat_map(|check| check(observed)).collect();
+    if findings.iter().any(|finding| finding.kind == Kind::QuorumLost) {
+        for finding in &mut findings {
+            finding.mend.retain(|step| !needs_quorum(&step.command));
+        }
+    }
+    findings
+}
+
+fn needs_quorum(command: &str) -> bool {
+    command.starts_with("etcdctl ") && !command.starts_with("etcdctl endpoint status")
 }

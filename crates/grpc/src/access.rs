@@ -8,9 +8,13 @@
 
 use std::time::{Duration, Instant};
 
+use http::HeaderMap;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use quoin_api::metadata::{STATUS_PASSWORD, STATUS_USER};
+use quoin_log as log;
 use quoin_store::{Auth, RequestUser, View};
+use tonic::metadata::MetadataMap;
 
 use super::{Caller, Services};
 
@@ -48,6 +52,32 @@ impl Services {
                 view.access(&self.user_of(caller, view.auth())?).check_root()
             }
         }
+    }
+
+    /// Authenticates a status request by the password in its metadata, if there is no leader.
+    ///
+    /// A login is a Raft entry, so no token can be issued without a quorum. The password is checked
+    /// against local state, which is why it grants nothing but the member's status.
+    pub(super) async fn with_password(
+        &self,
+        caller: Caller,
+        headers: &HeaderMap,
+    ) -> Result<Caller, Error> {
+        if !headers.contains_key(STATUS_USER) || self.member.leader() != 0 {
+            return Ok(caller);
+        }
+        let view = self.member.view();
+        if !view.auth().is_enabled() {
+            return Ok(caller);
+        }
+        let metadata = MetadataMap::from_headers(headers.clone());
+        let text = |name| String::from_utf8(metadata.get_bin(name)?.to_bytes().ok()?.into()).ok();
+        let (name, password) = text(STATUS_USER).zip(text(STATUS_PASSWORD)).unwrap_or_default();
+        self.auth.check_password(view.auth(), &name, &password).await.inspect_err(|error| {
+            log::warn!("invalid authentication was requested",
+                "user" => name.clone(), "error" => error.to_string());
+        })?;
+        Ok(Caller { token: None, common_name: Some(name.into()), ..caller })
     }
 
     /// Lets only root pass while authentication is on.

@@ -33,7 +33,7 @@ use super::framing::{PREFIX_BYTES, message_bytes};
 use super::keys::{self, Next};
 use super::lease::Renewals;
 use super::messages::Messages;
-use super::methods::Method;
+use super::methods::{Method, Unary};
 use super::requests::Requests;
 use super::stats::Stats;
 use super::unfinished::OnConnection;
@@ -53,13 +53,22 @@ pub fn deadline_error(may_commit: bool) -> Error {
     if may_commit { Error::Timeout } else { Error::ContextDeadlineExceeded }
 }
 
+/// Returns how long the server waits for an RPC with this deadline.
+///
+/// A write expires a little later, so that the client's own timer usually fires first and it always
+/// reports the same error.
+pub fn time_limit(deadline: Duration, may_commit: bool) -> Duration {
+    const WRITE_MARGIN: Duration = Duration::from_millis(100);
+    if may_commit { deadline.saturating_add(WRITE_MARGIN) } else { deadline }
+}
+
 /// Returns true for requests that are gRPC: others get an answer of plain HTTP.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     request.version() == Version::HTTP_2 && is_grpc_type(request.headers())
 }
 
 /// Returns true if the body has the form of gRPC.
-fn is_grpc_type(headers: &HeaderMap) -> bool {
+pub fn is_grpc_type(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map_or(&[][..], |kind| kind.as_bytes());
     let kind = kind.strip_prefix(b"application/grpc");
     kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
@@ -98,8 +107,9 @@ where
     let may_commit = request.extensions().get::<FromGateway>().is_none()
         && Method::of(request.uri().path()).is_ok_and(Method::must_not_repeat);
     let answered = answer(services, request, limit, encoding, received, ends_at);
+    let limit = deadline.map(|deadline| time_limit(deadline, may_commit));
     let answered =
-        within(deadline, answered).await.map_err(|_| Status::from(deadline_error(may_commit)));
+        within(limit, answered).await.map_err(|_| Status::from(deadline_error(may_commit)));
     let response = answered.flatten().unwrap_or_else(Status::into_http);
     large::pace(encoding::deflate(encoding, counted::count(rpc, response)))
 }
@@ -120,7 +130,10 @@ where
     let method = Method::of(head.uri.path())?;
     let connection = head.extensions.get::<Arc<OnConnection>>().cloned();
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
-    let caller = caller.with_token_of(&head.headers);
+    let mut caller = caller.with_token_of(&head.headers);
+    if matches!(method, Method::Unary(Unary::Status | Unary::MemberList)) {
+        caller = services.with_password(caller, &head.headers).await?;
+    }
     if method == Method::LeaseKeepAlive {
         let requests = Requests::new(body, limit, encoding, received, connection);
         let needs_leader = requires_leader(&head.headers);
@@ -252,6 +265,18 @@ pub fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, String> {
         'n' => Duration::from_nanos(count),
         _ => return Err(unknown_unit()),
     }))
+}
+
+/// Returns the time after which the connection aborts an RPC with a deadline.
+///
+/// A streaming handler notices its deadline only when it is polled for the next message, which
+/// never happens if the client has stopped reading.
+pub fn lifetime(path: &str, headers: &HeaderMap) -> Option<Duration> {
+    /// How long after its deadline an RPC may take to deliver its final status.
+    const DEADLINE_GRACE: Duration = Duration::from_secs(1);
+    let deadline = deadline(headers).ok()??;
+    let is_rpc = path.starts_with("/v3") || is_grpc_type(headers);
+    is_rpc.then(|| deadline.saturating_add(DEADLINE_GRACE))
 }
 
 #[cfg(test)]

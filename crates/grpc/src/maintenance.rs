@@ -24,6 +24,8 @@ use super::{Caller, Reply, Services};
 
 /// How often a transfer of leadership looks whether it has happened.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
+/// Bounds `MoveLeader` for a client without a deadline. An election may outlast its timeout.
+const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn alarm(
     services: &Arc<Services>,
@@ -100,13 +102,12 @@ pub(super) async fn move_leader(
         return Err(Error::BadLeaderTransferee.into());
     }
     member.input(Input::TransferLeader(NodeId(target)))?;
-    let election = Duration::from_millis(services.config.election_timeout as u64);
     let moved = async {
         while member.leader() != target {
             tokio::time::sleep(TRANSFER_POLL).await;
         }
     };
-    let outcome = tokio::time::timeout(election, moved).await;
+    let outcome = tokio::time::timeout(TRANSFER_WAIT_MAX, moved).await;
     outcome.map_err(|_| Status::from(Error::TimeoutLeaderTransfer))?;
     Ok(MoveLeaderResponse { header: None })
 }
