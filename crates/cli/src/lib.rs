@@ -18,6 +18,7 @@ pub mod exit;
 pub mod flags;
 pub mod manual;
 pub mod output;
+pub mod process;
 pub mod program;
 pub mod progress;
 pub mod table;

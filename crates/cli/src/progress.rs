@@ -115,7 +115,9 @@ pub struct Stderr;
 
 impl Write for Stderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        suspend(|| io::stderr().write_all(bytes)).map(|()| bytes.len())
+        let escaped = io::stderr().is_terminal().then(|| quoin_gotext::escape_controls(bytes));
+        let shown = escaped.as_ref().map_or(bytes, String::as_bytes);
+        suspend(|| io::stderr().write_all(shown)).map(|()| bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

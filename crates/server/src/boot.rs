@@ -2,9 +2,10 @@
 //!
 //! The order is etcd's: bind the sockets, recover the data-dir, start consensus and the peer
 //! transport, publish this member through the log, say "ready to serve client requests", serve.
-//! Down: stop taking clients, hand leadership over, stop the threads.
+//! Down: drain the clients' requests, transfer leadership, stop the threads.
 
 mod bootstrap;
+mod client_port;
 mod data_dir;
 mod discovery;
 mod election;
@@ -14,17 +15,19 @@ mod listeners;
 mod rebuild;
 mod sockets;
 mod srv;
+mod stop;
 
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quoin_api::error::Error;
 use quoin_audit::AuditLog;
 use quoin_auth::Authenticator;
 use quoin_backup::Shipper;
+use quoin_cli::process::Signal;
 use quoin_cluster::{
     Comparison, Leases, MemberChanges, PeerVersions, Peers, SendRate, downgrade, join, publish,
     rebuild as rebuilding, states,
@@ -38,13 +41,10 @@ use quoin_grpc::watch::{PROGRESS_PERIOD_MIN, Shard};
 use quoin_log::{self as log, record};
 use quoin_metrics::Metrics;
 use quoin_node::etcd_db::EtcdDb;
-use quoin_node::raft::NodeId;
 use quoin_node::recover::{Others, Rebuild, Recovered, recover_with};
 use quoin_node::{DataDir, Options, RecoverError, RequestIds, wal};
 use quoin_peer::{self as peer, Dialer, Transport};
-use quoin_runtime::{
-    INPUTS_MAX, Input, Limits, Member, Parts, PeerNetwork, Queued, Threads, Waiters,
-};
+use quoin_runtime::{INPUTS_MAX, Limits, Member, Parts, PeerNetwork, Queued, Threads, Waiters};
 use quoin_trace::Tracing;
 use quoin_vfs::{FileSystem, OsFs};
 use quoin_vital as vital;
@@ -53,24 +53,22 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::client_port::ClientPort;
 pub use self::error::BootError;
 use self::etcd_db::DbKeeper;
-use self::listeners::{Listeners, PeerListeners, bind, client_urls};
+use self::listeners::{Listeners, PeerListeners, bind};
 use crate::backup;
-use crate::clock::now_ms;
+use crate::clock::{now_ms, request_timeout, request_timeout_ticks, ticks_of};
 use crate::compactor;
 use crate::exporter::Exporter;
 use crate::http::Listening;
 use crate::memory;
 use crate::notify::ServiceManager;
-use crate::serve::{Network, Router};
-use crate::tls::Listener;
+use crate::serve::Router;
 use quoin_v2::{self as v2, V2, Watchers};
 
 /// The value of `--metrics` that asks for how long handlers take. All others do not, as in etcd.
 const EXTENSIVE: &str = "extensive";
-/// How long leadership may take to move when the leader stops.
-const TRANSFER_POLL: Duration = Duration::from_millis(10);
 
 /// The largest request that etcd recommends to allow.
 const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;
@@ -87,7 +85,8 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     let _audit_log = audit_log(&config).map_err(BootError::Bootstrap)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let fs: Arc<dyn FileSystem> = Arc::new(OsFs);
-    let dir = DataDir::new(Path::new(&config.data_dir)).with_wal(&config.wal_path());
+    let dir = DataDir::new(Path::new(&config.data_dir))
+        .with_wal(&data_dir::follow_links(config.wal_path()));
     let has_log = wal::Wal::exists(fs.as_ref(), &dir.wal()).map_err(RecoverError::from)?;
     // A member that is being rebuilt may have no log for a moment, and is no new one all the same.
     let rebuild = Rebuild::read(fs.as_ref(), &dir).map_err(RecoverError::from)?;
@@ -280,21 +279,6 @@ fn log_start(member: &Member) {
 const READ_RETRY: Duration = Duration::from_millis(500);
 /// The shortest time between two entries that say what is left of a lease (decision 7).
 const LEASE_CHECKPOINT: Duration = Duration::from_secs(10);
-/// The part of the request timeout that does not depend on elections, as in etcd.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
-fn ticks_of(config: &Config, time: Duration) -> u64 {
-    let ticks = time.as_millis() / config.heartbeat().as_millis().max(1);
-    u64::try_from(ticks).unwrap_or(u64::MAX).max(1)
-}
-
-fn request_timeout_ticks(config: &Config) -> u64 {
-    ticks_of(config, REQUEST_TIMEOUT) + 2 * config.election_ticks() as u64
-}
-
-fn request_timeout(config: &Config) -> Duration {
-    config.heartbeat() * u32::try_from(request_timeout_ticks(config)).unwrap_or(u32::MAX)
-}
 
 fn new_member(
     config: &Config,
@@ -326,6 +310,8 @@ struct Running {
     inputs: SyncSender<Queued>,
     backup: Option<Shipper>,
     db: DbKeeper,
+    /// The commit index that recovery found.
+    recovered_commit: u64,
 }
 
 impl Running {
@@ -340,6 +326,7 @@ impl Running {
         let (inputs, receiver) = mpsc::sync_channel(INPUTS_MAX);
         let member = Arc::new(new_member(config, &recovered, inputs.clone()));
         let Recovered { node, wal, rebuild, .. } = recovered;
+        let recovered_commit = node.raft().commit().0;
         let (fs, dir, view) = (Arc::clone(db.fs()), db.dir().clone(), node.store().view());
         let peers = Peers::new(
             Arc::clone(&member),
@@ -390,6 +377,7 @@ impl Running {
             threads,
             inputs,
             backup: None,
+            recovered_commit,
         })
     }
 
@@ -420,6 +408,7 @@ impl Running {
         tokio::spawn(first_election);
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
+        let _intercepted = [Signal::Terminate, Signal::Interrupt].map(Signal::intercept);
         let peer_versions =
             Arc::new(PeerVersions::new(Arc::clone(&self.member), self.transport.dialer().clone()));
         let quota = Arc::new(Quota::new(self.config.quota_bytes()));
@@ -442,26 +431,22 @@ impl Running {
         // It goes on while this member stops, which may take long too.
         tokio::spawn(manager.clone().give_signs_of_life(Arc::clone(&self.member)));
         let tracing = tracing(&self.config)?;
-        let serving = publish_and_serve(
-            peer_versions,
-            services,
-            exporter,
-            v2,
-            self.comparison(),
-            ClientPort { listeners: listeners.client, tracing: tracing.clone() },
-            stop,
-        );
-        let mut serving = std::pin::pin!(serving);
-        let mut network = None;
-        let stopped_by = loop {
-            tokio::select! {
-                started = &mut serving, if network.is_none() => {
-                    network = Some(started?);
-                    manager.ready();
+        let router = Router::new(services.clone(), exporter, v2, &self.config, tracing.clone());
+        let mut port = ClientPort::new(listeners.client, router, stop);
+        let stopped_by = {
+            let mut ready = pin!(self.become_ready(&mut port, &peer_versions, &services));
+            let mut is_ready = false;
+            loop {
+                tokio::select! {
+                    started = &mut ready, if !is_ready => {
+                        started?;
+                        is_ready = true;
+                        manager.ready();
+                    }
+                    _ = terminate.recv() => break Some((SignalKind::terminate(), "terminated")),
+                    _ = interrupt.recv() => break Some((SignalKind::interrupt(), "interrupt")),
+                    () = self.peers.removed.notified() => break None,
                 }
-                _ = terminate.recv() => break Some((SignalKind::terminate(), "terminated")),
-                _ = interrupt.recv() => break Some((SignalKind::interrupt(), "interrupt")),
-                () = self.peers.removed.notified() => break None,
             }
         };
         if let Some((_, name)) = stopped_by {
@@ -469,7 +454,7 @@ impl Running {
         }
         manager.stopping();
         tasks.iter().for_each(JoinHandle::abort);
-        self.stop(network, metrics, &stop_peers).await;
+        self.stop(port.into_network(), metrics, &stop_peers).await;
         if let Some(tracing) = tracing {
             // The connection to the collector is on this event loop.
             tokio::task::spawn_blocking(move || tracing.shut_down()).await.ok();
@@ -559,94 +544,6 @@ impl Running {
             backup: self.backup.as_ref().map(Shipper::metrics),
         }
     }
-
-    /// Stops in the order that loses nothing: clients, leadership, threads, peers, database.
-    async fn stop(
-        self,
-        network: Option<Network>,
-        metrics: Option<Listening>,
-        stop_peers: &watch::Sender<bool>,
-    ) {
-        let [closing, closed] = self.config.closing_records();
-        log::write(&closing);
-        self.hand_over().await;
-        // The queue takes it as soon as the consensus thread has made room.
-        self.watchers.close();
-        let inputs = self.inputs;
-        let (threads, backup) = (self.threads, self.backup);
-        let stopped = tokio::task::spawn_blocking(move || {
-            drop(inputs.send(Queued::Stop));
-            threads.join();
-            if let Some(network) = network {
-                network.stop();
-            }
-            if let Some(metrics) = metrics {
-                metrics.stop();
-            }
-            // Last, so that it has every write and delays no client.
-            if let Some(backup) = backup {
-                backup.stop();
-            }
-        });
-        if stopped.await.is_err() {
-            log::warn!("a thread panicked while stopping");
-        }
-        stop_peers.send_replace(true);
-        self.transport.stop();
-        let db = self.db;
-        tokio::task::spawn_blocking(move || db.stop()).await.ok();
-        log::write(&closed);
-    }
-
-    /// Moves leadership to the voter that has been connected longest, if this member leads.
-    async fn hand_over(&self) {
-        let id = format!("{:x}", self.member.id);
-        if !self.member.is_leader() {
-            log::info!("skipped leadership transfer; local server is not leader",
-                "local-member-id" => id,
-                "current-leader-member-id" => format!("{:x}", self.member.leader()));
-            return;
-        }
-        let view = self.member.view();
-        let others = view.membership().members().filter(|other| other.id != self.member.id);
-        let voters: Vec<u64> =
-            others.filter(|other| !other.is_learner).map(|other| other.id).collect();
-        if voters.is_empty() {
-            log::info!("skipped leadership transfer for single voting member cluster",
-                "local-member-id" => &id, "current-leader-member-id" => &id);
-            return;
-        }
-        let since = |voter: &u64| Some((self.transport.active_since(*voter)?, *voter));
-        let Some((_, target)) = voters.iter().filter_map(since).min() else {
-            log::info!("skipped leadership transfer; local server is the only reachable voter",
-                "local-member-id" => id);
-            return;
-        };
-        let (began, transferee) = (Instant::now(), format!("{target:x}"));
-        log::info!("leadership transfer starting", "local-member-id" => &id,
-            "current-leader-member-id" => &id, "transferee-member-id" => &transferee);
-        let moved = async {
-            self.member.input(Input::TransferLeader(NodeId(target))).ok();
-            while self.member.is_leader() {
-                tokio::time::sleep(TRANSFER_POLL).await;
-            }
-        };
-        let election = Duration::from_millis(self.config.election_timeout as u64);
-        match tokio::time::timeout(election, moved).await {
-            Ok(()) => log::info!("leadership transfer finished", "local-member-id" => &id,
-                "old-leader-member-id" => &id, "new-leader-member-id" => &transferee,
-                "took" => began.elapsed()),
-            Err(_) => log::warn!("leadership transfer failed", "local-member-id" => &id,
-                "error" => Error::TimeoutLeaderTransfer.to_string()),
-        }
-    }
-}
-
-/// Where clients connect.
-struct ClientPort {
-    listeners: Vec<Listener>,
-    /// Makes spans of their calls.
-    tracing: Option<Arc<Tracing>>,
 }
 
 /// Returns peer URLs of others. A member that is being rebuilt may have a list that is newer than
@@ -674,46 +571,6 @@ fn tracing(config: &Config) -> Result<Option<Arc<Tracing>>, BootError> {
     Ok(Some(Arc::new(tracing)))
 }
 
-/// Publishes this member through the log and opens the client port.
-async fn publish_and_serve(
-    peer_versions: Arc<PeerVersions>,
-    services: Services,
-    exporter: Exporter,
-    v2: Arc<V2>,
-    comparison: Comparison,
-    port: ClientPort,
-    stop: watch::Sender<bool>,
-) -> Result<Network, BootError> {
-    let Services { member, config, .. } = services.clone();
-    let urls: Vec<String> = config.advertise_client_urls.iter().map(Url::to_string).collect();
-    publish::attributes(&peer_versions, &config.name, &urls, request_timeout(&config)).await;
-    publish::decided_version(&member).await;
-    if config.feature_gates.enabled(Feature::InitialCorruptCheck) {
-        comparison.check_start(member.view()).await.map_err(|reason| {
-            log::error!("checkInitialHashKV failed", "error" => reason.clone());
-            BootError::Bootstrap(reason)
-        })?;
-    }
-    services.limiter.load_rules();
-    log::info!("ready to serve client requests");
-    for (urls, traffic) in client_urls(&config) {
-        for url in urls {
-            if url.is_tls() {
-                log::info!("serving client traffic securely",
-                    "traffic" => traffic.name(), "address" => url.address());
-            } else {
-                log::info!("serving client traffic insecurely; this is strongly discouraged!",
-                    "traffic" => traffic.name(), "address" => url.address());
-            }
-        }
-    }
-    let ClientPort { listeners, tracing } = port;
-    let router = Router::new(services, exporter, v2, &config, tracing);
-    let network = Network::start(listeners, &router, network_threads(), stop)?;
-    log::write(&config.serving_record(member.id));
-    Ok(network)
-}
-
 fn transport(
     config: &Config,
     member: &Member,
@@ -731,13 +588,4 @@ fn transport(
     let _guard = runtime.enter();
     let transport = Transport::new(options, Arc::clone(peers) as Arc<dyn peer::Inbound>);
     transport.map_err(|error| BootError::Bootstrap(error.to_string()))
-}
-
-/// One network thread for each processor: what a call costs is mostly its socket. Consensus and log
-/// need little beside that, and the scheduler finds them a place; with half as many, one
-/// thread was the ceiling on two processors while the other processor idled.
-fn network_threads() -> usize {
-    const NETWORK_THREADS_MAX: usize = 16;
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    processors.clamp(1, NETWORK_THREADS_MAX)
 }

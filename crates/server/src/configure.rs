@@ -3,18 +3,21 @@
 //!
 //! Not here: what the settings may be (the crate `quoin-config`).
 
-use std::fs::File;
-use std::io::{self, Read as _, Write as _};
-use std::net::{ToSocketAddrs as _, UdpSocket};
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use quoin_config::{self as config, Config, Exit, Parsed, Url};
-use quoin_gotext::system_error;
+use quoin_gotext::{read_file, system_error};
 use quoin_log::{self as log, Format, Logger};
 
 /// The largest configuration file that is read. etcd's own sample has 4 KiB.
 const MAX_FILE_BYTES: u64 = 16 << 20;
+/// How long a new member waits for peer names to resolve, and how often it tries. As in etcd.
+const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
+const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Reads the configuration of this process, starts logging, and fills in what follows from the
 /// machine. Call it before the first thread.
@@ -59,13 +62,7 @@ pub fn load() -> Result<Config, ExitCode> {
 }
 
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    // One byte more tells a file that is too large from one that just fits.
-    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(io::Error::other(format!("file is larger than {MAX_FILE_BYTES} bytes")));
-    }
-    Ok(bytes)
+    read_file(path, MAX_FILE_BYTES)
 }
 
 /// Says everything and returns the exit code.
@@ -88,7 +85,25 @@ fn report(exit: &Exit) -> ExitCode {
     ExitCode::from(exit.code)
 }
 
-/// Returns the first address of a URL's host and port, as `address:port`.
+/// Returns a [`resolve_host`] that retries, because a pod's DNS record appears after the pod has
+/// started. All names share one deadline.
+pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> {
+    let mut deadline = None;
+    move |url| loop {
+        let error = match resolve_host(url) {
+            Ok(address) => return Ok(address),
+            Err(error) => error,
+        };
+        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RESOLVE_TIME_MAX) {
+            return Err(error);
+        }
+        log::warn!("failed to resolve URL Host", "url" => url.to_string(),
+            "host" => url.address(), "retry-interval" => RESOLVE_PAUSE, "error" => error);
+        std::thread::sleep(RESOLVE_PAUSE);
+    }
+}
+
+/// Returns an address of a URL's host and port, as `address:port`. Like Go, it prefers IPv4.
 ///
 /// # Errors
 ///
@@ -96,8 +111,8 @@ fn report(exit: &Exit) -> ExitCode {
 pub(crate) fn resolve_host(url: &Url) -> Result<String, String> {
     let port = url.port().unwrap_or(0);
     let resolved = (url.host(), port).to_socket_addrs();
-    let mut addresses = resolved.map_err(|error| system_error(&error))?;
-    let first = addresses.next().map(|address| address.to_string());
+    let addresses = resolved.map_err(|error| system_error(&error))?;
+    let first = addresses.min_by_key(SocketAddr::is_ipv6).map(|address| address.to_string());
     first.ok_or_else(|| format!("lookup {}: no such host", url.host()))
 }
 

@@ -1,7 +1,10 @@
 //! The program `etcd`: one member of a cluster, or a gateway to one.
 
+use std::fs;
+use std::path::Path;
 use std::process::ExitCode;
 
+use quoin_cli::process;
 use quoin_log as log;
 
 use crate::boot::{self, BootError};
@@ -9,6 +12,9 @@ use crate::{configure, signals, subcommand};
 
 /// Runs the program with the arguments and the environment of this process.
 pub fn main() -> ExitCode {
+    process::exit_on_signals();
+    process::raise_file_limit();
+    restore_name();
     if let Err(error) = signals::take() {
         log::warn!("some signals may end this process", "error" => error.to_string());
     }
@@ -25,8 +31,14 @@ pub fn main() -> ExitCode {
         Ok(None) => ExitCode::SUCCESS,
         Err(BootError::Logged) => ExitCode::FAILURE,
         Err(error) => {
+            let failure = match error {
+                BootError::Backup(_) => log::record!(Fatal, "invalid backup configuration"),
+                BootError::Tls(_) => log::record!(Fatal, "invalid TLS configuration"),
+                // etcd's message for every failed start, which alerts match on.
+                _ => log::record!(Fatal, "discovery failed"),
+            };
             let (error, dir) = (error.to_string(), data_dir);
-            log::fatal!("discovery failed", "error" => error, "data-dir" => dir);
+            log::write(&failure.with("error", error).with("data-dir", dir));
             ExitCode::FAILURE
         }
     }
@@ -39,4 +51,15 @@ fn die_by(signal: i32) -> ExitCode {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }
     ExitCode::SUCCESS
+}
+
+/// A member that restarts for a rebuild executes `/proc/self/exe`, and Linux then names the process
+/// `exe`. `pgrep` and monitors look for the original name.
+fn restore_name() {
+    const NAME: &str = "/proc/self/comm";
+    if fs::read(NAME).is_ok_and(|name| name == b"exe\n") {
+        let program = std::env::args_os().next().unwrap_or_default();
+        let name = Path::new(&program).file_name().unwrap_or_default();
+        fs::write(NAME, name.as_encoded_bytes()).ok();
+    }
 }

@@ -10,6 +10,7 @@
 //!   and `grpc::unfinished`.
 
 mod connection;
+mod gate;
 mod http1;
 mod http2;
 mod opened;
@@ -20,6 +21,7 @@ mod traced;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
+use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -59,7 +61,7 @@ impl Network {
         stop: watch::Sender<bool>,
     ) -> io::Result<Self> {
         let stopped = stop.subscribe();
-        let places = Places::new(&router.member.metrics);
+        let places = Places::new(&router.member.metrics, router.config.quota_bytes());
         let mut queues = Vec::new();
         let mut handles = Vec::new();
         for number in 0..threads.max(1) {
@@ -73,7 +75,7 @@ impl Network {
         Ok(Self { threads: handles, stop })
     }
 
-    /// Stops accepting, gives calls under way a little time, and waits for the threads.
+    /// Stops accepting, drains the requests in flight, and waits for the threads.
     pub(crate) fn stop(self) {
         self.stop.send_replace(true);
         for handle in self.threads {
@@ -141,7 +143,7 @@ async fn accept(
                 pause = ACCEPT_PAUSE_MIN;
                 // Dropping the socket ends the connection: the client learns at once that it must
                 // go elsewhere, which it would not in the queue of the listener.
-                let Some(place) = places.take() else { continue };
+                let Some(place) = places.take(stream.as_fd().as_raw_fd()) else { continue };
                 turn = (turn + 1) % queues.len();
                 // The threads end after the accept loops, so the queue is open.
                 let (stream, tls) = (stream.detach()?, tls.clone());
@@ -181,7 +183,12 @@ struct Dealt {
 fn router_of(router: &Router, is_tls: bool, traffic: Traffic) -> Router {
     let checks_host = router.exporter.checks_host && !is_tls;
     let exporter = Exporter { checks_host, ..Exporter::clone(&router.exporter) };
-    Router { exporter: Arc::new(exporter), traffic, ..router.clone() }
+    let mut keep_alive = router.keep_alive;
+    // etcd serves a shared TLS port through net/http, which has no ping policy.
+    if is_tls && traffic == Traffic::All {
+        keep_alive.min_time_ms = 0;
+    }
+    Router { exporter: Arc::new(exporter), traffic, keep_alive, ..router.clone() }
 }
 
 /// Serves the connections dealt to this thread until the stop, and a little longer.

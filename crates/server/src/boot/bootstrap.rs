@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use super::error::BootError;
 use super::listeners::PeerListeners;
 use super::{discovery, srv};
-use crate::configure::resolve_host;
+use crate::configure::{resolve_host, retrying_resolver};
 
 /// Returns the initial cluster as the domain of `--discovery-srv` has it.
 pub(super) fn cluster_of_domain(
@@ -62,12 +62,12 @@ pub(super) fn bootstrap(
         return Ok(Bootstrap { metadata, members });
     }
     if config.initial_cluster_state == ClusterState::Existing {
-        let identified = join::identify(config, &peer_listeners.tls.dialer, resolve_host);
+        let identified = join::identify(config, &peer_listeners.tls.dialer, retrying_resolver());
         let metadata = runtime.block_on(while_answering(peer_listeners, identified))?;
         let metadata = metadata.map_err(BootError::Bootstrap)?;
         return Ok(Bootstrap { metadata, members: Vec::new() });
     }
-    let founders = config.check_bootstrap(resolve_host).map_err(|reason| {
+    let founders = config.check_bootstrap(retrying_resolver()).map_err(|reason| {
         for hint in config.bootstrap_hints() {
             log::write(&hint);
         }

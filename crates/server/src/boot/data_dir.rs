@@ -8,10 +8,11 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quoin_gotext::system_error;
 use quoin_log as log;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 /// The permissions of directories that hold data: their owner's alone.
 const PRIVATE_DIR: u32 = 0o700;
@@ -58,6 +59,27 @@ pub(super) fn identify(dir: &str) -> Result<(), Unusable> {
         }
         (true | false, false) => Ok(()),
     }
+}
+
+/// Follows symbolic links in the last component of a path, also if their target is missing.
+/// Recovery renames the log's directory, and must not move it to another disk by renaming a link.
+pub(super) fn follow_links(mut path: PathBuf) -> PathBuf {
+    const LINKS_MAX: usize = 8;
+    for _ in 0..LINKS_MAX {
+        path = path.components().collect();
+        let Ok(target) = fs::read_link(&path) else { break };
+        path.pop();
+        path.push(target);
+    }
+    path
+}
+
+/// Returns true if a file system is mounted at the directory, so that it cannot be renamed.
+pub(super) fn is_mount_point(dir: &Path) -> bool {
+    let found = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty());
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+        || device(dir) != device(&dir.join(".."))
 }
 
 /// Returns the names in a directory in order.

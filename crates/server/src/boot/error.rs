@@ -31,6 +31,9 @@ pub enum BootError {
     /// Another process uses the data directory, or its database cannot be created.
     #[error(transparent)]
     Database(#[from] EtcdDbError),
+    /// A certificate, a key or another TLS setting is unusable.
+    #[error("{0}")]
+    Tls(String),
     /// The settings of backups are wrong.
     #[error(transparent)]
     Backup(#[from] quoin_backup::Error),

@@ -34,7 +34,7 @@ pub(super) struct PeerListeners {
 
 impl PeerListeners {
     fn bind(config: &Config) -> Result<Self, BootError> {
-        let tls = tls::peers(config).map_err(BootError::Bootstrap)?;
+        let tls = tls::peers(config).map_err(BootError::Tls)?;
         let shares = config.socket_reuse_port;
         let bind = |url: &Url| bind_one(url, shares).map(|socket| (socket, url.is_tls()));
         let sockets = config.listen_peer_urls.iter().map(bind).collect::<Result<_, _>>()?;
@@ -56,7 +56,7 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     log::write(&config.peer_listeners_record());
     let peer = PeerListeners::bind(config)?;
     log::write(&config.client_listeners_record());
-    let settings = tls::settings(config).map_err(BootError::Bootstrap)?;
+    let settings = tls::settings(config).map_err(BootError::Tls)?;
     let shares_port = config.socket_reuse_port;
     let mut client = Vec::new();
     for (urls, traffic) in client_urls(config) {
@@ -68,7 +68,7 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     }
     let urls = &config.listen_metrics_urls;
     if settings.is_none() && urls.iter().any(Url::is_tls) {
-        return Err(BootError::Bootstrap(METRICS_WITHOUT_TLS.to_owned()));
+        return Err(BootError::Tls(METRICS_WITHOUT_TLS.to_owned()));
     }
     let mut metrics = Vec::new();
     for url in urls {
@@ -102,7 +102,7 @@ fn listen(
     traffic: Traffic,
     shares_port: bool,
 ) -> Result<Vec<Listener>, BootError> {
-    let tls = tls::acceptor(settings, urls, protocols).map_err(BootError::Bootstrap)?;
+    let tls = tls::acceptor(settings, urls, protocols).map_err(BootError::Tls)?;
     let is_same = |a: &Url, b: &Url| a.is_unix() == b.is_unix() && a.address() == b.address();
     let bind = |url: &Url| {
         let has = |is_tls| urls.iter().any(|it| is_same(it, url) && it.is_tls() == is_tls);

@@ -12,6 +12,7 @@ use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
 use super::bootstrap::while_answering;
+use super::data_dir::is_mount_point;
 use super::error::BootError;
 use super::listeners::PeerListeners;
 
@@ -74,6 +75,12 @@ pub(super) fn prepare(
     if is_another_member(&remains, &texts(&config.initial_advertise_peer_urls)) {
         log::error!("this member is not rebuilt from the others",
             "error" => "its log is of a member with other peer URLs");
+        return Err(damage.into());
+    }
+    if is_mount_point(&dir.wal()) {
+        log::error!("this member is not rebuilt from the others",
+            "error" => "--wal-dir is a mount point, so its files cannot be moved aside; replace \
+                        the member, and use a directory below the mount point");
         return Err(damage.into());
     }
     log::error!("the files of this member are damaged", "error" => damage.to_string(),

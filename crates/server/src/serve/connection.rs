@@ -9,16 +9,19 @@ use quoin_tls::{Acceptor, Socket, Stream};
 use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::opened::{Opened, Protocol};
 use super::places::Place;
 use super::router::Router;
 use super::{http1, http2};
+use crate::clock::request_timeout;
 use crate::tls::{self, Traffic};
 
-/// How long calls under way may take when the member stops. Their answers are there by then; what
-/// is left are clients that do not finish a request or do not read.
+/// How long a stopping member waits for reads, streams and clients that do not read.
 const STOP_GRACE: Duration = Duration::from_secs(1);
+/// How often it looks whether writes are still in flight after that.
+const DRAIN_POLL: Duration = Duration::from_millis(50);
 /// How long a client may take until its protocol is known.
 const OPENING_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -105,7 +108,7 @@ fn ended(error: &str) {
 }
 
 async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: Stopped) {
-    let mut connection = http2::Http2Connection::new(opened, router);
+    let mut connection = http2::Http2Connection::new(opened, Arc::clone(&router));
     let end = tokio::select! {
         end = connection.run() => Some(end),
         _ = stopped.changed() => None,
@@ -114,10 +117,14 @@ async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: Stopped) 
         Some(end) => end,
         None => {
             connection.shut_down();
-            match tokio::time::timeout(STOP_GRACE, connection.run()).await {
-                Ok(end) => end,
-                Err(_) => return log::debug!("cut off a client connection"),
-            }
+            let end = tokio::select! {
+                end = connection.run() => end,
+                () = drained(&router) => return log::debug!("cut off a client connection"),
+            };
+            // Closing with unread requests resets the connection, and the client may then miss the
+            // GOAWAY that makes them safe to retry.
+            connection.linger().await;
+            end
         }
     };
     if let Err(error) = end {
@@ -126,18 +133,33 @@ async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: Stopped) 
 }
 
 async fn serve_http1(opened: Opened, router: Arc<Router>, mut stopped: Stopped) {
-    let served = http1::Connection::new(opened, router).run(stopped.clone());
+    let served = http1::Connection::new(opened, Arc::clone(&router)).run(stopped.clone());
     let end = tokio::select! {
         end = served => end,
-        () = past_stop(&mut stopped) => return log::debug!("cut off a client connection"),
+        () = past_stop(&mut stopped, &router) => return log::debug!("cut off a client connection"),
     };
     if let Err(error) = end {
         ended(&error.to_string());
     }
 }
 
-/// Ends a little after the stop.
-async fn past_stop(stopped: &mut Stopped) {
+async fn past_stop(stopped: &mut Stopped, router: &Router) {
     stopped.wait_for(|stopped| *stopped).await.ok();
+    Box::pin(drained(router)).await;
+}
+
+/// Completes when a stopping member may close its connections: after the grace period, once no
+/// write waits for consensus. Clients retry reads and streams elsewhere, but cannot retry a write.
+async fn drained(router: &Router) {
+    let limit = Instant::now() + request_timeout(&router.config);
     tokio::time::sleep(STOP_GRACE).await;
+    let is_idle = || router.member.metrics.consensus.proposals_pending.load() <= 0;
+    while Instant::now() < limit {
+        let was_idle = is_idle();
+        // Leaves time to send the last responses.
+        tokio::time::sleep(DRAIN_POLL).await;
+        if was_idle && is_idle() {
+            return;
+        }
+    }
 }

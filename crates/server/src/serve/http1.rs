@@ -53,6 +53,8 @@ const OUTPUT_BYTES: usize = 32 << 10;
 const UNWANTED_BYTES_MAX: usize = 256 << 10;
 /// How long that may take.
 const UNWANTED_TIME_MAX: Duration = Duration::from_millis(50);
+/// CR and LF bytes that are skipped after a POST, because old clients append them. As in Go.
+const STRAY_LINE_ENDS_MAX: usize = 4;
 
 /// A connection between two requests.
 pub(super) struct Connection {
@@ -85,10 +87,14 @@ impl Connection {
 
     /// Serves requests until a side ends the connection, or until the stop between two requests.
     pub(super) async fn run(mut self, mut stopped: Stopped) -> io::Result<()> {
+        let mut skippable = 0;
         loop {
-            let goes_on = match self.next_head(&mut stopped).await? {
+            let goes_on = match self.next_head(&mut stopped, skippable).await? {
                 None => return Ok(()),
-                Some(Ok(head)) => self.serve_request(head).await?,
+                Some(Ok(head)) => {
+                    skippable = if head.method == Method::POST { STRAY_LINE_ENDS_MAX } else { 0 };
+                    self.serve_request(head).await?
+                }
                 Some(Err(refusal)) => {
                     self.output.extend_from_slice(&refusal.response());
                     self.flush().await?;
@@ -105,11 +111,16 @@ impl Connection {
     async fn next_head(
         &mut self,
         stopped: &mut Stopped,
+        mut skippable: usize,
     ) -> io::Result<Option<Result<RequestHead, Refusal>>> {
         let mut charge = self.on_connection.charge();
         let mut searched = 0;
         let mut deadline = None;
         loop {
+            let first = self.input.iter().take(skippable);
+            let stray = first.take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
+            self.input.drain(..stray);
+            skippable -= stray;
             let length = http1::head_length(&self.input, searched);
             if length.unwrap_or(self.input.len()) > http1::HEAD_BYTES_MAX {
                 return Ok(Some(Err(Refusal::TooLarge)));
@@ -158,6 +169,8 @@ impl Connection {
         if self.is_for_websocket(&head) {
             return self.serve_websocket(head).await;
         }
+        let lifetime = quoin_grpc::call::lifetime(head.target.path(), &head.headers);
+        let cutoff = lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));
         let (response, is_body_read) = match self.handle(head).await? {
             Handled::Response(response, is_body_read) => (response, is_body_read),
             Handled::Key(answer) => {
@@ -170,7 +183,10 @@ impl Connection {
         };
         let is_closing = response.headers().contains_key(http::header::CONNECTION);
         let keeps_alive = keeps_alive && is_body_read && !is_closing;
-        self.respond(response, &method, version, keeps_alive).await
+        let responded = self.respond(response, &method, version, keeps_alive);
+        let Some(cutoff) = cutoff else { return responded.await };
+        let responded = Box::pin(tokio::time::timeout_at(cutoff, responded)).await;
+        responded.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
     fn cluster_id(&self) -> u64 {
@@ -194,7 +210,7 @@ impl Connection {
         let decoded = decoder.decode(&self.input, &mut first);
         self.input.drain(..*decoded.as_ref().unwrap_or(&0));
         let is_whole = decoder.is_end() && !is_asked_for;
-        if is_whole && keeps_alive && version == http::Version::HTTP_11 {
+        if is_whole && keeps_alive && version == http::Version::HTTP_11 && self.router.is_ready() {
             let Router { v2, services, .. } = &*self.router;
             let usual = endpoints::answer_usual(
                 v2,

@@ -30,18 +30,24 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use http::Response;
+use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
+use quoin_grpc::call::is_grpc_type;
 use quoin_grpc::turn::yield_to_sockets;
 use quoin_grpc::unfinished::OnConnection;
 use quoin_http_codec::{Code, Connection, ConnectionError, Event, Head, Limits, TOO_MANY_PINGS};
 use thiserror::Error;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, Sleep};
+use tonic::body::Body;
 
 use self::call::{Arrives, Place, Running, Shared};
 use self::keys::{KeysCall, KeysHead, KnownHeads, only_message};
 use super::opened::{LINGER, Opened, READ_BYTES, READ_PAUSE, with_read};
 use super::places::{UNTAKEN_MAX, Untaken};
 use super::router::Router;
+use crate::gateway::Answer;
 
 /// Bytes that a client may send on one stream before it must wait for the server.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -57,6 +63,8 @@ const REST_TIME_MAX_MS: u64 = 30_000;
 const WATCH: &str = "/etcdserverpb.Watch/";
 /// Bytes that a stream takes by itself while its answer waits.
 const STREAM_BYTES: usize = 1 << 10;
+/// How long a response that is not gRPC waits for the end of its request.
+const REQUEST_END_WAIT: Duration = Duration::from_millis(250);
 /// Turns that a connection has before the others of its thread.
 const TURNS_MAX: usize = 8;
 
@@ -176,7 +184,7 @@ impl Http2Connection {
     }
 
     /// Says why the connection ends, and waits a little until the client has seen it.
-    async fn linger(&mut self) {
+    pub(super) async fn linger(&mut self) {
         let written = poll_fn(|context| {
             self.poll_write(context)?;
             let is_all = self.shared.lock().connection.output().is_empty();
@@ -397,7 +405,10 @@ impl Http2Connection {
         }
     }
 
-    fn begin_usual(&mut self, place: Place, head: &Head, is_end: bool) {
+    fn begin_usual(&mut self, mut place: Place, head: &Head, is_end: bool) {
+        if let Some(lifetime) = quoin_grpc::call::lifetime(head.path.path(), &head.headers) {
+            place.cut_off_at(due_ms(now_ms(self.began), lifetime));
+        }
         let mut state = self.shared.lock();
         state.arriving.insert(place.stream, call::Arriving::new(is_end));
         if head.path.as_str().starts_with(WATCH) {
@@ -407,7 +418,11 @@ impl Http2Connection {
         let mut request = call::request(Arrives::new(&self.shared, place.stream), head);
         request.extensions_mut().insert(Arc::clone(&self.on_connection));
         request.extensions_mut().insert(self.shared.caller.clone());
-        self.calls.push(Running::new(place, self.router.answer(request)));
+        let mut answer = self.router.answer(request);
+        if !is_end && !is_grpc_type(&head.headers) {
+            answer = Box::pin(after_request(answer, Arrives::new(&self.shared, place.stream)));
+        }
+        self.calls.push(Running::new(place, answer));
     }
 
     /// Writes what can be written. Returns whether something was.
@@ -441,6 +456,19 @@ impl Drop for Http2Connection {
     fn drop(&mut self) {
         self.shared.end();
     }
+}
+
+/// Holds a complete response back until the request has ended, for a short time.
+///
+/// An earlier response is followed by `RST_STREAM`, which RFC 9113 allows. curl 7.88 then reports a
+/// stream error and drops the response.
+async fn after_request(answer: Answer, mut request: Arrives) -> Response<Body> {
+    let response = answer.await;
+    if response.body().size_hint().exact().is_some() {
+        let discarded = async { while let Some(Ok(_)) = request.frame().await {} };
+        tokio::time::timeout(REQUEST_END_WAIT, discarded).await.ok();
+    }
+    response
 }
 
 fn now_ms(began: Instant) -> u64 {

@@ -7,6 +7,7 @@
 //! - A call has a place from its beginning until it is over. A client that opens more and more
 //!   calls takes no place that others need for their first ones.
 
+use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -20,6 +21,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const CONNECTIONS_MAX: usize = 1 << 16;
 /// File descriptors that are left for everything else.
 const RESERVED_FILES: usize = 150;
+/// The store keeps its segments open. One descriptor is reserved for so many bytes of the quota.
+const BYTES_PER_FILE: u64 = 32 << 20;
+/// Descriptors that stay free even if the store holds more than were reserved for it.
+const SPARE_FILES: usize = 32;
 /// Calls under way on all connections together. Most of them wait: a stream of watches takes 3 kB
 /// then, and one that renews leases up to 14 kB.
 const CALLS_MAX: u64 = 1 << 17;
@@ -41,6 +46,8 @@ const LOG_PERIOD: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub(super) struct Places {
     free: Arc<Semaphore>,
+    /// The limit of open files.
+    files: usize,
     metrics: Arc<Metrics>,
     refusals: Arc<Refusals>,
 }
@@ -76,27 +83,30 @@ pub(super) struct Place {
 
 impl Places {
     /// As many places as the limit of file descriptors allows.
-    pub(super) fn new(metrics: &Arc<Metrics>) -> Self {
+    pub(super) fn new(metrics: &Arc<Metrics>, quota_bytes: i64) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
-        let files = files.unwrap_or(usize::MAX).saturating_sub(RESERVED_FILES).max(1);
-        Self::with(files.min(CONNECTIONS_MAX), metrics)
+        let files = files.unwrap_or(usize::MAX);
+        Self { files, ..Self::with(connections_max(files, quota_bytes), metrics) }
     }
 
     fn with(count: usize, metrics: &Arc<Metrics>) -> Self {
         metrics.client_port.connections_max.store(count as u64, Ordering::Relaxed);
         let metrics = Arc::clone(metrics);
-        Self { free: Arc::new(Semaphore::new(count)), metrics, refusals: Arc::default() }
+        let free = Arc::new(Semaphore::new(count));
+        Self { free, files: usize::MAX, metrics, refusals: Arc::default() }
     }
 
-    /// Takes a place, if one is free.
-    pub(super) fn take(&self) -> Option<Place> {
+    /// Takes a place for the connection with this descriptor, if one is free.
+    pub(super) fn take(&self, descriptor: RawFd) -> Option<Place> {
         let client_port = &self.metrics.client_port;
-        match Arc::clone(&self.free).try_acquire_owned() {
-            Ok(permit) => {
+        // The kernel assigns the lowest free descriptor, so all lower ones are in use.
+        let has_spare = usize::try_from(descriptor).is_ok_and(|it| it + SPARE_FILES < self.files);
+        match Arc::clone(&self.free).try_acquire_owned().ok().filter(|_| has_spare) {
+            Some(permit) => {
                 client_port.connections.fetch_add(1, Ordering::Relaxed);
                 Some(Place { _permit: permit, metrics: Arc::clone(&self.metrics) })
             }
-            Err(_) => {
+            None => {
                 client_port.connections_refused.add(1);
                 if self.refusals.is_log_due() {
                     log::warn!("refused client connections: too many are open",
@@ -106,6 +116,15 @@ impl Places {
             }
         }
     }
+}
+
+/// Returns how many descriptors remain for clients. The store's share is at most a quarter, because
+/// a quota may be far above the data, or off.
+fn connections_max(files: usize, quota_bytes: i64) -> usize {
+    let shared = files.saturating_sub(RESERVED_FILES);
+    let segments = u64::try_from(quota_bytes).map_or(u64::MAX, |bytes| bytes / BYTES_PER_FILE);
+    let store = usize::try_from(segments).unwrap_or(usize::MAX).min(shared / 4);
+    (shared - store).clamp(1, CONNECTIONS_MAX)
 }
 
 impl CallPlaces {
@@ -190,18 +209,28 @@ impl Drop for Place {
 mod tests {
     use super::*;
 
+    #[test]
+    fn descriptors_are_reserved_for_the_store() {
+        assert_eq!(connections_max(1024, 2 << 30), 1024 - 150 - 64);
+        assert_eq!(connections_max(1024, -1), 656);
+        assert_eq!(connections_max(151, 2 << 30), 1);
+        assert_eq!(connections_max(usize::MAX, -1), CONNECTIONS_MAX);
+        let places = Places { files: 1024, ..Places::with(9, &Arc::new(Metrics::new(false))) };
+        assert!(places.take(991).is_some() && places.take(992).is_none());
+    }
+
     /// Clients could open connections until no file descriptor was left, and nothing counted them.
     #[test]
     fn one_connection_too_many_is_refused_and_counted() {
         let metrics = Arc::new(Metrics::new(false));
         let places = Places::with(2, &metrics);
-        let first = places.take().expect("a free place");
-        let second = places.take().expect("a free place");
-        assert!(places.take().is_none() && places.take().is_none());
+        let first = places.take(3).expect("a free place");
+        let second = places.take(3).expect("a free place");
+        assert!(places.take(3).is_none() && places.take(3).is_none());
         assert_eq!(metrics.client_port.connections_refused.load(), 2);
         assert_eq!(metrics.client_port.connections.load(Ordering::Relaxed), 2);
         drop(first);
-        let third = places.take().expect("the place of one that ended");
+        let third = places.take(3).expect("the place of one that ended");
         drop((second, third));
         assert_eq!(metrics.client_port.connections.load(Ordering::Relaxed), 0);
     }

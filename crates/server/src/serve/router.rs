@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Body as HttpBody;
+use quoin_api::error::Error;
 use quoin_config::Config;
 use quoin_gotext::quote;
 use quoin_grpc::unfinished::Unfinished;
@@ -22,6 +23,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::gate::{self, Gate};
 use super::places::CallPlaces;
 use super::traced;
 use crate::exporter::Exporter;
@@ -55,6 +57,7 @@ pub(crate) struct Router {
     pub(super) gateway_places: Arc<Semaphore>,
     /// Makes spans of calls, if that is wanted.
     pub(super) tracing: Option<Arc<Tracing>>,
+    pub(super) gate: Arc<Gate>,
 }
 
 impl Router {
@@ -85,7 +88,22 @@ impl Router {
             traffic: Traffic::All,
             gateway_places: Arc::new(Semaphore::new(streams_max as usize)),
             tracing,
+            gate: Arc::default(),
         }
+    }
+
+    pub(crate) fn gate(&self) -> &Gate {
+        &self.gate
+    }
+
+    /// Returns true once requests need not wait at the gate.
+    pub(super) fn is_ready(&self) -> bool {
+        self.gate.is_open()
+    }
+
+    /// Returns true if a request must wait until the member is ready.
+    fn must_wait<B>(&self, request: &Request<B>) -> bool {
+        !self.is_ready() && !(self.member.leader() == 0 && gate::is_status(request.uri().path()))
     }
 
     /// Returns a router for one thread, which has watch streams of its own.
@@ -106,6 +124,13 @@ impl Router {
         if call::is_grpc(&request) && self.traffic != Traffic::Http {
             return self.answer_call(request);
         }
+        if self.must_wait(&request) {
+            let router = Arc::clone(self);
+            return Box::pin(async move {
+                router.gate.wait().await;
+                router.answer(request).await
+            });
+        }
         if self.traffic == Traffic::Grpc {
             let refused = refuse_type(request.headers());
             return Box::pin(async move { refused });
@@ -124,6 +149,16 @@ impl Router {
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
+        if self.must_wait(&request) {
+            if admission::requires_leader(request.headers()) && self.member.leader() == 0 {
+                return Box::pin(async { Status::from(Error::NoLeader).into_http() });
+            }
+            let router = Arc::clone(self);
+            return Box::pin(async move {
+                router.gate.wait().await;
+                router.answer_call(request).await
+            });
+        }
         let spans = self.tracing.as_ref().and_then(|tracing| traced::begin(tracing, &request));
         let Some(spans) = spans else { return self.answer_untraced(request) };
         let answer = self.answer_untraced(traced::of_request(request, &spans));

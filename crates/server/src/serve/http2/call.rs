@@ -1,6 +1,6 @@
 //! One call of a connection: its request as it arrives, its answer as it leaves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -48,6 +48,8 @@ pub(super) struct State {
     waiting: BTreeMap<u32, Waker>,
     /// The errors with which fast-path RPCs expire, by deadline and stream.
     deadlines: BTreeMap<(u64, u32), Error>,
+    /// When other RPCs are reset because their deadline has long passed, and their streams.
+    cutoffs: BTreeSet<(u64, u32)>,
     /// Calls that have to wait and that the task has not taken over yet.
     joining: Vec<Running>,
     /// The task of the connection, while it sleeps.
@@ -79,6 +81,7 @@ impl Shared {
             arriving: BTreeMap::new(),
             waiting: BTreeMap::new(),
             deadlines: BTreeMap::new(),
+            cutoffs: BTreeSet::new(),
             joining: Vec::new(),
             task: None,
             is_in_turn: false,
@@ -161,7 +164,8 @@ impl State {
 
     /// When the next client wants no answer any more.
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        self.deadlines.keys().next().map(|(due_ms, _)| *due_ms)
+        let firsts = self.deadlines.keys().next().into_iter().chain(self.cutoffs.first());
+        firsts.map(|(due_ms, _)| *due_ms).min()
     }
 
     /// Answers the calls whose time is up.
@@ -173,6 +177,16 @@ impl State {
             if self.connection.is_awaited(stream) {
                 let exceeded = Status::from(error);
                 self.connection.send_head(stream, 200, exceeded.into_http::<()>().headers(), true);
+                self.gone(stream);
+            }
+        }
+        while let Some(&(due_ms, stream)) = self.cutoffs.first()
+            && due_ms <= now_ms
+        {
+            self.cutoffs.pop_first();
+            if self.arriving.get(&stream).is_some_and(|it| !it.is_gone) {
+                // Not CANCEL, after which clientv3 may retry a write.
+                self.connection.reset(stream, Code::Internal);
                 self.gone(stream);
             }
         }
@@ -260,6 +274,7 @@ pub(super) struct Place {
     pub(super) stream: u32,
     /// When the client wants no answer any more, if the connection looks after that.
     due_ms: Option<u64>,
+    cutoff_ms: Option<u64>,
 }
 
 /// A step of a call on keys.
@@ -268,7 +283,7 @@ pub(super) type Step = Box<dyn FnOnce(&Arc<Services>) -> Next + Send>;
 impl Place {
     /// The place of a call that has entered it.
     pub(super) fn new(shared: &Arc<Shared>, stream: u32) -> Self {
-        Self { shared: Arc::clone(shared), stream, due_ms: None }
+        Self { shared: Arc::clone(shared), stream, due_ms: None, cutoff_ms: None }
     }
 
     /// The same, for an RPC that fails with `error` at `due_ms`.
@@ -278,6 +293,12 @@ impl Place {
             self.shared.lock().deadlines.insert((due_ms, self.stream), error);
         }
         self
+    }
+
+    /// Resets the stream at `cutoff_ms` unless the RPC has completed.
+    pub(super) fn cut_off_at(&mut self, cutoff_ms: u64) {
+        self.cutoff_ms = Some(cutoff_ms);
+        self.shared.lock().cutoffs.insert((cutoff_ms, self.stream));
     }
 
     /// Whether the client still waits for an answer.
@@ -340,6 +361,9 @@ impl Drop for Place {
     fn drop(&mut self) {
         if let Some(due_ms) = self.due_ms {
             self.shared.lock().deadlines.remove(&(due_ms, self.stream));
+        }
+        if let Some(cutoff_ms) = self.cutoff_ms {
+            self.shared.lock().cutoffs.remove(&(cutoff_ms, self.stream));
         }
         self.shared.router.call_places.leave();
     }

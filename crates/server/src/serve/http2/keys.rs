@@ -46,7 +46,7 @@ pub(super) struct KeysHead {
     version: Arc<Version>,
     needs_leader: bool,
     caller: Caller,
-    /// The time that the client gives the call.
+    /// The time after which the RPC expires.
     pub(super) deadline: Option<Duration>,
 }
 
@@ -98,14 +98,15 @@ impl KeysHead {
             version: router.member.metrics.clients.version(&head.headers),
             needs_leader: admission::requires_leader(&head.headers),
             caller: caller.with_token_of(&head.headers),
-            deadline: call::usual_deadline(&head.method, &head.headers)?,
+            deadline: call::usual_deadline(&head.method, &head.headers)?
+                .map(|deadline| call::time_limit(deadline, kind != Kind::Range)),
         })
     }
 
     /// Whether such a call may be begun now. If not, it is refused in the general way.
     pub(super) fn is_admitted(&self, router: &Router) -> bool {
         let member = &router.member;
-        !member.is_learner() && (!self.needs_leader || member.leader() != 0)
+        router.is_ready() && !member.is_learner() && (!self.needs_leader || member.leader() != 0)
     }
 
     /// The error with which the RPC fails at its deadline.

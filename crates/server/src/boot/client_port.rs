@@ -1,0 +1,114 @@
+//! When the client port opens, and when the member is ready.
+//!
+//! A member is ready once it has published itself through Raft, which needs a quorum. Without a
+//! leader the port opens earlier, behind `serve::gate`, so that an operator can
+//! see why the member is not ready.
+
+use std::io;
+use std::time::Duration;
+
+use quoin_cluster::{PeerVersions, publish};
+use quoin_config::{Config, Feature, Url};
+use quoin_grpc::Services;
+use quoin_log as log;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::listeners::client_urls;
+use super::{BootError, Running};
+use crate::clock::request_timeout;
+use crate::serve::{Network, Router};
+use crate::tls::Listener;
+
+/// How long a starting member may lack a leader before its port opens. An ordinary restart finds
+/// the leader sooner, and clients keep using the other endpoints until it is ready.
+const EARLY_OPEN: Duration = Duration::from_millis(500);
+/// How often the member looks whether it has replayed its log.
+const REPLAY_POLL: Duration = Duration::from_millis(2);
+const NETWORK_THREADS_MAX: usize = 16;
+
+/// The bound client sockets, and their threads once they are served.
+pub(super) struct ClientPort {
+    unopened: Option<(Vec<Listener>, watch::Sender<bool>)>,
+    router: Router,
+    network: Option<Network>,
+}
+
+impl ClientPort {
+    pub(super) fn new(listeners: Vec<Listener>, router: Router, stop: watch::Sender<bool>) -> Self {
+        Self { unopened: Some((listeners, stop)), router, network: None }
+    }
+
+    /// Returns the network threads, if they were started.
+    pub(super) fn into_network(self) -> Option<Network> {
+        self.network
+    }
+
+    /// Starts accepting connections, unless that has been done.
+    fn open(&mut self) -> io::Result<()> {
+        if let Some((listeners, stop)) = self.unopened.take() {
+            // One thread per processor: most of an RPC's cost is socket I/O, and fewer threads
+            // leave processors idle.
+            let processors = std::thread::available_parallelism().map_or(1, usize::from);
+            let threads = processors.min(NETWORK_THREADS_MAX);
+            self.network = Some(Network::start(listeners, &self.router, threads, stop)?);
+        }
+        Ok(())
+    }
+}
+
+impl Running {
+    /// Publishes this member, runs the startup checks, and admits clients.
+    pub(super) async fn become_ready(
+        &self,
+        port: &mut ClientPort,
+        peer_versions: &PeerVersions,
+        services: &Services,
+    ) -> Result<(), BootError> {
+        let (member, config) = (&self.member, &self.config);
+        // Until the log is replayed, the view may not show that authentication is enabled.
+        while member.view().applied().0 < self.recovered_commit {
+            sleep(REPLAY_POLL).await;
+        }
+        if member.view().v2().has_content() {
+            config.check_v2_content().map_err(BootError::Bootstrap)?.inspect(log::write);
+        }
+        let urls: Vec<String> = config.advertise_client_urls.iter().map(Url::to_string).collect();
+        let timeout = request_timeout(config);
+        let published = publish::attributes(peer_versions, &config.name, &urls, timeout);
+        let mut published = std::pin::pin!(published);
+        while tokio::time::timeout(EARLY_OPEN, &mut published).await.is_err() {
+            if member.leader() == 0 && member.view().membership().member(member.id).is_some() {
+                port.open()?;
+            }
+        }
+        publish::decided_version(member).await;
+        if config.feature_gates.enabled(Feature::InitialCorruptCheck) {
+            self.comparison().check_start(member.view()).await.map_err(|reason| {
+                log::error!("checkInitialHashKV failed", "error" => reason.clone());
+                BootError::Bootstrap(reason)
+            })?;
+        }
+        services.limiter.load_rules();
+        log_ready(config);
+        port.router.gate().open();
+        port.open()?;
+        log::write(&config.serving_record(member.id));
+        Ok(())
+    }
+}
+
+fn log_ready(config: &Config) {
+    log::info!("ready to serve client requests");
+    for (urls, traffic) in client_urls(config) {
+        for url in urls {
+            if url.is_tls() {
+                log::info!("serving client traffic securely",
+                    "traffic" => traffic.name(), "address" => url.address());
+            } else {
+                log::info!("serving client traffic insecurely; this is strongly discouraged!",
+                    "traffic" => traffic.name(), "address" => url.address());
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Graceful shutdown. No request that the member has accepted fails because of it.
+
+use std::time::{Duration, Instant};
+
+use quoin_api::error::Error;
+use quoin_log as log;
+use quoin_node::raft::NodeId;
+use quoin_runtime::{Input, Queued};
+use tokio::sync::watch;
+
+use super::Running;
+use crate::http::Listening;
+use crate::serve::Network;
+
+/// How often a stopping leader looks for its successor.
+const TRANSFER_POLL: Duration = Duration::from_millis(10);
+/// For how many heartbeat intervals it then relays proposals to the successor.
+const RELAY_HEARTBEATS: u32 = 2;
+
+impl Running {
+    /// Stops in the order that loses nothing: clients, leadership, threads, peers, database.
+    pub(super) async fn stop(
+        self,
+        network: Option<Network>,
+        metrics: Option<Listening>,
+        stop_peers: &watch::Sender<bool>,
+    ) {
+        let [closing, closed] = self.config.closing_records();
+        log::write(&closing);
+        self.watchers.close();
+        // Consensus keeps running until the writes in flight have committed.
+        if let Some(network) = network {
+            tokio::task::spawn_blocking(move || network.stop()).await.ok();
+        }
+        self.hand_over().await;
+        let inputs = self.inputs;
+        let (threads, backup) = (self.threads, self.backup);
+        let stopped = tokio::task::spawn_blocking(move || {
+            drop(inputs.send(Queued::Stop));
+            threads.join();
+            if let Some(metrics) = metrics {
+                metrics.stop();
+            }
+            // Last, so that it has every write and delays no client.
+            if let Some(backup) = backup {
+                backup.stop();
+            }
+        });
+        if stopped.await.is_err() {
+            log::warn!("a thread panicked while stopping");
+        }
+        stop_peers.send_replace(true);
+        self.transport.stop();
+        let db = self.db;
+        tokio::task::spawn_blocking(move || db.stop()).await.ok();
+        log::write(&closed);
+    }
+
+    /// Moves leadership to the voter that has been connected longest, if this member leads.
+    async fn hand_over(&self) {
+        let id = format!("{:x}", self.member.id);
+        if !self.member.is_leader() {
+            log::info!("skipped leadership transfer; local server is not leader",
+                "local-member-id" => id,
+                "current-leader-member-id" => format!("{:x}", self.member.leader()));
+            return;
+        }
+        let view = self.member.view();
+        let others = view.membership().members().filter(|other| other.id != self.member.id);
+        let voters: Vec<u64> =
+            others.filter(|other| !other.is_learner).map(|other| other.id).collect();
+        if voters.is_empty() {
+            log::info!("skipped leadership transfer for single voting member cluster",
+                "local-member-id" => &id, "current-leader-member-id" => &id);
+            return;
+        }
+        let since = |voter: &u64| Some((self.transport.active_since(*voter)?, *voter));
+        let Some((_, target)) = voters.iter().filter_map(since).min() else {
+            log::info!("skipped leadership transfer; local server is the only reachable voter",
+                "local-member-id" => id);
+            return;
+        };
+        let (began, transferee) = (Instant::now(), format!("{target:x}"));
+        log::info!("leadership transfer starting", "local-member-id" => &id,
+            "current-leader-member-id" => &id, "transferee-member-id" => &transferee);
+        let moved = async {
+            self.member.input(Input::TransferLeader(NodeId(target))).ok();
+            while self.member.is_leader() || self.member.leader() == 0 {
+                tokio::time::sleep(TRANSFER_POLL).await;
+            }
+        };
+        let election = Duration::from_millis(self.config.election_timeout as u64);
+        match tokio::time::timeout(election, moved).await {
+            Ok(()) => {
+                log::info!("leadership transfer finished", "local-member-id" => &id,
+                    "old-leader-member-id" => &id, "new-leader-member-id" => &transferee,
+                    "took" => began.elapsed());
+                // Followers forward proposals here until they learn of the new leader.
+                tokio::time::sleep(RELAY_HEARTBEATS * self.config.heartbeat()).await;
+            }
+            Err(_) => log::warn!("leadership transfer failed", "local-member-id" => &id,
+                "error" => Error::TimeoutLeaderTransfer.to_string()),
+        }
+    }
+}

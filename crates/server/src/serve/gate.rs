@@ -1,0 +1,52 @@
+//! Holds requests back until the member is ready.
+//!
+//! etcd accepts no connection before it has joined a quorum. A quoin member without a leader
+//! accepts them, but serves only its own status: its data may be stale or corrupt until the startup
+//! checks have run.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::Notify;
+
+/// The paths that report a member's status without reading keys.
+const STATUS_PATHS: [&str; 8] = [
+    "/etcdserverpb.Cluster/MemberList",
+    "/etcdserverpb.Maintenance/Status",
+    "/health",
+    "/livez",
+    "/metrics",
+    "/readyz",
+    "/v3/maintenance/status",
+    "/version",
+];
+
+/// Opens once, when the member is ready.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    is_open: AtomicBool,
+    opened: Notify,
+}
+
+impl Gate {
+    pub(crate) fn open(&self) {
+        self.is_open.store(true, Ordering::Release);
+        self.opened.notify_waiters();
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Acquire)
+    }
+
+    pub(super) async fn wait(&self) {
+        // Created before the check, so that no notification is missed.
+        let opened = self.opened.notified();
+        if !self.is_open() {
+            opened.await;
+        }
+    }
+}
+
+/// Returns true for a path that a leaderless member serves before it is ready.
+pub(super) fn is_status(path: &str) -> bool {
+    STATUS_PATHS.contains(&path)
+}
