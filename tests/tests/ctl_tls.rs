@@ -78,7 +78,10 @@ fn the_same_flags_reach_the_same_servers() {
         let [expected, found] = [programs::reference_etcdctl(), programs::subject_etcdctl()]
             .map(|tool| server.run(&tool, &line));
         // Log lines come before it.
-        let last = |outcome: &Outcome| outcome.stderr.lines().last().map(str::to_owned);
+        let last = |outcome: &Outcome| {
+            // quoin adds the names of the files.
+            Some(outcome.stderr.lines().last()?.split(" (@").next()?.to_owned())
+        };
         assert_eq!(found.stdout, expected.stdout, "{line}: {expected:?}");
         assert_eq!((found.code, last(&found)), (expected.code, last(&expected)), "{line}");
     }

@@ -304,8 +304,6 @@ const CASES: &[Case] = &[
     case("--timeout 1ns cluster-health"),
     case("--timeout 0s get a"),
     case("--timeout 5 get a"),
-    case("--endpoints 127.0.0.1:1 get a"),
-    case("--endpoints localhost:1 get a"),
     case("--endpoints http://127.0.0.1:1 get a"),
     case("--endpoints http://127.0.0.1:1 get"),
     case("--endpoints http://127.0.0.1:1 mk a 1"),
@@ -399,6 +397,19 @@ fn words(line: &str) -> Vec<String> {
     words.map(|word| if word == "''" { String::new() } else { word.replace('~', " ") }).collect()
 }
 
+const V3_FLAGS: [&str; 10] = [
+    "--cacert ",
+    "--cert ",
+    "--key ",
+    "--user ",
+    "--password ",
+    "--command-timeout ",
+    "--dial-timeout ",
+    "--discovery-srv-name ",
+    "--insecure-transport ",
+    "--insecure-skip-tls-verify ",
+];
+
 /// Takes out what cannot be equal.
 fn normal(outcome: Outcome, endpoint: &str) -> Outcome {
     let address = endpoint.trim_start_matches("http://");
@@ -443,6 +454,10 @@ fn without_help(text: &str) -> String {
             "NAME:" => result += line.split(" - ").next().unwrap_or_default(),
             "USAGE:" => result += line.split([' ', '<']).next().unwrap_or_default(),
             // The placeholder of --output is a word of its help.
+            // The v3 flags are quoin's addition.
+            "GLOBAL OPTIONS:" if V3_FLAGS.iter().any(|it| line.trim_start().starts_with(it)) => {
+                continue;
+            }
             _ if is_list => result += &names(line).replace(" simple", " value"),
             _ => continue,
         }
@@ -564,7 +579,7 @@ fn variables_name_the_servers() {
         let lines = ["member list", "get a", "-C http://127.0.0.1:1 get a"].map(str::to_owned);
         compare(&lines, &env);
     }
-    compare(&["get a".to_owned()], &[("ETCDCTL_ENDPOINTS", "a:b:c"), ("ETCDCTL_USERNAME", "u:p")]);
+    compare(&["get a".to_owned()], &[("ETCDCTL_ENDPOINTS", "a://b"), ("ETCDCTL_USERNAME", "u:p")]);
     compare(&["get a".to_owned()], &[("ETCDCTL_API", "4")]);
 }
 

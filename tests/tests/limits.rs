@@ -66,7 +66,7 @@ fn limits_are_set_listed_and_removed() {
     for (line, complaint) in [
         ("limit remove user bob", "user bob has no limit"),
         ("limit set user bob", "needs --bytes"),
-        ("limit set user bob --rate=0", "--rate needs a whole number above 0"),
+        ("limit set user bob --rate=0", "--rate needs an amount of at least 1"),
         ("limit set bob --rate=1", "needs `user <name>`"),
         (r#"put __quoin/limits/user/bob {"rat":1}"#, "invalid limit: unknown field `rat`"),
         ("put __quoin/limits/user/bob {} --lease=1", "invalid limit: it cannot have a lease"),

@@ -335,7 +335,8 @@ fn wrong_settings_stop_the_start() {
     let launch = Member::alone(dir, "m1").launch_by_flags(&subject_etcd(), dir);
     for (variable, value, text) in [
         ("ETCD_BACKUP_TO", "backups", "must be file:///absolute/path"),
-        ("ETCD_BACKUP_KEY_FILE", "/dev/zero", "openssl rand -hex 32"),
+        ("ETCD_BACKUP_KEY_FILE", "/dev/null", "openssl rand -hex 32"),
+        ("ETCD_BACKUP_KEY_FILE", "/dev/zero", "file is larger than"),
         ("ETCD_BACKUP_LOG_INTERVAL", "0", "must be at least"),
         ("ETCD_BACKUP_RETENTION", "168ns", "must be 0 or at least"),
         ("AWS_ENDPOINT_URL", "http://127.0.0.1:1", "AWS_ALLOW_HTTP=true"),

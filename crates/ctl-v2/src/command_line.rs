@@ -8,7 +8,7 @@ use quoin_cli::flags::{Argument, Flag, FlagError, Parsed, Values};
 use quoin_cli::tree::HELP;
 use quoin_cli::{classic, output};
 
-use super::table::{Command, VERSION, Verb};
+use super::table::{Command, VERSION, Verb, v3_flags};
 use super::usage;
 
 /// What etcd's v2 tool ends with if there is no such command.
@@ -74,20 +74,41 @@ pub(super) fn read(
 fn leaf(
     path: &[&'static Command],
     arguments: Vec<Argument>,
-    globals: Values,
+    mut globals: Values,
 ) -> Result<Option<Invocation>, Exit> {
     let (command, above) = path.split_last().expect("a path begins with the program");
-    let flags: Vec<&'static Flag> = command.flags.iter().chain([&HELP]).collect();
+    let mut flags: Vec<&'static Flag> = command.flags.iter().chain([&HELP]).collect();
+    // A user who has not asked for the v2 tool puts these flags anywhere, as for v3 commands.
+    let is_mixed = std::env::var_os("ETCDCTL_API").is_none_or(|version| version.is_empty());
+    let late: Vec<&Flag> = v3_flags().filter(|_| is_mixed).collect();
+    flags.extend(&late);
     let Parsed { flags, arguments, dash } = classic::parse_gathered(flags, arguments)
         .map_err(|error| misused(&error, ":", &usage::command(path)))?;
     if flags.bool(HELP.name) {
         return show(&usage::command(path));
     }
+    for flag in late.into_iter().filter(|flag| flags.is_set(flag.name)) {
+        globals.set(flag, &flags.value(flag.name).to_string()).map_err(Exit::bad_arguments)?;
+    }
+    read_variables(&mut globals)?;
     match (command.action, arguments.first()) {
         (Verb::Help, None) => show(&usage::program(above)),
         (Verb::Help, word) => help(above, word),
         (verb, _) => Ok(Some(Invocation { verb, globals, flags, arguments, dash })),
     }
+}
+
+/// Fills the v3 flags that were not given from their variables.
+fn read_variables(globals: &mut Values) -> Result<(), Exit> {
+    for flag in v3_flags() {
+        let name = format!("ETCDCTL_{}", flag.name.to_ascii_uppercase().replace('-', "_"));
+        let value = std::env::var(&name).unwrap_or_default();
+        if !value.is_empty() && !globals.is_set(flag.name) {
+            let invalid = |reason| Exit::of(FAILURE, format!("invalid {name}: {reason}\n"));
+            globals.set(flag, &value).map_err(invalid)?;
+        }
+    }
+    Ok(())
 }
 
 /// Shows the help of the subcommand that the word names, or of the last of `path` itself.

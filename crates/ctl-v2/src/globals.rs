@@ -16,7 +16,8 @@ use tokio::time::Instant;
 use super::command_line::Invocation;
 use super::fail::{self, Code, no_password};
 use super::print::Format;
-use crate::password;
+use crate::servers::{Servers, with_scheme};
+use crate::{cause, password};
 
 /// Where a server is looked for if no endpoint is given.
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
@@ -39,15 +40,21 @@ impl<'a> Globals<'a> {
 
     /// When a call that begins now has to end.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        Some(Instant::now() + self.time("total-timeout"))
+        Some(Instant::now() + self.total_timeout())
+    }
+
+    fn total_timeout(&self) -> Duration {
+        self.time(if self.flags.is_set("total-timeout") {
+            "total-timeout"
+        } else {
+            "command-timeout"
+        })
     }
 
     /// Longest time for connecting.
     pub(super) fn dial_timeout(&self) -> Duration {
-        match self.time("total-timeout") {
-            Duration::ZERO => DIAL_TIMEOUT,
-            total => total.min(DIAL_TIMEOUT),
-        }
+        let limits = [self.total_timeout(), self.time("dial-timeout")];
+        limits.into_iter().filter(|limit| !limit.is_zero()).min().unwrap_or(DIAL_TIMEOUT)
     }
 
     fn time(&self, name: &str) -> Duration {
@@ -62,6 +69,21 @@ impl<'a> Globals<'a> {
         }
     }
 
+    /// The value of a v2 flag or its variable, or else that of the v3 flag with the same meaning.
+    fn text_or_v3(&self, flag: &str, variable: &str, v3_flag: &str) -> String {
+        match self.text_or(flag, variable) {
+            text if text.is_empty() => self.flags.text(v3_flag),
+            text => text,
+        }
+    }
+
+    /// Whether v3 settings ask for TLS with endpoints that have no scheme.
+    fn wants_tls(&self) -> bool {
+        ["cacert", "cert", "key"].iter().any(|flag| !self.flags.text(flag).is_empty())
+            || self.flags.bool("insecure-skip-tls-verify")
+            || !self.flags.bool("insecure-transport")
+    }
+
     /// The endpoints as written, and whether the user named them.
     fn endpoints(&self) -> Result<(Vec<String>, bool), Exit> {
         let names = [
@@ -71,13 +93,11 @@ impl<'a> Globals<'a> {
         ];
         let given = names.iter().map(|(flag, variable)| self.text_or(flag, variable));
         let given = given.into_iter().find(|text| !text.is_empty());
-        let list = given.as_deref().unwrap_or(DEFAULT_ENDPOINTS).split(',').map(|text| {
-            let mut url = Url::parse(text)?;
-            if url.scheme.is_empty() {
-                "http".clone_into(&mut url.scheme);
-            }
-            Ok(url.to_string())
-        });
+        let default = if self.wants_tls() { "127.0.0.1:2379" } else { DEFAULT_ENDPOINTS };
+        let list =
+            given.as_deref().unwrap_or(default).split(',').map(|text| {
+                Ok(Url::parse(&with_scheme(text.trim(), self.wants_tls()))?.to_string())
+            });
         let list: Result<Vec<String>, Error> = list.collect();
         Ok((list.map_err(fail::plain)?, given.is_some()))
     }
@@ -88,7 +108,8 @@ impl<'a> Globals<'a> {
         if domain.is_empty() {
             return Ok(Vec::new());
         }
-        let mut found = discover(&domain, "").await.map_err(fail::plain)?;
+        let mut found =
+            discover(&domain, &self.flags.text("discovery-srv-name")).await.map_err(fail::plain)?;
         // Whoever answers for the domain could send the client to any server.
         if !self.flags.bool("insecure-discovery") {
             found.retain(|endpoint| endpoint.starts_with("https://"));
@@ -105,10 +126,10 @@ impl<'a> Globals<'a> {
         };
         Tls {
             server_name,
-            cert_file: self.text_or("cert-file", "ETCDCTL_CERT_FILE"),
-            key_file: self.text_or("key-file", "ETCDCTL_KEY_FILE"),
-            trusted_ca_file: self.text_or("ca-file", "ETCDCTL_CA_FILE"),
-            ..Tls::default()
+            cert_file: self.text_or_v3("cert-file", "ETCDCTL_CERT_FILE", "cert"),
+            key_file: self.text_or_v3("key-file", "ETCDCTL_KEY_FILE", "key"),
+            trusted_ca_file: self.text_or_v3("ca-file", "ETCDCTL_CA_FILE", "cacert"),
+            trusts_all: self.flags.bool("insecure-skip-tls-verify"),
         }
     }
 
@@ -118,9 +139,12 @@ impl<'a> Globals<'a> {
             found if found.is_empty() => self.endpoints()?,
             found => (found, true),
         };
-        let user = self.text_or("username", "ETCDCTL_USERNAME");
+        cause::remember(Servers::new(&endpoints, Some(self.tls()), None));
+        let user = self.text_or_v3("username", "ETCDCTL_USERNAME", "user");
+        let password = self.flags.text("password");
         let credentials = match user.as_str() {
             "" => None,
+            user if !password.is_empty() => Some((user.to_owned(), password)),
             user => Some(password::credentials("Password: ", user, no_password).await?),
         };
         let header_timeout = Some(self.time("timeout")).filter(|timeout| !timeout.is_zero());

@@ -10,16 +10,17 @@
 
 mod auth;
 mod backup;
+pub mod cause;
 mod command_line;
 mod fail;
 mod globals;
 mod health;
-mod hint;
 mod keys;
 mod member;
 pub mod password;
 mod print;
 mod role;
+mod servers;
 mod table;
 mod usage;
 mod user;
@@ -32,7 +33,7 @@ use command_line::Invocation;
 use table::{ROOT, Verb};
 
 pub use backup::run_etcdutl;
-pub use hint::{has_entries, v2_hint};
+pub use servers::Servers;
 pub use table::LISTED;
 
 /// The flags that every command of v2 mode has.
@@ -44,8 +45,8 @@ pub fn shared_flags() -> &'static [Flag] {
 ///
 /// # Errors
 /// If it cannot be listed, with the text and the exit code of the v2 tool.
-pub fn ls(endpoints: &[String], directory: Argument, is_recursive: bool) -> Result<(), Exit> {
-    let mut arguments = vec![format!("--endpoints={}", endpoints.join(",")).into_bytes()];
+pub fn ls(servers: &Servers, directory: Argument, is_recursive: bool) -> Result<(), Exit> {
+    let mut arguments = servers.flags();
     arguments.push(b"ls".to_vec());
     arguments.extend(is_recursive.then(|| b"--recursive".to_vec()));
     // A name may begin as a flag does.

@@ -39,6 +39,7 @@ pub async fn credentials(
 /// What `refuse` makes of the reason, or the end of a program that was interrupted.
 pub async fn ask(prompt: &str, refuse: fn(String) -> Exit) -> Result<String, Exit> {
     output::print(prompt)?;
+    let _intercepted = quoin_cli::process::Signal::Interrupt.intercept();
     let silence = Silence::begin();
     let line = tokio::task::spawn_blocking(read_line);
     let line = tokio::select! {

@@ -68,7 +68,23 @@ static GLOBALS: &[Flag] = &[
         .letter('u'),
     Flag::duration("timeout", "2s", "longest time until one server begins to answer"),
     Flag::duration("total-timeout", "5s", "longest time a command may take, watches excepted"),
+    Flag::text("cacert", "v3 name of --ca-file"),
+    Flag::text("cert", "v3 name of --cert-file"),
+    Flag::text("key", "v3 name of --key-file"),
+    Flag::text("user", "v3 name of --username"),
+    Flag::text("password", "password of the user"),
+    Flag::duration("command-timeout", "5s", "v3 name of --total-timeout"),
+    Flag::duration("dial-timeout", "30s", "longest time one attempt to connect may take"),
+    Flag::text("discovery-srv-name", "service to look for in the SRV records"),
+    Flag::bool("insecure-transport", "talk to endpoints without a scheme in plain text").or("true"),
+    Flag::bool("insecure-skip-tls-verify", "accept any certificate of a server (for tests only)"),
 ];
+
+/// The global flags that v3 commands have too, with `ETCDCTL_` variables of the same names.
+pub(super) fn v3_flags() -> impl Iterator<Item = &'static Flag> {
+    let shared = GLOBALS.iter().skip_while(|flag| flag.name != "cacert");
+    shared.chain(GLOBALS.iter().filter(|flag| flag.name == "endpoints"))
+}
 
 /// The flag of the program alone.
 pub(super) static VERSION: Flag = Flag::bool("version", "show the version").letter('v');

@@ -21,6 +21,7 @@ use super::print;
 pub(super) async fn until_interrupted(
     work: impl Future<Output = Result<(), Exit>>,
 ) -> Result<(), Exit> {
+    let _intercepted = quoin_cli::process::Signal::Interrupt.intercept();
     tokio::select! {
         done = work => done,
         interrupted = tokio::signal::ctrl_c() => Ok(interrupted?),

@@ -242,17 +242,16 @@ fn manual() -> Result<(), Exit> {
 /// meant.
 fn ls(invocation: &Invocation) -> Result<(), Exit> {
     let found = wait(list::ls(invocation))?;
-    let is_open = std::env::var_os("ETCDCTL_API").is_none_or(|version| version.is_empty());
     // The other flags ask for what v2 cannot do.
     let is_known = !["separator", "depth", "name", "limit", "rev", "write-out"]
         .iter()
         .any(|flag| invocation.flags.is_set(flag));
     if found.is_empty
-        && is_open
+        && get::fallback::is_api_open()
         && is_known
-        && wait(async { Ok(v2::has_entries(&found.endpoints, &found.directory).await) })?
+        && wait(async { Ok(found.servers.has_entries(&found.directory).await) })?
     {
-        return v2::ls(&found.endpoints, found.directory, invocation.flags.bool("recursive"));
+        return v2::ls(&found.servers, found.directory, invocation.flags.bool("recursive"));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_cli::output;
 use quoin_client::{Client, Credentials, Observer, Options, Tls, discover};
-use quoin_ctl_v2::password;
+use quoin_ctl_v2::{Servers, cause, password};
 use quoin_gotext::quote;
 use quoin_log::{fatal, warn};
 
@@ -107,7 +107,12 @@ impl Globals {
         let printer = Printer { format, style };
         let credentials = credentials(&flags).await?;
         let options = Options { credentials, tls: tls(&flags), ..options(&flags) };
-        Ok(Self { endpoints, printer, options, flags })
+        if format == Format::Protobuf {
+            output::keep_bytes();
+        }
+        let globals = Self { endpoints, printer, options, flags };
+        cause::remember(globals.servers());
+        Ok(globals)
     }
 
     /// How to speak TLS with servers whose endpoints do not decide it.
@@ -142,6 +147,34 @@ impl Globals {
         let client = Client::connect(options)?;
         client.authenticate().await?;
         Ok(client)
+    }
+
+    /// A client that gets one member's status even without a quorum. Failed attempts are logged
+    /// under `logger`, if one is given.
+    pub(crate) async fn status_client(
+        &self,
+        endpoint: &str,
+        command_timeout: Option<Duration>,
+        logger: Option<&'static str>,
+    ) -> Result<Client, quoin_client::Error> {
+        let observer =
+            logger.map(|logger| Observer::new(move |attempt| log::failed_attempt(logger, attempt)));
+        let endpoints = vec![endpoint.to_owned()];
+        let options = Options { endpoints, command_timeout, observer, ..self.options.clone() };
+        let client = Client::connect(options)?;
+        client.authenticate_for_status().await?;
+        Ok(client)
+    }
+
+    /// The same servers and credentials, for requests over HTTP.
+    pub(crate) fn servers(&self) -> Servers {
+        let credentials = match &self.options.credentials {
+            Some(Credentials::Password { user, password }) => {
+                Some((user.clone(), password.clone()))
+            }
+            Some(Credentials::Token(_)) | None => None,
+        };
+        Servers::new(&self.endpoints, self.tls(), credentials)
     }
 
     /// A client whose calls last as long as they need, unless the user set a limit.

@@ -33,10 +33,12 @@ use action::Invocation;
 
 /// Runs the program with the arguments and the environment of this process.
 pub fn main() -> ExitCode {
+    quoin_cli::process::exit_on_signals();
     let arguments = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(exit) => {
+            v2::cause::explain(&exit);
             let hint = hint::of(exit.text());
             exit.with_hint(hint).report()
         }

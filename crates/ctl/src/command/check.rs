@@ -16,7 +16,7 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
-use quoin_cli::output;
+use quoin_cli::{output, process};
 use quoin_client::{Client, prefix_end};
 use quoin_gotext::quote;
 
@@ -153,6 +153,7 @@ impl Size {
 }
 
 pub(super) async fn perf(invocation: &Invocation) -> Result<(), Exit> {
+    process::raise_file_limit();
     let size = Size::read(&invocation.flags)?;
     let check = Check::new(invocation, size).await?;
     check.refuse_keys("'").await?;
@@ -167,6 +168,7 @@ pub(super) async fn perf(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 pub(super) async fn datascale(invocation: &Invocation) -> Result<(), Exit> {
+    process::raise_file_limit();
     let size = Size::read(&invocation.flags)?;
     let check = Check::new(invocation, size).await?;
     check.refuse_keys("").await?;
@@ -237,6 +239,7 @@ impl Check {
             PutRequest { key: key.into(), value: value.clone(), ..PutRequest::default() }
         };
         let load = Load::new(pace, Arc::new(put));
+        let _intercepted = process::Signal::Interrupt.intercept();
         tokio::select! {
             report = load.run(&self.clients) => report,
             interrupt = tokio::signal::ctrl_c() => {

@@ -16,12 +16,13 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
+use quoin_cli::process::Signal;
+use quoin_gotext::{one_line, read_file};
 use quoin_kubernetes::Editable;
 
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::child::ending;
-use super::get::line_of;
 use super::key::is_at;
 use super::scan::read_one;
 use crate::action::{Action, Command, Invocation, group};
@@ -48,11 +49,14 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::new("edit", Action::Edit)
 };
 
+/// Far above any request limit, because YAML is larger than the object that it encodes.
+const EDITED_BYTES_MAX: u64 = 64 << 20;
+
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let [key] = invocation.arguments.as_slice() else {
         return Err(Exit::bad_arguments("edit command needs one argument as key"));
     };
-    let (key, name) = (Bytes::copy_from_slice(key), line_of(key));
+    let (key, name) = (Bytes::copy_from_slice(key), one_line(key));
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let pair = read_one(&client, key.clone(), 0, false).await.map_err(refused)?;
@@ -63,6 +67,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     // What the user types in the editor to interrupt something there goes to this process, too. It
     // must outlive the editor, or the text would stay in its file and never be stored.
     let _held = [SignalKind::interrupt(), SignalKind::quit()].map(signal);
+    let _intercepted = Signal::Interrupt.intercept();
     // The runtime keeps the connection alive meanwhile.
     let path = draft.path.clone();
     let edited =
@@ -144,5 +149,7 @@ fn edit(path: &PathBuf) -> Result<Vec<u8>, Exit> {
         fs::remove_file(path).ok();
         return Err(Exit::failure(format!("nothing was stored: {editor}: {}", ending(status))));
     }
-    fs::read(path).map_err(|error| Exit::failure(format!("{}: {error}", path.display())))
+    let edited = read_file(path, EDITED_BYTES_MAX);
+    edited
+        .map_err(|error| Exit::failure(format!("nothing was stored: {}: {error}", path.display())))
 }

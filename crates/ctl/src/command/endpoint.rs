@@ -119,7 +119,8 @@ pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
     let (mut list, mut failed) = (Vec::new(), false);
     for endpoint in endpoints(&globals).await? {
         let client =
-            globals.client_of(vec![endpoint.clone()], "etcd-client").await.map_err(unmade)?;
+            globals.status_client(&endpoint, globals.command_timeout(), Some("etcd-client"));
+        let client = client.await.map_err(unmade)?;
         match client.status(&endpoint).await {
             Ok(response) => list.push(Status { endpoint, response }),
             Err(error) => {
@@ -130,7 +131,11 @@ pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
         }
     }
     output::with(|output| globals.printer.print(output, &list))?;
-    if failed { Err(Exit::silent()) } else { Ok(()) }
+    if failed {
+        quoin_ctl_v2::cause::report().await;
+        return Err(Exit::silent());
+    }
+    Ok(())
 }
 
 pub(super) async fn hash_kv(invocation: &Invocation) -> Result<(), Exit> {

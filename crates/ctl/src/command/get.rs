@@ -1,13 +1,13 @@
 //! `get`: reads keys.
 
 mod documents;
+pub(super) mod fallback;
 
 use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag, Values};
 use quoin_cli::output;
-use quoin_ctl_v2::v2_hint;
 use quoin_gotext::quote;
 
 use super::key::{Keys, check_choice};
@@ -17,7 +17,6 @@ use crate::globals::Globals;
 use crate::printer::{Format, Printer, Style};
 
 use documents::Form;
-pub(crate) use documents::line_of;
 
 static FLAGS: &[Flag] = &[
     Flag::text("consistency", "l asks the leader, s reads what the server has").or("l"),
@@ -56,8 +55,17 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let key = request.range_end.is_empty().then(|| request.key.clone());
+    let may_be_v2 = form.is_none() && fallback::applies(&globals, &request);
     let response = if flags.bool("stream") {
         client.range_stream(request).await.map_err(refused)?
+    } else if may_be_v2 {
+        let silent = client.without_observer();
+        tokio::select! {
+            response = client.range(request.clone()) => response.map_err(refused)?,
+            value = fallback::without_quorum(&globals, &silent, &request) => {
+                return output::print(&format!("{value}\n"));
+            }
+        }
     } else {
         client.range(request).await.map_err(refused)?
     };
@@ -69,7 +77,10 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let printer = printer(flags, globals.printer)?;
     output::with(|output| printer.print(output, &response))?;
     if let Some(key) = key.filter(|_| response.kvs.is_empty() && response.count == 0) {
-        v2_hint(&globals.endpoints, &key).await;
+        if may_be_v2 && let Some(value) = globals.servers().value(&key).await {
+            return output::print(&format!("{value}\n"));
+        }
+        globals.servers().hint(&key).await;
     }
     Ok(())
 }

@@ -53,8 +53,12 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let client = globals.silent_client().await?;
     let mut history = History::new(&client, Bytes::copy_from_slice(key), flags.int("rev")).await?;
     output::with(|output| rows.begin(output, history.next))?;
-    for _ in 0..limit.unwrap_or(u64::MAX) {
+    for shown in 0..limit.unwrap_or(u64::MAX) {
         let Some(change) = history.next().await? else {
+            if shown == 0 {
+                let key = quote(key);
+                output::complain(&format!("{key} never existed, or its history is compacted\n"));
+            }
             break;
         };
         output::with(|output| rows.write(output, &[change]))?;

@@ -53,7 +53,7 @@ pub(crate) const COMMAND: Command = Command {
 pub(super) async fn set(invocation: &Invocation) -> Result<(), Exit> {
     let subject = subject(invocation)?;
     let amount = |flag: &str, parse: fn(&str) -> Option<u64>, example: &str| {
-        let wrong = format!("--{flag} needs a whole number above 0, such as {example}");
+        let wrong = format!("--{flag} needs an amount of at least 1, such as {example}");
         let amount = parse(&invocation.flags.text(flag)).and_then(NonZeroU64::new);
         invocation.flags.is_set(flag).then(|| amount.ok_or(Exit::bad_arguments(wrong))).transpose()
     };

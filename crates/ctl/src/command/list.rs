@@ -100,7 +100,7 @@ pub(super) const FIRST_PAGE_KEYS: i64 = 4;
 /// What `ls` has found; its call says where else to look if it is nothing.
 #[derive(Debug)]
 pub(super) struct Found {
-    pub(super) endpoints: Vec<String>,
+    pub(super) servers: quoin_ctl_v2::Servers,
     pub(super) directory: Argument,
     pub(super) is_empty: bool,
 }
@@ -182,7 +182,7 @@ async fn run(invocation: &Invocation, depth: usize, form: Form) -> Result<Found,
         page = listing.next().await?;
     }
     output::with(|output| rows.end(output, Object::new().bool("more", more)))?;
-    Ok(Found { endpoints: globals.endpoints, directory: given, is_empty })
+    Ok(Found { servers: globals.servers(), directory: given, is_empty })
 }
 
 #[derive(Clone, Copy, Debug)]

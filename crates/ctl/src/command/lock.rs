@@ -14,6 +14,8 @@ use bytes::Bytes;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
+use quoin_cli::process::Intercepted;
+use quoin_cli::process::Signal::{Interrupt, Terminate};
 use quoin_client::{Client, Owned, Session};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -57,12 +59,14 @@ pub(crate) const ELECT: Command = Command {
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
+    _intercepted: [Intercepted; 2],
 }
 
 impl Signals {
     fn new() -> Result<Self, Exit> {
         let [interrupt, terminate] = [SignalKind::interrupt(), SignalKind::terminate()].map(signal);
-        Ok(Self { interrupt: interrupt?, terminate: terminate? })
+        let intercepted = [Interrupt.intercept(), Terminate.intercept()];
+        Ok(Self { interrupt: interrupt?, terminate: terminate?, _intercepted: intercepted })
     }
 
     async fn any(&mut self) {

@@ -19,6 +19,7 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::keys::prefix_range;
 use quoin_api::mvccpb::KeyValue;
+use quoin_api::mvccpb::event::EventType;
 use quoin_cli::exit::Exit;
 use quoin_client::{Client, Error, WatchUpdate, prefix_end};
 use tokio::time::timeout;
@@ -71,12 +72,18 @@ impl Store for Client {
 /// Watches the deletions of a key from the first revision that is left.
 async fn deletions(client: &Client, key: Bytes, until: i64) -> Result<Vec<i64>, Error> {
     let watcher = client.watcher();
+    // Before 3.6, etcd reports progress while a watcher is still unsynced. Only the events show
+    // that it is still reading the history, so they must not be filtered.
+    let version = client.any_status().await.map(|status| status.version).unwrap_or_default();
+    let is_old =
+        version.is_empty() || ["3.3.", "3.4.", "3.5."].iter().any(|it| version.starts_with(it));
+    let filters = if is_old { Vec::new() } else { vec![FilterType::Noput.into()] };
     let mut start_revision = 1;
     'watch: loop {
         let request = WatchCreateRequest {
             key: key.clone(),
             start_revision,
-            filters: vec![FilterType::Noput.into()],
+            filters: filters.clone(),
             ..WatchCreateRequest::default()
         };
         let mut watch = watcher.watch(request).await;
@@ -98,8 +105,12 @@ async fn deletions(client: &Client, key: Bytes, until: i64) -> Result<Vec<i64>, 
             if let Some(error) = error {
                 return Err(error);
             }
-            let revisions = response.events.iter().flat_map(|event| &event.kv);
-            found.extend(revisions.map(|pair| pair.mod_revision));
+            let deleted = response.events.iter().filter(|it| it.r#type() == EventType::Delete);
+            found.extend(deleted.flat_map(|event| &event.kv).map(|pair| pair.mod_revision));
+            let last = response.events.last().and_then(|event| event.kv.as_ref());
+            if last.is_some_and(|pair| pair.mod_revision >= until) {
+                return Ok(found);
+            }
             let is_progress = response.events.is_empty() && !response.created;
             let is_synced = response.header.is_some_and(|header| header.revision >= until);
             progress = if is_progress && is_synced { progress + 1 } else { 0 };

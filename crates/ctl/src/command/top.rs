@@ -21,11 +21,11 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::{Client, Watch, prefix_end};
+use quoin_gotext::one_line;
 use quoin_gotext::{json_string, size};
 use quoin_kubernetes::last_writer;
 use tokio::time::{Instant, timeout_at};
 
-use super::get::line_of;
 use super::list::{Entry, Listing, Paths, directory, level, place};
 use super::metric;
 use crate::action::{Action, Command, Invocation, group};
@@ -71,8 +71,6 @@ const MEASURED_KEYS: i64 = 8;
 const OPENED_MAX: u64 = 1000;
 /// How many watchers a server has.
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
-/// Clears a terminal, and begins at its top.
-const CLEAR: &str = "\x1b[H\x1b[2J";
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let (given, separator) = place(invocation)?;
@@ -122,11 +120,13 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         let mut rows = Rows::new("directories", globals.printer)?;
         output::with(|output| {
             if !rows.is_json {
-                let clear = if is_once { "" } else { CLEAR };
+                if !is_once {
+                    output::clear_screen()?;
+                }
                 let total = sample.total(seconds);
                 let watchers =
                     watchers.map_or(String::new(), |count| format!(", {count} watchers"));
-                writeln!(output, "{clear}{total}{watchers}")?;
+                writeln!(output, "{total}{watchers}")?;
                 writeln!(output, "WRITES/S   BYTES/S       KEYS       SIZE  DIRECTORY")?;
             }
             rows.begin(output, sample.revision)?;
@@ -278,9 +278,9 @@ impl Row for Line {
         let writes = self.writes as f64 / self.seconds;
         let bytes = size((self.bytes as f64 / self.seconds) as u64);
         let (keys, all) = (self.usage.keys, size(self.usage.bytes));
-        let by =
-            if self.writer.is_empty() { String::new() } else { format!("  by {}", self.writer) };
-        let path = line_of(&self.entry.path);
+        let writer = one_line(self.writer.as_bytes());
+        let by = if writer.is_empty() { writer } else { format!("  by {writer}") };
+        let path = one_line(&self.entry.path);
         format!("{writes:8.1} {bytes:>9} {keys:10} {all:>10}  {path}{by}\n").into_bytes()
     }
 
@@ -321,7 +321,7 @@ mod tests {
         let lines = sample.lines(&known, 2.0);
         let shown: Vec<(String, u64, &str)> = lines
             .iter()
-            .map(|line| (line_of(&line.entry.path), line.writes, line.writer.as_str()))
+            .map(|line| (one_line(&line.entry.path), line.writes, line.writer.as_str()))
             .collect();
         let expected =
             [("b/", 2, "new"), ("a/", 1, ""), ("c", 1, ""), ("e/", 0, ""), ("d/", 0, "")];

@@ -11,7 +11,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process;
 
-use quoin_api::etcdserverpb as pb;
+use quoin_api::etcdserverpb::WatchResponse;
 use quoin_api::mvccpb::Event;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
@@ -88,11 +88,18 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     Err(Exit::interrupted("watch is canceled by the server"))
 }
 
+/// etcdctl shows the server's reason verbatim if a watch was never created.
+fn report_cancel(response: &WatchResponse, error: &quoin_client::Error) {
+    let is_verbatim = response.created && !response.cancel_reason.is_empty();
+    let reason = if is_verbatim { response.cancel_reason.clone() } else { error.to_string() };
+    output::complain(&format!("watch was canceled ({reason})\n"));
+}
+
 /// Shows what happens until the watch ends.
 async fn follow(watch: &mut Watch, printer: Printer, program: &[Argument]) -> Result<(), Exit> {
     while let Some(WatchUpdate { response, error }) = watch.next().await {
         if let Some(error) = error {
-            output::complain(&format!("watch was canceled ({error})\n"));
+            report_cancel(&response, &error);
         } else if response.events.is_empty() {
             let revision = response.header.map_or(0, |header| header.revision);
             output::print(&format!("progress notify: {revision}\n"))?;
@@ -106,7 +113,7 @@ async fn follow(watch: &mut Watch, printer: Printer, program: &[Argument]) -> Re
     Ok(())
 }
 
-async fn run_for_each(response: &pb::WatchResponse, program: &[Argument]) -> Result<(), Exit> {
+async fn run_for_each(response: &WatchResponse, program: &[Argument]) -> Result<(), Exit> {
     let revision = response.header.map_or(0, |header| header.revision);
     for event in &response.events {
         let mut command = command(program, revision, event);

@@ -4,7 +4,7 @@
 
 use quoin_cli::exit::Exit;
 use quoin_cli::progress::{Measure, Progress};
-use quoin_gotext::hex_escape;
+use quoin_gotext::{hex_escape, one_line};
 
 use super::json::Object;
 use super::{Format, Output, Printer, unsupported};
@@ -79,7 +79,7 @@ impl Rows {
     }
 }
 
-/// Returns a key for a line, as `get` shows it.
+/// Returns a key for one line of output, quoted if it is not plain text.
 pub(crate) fn shown(key: &[u8], hex: bool) -> Vec<u8> {
-    if hex { hex_escape(key).into_bytes() } else { key.to_vec() }
+    if hex { hex_escape(key) } else { one_line(key) }.into_bytes()
 }

@@ -94,7 +94,7 @@ async fn ask_for_members(globals: &Globals) -> Vec<Answer> {
         let (globals, endpoint) = (globals.clone(), endpoint.clone());
         asked.spawn(async move {
             let ask = async {
-                let client = globals.silent_client_of(vec![endpoint.clone()], Some(LIST)).await;
+                let client = globals.status_client(&endpoint, Some(LIST), None).await;
                 client.ok()?.member_list(false).await.ok()
             };
             let list = timeout(LIST, ask).await.ok().flatten();

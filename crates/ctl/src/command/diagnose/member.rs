@@ -59,7 +59,7 @@ async fn look(globals: &Globals, target: &Target, member: &mut Member) {
     }
     let Some(endpoint) = reached else { return };
     member.takes_connections = true;
-    let client = globals.silent_client_of(vec![endpoint.clone()], Some(CALL)).await;
+    let client = globals.status_client(endpoint, Some(CALL), None).await;
     let answer = match &client {
         Ok(client) => client.status(endpoint).await,
         Err(error) => Err(error.clone()),
@@ -87,7 +87,8 @@ async fn look(globals: &Globals, target: &Target, member: &mut Member) {
         found
     };
     let (round_trips_ms, reads, certificates) = tokio::join!(
-        round_trips(&client, endpoint, begun + WINDOW),
+        // Without a leader each request may cost a password check, which is no network delay.
+        round_trips(&client, endpoint, if status.leader == 0 { begun } else { begun + WINDOW }),
         reads(&client, has_vote, begun + WINDOW),
         peers
     );

@@ -7,7 +7,7 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_cli::output;
-use quoin_gotext::quote;
+use quoin_gotext::{one_line, quote};
 use quoin_kubernetes::{Content, open};
 use quoin_yaml::Node;
 
@@ -49,7 +49,7 @@ impl Form {
     pub(super) fn print(self, pairs: &[KeyValue]) -> Result<(), Exit> {
         let mut is_whole = true;
         for pair in pairs {
-            let key = line_of(&pair.key);
+            let key = one_line(&pair.key);
             match open(&pair.value) {
                 Ok(content) => {
                     let heading =
@@ -74,13 +74,5 @@ impl Form {
             }
         }
         if is_whole { Ok(()) } else { Err(Exit::silent()) }
-    }
-}
-
-/// Returns a key as text that keeps to one line.
-pub(crate) fn line_of(key: &[u8]) -> String {
-    match str::from_utf8(key) {
-        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => quote(key),
     }
 }

@@ -8,8 +8,8 @@ use quoin_api::quoinpb::WatchedRange;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::{Code, prefix_end};
+use quoin_gotext::one_line;
 
-use crate::command::get::line_of;
 use crate::command::key::ZERO;
 use crate::errors::refused;
 use crate::globals::Globals;
@@ -62,9 +62,9 @@ impl Row for WatchedRange {
             [] => String::new(),
             ZERO => " --from-key".to_owned(),
             end if end == prefix_end(&self.key) => " --prefix".to_owned(),
-            end => format!(" {}", line_of(end)),
+            end => format!(" {}", one_line(end)),
         };
-        format!("{}\t{}{end}\n", self.watchers, line_of(&self.key)).into_bytes()
+        format!("{}\t{}{end}\n", self.watchers, one_line(&self.key)).into_bytes()
     }
 
     fn json(&self) -> String {

@@ -11,10 +11,9 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::{Watch, WatchUpdate};
+use quoin_gotext::one_line;
 use quoin_kubernetes::difference;
 use time::OffsetDateTime;
-
-use crate::command::get::line_of;
 
 pub(super) const FLAG: Flag =
     Flag::bool("diff", "show time, revision and the difference of each change");
@@ -23,7 +22,7 @@ pub(super) const FLAG: Flag =
 pub(super) async fn follow(watch: &mut Watch) -> Result<(), Exit> {
     while let Some(WatchUpdate { response, error }) = watch.next().await {
         if let Some(error) = error {
-            output::complain(&format!("watch was canceled ({error})\n"));
+            super::report_cancel(&response, &error);
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let text: String =
@@ -42,7 +41,7 @@ fn shown(event: &Event, seconds: i64) -> String {
         (false, 1) => "created",
         (false, _) => "changed",
     };
-    let (date, key) = (time.date(), line_of(&pair.key));
+    let (date, key) = (time.date(), one_line(&pair.key));
     let old = event.prev_kv.as_ref().map(|pair| &pair.value[..]);
     let new = Some(&pair.value[..]).filter(|_| what != "deleted");
     format!(

@@ -1,0 +1,113 @@
+//! Finds out why a command timed out or could not connect.
+//!
+//! etcdctl reports a TLS mismatch and a lost quorum alike as `context deadline exceeded`, and
+//! scripts match that line. After such an error, a request for `/health` shows the real cause,
+//! which is printed on a `Cause:` line before the error. The request carries no password.
+
+use std::io::IsTerminal as _;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use quoin_cli::exit::Exit;
+use quoin_cli::output;
+use quoin_client::Tls;
+use quoin_client::v2::fetch;
+
+use crate::Servers;
+
+/// Error texts that do not name their cause.
+const VAGUE: [&str; 4] = [
+    "context deadline exceeded",
+    "request timed out",
+    "unavailable or misconfigured",
+    "unhealthy cluster",
+];
+const PROBE_TIME_MAX: Duration = Duration::from_millis(500);
+const PROBES_MAX: usize = 5;
+
+static SERVERS: OnceLock<Servers> = OnceLock::new();
+
+/// Records the servers of the running command.
+pub fn remember(servers: Servers) {
+    SERVERS.get_or_init(|| servers);
+}
+
+/// Prints the cause of an error that does not name one.
+pub fn explain(exit: &Exit) {
+    // Scripts that ask for the v2 tool by name get its exact output.
+    let is_v2_script = std::env::var_os("ETCDCTL_API").is_some_and(|version| version == "2")
+        && !std::io::stderr().is_terminal();
+    if !is_v2_script
+        && VAGUE.iter().any(|text| exit.text().contains(text))
+        && let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build()
+    {
+        runtime.block_on(report());
+        runtime.shutdown_background();
+    }
+}
+
+/// Probes the command's servers and prints the first cause that it finds.
+pub async fn report() {
+    let Some(Servers { urls, tls, .. }) = SERVERS.get() else { return };
+    let probe = |url: &String| tokio::spawn(find(url.clone(), tls));
+    let probes: Vec<_> = urls.iter().take(PROBES_MAX).map(probe).collect();
+    for probe in probes {
+        if let Ok(Some(cause)) = probe.await {
+            return output::complain(&format!("Cause: {cause}.\n"));
+        }
+    }
+}
+
+async fn find(url: String, tls: &Tls) -> Option<String> {
+    let (scheme, address) = url.split_once("://")?;
+    let address = address.rsplit('@').next()?.trim_end_matches('/');
+    let error = match health(scheme, address, tls).await? {
+        Ok(body) if body.contains("RAFT NO LEADER") => {
+            return Some(format!(
+                "{address} has no leader; a majority of the members must be running and connected"
+            ));
+        }
+        Ok(body) if body.starts_with('{') => return None,
+        // Go's servers respond to plain HTTP on a TLS port with a page of text.
+        Ok(text) | Err(text) => text,
+    };
+    if let Some(cause) = of_handshake(address, &error, tls) {
+        return Some(cause);
+    }
+    if scheme == "https" {
+        let plain = health("http", address, tls).await?.ok()?;
+        let cause = "does not use TLS; use http:// in --endpoints, and no TLS flags";
+        return plain.starts_with('{').then(|| format!("{address} {cause}"));
+    }
+    let secure = health("https", address, &Tls { trusts_all: true, ..Tls::default() }).await?;
+    let cause = "requires TLS; use https:// in --endpoints, and name its CA with --cacert";
+    let is_tls = secure.err().is_none_or(|error| error.contains("remote error: tls:"));
+    is_tls.then(|| format!("{address} {cause}"))
+}
+
+/// Interprets the error of a TLS handshake.
+fn of_handshake(address: &str, error: &str, tls: &Tls) -> Option<String> {
+    if let Some(at) = error.find("x509: ") {
+        let remedy = match error.contains("unknown authority") {
+            true => "name the CA that signed it with --cacert",
+            false => "check the host in --endpoints, the certificate and the clock",
+        };
+        let reason = &error[at..];
+        return Some(format!("the certificate of {address} is not trusted ({reason}); {remedy}"));
+    }
+    let (_, alert) = error.split_once("remote error: ")?;
+    if !alert.contains("certificate") {
+        return Some(format!("{address} rejected the TLS handshake ({alert})"));
+    }
+    Some(match tls.cert_file.is_empty() {
+        true => format!("{address} requires a client certificate; pass one with --cert and --key"),
+        false => format!("{address} rejected the client certificate ({alert}); check --cert"),
+    })
+}
+
+/// Returns the body of `/health` or the error, or nothing if the server is silent.
+async fn health(scheme: &str, address: &str, tls: &Tls) -> Option<Result<String, String>> {
+    let url = format!("{scheme}://{address}/health");
+    let page = tokio::time::timeout(PROBE_TIME_MAX, fetch(&url, tls, PROBE_TIME_MAX)).await.ok()?;
+    Some(page.map(|body| String::from_utf8_lossy(&body).into_owned()).map_err(|it| it.to_string()))
+}

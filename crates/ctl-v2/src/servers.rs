@@ -1,0 +1,104 @@
+//! Lookups in the v2 API on behalf of a v3 command, with that command's connection settings.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use quoin_cli::flags::Argument;
+use quoin_cli::output;
+use quoin_client::Tls;
+use quoin_client::v2::{Client, Node, Options, Reading};
+use quoin_gotext::quote;
+use tokio::time::Instant;
+
+/// How long a lookup may delay a command whose v3 result is known.
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The endpoints of a command as URLs, and how to connect to them.
+#[derive(Clone)]
+pub struct Servers {
+    pub(crate) urls: Vec<String>,
+    pub(crate) tls: Tls,
+    credentials: Option<(String, String)>,
+}
+
+impl std::fmt::Debug for Servers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Servers").field("urls", &self.urls).finish_non_exhaustive()
+    }
+}
+
+impl Servers {
+    /// Endpoints without a scheme use TLS if `tls` is given, as in v3 commands.
+    pub fn new(
+        endpoints: &[String],
+        tls: Option<Tls>,
+        credentials: Option<(String, String)>,
+    ) -> Self {
+        let urls = endpoints.iter().map(|endpoint| with_scheme(endpoint, tls.is_some())).collect();
+        Self { urls, tls: tls.unwrap_or_default(), credentials }
+    }
+
+    /// Returns the value of a v2 key.
+    pub async fn value(&self, key: &[u8]) -> Option<String> {
+        self.find(key).await.filter(|node| !node.dir).map(|node| node.value)
+    }
+
+    /// Returns true if v2 has a directory of this name that is not empty.
+    pub async fn has_entries(&self, directory: &[u8]) -> bool {
+        let found = self.find(directory).await;
+        found.and_then(|node| node.nodes).is_some_and(|nodes| !nodes.is_empty())
+    }
+
+    /// Tells a terminal how to read a key that only v2 has.
+    pub async fn hint(&self, key: &[u8]) {
+        if std::io::stderr().is_terminal()
+            && self.find(key).await.is_some_and(|node| !node.key.is_empty())
+        {
+            let shown = quote(key);
+            output::complain(&format!(
+                "hint: {shown} is a key of the v2 API; read it with ETCDCTL_API=2 etcdctl get \
+                 {shown}\n"
+            ));
+        }
+    }
+
+    /// Returns the global flags that make a v2 command use these servers.
+    pub(crate) fn flags(&self) -> Vec<Argument> {
+        let (user, password) = self.credentials.clone().unwrap_or_default();
+        let Tls { cert_file, key_file, trusted_ca_file, trusts_all, .. } = &self.tls;
+        let flags = [
+            format!("--endpoints={}", self.urls.join(",")),
+            format!("--cert={cert_file}"),
+            format!("--key={key_file}"),
+            format!("--cacert={trusted_ca_file}"),
+            format!("--insecure-skip-tls-verify={trusts_all}"),
+            format!("--user={user}"),
+            format!("--password={password}"),
+        ];
+        flags.map(String::into_bytes).into()
+    }
+
+    /// Reads a node from the first member that responds. Any error counts as "not found".
+    async fn find(&self, key: &[u8]) -> Option<Node> {
+        let client = Client::new(Options {
+            endpoints: self.urls.clone(),
+            credentials: self.credentials.clone(),
+            tls: self.tls.clone(),
+            dial_timeout: LOOKUP_TIME_MAX / 4,
+            header_timeout: None,
+            in_order: true,
+            trace: None,
+        });
+        let deadline = Some(Instant::now() + LOOKUP_TIME_MAX);
+        client.ok()?.get(key, Reading::default(), deadline).await.ok()?.node
+    }
+}
+
+/// Completes `host:port` to a URL.
+pub(crate) fn with_scheme(endpoint: &str, has_tls: bool) -> String {
+    match (endpoint.contains("://"), has_tls) {
+        (true, _) => endpoint.to_owned(),
+        (false, true) => format!("https://{endpoint}"),
+        (false, false) => format!("http://{endpoint}"),
+    }
+}
