@@ -19,6 +19,7 @@ pub(crate) enum Action {
     BackupList,
     BackupVerify,
     BboltCheck,
+    CheckV2Store,
     Defrag,
     Export,
     HashKv,

@@ -37,6 +37,7 @@ pub(crate) static ROOT: Command = Command {
     subcommands: &[
         backup::COMMAND,
         bbolt::COMMAND,
+        backup::check::COMMAND,
         defrag::COMMAND,
         SNAPSHOT,
         hashkv::COMMAND,
@@ -75,6 +76,7 @@ pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
         Action::BackupList => backup_from::list(invocation),
         Action::BackupVerify => backup_from::verify(invocation),
         Action::BboltCheck => bbolt::run(invocation),
+        Action::CheckV2Store => backup::check::run(invocation),
         Action::Defrag => defrag::run(invocation),
         Action::Export => export::run(invocation),
         Action::HashKv => hashkv::run(invocation),

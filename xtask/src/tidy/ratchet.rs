@@ -24,7 +24,7 @@ const ACCEPTED: &[(Rule, &str, usize)] = &[
     (Rule::Columns, "log", 4),
     (Rule::Columns, "raft", 2),
     (Rule::Columns, "store", 49),
-    (Rule::Columns, "utl", 6),
+    (Rule::Columns, "utl", 5),
     (Rule::Columns, "wal", 2),
 ];
 

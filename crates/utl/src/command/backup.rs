@@ -17,6 +17,7 @@
 //!   database counts on the index of every entry after it.
 //! - The log comes last and with one name, so a directory without it is no member's.
 
+pub(super) mod check;
 mod database;
 mod entries;
 mod members;
@@ -53,9 +54,9 @@ Run it on the machine of the member: it reads the log in --data-dir and asks the
 With --backup-dir, makes a directory from that of a member, on which a new cluster of one member
 begins.
 
-The source may be the directory of an etcd, or of a member of this release that is stopped. Keys of the
-v2 API are kept, those of the v3 API only with --with-v3; without it an etcd may go on running
-meanwhile. The members of the old cluster are forgotten: start an etcd on the copy with
+The source may be the directory of an etcd or of a member of this release. Keys of the
+v2 API are kept, those of the v3 API only with --with-v3; without it the member may be running.
+The members of the old cluster are forgotten: start an etcd on the copy with
 --force-new-cluster, and give the member its URL with `member update` before others are added.
 ";
 
@@ -109,7 +110,10 @@ struct Backup {
 impl Backup {
     fn read(flags: &Values, cluster: NewCluster) -> Self {
         let path = |name| path_of(flags.text(name).as_bytes());
-        let given = |name| Some(path(name)).filter(|path| !path.as_os_str().is_empty());
+        let given = |name| {
+            let path: PathBuf = path(name).components().collect();
+            Some(path).filter(|path| !path.as_os_str().is_empty())
+        };
         let mut source = DataDir::new(&path("data-dir"));
         if let Some(wal) = given("wal-dir") {
             source = source.with_wal(&wal);

@@ -12,6 +12,7 @@ use quoin_backup::{
 };
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Values;
+use quoin_cli::process::Signal;
 use quoin_client::{Client, Credentials, Options, Tls};
 use quoin_log::warn;
 use quoin_node::DataDir;
@@ -60,10 +61,11 @@ fn settings(flags: &Values) -> Result<Settings, Error> {
 
 /// Backs up until a signal comes. This task's event loop also drives the connections.
 async fn ship(flags: &Values, repository: Repository, settings: Settings) -> Result<(), Exit> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(Exit::failure)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(Exit::failure)?;
     let server = Box::new(Server::connect(flags)?);
     let shipper = Shipper::start(repository, server, settings).map_err(Exit::failure)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(Exit::failure)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Exit::failure)?;
+    let _intercepted = [Signal::Terminate, Signal::Interrupt].map(Signal::intercept);
     let (metrics_file, mut has_warned) = (flags.text("metrics-file"), false);
     loop {
         if !metrics_file.is_empty()
@@ -87,6 +89,8 @@ fn replace_file(path: &str, text: &str) -> Result<(), String> {
     let written = std::fs::write(&draft, text).and_then(|()| std::fs::rename(&draft, path));
     written.map_err(|error| failed("write", Path::new(path), &error))
 }
+
+const PASSWORD_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The member, over its API.
 struct Server {
@@ -112,8 +116,9 @@ impl Server {
             }
             (user, _) if user.is_empty() => None,
             (user, file) => {
-                let text = std::fs::read_to_string(&file);
+                let text = quoin_gotext::read_file(&file, PASSWORD_FILE_BYTES_MAX);
                 let text = text.map_err(|it| Exit::failure(failed("open", file.as_ref(), &it)))?;
+                let text = String::from_utf8_lossy(&text);
                 let password = text.lines().next().unwrap_or_default().to_owned();
                 Some(Credentials::Password { user, password })
             }

@@ -120,8 +120,7 @@ impl Restore {
                 .map_err(|_| format!("--bump-revision {}: there is no such revision", self.bump))?;
             info!("moved the revision and compacted all before", "revision" => revision);
         }
-        self.member.write_store(fs.as_ref(), &mut store)?;
-        self.member.write_log(fs)?;
+        self.member.write(fs, &mut store)?;
         self.log("restored snapshot");
         Ok(())
     }

@@ -188,8 +188,7 @@ impl Destination {
     ) -> Result<(), String> {
         let (data_dir, cluster) = (scratch.path().to_owned(), self.cluster(token)?);
         let member = NewMember { wal_dir: DataDir::new(&data_dir).wal(), data_dir, cluster };
-        member.write_store(fs.as_ref(), store)?;
-        member.write_log(fs)
+        member.write_files(fs, store)
     }
 
     fn publish(&self, fs: &dyn FileSystem, scratch: &Scratch) -> Result<(), String> {

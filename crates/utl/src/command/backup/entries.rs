@@ -45,13 +45,20 @@ pub(super) fn translate(
     Ok(())
 }
 
-/// Why an entry is left out, if it is.
-fn ignored(data: &Bytes, with_v3: bool) -> Result<Option<String>, prost::DecodeError> {
-    let (request, envelope) = match InternalRaftRequest::decode(data.clone()) {
+/// Returns the v2 request of an entry and its v3 envelope, as far as it has them.
+pub(super) fn decode(
+    data: &Bytes,
+) -> Result<(Option<Request>, Option<InternalRaftRequest>), prost::DecodeError> {
+    Ok(match InternalRaftRequest::decode(data.clone()) {
         Ok(mut envelope) => (envelope.v2.take(), Some(envelope)),
         // What is no envelope is a request of the v2 API.
         Err(_) => (Some(Request::decode(data.clone())?), None),
-    };
+    })
+}
+
+/// Why an entry is left out, if it is.
+fn ignored(data: &Bytes, with_v3: bool) -> Result<Option<String>, prost::DecodeError> {
+    let (request, envelope) = decode(data)?;
     if let Some(request) = request {
         let path = String::from_utf8_lossy(&request.path);
         let is_ignored = request.method == "PUT" && is_attributes(&path);

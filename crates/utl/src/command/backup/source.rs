@@ -12,7 +12,7 @@ use quoin_bolt::Origin;
 use quoin_cli::output::complain;
 use quoin_log::old_line;
 use quoin_node::DataDir;
-use quoin_node::export::{Settled, settled};
+use quoin_node::export::{Settled, settled, settled_v2};
 use quoin_raft::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, SnapFile};
 use quoin_vfs::{FileSystem, Lock};
@@ -41,7 +41,8 @@ impl Contents {
         backup: &Backup,
     ) -> Result<Self, String> {
         if is_ours(fs.as_ref(), source)? {
-            let settled = settled(fs, source).map_err(|error| with_remedy(&error))?;
+            let read = if backup.with_v3 { settled } else { settled_v2 };
+            let settled = read(fs, source).map_err(|error| with_remedy(&error))?;
             return Self::of_member(settled, backup);
         }
         Self::of_etcd(fs.as_ref(), source, backup)
@@ -101,7 +102,7 @@ impl Contents {
     }
 }
 
-fn is_ours(fs: &dyn FileSystem, source: &DataDir) -> Result<bool, String> {
+pub(super) fn is_ours(fs: &dyn FileSystem, source: &DataDir) -> Result<bool, String> {
     let exists = |path: &Path| fs.exists(path).map_err(|error| failed("stat", path, &error));
     if !exists(&source.store())? {
         return Ok(false);
@@ -122,7 +123,10 @@ fn check_there(fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
 
 /// The newest snapshot that the log speaks of and whose file can be read, and the index of the
 /// newest one of all.
-fn newest_snap(fs: &dyn FileSystem, source: &DataDir) -> Result<(Option<SnapFile>, Index), String> {
+pub(super) fn newest_snap(
+    fs: &dyn FileSystem,
+    source: &DataDir,
+) -> Result<(Option<SnapFile>, Index), String> {
     let metas = quoin_wal::snapshots(fs, &source.wal()).map_err(|error| error.to_string())?;
     let newest = metas.last().map_or(Index::ZERO, |meta| meta.index);
     for meta in metas.iter().rev().filter(|meta| meta.index > Index::ZERO) {

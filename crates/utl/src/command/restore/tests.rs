@@ -6,7 +6,7 @@ use quoin_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutReques
 use quoin_cli::flags;
 use quoin_raft::{ConfState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, DbExport, EntryData, Loaded, Member};
-use quoin_vfs::{MemFs, OpenMode};
+use quoin_vfs::{Fault, FaultFs, MemFs, OpenMode};
 use quoin_wal::Replay;
 use quoin_wal::{Options, Wal};
 use sha2::{Digest, Sha256};
@@ -185,4 +185,25 @@ fn a_restored_member_survives_a_power_cut() {
 fn file_is_durable(fs: &MemFs) {
     fs.open(Path::new(SNAPSHOT), OpenMode::ReadWrite).unwrap().sync_all().unwrap();
     fs.sync_dir(Path::new(".")).unwrap();
+}
+
+#[test]
+fn a_failed_restore_leaves_nothing_behind() {
+    let run = |faulty: &FaultFs| {
+        let words = vec![b"--data-dir=new/data".to_vec(), b"--wal-dir=logs/wal/".to_vec()];
+        let parsed = flags::parse(FLAGS.iter().collect(), words).unwrap();
+        let restore = Restore::read(&parsed.flags, PathBuf::from(SNAPSHOT)).unwrap();
+        restore.run(&(Arc::new(faulty.clone()) as Arc<dyn FileSystem>))
+    };
+    let healthy = FaultFs::new(Arc::new(saved()));
+    run(&healthy).unwrap();
+    for operation in 1..=healthy.count() {
+        let fs = saved();
+        let faulty = FaultFs::new(Arc::new(fs.clone()));
+        faulty.fail_nth(operation, Fault::NoSpace);
+        if let Err(error) = run(&faulty) {
+            let left = ["new", "logs"].map(|name| fs.exists(Path::new(name)).unwrap());
+            assert_eq!(left, [false; 2], "operation {operation}: {error}");
+        }
+    }
 }

@@ -1,0 +1,70 @@
+//! `check v2store`: whether a data directory holds v2 data that etcd 3.6 would refuse.
+
+use std::sync::Arc;
+
+use quoin_cli::exit::Exit;
+use quoin_cli::flags::Flag;
+use quoin_cli::output;
+use quoin_node::DataDir;
+use quoin_node::export::settled_v2;
+use quoin_raft::EntryKind;
+use quoin_store::V2Store;
+use quoin_vfs::FileSystem;
+
+use super::source::{is_ours, newest_snap};
+use super::{entries, snap};
+use crate::action::{Action, Command, Invocation};
+use crate::files::path_of;
+
+pub(crate) const COMMAND: Command = Command {
+    short: "Checks a data directory",
+    subcommands: &[Command {
+        short: "Fails if the directory holds keys, users or roles of the v2 API",
+        flags: &[
+            Flag::text("data-dir", "directory of the member (required)"),
+            Flag::text("wal-dir", "directory of its log (below the data-dir if not given)"),
+        ],
+        ..Command::new("v2store", Action::CheckV2Store)
+    }],
+    needs_whole_name: true,
+    ..Command::new("check", Action::Group)
+};
+
+pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
+    invocation.require(&["data-dir"])?;
+    let path = |name| path_of(invocation.flags.text(name).as_bytes());
+    let mut source = DataDir::new(&path("data-dir"));
+    if !invocation.flags.text("wal-dir").is_empty() {
+        source = source.with_wal(&path("wal-dir"));
+    }
+    Err(Exit::failure(match find(&invocation.fs, &source).map_err(Exit::failure)? {
+        (false, false) => {
+            return output::print("No custom content found in both v2store and WAL records.\n");
+        }
+        (true, false) => "detected custom content in v2store",
+        (false, true) => "detected custom v2 content in WAL records",
+        (true, true) => "detected custom v2 content in both v2store and WAL records",
+    }))
+}
+
+/// Returns whether the v2 store has content, and whether the log after it writes any.
+fn find(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<(bool, bool), String> {
+    // An export applies the log, so etcd never replays these entries.
+    if is_ours(fs.as_ref(), source)? {
+        let settled = settled_v2(fs, source).map_err(|error| error.to_string())?;
+        return Ok((settled.view.v2().has_content(), false));
+    }
+    let (snap, _) = newest_snap(fs.as_ref(), source)?;
+    let store = snap.as_ref().map(|snap| V2Store::from_json(&snap.v2_store)).transpose()?;
+    let from = snap.as_ref().map(snap::meta);
+    let replay = quoin_wal::read(fs.as_ref(), &source.wal(), from.as_ref());
+    let mut in_log = false;
+    for entry in replay.map_err(|error| error.to_string())?.entries {
+        if entry.kind == EntryKind::Normal {
+            let unreadable = |error| format!("entry {} is not readable: {error}", entry.index);
+            let (request, _) = entries::decode(&entry.data).map_err(unreadable)?;
+            in_log |= request.is_some_and(|it| it.method != "SYNC" && !it.path.starts_with(b"/0"));
+        }
+    }
+    Ok((store.is_some_and(|store| store.view().has_content()), in_log))
+}
