@@ -28,10 +28,12 @@ pub fn is_inside() -> bool {
 /// If the test fails there.
 pub fn run_inside(test: &str) -> bool {
     let program = std::env::current_exe().expect("a test knows its program");
-    for own_network in [vec!["--net"], vec!["--user", "--map-root-user", "--net"]] {
+    for own_network in
+        [&["--net", "--mount"][..], &["--user", "--map-root-user", "--net", "--mount"]]
+    {
         let command = || {
             let mut command = Command::new("unshare");
-            command.args(&own_network);
+            command.args(own_network);
             command
         };
         if !command().arg("true").output().is_ok_and(|output| output.status.success()) {

@@ -13,7 +13,7 @@ use quoin_tests::frames::{DATA, END_STREAM, Frame, HEADERS, RawConnection};
 use quoin_tests::grpc_proxy::Proxy;
 use quoin_tests::install::{once, succeed};
 use quoin_tests::ports::free_port;
-use quoin_tests::programs::subject_etcd;
+use quoin_tests::programs::{slow_tests, subject_etcd};
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 use rustix::process::Signal;
@@ -126,6 +126,25 @@ async fn clientv3_applies_no_write_twice_while_leaders_stall_crash_and_stop() {
     println!("{counts}");
     assert!(counts["twice"] == 0 && counts["lost"] == 0, "{counts}");
     assert!(counts["applied_after_error"] != 0, "no write had an unknown outcome: {counts}");
+}
+
+#[test]
+fn rolling_restarts_fail_no_request() {
+    let restarts = if slow_tests() { 100 } else { 18 };
+    let program = Writer::build();
+    let mut cluster = Cluster::start(&subject_etcd(), 3, "rolling");
+    let mut writer = Writer::start(&program, &vec![cluster.endpoints().join(","); 8]);
+    writer.run("start");
+    for position in (0..3).cycle().take(restarts) {
+        cluster.server(position).terminate(START_TIMEOUT).unwrap();
+        cluster.kill(position);
+        cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
+        // Lets the clients reconnect, so that the next member stops with requests in flight.
+        std::thread::sleep(Duration::from_millis(600));
+    }
+    let counts: serde_json::Value = serde_json::from_str(&writer.run("stop")).expect("JSON");
+    println!("{restarts} restarts: {counts}");
+    assert!(counts["failed"] == 0 && counts["writes"].as_u64() > Some(1000), "{counts}");
 }
 
 /// Makes an RPC with a 50 ms deadline, which the client itself does not enforce. Returns the

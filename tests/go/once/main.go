@@ -6,16 +6,20 @@
 //	burst   writes from many goroutines, with deadlines that often expire
 //	settle  waits until every client can write
 //	check   reads all keys and prints the counts
+//	start   begins one patient writer per client
+//	stop    stops them, and prints their counts and the first error
 package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"log"
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -114,6 +118,43 @@ func (h *history) check(client *clientv3.Client) string {
 		len(h.acknowledged), twice, lost, unacknowledged)
 }
 
+// steady writes without a pause, with deadlines that no healthy cluster misses.
+type steady struct {
+	sync.Mutex
+	writers        sync.WaitGroup
+	stopped        atomic.Bool
+	writes, failed int
+	first          string
+}
+
+func (s *steady) start(clients []*clientv3.Client) {
+	for number, client := range clients {
+		s.writers.Go(func() {
+			for version := int64(0); !s.stopped.Load(); version++ {
+				ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+				response, err := client.Put(ctx, fmt.Sprint("steady/", number), "v", clientv3.WithPrevKV())
+				cancel()
+				s.Lock()
+				s.writes++
+				if err == nil && s.failed == 0 && response.PrevKv.GetVersion() != version {
+					err = fmt.Errorf("write %d follows version %d", version, response.PrevKv.GetVersion())
+				}
+				if err != nil {
+					s.failed++
+					s.first = cmp.Or(s.first, err.Error())
+				}
+				s.Unlock()
+			}
+		})
+	}
+}
+
+func (s *steady) stop() string {
+	s.stopped.Store(true)
+	s.writers.Wait()
+	return fmt.Sprintf(`{"writes":%d,"failed":%d,"first":%q}`, s.writes, s.failed, s.first)
+}
+
 func main() {
 	var clients []*clientv3.Client
 	for _, endpoints := range os.Args[1:] {
@@ -125,6 +166,7 @@ func main() {
 		clients = append(clients, client)
 	}
 	var h history
+	var s steady
 	for commands := bufio.NewScanner(os.Stdin); commands.Scan(); {
 		response := "done"
 		switch commands.Text() {
@@ -134,6 +176,10 @@ func main() {
 			h.settle(clients)
 		case "check":
 			response = h.check(clients[0])
+		case "start":
+			s.start(clients)
+		case "stop":
+			response = s.stop()
 		default:
 			log.Fatal("unknown command ", commands.Text())
 		}

@@ -1,0 +1,105 @@
+//! Keys, certificates and PEM forms from openssl, keytool and Go, compared with etcd 3.7.
+//!
+//! A combination is accepted if the server starts with it, and its etcdctl connects with the same
+//! files. That covers loading, signing and verification on both sides.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use quoin_tests::cluster::Member;
+use quoin_tests::ctl::Etcdctl;
+use quoin_tests::install::succeed;
+use quoin_tests::programs::{self, slow_tests};
+use quoin_tests::server::Server;
+use quoin_tests::temp_dir::TempDir;
+
+use super::bash;
+
+/// Tests that run at once. Most of their time is spent waiting.
+const WORKERS: usize = 4;
+
+/// What only etcd accepts: a part of the combination's name, a part of quoin's error, and the words
+/// of `docs/differences.md`.
+const DIFFERENCES: [(&str, &str, &str); 2] = [
+    ("rsa1024+", "unsupported RSA key of 1024 bits", "RSA keys below 2,048"),
+    ("rsa-3-primes+", "key", "more than two primes"),
+];
+
+/// Returns why a combination is rejected.
+fn attempt(case: &Path, etcd: &Path, etcdctl: &Path) -> Result<(), String> {
+    let home = TempDir::new("form");
+    let [crt, key, ca] = ["crt", "key", "ca"].map(|file| case.join(file).display().to_string());
+    let mut member = Member::alone(home.path(), "m");
+    member.client_url = member.client_url.replace("http:", "https:");
+    let fast =
+        [("heartbeat-interval", "10"), ("election-timeout", "50"), ("unsafe-no-fsync", "true")];
+    let files = [("cert-file", &*crt), ("key-file", &key), ("trusted-ca-file", &ca)];
+    member.settings =
+        fast.iter().chain(&files).map(|(flag, it)| (*flag, (*it).to_owned())).collect();
+    let server = Server::start(&member.launch_by_flags(etcd, home.path()))?;
+    let ctl = Etcdctl::new(etcdctl, &[member.client_url]);
+    let ctl = ctl.env("ETCDCTL_CERT", &crt).env("ETCDCTL_KEY", &key).env("ETCDCTL_CACERT", &ca);
+    let mut outcome = ctl.run(&["--command-timeout=500ms", "put", "k", "v"]);
+    // A slow machine looks like a rejection, unless the error names TLS.
+    if outcome.code == 1 && !["x509:", "tls:"].iter().any(|it| outcome.stderr.contains(it)) {
+        outcome = ctl.run(&["put", "k", "v"]);
+    }
+    drop(server);
+    if outcome.code == 0 { Ok(()) } else { Err(outcome.stderr) }
+}
+
+/// Returns whether etcd accepts a combination, or how quoin differs without being documented.
+fn compare(case: &Path) -> Result<bool, String> {
+    let name = case.file_name().unwrap().to_string_lossy();
+    let theirs = attempt(case, &programs::reference_etcd(), &programs::reference_etcdctl());
+    let ours = attempt(case, &programs::subject_etcd(), &programs::subject_etcdctl());
+    let listed = DIFFERENCES.iter().find(|(part, ..)| name.contains(part));
+    match (&theirs, &ours, listed) {
+        (Ok(()), Ok(()), None) | (Err(_), Err(_), _) => Ok(theirs.is_ok()),
+        (Ok(()), Err(error), Some((_, reason, _)))
+            if error.contains(reason) && error.contains(&*name) =>
+        {
+            Ok(true)
+        }
+        _ => {
+            let last = |result: &Result<(), String>| {
+                let error = result.as_ref().err()?;
+                error.lines().rfind(|line| line.contains("rror")).map(str::to_owned)
+            };
+            Err(format!("{name}\n  etcd: {:?}\n  quoin: {:?}", last(&theirs), last(&ours)))
+        }
+    }
+}
+
+#[test]
+fn keys_certificates_and_pem_forms_are_accepted_as_by_etcd() {
+    let (tests, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")), TempDir::new("forms"));
+    let mut go = Command::new("go");
+    go.env("CGO_ENABLED", "0").current_dir(tests.join("go")).args(["build", "-o"]);
+    succeed(go.arg(dir.join("keys")).arg("./keys"));
+    // Large RSA keys take minutes to generate.
+    let large = if slow_tests() { "4096 6000 8192" } else { "" };
+    let script = tests.join("tests/drop_in/forms.sh");
+    bash(dir.path(), &format!("./keys; RSA_BITS='{large}' bash '{}'", script.display()));
+    let cases: Vec<_> =
+        dir.join("cases").read_dir().unwrap().map(|it| it.unwrap().path()).collect();
+    assert!(cases.len() >= 300, "{}", cases.len());
+
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let mine = std::iter::from_fn(|| cases.get(next.fetch_add(1, Ordering::Relaxed)));
+        mine.map(|case| compare(case)).collect::<Vec<_>>()
+    };
+    let results: Vec<_> = std::thread::scope(|scope| {
+        let workers = [(); WORKERS].map(|()| scope.spawn(work));
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+    });
+    let accepted = results.iter().filter(|result| **result == Ok(true)).count();
+    println!("{} combinations, of which etcd accepts {accepted}", cases.len());
+    let differences: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    assert!(accepted >= cases.len() / 2, "{accepted}");
+    let page = std::fs::read_to_string(tests.join("../docs/differences.md")).unwrap();
+    DIFFERENCES.iter().for_each(|(.., words)| assert!(page.contains(words), "{words}"));
+}

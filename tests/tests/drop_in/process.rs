@@ -1,0 +1,126 @@
+//! Signals, paths and proxy variables.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::time::Duration;
+
+use quoin_tests::cluster::{Cluster, Member};
+use quoin_tests::ctl::Etcdctl;
+use quoin_tests::metrics::page;
+use quoin_tests::programs::{subject_etcd, subject_etcdctl, subject_etcdutl};
+use quoin_tests::server::{Launch, Server, shell_code};
+use quoin_tests::temp_dir::TempDir;
+use rustix::process::Signal;
+
+use super::{bash, isolated, wait_until};
+
+#[test]
+fn long_running_commands_exit_on_signals_as_pid_1() {
+    isolated(|| {
+        let dir = TempDir::new("pid-1");
+        let (etcd, etcdctl) = (subject_etcd(), subject_etcdctl());
+        for (program, line) in [
+            (&etcd, "--discovery-token=t --discovery-endpoints=http://127.0.0.1:9"),
+            (&etcd, "gateway start --endpoints=127.0.0.1:9"),
+            (&etcd, "grpc-proxy start --endpoints=127.0.0.1:9"),
+            (&etcdctl, "--endpoints=127.0.0.1:9 watch k"),
+        ] {
+            for (signal, code) in [("TERM", 143), ("INT", 130)] {
+                let launch = Launch::new(Path::new("unshare"), dir.path(), "first");
+                let launch = launch.args(&["-pf", "--kill-child", program.to_str().unwrap()]);
+                let mut server = Server::spawn(&launch.args(&line.split(' ').collect::<Vec<_>>()));
+                let pid = server.pid().as_raw_nonzero();
+                let child = format!("$(cat /proc/{pid}/task/{pid}/children)");
+                // The kernel discards signals that arrive before `main`.
+                wait_until("the process exits", || {
+                    bash(dir.path(), &format!("kill -{signal} {child} || true"));
+                    server.try_exit().is_some()
+                });
+                assert_eq!(server.try_exit().map(shell_code), Some(code), "{line}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_wal_dir_may_have_a_slash_or_be_a_link_or_a_mount_point() {
+    isolated(|| {
+        let dir = TempDir::new("wal-dirs");
+        let mount = "mkdir $1; mount -t tmpfs none $1; mkdir $1/lost+found";
+        bash(dir.path(), &format!("m() {{ {mount}; }}; m mounted; m data; m log; mkdir real"));
+        bash(dir.path(), "ln -s real link");
+        let run = |member: &Member, line: &[&str]| {
+            let server = Server::start(&member.launch(&subject_etcd(), dir.path())).unwrap();
+            let ctl = Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&member.client_url));
+            let output = ctl.ok(line);
+            drop(server);
+            output
+        };
+        let saved = dir.join("saved.db").display().to_string();
+        for (number, wal) in ["new/", "link", "mounted"].into_iter().enumerate() {
+            let mut member = Member::alone(dir.path(), &format!("m{number}"));
+            member.settings.push(("wal-dir", wal.to_owned()));
+            run(&member, &["put", "k", wal]);
+            assert_eq!(run(&member, &["get", "k"]), format!("k\n{wal}\n"));
+            run(&member, &["snapshot", "save", &saved]);
+        }
+        bash(dir.path(), "test -L link; ls real/*.wal mounted/lost+found");
+
+        let mut member = Member::alone(dir.path(), "restored");
+        member.settings = vec![("wal-dir", "log".to_owned()), ("data-dir", "data".to_owned())];
+        let restore = "snapshot restore saved.db --data-dir=data --wal-dir=log/";
+        bash(dir.path(), &format!("{} {restore}", subject_etcdutl().display()));
+        assert_eq!(run(&member, &["get", "k"]), "k\nmounted\n");
+        bash(dir.path(), "umount --lazy mounted data log");
+    });
+}
+
+/// Connects one client to `target`, and returns its request line.
+fn tunnel(listener: &TcpListener, target: &str) -> String {
+    let (mut client, _) = listener.accept().unwrap();
+    let head = BufReader::with_capacity(1, &client).lines().map(Result::unwrap);
+    let head: Vec<String> = head.take_while(|line| !line.is_empty()).collect();
+    client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+    let server = TcpStream::connect(target).unwrap();
+    for (from, to) in [(&client, &server), (&server, &client)] {
+        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+        std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+    }
+    head[0].clone()
+}
+
+#[test]
+fn etcdctl_connects_through_the_proxy_of_the_environment() {
+    isolated(|| {
+        let cluster = Cluster::start(&subject_etcd(), 1, "proxied");
+        let target = cluster.endpoints()[0].replace("http://", "");
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let proxy = format!("http://{}", listener.local_addr().unwrap());
+        let asked = std::thread::spawn(move || tunnel(&listener, &target));
+        let ctl = Etcdctl::new(&subject_etcdctl(), &["db.test:1".to_owned()]);
+        let ctl = ctl.env("HTTPS_PROXY", &proxy);
+        let exempt = ctl.clone().env("NO_PROXY", ".test");
+        assert_eq!(exempt.run(&["--command-timeout=300ms", "put", "k", "v"]).code, 1);
+        assert!(!asked.is_finished(), "NO_PROXY was ignored");
+        assert_eq!(ctl.ok(&["put", "k", "v"]), "OK\n");
+        assert_eq!(asked.join().unwrap(), "CONNECT db.test:1 HTTP/1.1");
+    });
+}
+
+#[test]
+fn a_write_in_flight_survives_sigterm() {
+    let mut cluster =
+        Cluster::start_with(&subject_etcd(), 2, "drain", &[("election-timeout", "4000")]);
+    let url = cluster.endpoints().remove(0);
+    cluster.server(1).signal(Signal::STOP);
+    let ctl = Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&url));
+    let put = std::thread::spawn(move || ctl.run(&["--command-timeout=20s", "put", "k", "v"]));
+    let pending = || page(&url).value("etcd_server_proposals_pending", &[]) > 0.0;
+    wait_until("the write is proposed", pending);
+    cluster.server(0).signal(Signal::TERM);
+    cluster.server(0).wait_log("closing etcd server", Duration::from_secs(30)).unwrap();
+    cluster.server(1).signal(Signal::CONT);
+    assert_eq!(put.join().unwrap().stdout, "OK\n");
+    cluster.server(0).wait_exit(Duration::from_secs(30)).expect("the member exits");
+}
