@@ -60,19 +60,10 @@ fn check_reference(name: &str) {
     check(name, "a real etcd", etcd, programs::reference_v2_etcdctl());
 }
 
+/// The official tool needs `ETCDCTL_API` for this session; `first-steps.md` has that form.
 #[test]
 fn readme_with_our_programs() {
     check_ours("README.md");
-}
-
-#[test]
-fn readme_with_the_official_tool() {
-    check_official_tool("README.md");
-}
-
-#[test]
-fn readme_with_a_real_etcd() {
-    check_reference("README.md");
 }
 
 #[test]
