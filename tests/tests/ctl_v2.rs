@@ -455,7 +455,7 @@ fn without_help(text: &str) -> String {
             "USAGE:" => result += line.split([' ', '<']).next().unwrap_or_default(),
             // The placeholder of --output is a word of its help.
             // The v3 flags are quoin's addition.
-            "GLOBAL OPTIONS:" if V3_FLAGS.iter().any(|it| line.trim_start().starts_with(it)) => {
+            _ if is_list && V3_FLAGS.iter().any(|it| line.trim_start().starts_with(it)) => {
                 continue;
             }
             _ if is_list => result += &names(line).replace(" simple", " value"),
