@@ -10,7 +10,7 @@
 //! Version 1 has no version field. Small tools still write it, some with extensions, which Go
 //! ignores.
 //!
-//! Not here: signatures and names of hosts, which the library checks (`trust`).
+//! Not here: signatures (`trust`), and names of hosts (`names`).
 
 use std::time::Duration;
 
@@ -18,8 +18,9 @@ use rustls::pki_types::UnixTime;
 use time::{Date, Month};
 use webpki::Error;
 
-use crate::constraints::{EMAIL, POLICY_EXTENSIONS, URI};
-use crate::der::{BOOLEAN, INTEGER, OCTET_STRING, SEQUENCE, Value, next, take, values, write};
+use crate::constraints::NAME_CONSTRAINTS;
+use crate::der::{BOOLEAN, INTEGER, SEQUENCE, Value, next, take, values, write};
+use crate::policies::POLICY_EXTENSIONS;
 
 /// The marks of the version and of the extensions in what is signed.
 const VERSION: u8 = 0xa0;
@@ -137,19 +138,17 @@ impl<'a> Certificate<'a> {
     /// It has version 3, and lacks what `constraints` checks instead of webpki. A leaf also lacks
     /// its basic constraints, because webpki rejects a leaf that is a CA.
     pub(crate) fn to_plain(&self, is_leaf: bool) -> Option<Vec<u8>> {
-        let (mut rest, mut extensions) = (self.extensions, Vec::new());
+        let (mut rest, mut extensions, mut seen) = (self.extensions, Vec::new(), Vec::new());
         while let Some(mut extension) = next(&mut rest) {
             let id = next(&mut extension.content)?;
-            if id.content == ALTERNATIVE_NAMES {
-                let mut value = values(extension.content).last()?.content;
-                let names = values(take(SEQUENCE, &mut value)?.content);
-                let kept = names.filter(|name| ![EMAIL, URI].contains(&name.kind));
-                let names = write(SEQUENCE, &kept.map(|name| name.encoded).collect::<Vec<_>>())?;
-                extensions
-                    .extend(write(SEQUENCE, &[id.encoded, &write(OCTET_STRING, &[&names])?])?);
-            } else if !(POLICY_EXTENSIONS.contains(&id.content)
-                || is_leaf && id.content == BASIC_CONSTRAINTS)
-            {
+            let is_checked_here = POLICY_EXTENSIONS.contains(&id.content)
+                || [ALTERNATIVE_NAMES, NAME_CONSTRAINTS].contains(&id.content);
+            // Of two with one identifier only the first would be checked.
+            if seen.contains(&id.content) {
+                return None;
+            }
+            seen.push(id.content);
+            if !(is_checked_here || is_leaf && id.content == BASIC_CONSTRAINTS) {
                 extensions.extend(extension.encoded);
             }
         }
@@ -225,6 +224,15 @@ impl<'a> Certificate<'a> {
         let Some(mut value) = self.extension(EXTENDED_KEY_USAGE) else { return true };
         let mut listed = next(&mut value).map(|list| list.content).unwrap_or_default();
         std::iter::from_fn(|| next(&mut listed)).any(|it| purposes.contains(&it.content))
+    }
+
+    /// Returns the identifiers of the critical extensions.
+    pub(crate) fn critical_extensions(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        values(self.extensions).filter_map(|extension| {
+            let mut parts = values(extension.content);
+            let (id, flag) = (parts.next()?, parts.next()?);
+            (flag.kind == BOOLEAN && flag.content != [0]).then_some(id.content)
+        })
     }
 
     /// Returns the value of an extension.

@@ -1,99 +1,163 @@
-//! The constraints of a certificate chain that Go enforces and webpki cannot: name constraints on
-//! URIs (SPIFFE) and email addresses, and required policies.
+//! Name constraints, by the rules of Go's `crypto/x509`.
+//!
+//! webpki knows no constraints on URIs (SPIFFE) or email addresses, and rejects DNS names such as
+//! `*.etcd`. It is therefore shown neither alternative names nor constraints.
+//!
+//! Under any constraint, a name that cannot be parsed is a violation.
+
+use std::net::IpAddr;
 
 use webpki::Error;
 
-use crate::certificate::Certificate;
-use crate::der::values;
+use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
+use crate::der::{SEQUENCE, Value, only, values};
+use crate::policies;
 
-/// The tags of these names, in alternative names and in constraints.
-pub(crate) const EMAIL: u8 = 0x81;
-pub(crate) const URI: u8 = 0x86;
+/// The tags of the names that Go handles, in alternative names and in constraints.
+const EMAIL: u8 = 0x81;
+const DNS: u8 = 0x82;
+const URI: u8 = 0x86;
+const IP: u8 = 0x87;
+const HANDLED: [u8; 4] = [EMAIL, DNS, URI, IP];
 
-const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x1e];
+pub(crate) const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x1e];
 const PERMITTED: u8 = 0xa0;
 const EXCLUDED: u8 = 0xa1;
 
-const POLICIES: &[u8] = &[0x55, 0x1d, 0x20];
-const POLICY_MAPPINGS: &[u8] = &[0x55, 0x1d, 0x21];
-const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x24];
-const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x36];
-/// The extensions about policies, which webpki rejects if they are critical.
-pub(crate) const POLICY_EXTENSIONS: [&[u8]; 4] =
-    [POLICIES, POLICY_MAPPINGS, POLICY_CONSTRAINTS, INHIBIT_ANY_POLICY];
-const ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x20, 0x00];
-const REQUIRE_EXPLICIT_POLICY: u8 = 0x80;
-
 /// Checks a chain, given from the leaf to the last intermediate, and its root.
 pub(crate) fn check(chain: &[&Certificate<'_>], root: &Certificate<'_>) -> Result<(), Error> {
+    chain.iter().chain([&root]).try_for_each(|certificate| check_extensions(certificate))?;
     for (position, holder) in chain.iter().enumerate() {
-        for issuer in chain[position + 1..].iter().chain([&root]) {
-            let mut names = holder.alternative_names().filter(|it| [EMAIL, URI].contains(&it.kind));
-            if !names.all(|name| is_permitted(issuer, name.kind, name.content)) {
+        let issuers = chain[position + 1..].iter().chain([&root]);
+        for issuer in issuers.filter(|issuer| issuer.extension(NAME_CONSTRAINTS).is_some()) {
+            let mut names = holder.alternative_names().filter(|it| HANDLED.contains(&it.kind));
+            if !names.all(|name| is_permitted(issuer, &name)) {
                 return Err(Error::NameConstraintViolation);
             }
         }
     }
-    if has_required_policy(chain) { Ok(()) } else { Err(Error::UnsupportedCriticalExtension) }
+    let has_policy = policies::has_required_policy(chain);
+    if has_policy { Ok(()) } else { Err(Error::UnsupportedCriticalExtension) }
 }
 
-fn is_permitted(issuer: &Certificate<'_>, kind: u8, name: &[u8]) -> bool {
-    let constraints = |tag: u8| -> Vec<String> {
-        let subtrees = issuer.list(NAME_CONSTRAINTS).filter(|subtrees| subtrees.kind == tag);
-        let bases = subtrees.flat_map(|it| values(it.content)).flat_map(|it| values(it.content));
-        bases.filter(|base| base.kind == kind).map(|base| lowercase(base.content)).collect()
+/// Rejects a certificate with an extension that is malformed, or critical and not understood.
+pub(crate) fn check_extensions(certificate: &Certificate<'_>) -> Result<(), Error> {
+    let is_list = |id| certificate.extension(id).is_none_or(|it| only(SEQUENCE, it).is_some());
+    let bases = || bases(certificate, PERMITTED).chain(bases(certificate, EXCLUDED));
+    let is_name = |name: Value<'_>| match name.kind {
+        EMAIL | DNS | URI => name.content.is_ascii(),
+        IP => [4, 16].contains(&name.content.len()),
+        _ => true,
     };
-    let (permitted, excluded, name) =
-        (constraints(PERMITTED), constraints(EXCLUDED), lowercase(name));
-    let domain = if kind == URI { host_of(&name) } else { name.rsplit_once('@').map(|it| it.1) };
-    let Some(domain) = domain else { return permitted.is_empty() && excluded.is_empty() };
-    let matches =
-        |base: &String| if base.contains('@') { *base == name } else { is_in(domain, base) };
-    (permitted.is_empty() || permitted.iter().any(matches)) && !excluded.iter().any(matches)
+    let is_well_formed = is_list(ALTERNATIVE_NAMES)
+        && is_list(NAME_CONSTRAINTS)
+        && certificate.alternative_names().all(is_name)
+        && certificate.extension(NAME_CONSTRAINTS).is_some() == bases().next().is_some()
+        && bases().all(|base| is_valid_base(&base))
+        && policies::are_well_formed(certificate);
+    if !is_well_formed {
+        return Err(Error::MalformedExtensions);
+    }
+    let is_handled = |name: Value<'_>| HANDLED.contains(&name.kind);
+    let is_understood = |id: &[u8]| match id {
+        ALTERNATIVE_NAMES => certificate.alternative_names().any(is_handled),
+        NAME_CONSTRAINTS => bases().all(is_handled),
+        // Key usage, basic constraints, CRL distribution points, extended key usage.
+        [0x55, 0x1d, 15 | 19 | 31 | 37] => true,
+        _ => policies::POLICY_EXTENSIONS.contains(&id),
+    };
+    let is_understood = certificate.critical_extensions().all(is_understood);
+    if is_understood { Ok(()) } else { Err(Error::UnsupportedCriticalExtension) }
 }
 
-fn lowercase(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).to_ascii_lowercase()
+/// Returns the names of the permitted or the excluded subtrees.
+fn bases<'a>(issuer: &Certificate<'a>, tag: u8) -> impl Iterator<Item = Value<'a>> + use<'a> {
+    let subtrees = issuer.list(NAME_CONSTRAINTS).filter(move |subtrees| subtrees.kind == tag);
+    subtrees.flat_map(|it| values(it.content)).filter_map(|it| values(it.content).next())
 }
 
-/// Returns the host of a URI, if it is a plain name. No constraint can match any other host.
+fn is_valid_base(base: &Value<'_>) -> bool {
+    let text = String::from_utf8_lossy(base.content);
+    match base.kind {
+        IP => [8, 32].contains(&base.content.len()),
+        EMAIL if text.contains('@') => mailbox(&text).is_some(),
+        EMAIL | DNS | URI => text.is_empty() || is_domain(text.strip_prefix('.').unwrap_or(&text)),
+        _ => true,
+    }
+}
+
+fn is_permitted(issuer: &Certificate<'_>, name: &Value<'_>) -> bool {
+    let text = String::from_utf8_lossy(name.content);
+    let domain = match name.kind {
+        EMAIL => mailbox(&text).map(|(_, domain)| domain),
+        URI => host_of(&text),
+        DNS => Some(&*text).filter(|name| is_domain(name)),
+        _ => Some(""),
+    };
+    let Some(domain) = domain else { return false };
+    let matches = |base: &Value<'_>, is_excluded: bool| {
+        let base_text = String::from_utf8_lossy(base.content);
+        match (name.kind, base_text.split_once('@')) {
+            (IP, _) => {
+                let ipv4 = name.content.strip_prefix(b"\0\0\0\0\0\0\0\0\0\0\xff\xff");
+                is_in_network(name.content, base.content)
+                    || is_excluded && ipv4.is_some_and(|it| is_in_network(it, base.content))
+            }
+            (EMAIL, Some((local, base))) => {
+                text.split('@').next() == Some(local) && domain.eq_ignore_ascii_case(base)
+            }
+            _ => is_in(domain, &base_text) || is_excluded && may_cover(domain, &base_text),
+        }
+    };
+    let of_kind = |tag| bases(issuer, tag).filter(|base| base.kind == name.kind);
+    (of_kind(PERMITTED).next().is_none() || of_kind(PERMITTED).any(|base| matches(&base, false)))
+        && !of_kind(EXCLUDED).any(|base| matches(&base, true))
+}
+
+fn is_domain(name: &str) -> bool {
+    name.split('.').all(|label| !label.is_empty() && label.bytes().all(|it| it.is_ascii_graphic()))
+}
+
+/// Splits an email address. Quoted local parts are not supported.
+fn mailbox(address: &str) -> Option<(&str, &str)> {
+    let (local, domain) = address.split_once('@')?;
+    let is_plain = is_domain(local) && !local.contains(|c| "\"(),:;<>[\\]".contains(c));
+    (is_plain && is_domain(domain) && !domain.contains('@')).then_some((local, domain))
+}
+
+/// Returns the host of `scheme://[user@]host[:port]`, if it is a plain name.
 fn host_of(uri: &str) -> Option<&str> {
-    let authority = uri.split_once("://")?.1.split(['/', '?', '#']).next()?;
-    let host = authority.rsplit('@').next()?.split(':').next()?;
-    let is_plain = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    let is_name = host.contains(|c: char| c.is_ascii_alphabetic()) && !host.ends_with('.');
-    (is_plain && is_name).then_some(host)
+    let (scheme, rest) = uri.split_once("://")?;
+    let authority = rest.split(['/', '?', '#']).next()?.rsplit('@').next()?;
+    let (host, port) = authority.split_once(':').unwrap_or((authority, ""));
+    let has_only = |text: &str, others: &[u8]| {
+        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || others.contains(&byte))
+    };
+    let is_valid = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
+        && has_only(scheme, b"+-.")
+        && has_only(host, b"-_.")
+        && port.bytes().all(|byte| byte.is_ascii_digit());
+    (is_valid && is_domain(host) && host.parse::<IpAddr>().is_err()).then_some(host)
 }
 
 /// Whether a domain is `base` or below it. A base with a leading dot matches only what is below it.
 fn is_in(domain: &str, base: &str) -> bool {
+    let (domain, base) = (domain.to_ascii_lowercase(), base.to_ascii_lowercase());
     let is_whole = |rest: &str| rest.is_empty() || rest.ends_with('.') || base.starts_with('.');
-    base.is_empty() || domain.strip_suffix(base).is_some_and(is_whole)
+    base.is_empty() || domain.strip_suffix(&base).is_some_and(is_whole)
 }
 
-/// Returns false if the chain requires a policy, and no policy of the leaf is valid for all of it.
-///
-/// This is stricter than RFC 5280: it follows no mappings, and a constraint applies to the whole
-/// chain whatever its count is.
-fn has_required_policy(chain: &[&Certificate<'_>]) -> bool {
-    let requires = |it: &&Certificate<'_>| {
-        it.list(POLICY_CONSTRAINTS).any(|constraint| constraint.kind == REQUIRE_EXPLICIT_POLICY)
-    };
-    if !chain.iter().any(requires) {
-        return true;
-    }
-    let allows_any = chain.iter().all(|it| it.extension(INHIBIT_ANY_POLICY).is_none());
-    let is_valid = |policy: &[u8]| {
-        let covers =
-            |listed: &[u8]| if listed == ANY_POLICY { allows_any } else { listed == policy };
-        chain.iter().all(|certificate| policies(certificate).any(covers))
-    };
-    chain.iter().all(|it| it.extension(POLICY_MAPPINGS).is_none())
-        && chain.iter().flat_map(|certificate| policies(certificate)).any(is_valid)
+/// Whether a wildcard name is also valid for the host `base`.
+fn may_cover(domain: &str, base: &str) -> bool {
+    let parents = domain.split_once('.').zip(base.split_once('.'));
+    domain.starts_with('*') && parents.is_some_and(|(a, b)| a.1.eq_ignore_ascii_case(b.1))
 }
 
-fn policies<'a>(certificate: &Certificate<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-    certificate.list(POLICIES).filter_map(|policy| Some(values(policy.content).next()?.content))
+/// `network` is an address followed by its mask.
+fn is_in_network(address: &[u8], network: &[u8]) -> bool {
+    let (prefix, mask) = network.split_at(network.len() / 2);
+    address.len() == prefix.len()
+        && address.iter().zip(prefix).zip(mask).all(|((a, b), mask)| a & mask == b & mask)
 }
 
 #[cfg(test)]
@@ -103,11 +167,18 @@ mod tests {
     #[test]
     fn a_uri_matches_by_its_host() {
         let matches = |uri: &str, base: &str| host_of(uri).is_some_and(|host| is_in(host, base));
-        assert!(
-            matches("spiffe://a.test/x", "a.test") && matches("https://u@b.a.test:1", ".a.test")
-        );
-        for uri in ["spiffe://ba.test", "spiffe://a.test@b.test", "spiffe://b/a.test", "urn:a.test"]
-        {
+        assert!(matches("spiffe://A.test/x", "a.test"));
+        assert!(matches("https://u@b.a.test:1", ".a.test"));
+        for uri in [
+            "spiffe://ba.test",
+            "spiffe://a.test@b.test",
+            "spiffe://b/a.test",
+            "urn:a.test",
+            "urn:evil://a.test",
+            "//b.test/x://a.test",
+            "spiffe://a.test:b.test/x",
+            "spiffe://x..a.test",
+        ] {
             assert!(!matches(uri, "a.test"), "{uri}");
         }
         assert!(!matches("spiffe://a.test", ".a.test") && !matches("spiffe://10.0.0.1", ""));

@@ -9,7 +9,6 @@
 /// The kinds that certificates are made of.
 pub(crate) const BOOLEAN: u8 = 0x01;
 pub(crate) const INTEGER: u8 = 0x02;
-pub(crate) const OCTET_STRING: u8 = 0x04;
 pub(crate) const SEQUENCE: u8 = 0x30;
 
 /// One value.
@@ -44,6 +43,24 @@ pub(crate) fn values(mut bytes: &[u8]) -> impl Iterator<Item = Value<'_>> {
 /// Takes the first value off `bytes` if it is of this kind.
 pub(crate) fn take<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     next(bytes).filter(|value| value.kind == kind)
+}
+
+/// Returns the content of the only value in `bytes`, if it is of this kind. The content of a
+/// constructed value must consist of such values, so that no malformed one hides those after it.
+pub(crate) fn only(kind: u8, mut bytes: &[u8]) -> Option<&[u8]> {
+    /// Deeper values are names or qualifiers that nothing reads.
+    const DEPTH_MAX: usize = 3;
+    let value = take(kind, &mut bytes)?;
+    (bytes.is_empty() && is_whole(&value, DEPTH_MAX)).then_some(value.content)
+}
+
+fn is_whole(value: &Value<'_>, depth: usize) -> bool {
+    const CONSTRUCTED: u8 = 0x20;
+    let mut rest = value.content;
+    value.kind & CONSTRUCTED == 0
+        || depth == 0
+        || std::iter::from_fn(|| next(&mut rest)).all(|it| is_whole(&it, depth - 1))
+            && rest.is_empty()
 }
 
 /// Returns a value with this content, whose length must fit into two bytes.

@@ -57,6 +57,11 @@ pub(crate) fn select(route: Route, address: &str) -> Option<&'static Result<Prox
     proxy.filter(|_| !is_exempt(&PROXIES.exempt, address))
 }
 
+/// Returns true if plain HTTP requests for `host:port` go to a proxy.
+pub fn is_forwarded(address: &str) -> bool {
+    select(Route::Forward, address).is_some()
+}
+
 /// Addresses a plain HTTP request for `host:port` to the proxy, if it goes through one.
 pub fn prepare_request<B>(request: &mut http::Request<B>, address: &str) {
     let Some(Ok(proxy)) = select(Route::Forward, address) else { return };

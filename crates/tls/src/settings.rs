@@ -160,13 +160,8 @@ impl CipherSuites {
         let mut provider = aws_lc_rs::default_provider();
         provider.cipher_suites.retain(|suite| suite.tls13().is_some());
         provider.cipher_suites.extend(&self.0);
-        // A client sends a key share for the first group only, and every server has X25519.
-        provider.kx_groups = vec![
-            kx_group::X25519,
-            kx_group::SECP256R1,
-            kx_group::SECP384R1,
-            kx_group::X25519MLKEM768,
-        ];
+        // With P-384 in the list, rustls asks every client for it, which costs a round trip.
+        provider.kx_groups = vec![kx_group::X25519MLKEM768, kx_group::X25519, kx_group::SECP256R1];
         Arc::new(provider)
     }
 }

@@ -171,8 +171,10 @@ async fn connect(
 ) -> Connected {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone()).unwrap();
-    let provider = CipherSuites::default().provider();
-    let builder = ClientConfig::builder_with_provider(provider);
+    // A client without post-quantum key exchange, as most are.
+    let mut provider = Arc::unwrap_or_clone(CipherSuites::default().provider());
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::X25519MLKEM768);
+    let builder = ClientConfig::builder_with_provider(provider.into());
     let builder = builder.with_safe_default_protocol_versions().unwrap();
     let builder = builder.with_root_certificates(roots);
     let mut config = match leaf {

@@ -1,7 +1,7 @@
 //! Whom a certificate proves: the one place that says what is trusted, for hosts and for clients.
 //!
-//! The library (`webpki`) finds the way to an authority and checks signatures, times, purposes and
-//! constraints. It is stricter than Go in some points and less strict in others. Operators have
+//! The library (`webpki`) finds the way to an authority and checks signatures, times and
+//! purposes. It is stricter than Go in some points and less strict in others. Operators have
 //! certificates that Go takes, so here the rules are Go's:
 //!
 //! | certificate | rule |
@@ -9,7 +9,7 @@
 //! | one that is in the file of authorities itself | needs nobody who signed it |
 //! | one that may sign others, too (`openssl req -x509`) | as any other |
 //! | one of version 1 (`openssl x509 -req`) | as any other |
-//! | one with critical policies, or constraints on URIs or mail | checked by `constraints` |
+//! | one with name constraints or policies | checked by `constraints` and `policies` |
 //! | an authority that has expired or may not sign, or for other purposes | has signed nothing |
 //!
 //! Not here: which names and which numbers are refused (`clients`), the host (`servers`).
@@ -87,7 +87,10 @@ impl Trusted {
         let end_entity = EndEntityCert::try_from(&leaf.plain).map_err(|error| refusal(&error))?;
         leaf.original.check_time(now).map_err(|error| refusal(&error))?;
         if self.certificates.contains(shown) {
-            return purpose.check(&leaf.original).map_err(|error| refusal(&error));
+            let checked = constraints::check_extensions(&leaf.original);
+            return checked
+                .and_then(|()| purpose.check(&leaf.original))
+                .map_err(|error| refusal(&error));
         }
         let others = others.iter().take(INTERMEDIATES_MAX);
         let others: Vec<_> = others.filter_map(|other| Presented::read(other, false)).collect();

@@ -69,7 +69,7 @@ issue() {
 # chain CERTIFICATE CA-EXTENSIONS LEAF-EXTENSIONS [options]: root and intermediate have the key `$name`.
 chain() {
     local ca='basicConstraints=critical,CA:TRUE'
-    issue root "$name.key" - "$ca"
+    issue root "$name.key" - "$ca\n${root_extensions:-}"
     issue middle "$name.key" root "$ca\n$2"
     issue leaf go-p256.key middle "$address$3" "${@:4}"
     cp go-p256.key now.key; cat leaf.pem middle.pem > now.crt; cp root.pem now.ca
@@ -89,3 +89,24 @@ for name in rsa2048 rsa2560 P-256 P-384 P-521 ed25519; do
     [[ $name == ed25519 ]] || for hash in sha1 sha384 sha512; do chain $hash '' '' -$hash; done
     [[ $name != rsa* ]] || chain pss '' '' -sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest
 done
+
+# Name constraints and malformed extensions, for one type of key.
+name=P-256
+permit() { chain "$1" "nameConstraints=critical,$2" ",$3"; }
+permit short-wildcard 'permitted;DNS:etcd' 'DNS:*.etcd'
+permit foreign-wildcard 'permitted;DNS:a.test' 'DNS:*.etcd'
+permit covering-wildcard 'excluded;DNS:bad.a.test' 'DNS:*.a.test'
+permit numeric-label 'excluded;DNS:a.test' 'DNS:etcd.1'
+permit permitted-ip 'permitted;IP:127.0.0.0/255.0.0.0' 'DNS:a.test'
+permit foreign-ip 'permitted;IP:10.0.0.0/255.0.0.0' 'DNS:a.test'
+permit excluded-ip 'excluded;IP:127.0.0.0/255.0.0.0' 'DNS:a.test'
+permit opaque-uri 'permitted;URI:a.test' 'URI:urn:evil://a.test'
+permit uri-without-host 'permitted;DNS:a.test' 'URI:urn:uuid:1'
+permit permitted-email 'permitted;email:bob@a.test' 'email:bob@A.test'
+permit email-case 'permitted;email:bob@a.test' 'email:BOB@a.test'
+permit email-dot 'excluded;email:a.test' 'email:bob@a.test.'
+permit other-name 'permitted;otherName:1.2.3;UTF8:x' 'DNS:a.test'
+chain directory-name 'nameConstraints=permitted;dirName:d\n[d]\nO=other' ''
+chain mapped-any-policy 'certificatePolicies=1.2.3\npolicyMappings=2.5.29.32.0:1.2.3' ''
+chain malformed-policy '2.5.29.36=critical,DER:0500' ''
+root_extensions='1.2.3.4=critical,ASN1:NULL' chain unknown-critical-root '' ''

@@ -1,0 +1,49 @@
+//! Certificate policies. etcd asks for none, so they matter only if a chain requires one.
+
+use crate::certificate::Certificate;
+use crate::der::{INTEGER, SEQUENCE, only, values};
+
+const POLICIES: &[u8] = &[0x55, 0x1d, 0x20];
+const POLICY_MAPPINGS: &[u8] = &[0x55, 0x1d, 0x21];
+const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x24];
+const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x36];
+/// The extensions about policies, which webpki rejects if they are critical.
+pub(crate) const POLICY_EXTENSIONS: [&[u8]; 4] =
+    [POLICIES, POLICY_MAPPINGS, POLICY_CONSTRAINTS, INHIBIT_ANY_POLICY];
+const ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x20, 0x00];
+const REQUIRE_EXPLICIT_POLICY: u8 = 0x80;
+
+/// Returns false if a policy extension is malformed, or maps `anyPolicy`.
+pub(crate) fn are_well_formed(certificate: &Certificate<'_>) -> bool {
+    let is_valid = |id: &&[u8]| {
+        let kind = if *id == INHIBIT_ANY_POLICY { INTEGER } else { SEQUENCE };
+        certificate.extension(id).is_none_or(|value| only(kind, value).is_some())
+    };
+    let mut mapped = certificate.list(POLICY_MAPPINGS).flat_map(|pair| values(pair.content));
+    POLICY_EXTENSIONS.iter().all(is_valid) && mapped.all(|policy| policy.content != ANY_POLICY)
+}
+
+/// Returns false if the chain requires a policy, and no policy of the leaf is valid for all of it.
+///
+/// This is stricter than RFC 5280: it follows no mappings, and a constraint applies to the whole
+/// chain whatever its count is.
+pub(crate) fn has_required_policy(chain: &[&Certificate<'_>]) -> bool {
+    let requires = |it: &&Certificate<'_>| {
+        it.list(POLICY_CONSTRAINTS).any(|constraint| constraint.kind == REQUIRE_EXPLICIT_POLICY)
+    };
+    if !chain.iter().any(requires) {
+        return true;
+    }
+    let allows_any = chain.iter().all(|it| it.extension(INHIBIT_ANY_POLICY).is_none());
+    let is_valid = |policy: &[u8]| {
+        let covers =
+            |listed: &[u8]| if listed == ANY_POLICY { allows_any } else { listed == policy };
+        chain.iter().all(|certificate| policies(certificate).any(covers))
+    };
+    chain.iter().all(|it| it.extension(POLICY_MAPPINGS).is_none())
+        && chain.iter().flat_map(|certificate| policies(certificate)).any(is_valid)
+}
+
+fn policies<'a>(certificate: &Certificate<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    certificate.list(POLICIES).filter_map(|policy| Some(values(policy.content).next()?.content))
+}
