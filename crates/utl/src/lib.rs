@@ -9,6 +9,7 @@
 mod action;
 mod cluster;
 mod command;
+mod created;
 mod database;
 mod files;
 mod new_member;

@@ -16,6 +16,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use quoin_gotext::quote;
 use quoin_log::info;
+use quoin_node::etcd_db::EtcdDbError;
 use quoin_node::recover::restored;
 #[cfg(test)]
 pub(crate) use quoin_node::recover::restored::addition;
@@ -26,15 +27,11 @@ use quoin_vfs::FileSystem;
 use quoin_wal::{Metadata, Options, Wal, WalError};
 
 use crate::cluster::Cluster;
-use crate::files::{create_dir_durably, failed};
+use crate::created::{Created, LOST_AND_FOUND};
+use crate::files::failed;
 
 /// All entries of a new log are of this term.
 pub(crate) const FIRST_TERM: Term = Term(1);
-/// What a freshly formatted mount point contains.
-const LOST_AND_FOUND: &str = "lost+found";
-/// Levels below `member`.
-const DEPTH_MAX: usize = 2;
-
 /// Which member is written, and where.
 pub(crate) struct NewMember {
     pub(crate) data_dir: PathBuf,
@@ -70,33 +67,42 @@ impl NewMember {
         fs: &Arc<dyn FileSystem>,
         store: &mut Store,
     ) -> Result<(), String> {
-        let dir = self.dir();
-        let (member, wal) = (self.data_dir.join("member"), dir.wal());
-        let is_missing = |path: &&Path| fs.exists(path).is_ok_and(|exists| !exists);
-        let above = [&wal, &member].into_iter().flat_map(|path| path.ancestors());
-        let created: Vec<&Path> = above.filter(is_missing).collect();
-        // Directories are removed only if they are empty, so this is safe without the lock.
-        let remove_created = || created.iter().for_each(|path| drop(fs.remove(path)));
-        create_dir_durably(fs.as_ref(), &dir.snap()).inspect_err(|_| remove_created())?;
-        let _lock = etcd_db::lock_new(fs.as_ref(), &dir).map_err(|error| error.to_string())?;
-        self.write_store(fs.as_ref(), store).inspect_err(|_| {
-            remove_contents(fs.as_ref(), &member, DEPTH_MAX);
-            remove_created();
-        })?;
+        let mut created = Created::default();
+        self.try_write(fs, store, &mut created).inspect_err(|_| created.remove(fs.as_ref()))
+    }
+
+    fn try_write(
+        &self,
+        shared: &Arc<dyn FileSystem>,
+        store: &mut Store,
+        created: &mut Created,
+    ) -> Result<(), String> {
+        let (fs, dir, member) = (shared.as_ref(), self.dir(), self.data_dir.join("member"));
+        created.directory(fs, &member)?;
+        // A path with `..` shows what it leads to only once its parents exist.
+        if !created.directories.contains(&member) {
+            return Err(format!("{} exists", member.display()));
+        }
+        created.directory(fs, &dir.snap())?;
+        let lock = etcd_db::lock_new(fs, &dir);
+        if !matches!(lock, Err(EtcdDbError::InUse { .. })) {
+            created.filled.push(member);
+        }
+        created.lock = Some(lock.map_err(|error| error.to_string())?);
         // Created here, so that the log is written in place and leaves no draft beside it.
-        let mut owns_log = false;
-        let written = create_dir_durably(fs.as_ref(), &wal).and_then(|()| {
-            owns_log = Wal::is_vacant(fs.as_ref(), &wal).unwrap_or(false);
-            self.write_log(fs, &mut owns_log)
-        });
-        written.inspect_err(|_| {
-            // The log first: without it the rest is no member.
-            if owns_log {
-                remove_contents(fs.as_ref(), &wal, 1);
-            }
-            remove_contents(fs.as_ref(), &member, DEPTH_MAX);
-            remove_created();
-        })
+        created.directory(fs, &dir.wal())?;
+        if !Wal::is_vacant(fs, &dir.wal()).map_err(|error| error.to_string())? {
+            return Err(format!("wal-dir {:?} exists", dir.wal()));
+        }
+        self.write_store(fs, store)?;
+        let written = self.write_log(shared);
+        if !matches!(
+            written,
+            Err(RecoverError::Wal(WalError::Exists { .. } | WalError::Locked { .. }))
+        ) {
+            created.filled.push(dir.wal());
+        }
+        written.map_err(|error| error.to_string())
     }
 
     fn write_store(&self, fs: &dyn FileSystem, store: &mut Store) -> Result<(), String> {
@@ -107,8 +113,7 @@ impl NewMember {
         etcd_db::write_new(fs, &dir, &store.view(), now_ms).map_err(|error| error.to_string())
     }
 
-    /// Clears `owns_log` if another process turns out to use the directory.
-    fn write_log(&self, fs: &Arc<dyn FileSystem>, owns_log: &mut bool) -> Result<(), String> {
+    fn write_log(&self, fs: &Arc<dyn FileSystem>) -> Result<(), RecoverError> {
         let Cluster { id, local, members } = &self.cluster;
         for member in members {
             info!(
@@ -120,25 +125,10 @@ impl NewMember {
             );
         }
         let metadata = Metadata { node: NodeId(*local), cluster: *id };
-        let written = restored::write_log(fs, &self.dir(), &Options::default(), metadata, members);
-        if let Err(RecoverError::Wal(WalError::Exists { .. } | WalError::Locked { .. })) = written {
-            *owns_log = false;
-        }
-        written.map_err(|error| error.to_string())
+        restored::write_log(fs, &self.dir(), &Options::default(), metadata, members)
     }
 
     fn dir(&self) -> DataDir {
         DataDir::new(&self.data_dir).with_wal(&self.wal_dir)
-    }
-}
-
-/// Empties a directory, `depth` levels deep. Errors are ignored, because the caller reports the one
-/// that made the restore fail.
-fn remove_contents(fs: &dyn FileSystem, dir: &Path, depth: usize) {
-    for name in fs.list(dir).unwrap_or_default().iter().filter(|name| *name != LOST_AND_FOUND) {
-        if depth > 1 {
-            remove_contents(fs, &dir.join(name), depth - 1);
-        }
-        fs.remove(&dir.join(name)).ok();
     }
 }

@@ -3,6 +3,7 @@
 //! A missing directory is written under another name and renamed. An existing one may be a mount
 //! point or a symbolic link, which cannot be replaced, so its first segment is renamed instead.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -48,6 +49,9 @@ impl Wal {
         }
         let mut wal = if Self::is_vacant(&*fs, dir)? {
             Self::create_in_place(fs, dir, metadata, options)?
+        } else if fs.exists(dir).context("look for", dir)? {
+            return Err(io::Error::from(io::ErrorKind::DirectoryNotEmpty))
+                .context("create a log in", dir);
         } else {
             Self::create_beside(fs, dir, metadata, options)?
         };

@@ -72,6 +72,13 @@ fn a_wal_dir_may_have_a_slash_or_be_a_link_or_a_mount_point() {
         let restore = "snapshot restore saved.db --data-dir=data --wal-dir=log/";
         bash(dir.path(), &format!("{} {restore}", subject_etcdutl().display()));
         assert_eq!(run(&member, &["get", "k"]), "k\nmounted\n");
+        // A failed restore removes neither a member nor a link to a disk that is not mounted.
+        bash(dir.path(), "ln -s nowhere dangling; truncate -s 0 m0.etcd/member/snap/db");
+        for target in ["missing/../m0.etcd", "dangling"] {
+            let restore = format!("snapshot restore saved.db --data-dir={target}");
+            bash(dir.path(), &format!("! {} {restore}", subject_etcdutl().display()));
+        }
+        bash(dir.path(), "test -L dangling; test ! -e missing; ls m0.etcd/member/store/*");
         bash(dir.path(), "umount --lazy mounted data log");
     });
 }

@@ -138,7 +138,7 @@ fn what_is_there_is_not_overwritten() {
     restore(&fs, "--data-dir d").unwrap();
     let error = "data-dir \"d\" not empty or could not be read";
     assert_eq!(restore(&fs, "--data-dir d"), Err(Exit::failure(error)));
-    fs.create_dir_all(Path::new("log")).unwrap();
+    fs.create_dir_all(Path::new("log/other")).unwrap();
     let refused = restore(&fs, "--data-dir e --wal-dir log");
     assert_eq!(refused, Err(Exit::failure("wal-dir \"log\" exists")));
     assert!(!fs.exists(Path::new("e")).unwrap());

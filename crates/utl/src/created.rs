@@ -1,0 +1,54 @@
+//! What a restore has created, so that a failed one removes that and nothing else.
+
+use std::path::{Path, PathBuf};
+
+use quoin_vfs::{FileSystem, Lock};
+
+use crate::files::{failed, parent_of, sync_dir};
+
+/// What a freshly formatted mount point contains.
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
+/// Levels below `member`.
+const DEPTH_MAX: usize = 2;
+
+#[derive(Default)]
+pub(crate) struct Created {
+    /// Directories that did not exist, parents first. They are removed only if they are empty.
+    pub(crate) directories: Vec<PathBuf>,
+    /// Directories in which everything was written by this restore.
+    pub(crate) filled: Vec<PathBuf>,
+    /// Keeps other processes out until the removal is complete.
+    pub(crate) lock: Option<Box<dyn Lock>>,
+}
+
+impl Created {
+    /// Creates a directory and its parents durably. A dangling link is an error, and stays.
+    pub(crate) fn directory(&mut self, fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
+        let mut dir = PathBuf::new();
+        for component in path.components() {
+            dir.push(component);
+            if !fs.exists(&dir).map_err(|error| failed("stat", &dir, &error))? {
+                fs.create_dir_all(&dir).map_err(|error| failed("mkdir", &dir, &error))?;
+                self.directories.push(dir.clone());
+                sync_dir(fs, &parent_of(&dir))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes everything, newest first: without its log the rest is no member. Errors are ignored,
+    /// because the caller reports the one that made the restore fail.
+    pub(crate) fn remove(&self, fs: &dyn FileSystem) {
+        self.filled.iter().rev().for_each(|dir| remove_contents(fs, dir, DEPTH_MAX));
+        self.directories.iter().rev().for_each(|dir| drop(fs.remove(dir)));
+    }
+}
+
+fn remove_contents(fs: &dyn FileSystem, dir: &Path, depth: usize) {
+    for name in fs.list(dir).unwrap_or_default().iter().filter(|name| *name != LOST_AND_FOUND) {
+        if depth > 1 {
+            remove_contents(fs, &dir.join(name), depth - 1);
+        }
+        fs.remove(&dir.join(name)).ok();
+    }
+}
