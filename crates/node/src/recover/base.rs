@@ -150,7 +150,8 @@ pub(crate) fn newest_state(
     let loaded = if !fs.exists(&store).map_err(io_error(&store))? {
         None
     } else if let Some(id) = received::named(fs, dir)? {
-        Some(id.load(fs, &store)?)
+        // The log names this state, and it has no lineage until it is adopted.
+        return Ok(Some(with_meta(id.load(fs, &store)?)));
     } else {
         Checkpoint::load_newest(fs, &store)?
     };

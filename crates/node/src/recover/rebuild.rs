@@ -397,8 +397,15 @@ fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
         if exists(&kept)? {
             keep_aside(fs, dir)?;
         } else if exists(&done)? {
-            for path in directories(dir).map(|path| aside(&path)) {
-                let removed = remove_directory(fs, &path).and_then(|()| sync_name(fs, &path));
+            for name in directories(dir) {
+                let path = aside(&name);
+                let removed = match remove_directory(fs, &path) {
+                    // A member writes no subdirectory, so this one is the operator's.
+                    Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
+                        keep(fs, &path, &name)
+                    }
+                    other => other.and_then(|()| sync_name(fs, &path)),
+                };
                 removed.map_err(|source| failed(&path, source))?;
             }
         }

@@ -54,7 +54,7 @@ impl Subject {
     fn start(fs: Arc<dyn FileSystem>, root: &Path, budget: usize, segment_bytes: u64) -> Self {
         let settings = Settings {
             wal: wal::Options::default(),
-            syncs: false,
+            syncs: true,
             snapshot_count: 1000,
             catchup_entries: 100,
             memory_budget: budget,

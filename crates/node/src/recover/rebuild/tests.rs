@@ -42,7 +42,10 @@ fn rebuild() -> Rebuild {
 /// Appends entries to the empty log, as a leader has them sent.
 fn refill(fs: &MemFs, count: u64) {
     let Recovered { mut wal, .. } = start(fs).unwrap();
-    wal.append(None, &entries(Some("3.7.0"), 30)[..usize::try_from(count).unwrap()]).unwrap();
+    // A leader accepts a member that lost its log only in a later term.
+    let state = quoin_raft::HardState { term: Term(TERM.0 + 1), ..Default::default() };
+    let entries = &entries(Some("3.7.0"), 30)[..usize::try_from(count).unwrap()];
+    wal.append(Some(&state), entries).unwrap();
     wal.sync().unwrap();
 }
 
@@ -254,6 +257,17 @@ fn a_rebuild_continues_if_its_note_is_deleted() {
     fs.remove(&note_path(&dir())).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
     assert_eq!(quoin_wal::remains(&fs, &aside(&dir().wal())).last, Index(ENTRIES));
+}
+
+#[test]
+fn a_subdirectory_of_the_operator_is_kept_and_blocks_no_start() {
+    let fs = prepared();
+    fs.create_dir_all(&dir().snap().join("old/copy")).unwrap();
+    rebuild().begin(&fs, &dir()).unwrap();
+    refill(&fs, ENTRIES);
+    finish(&fs, &dir()).unwrap();
+    assert!(start(&fs).unwrap().rebuild.is_none());
+    assert!(fs.exists(&kept_directories(&fs, &dir())[0].join("old/copy")).unwrap());
 }
 
 #[test]
