@@ -1,4 +1,5 @@
 //! quoin in etcd's place: on real hosts, with real certificates, terminals and HTTP clients.
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 #[path = "drop_in/commands.rs"]
 mod commands;

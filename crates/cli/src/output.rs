@@ -6,7 +6,7 @@
 use std::io::{BufWriter, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quoin_gotext::escape_controls;
+use quoin_gotext::{escape_controls, one_line};
 
 use crate::exit::Exit;
 use crate::progress;
@@ -37,6 +37,11 @@ pub fn with(write: impl FnOnce(&mut dyn Write) -> Result<(), Exit>) -> Result<()
         output.flush()?;
         written
     })
+}
+
+/// Returns a key for a listing in etcd's format: on a terminal it cannot take two lines.
+pub fn listed(key: &[u8]) -> Vec<u8> {
+    if std::io::stdout().is_terminal() { one_line(key).into_bytes() } else { key.to_vec() }
 }
 
 /// Erases the terminal together with the next output.

@@ -15,6 +15,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use http::Uri;
 use http_body_util::BodyExt;
@@ -53,6 +54,7 @@ impl Connection {
         endpoint: &Endpoint,
         handshake: Option<&Handshake>,
         options: &Options,
+        greeting_wait: Option<Duration>,
     ) -> Result<(Self, Driver), String> {
         match &endpoint.address {
             Address::Tcp(address) => {
@@ -62,12 +64,13 @@ impl Connection {
                 let local = stream.local_addr().map_err(failed)?;
                 let is_secure = handshake.is_some();
                 let addresses = Some(Addresses { remote, local, is_secure });
-                open(Socket::Tcp(stream), endpoint, handshake, addresses, options).await
+                open(Socket::Tcp(stream), endpoint, handshake, addresses, options, greeting_wait)
+                    .await
             }
             Address::Unix(path) => {
                 let failed = |error| dial_error("unix", path, &error);
                 let stream = UnixStream::connect(path).await.map_err(failed)?;
-                open(Socket::Unix(stream), endpoint, handshake, None, options).await
+                open(Socket::Unix(stream), endpoint, handshake, None, options, greeting_wait).await
             }
             Address::Invalid(reason) => Err(format!("Error while dialing: dial tcp: {reason}")),
         }
@@ -97,14 +100,15 @@ async fn open(
     handshake: Option<&Handshake>,
     addresses: Option<Addresses>,
     options: &Options,
+    greeting_wait: Option<Duration>,
 ) -> Result<(Connection, Driver), String> {
     let origin = origin(endpoint, handshake.is_some());
     let Some(handshake) = handshake else {
-        return greet(socket, origin, addresses, options).await;
+        return greet(socket, origin, addresses, options, greeting_wait).await;
     };
     let rejected = |reason| format!("authentication handshake failed: {reason}");
     let stream = handshake.make(socket, endpoint.host()).await.map_err(rejected)?;
-    greet(stream, origin, addresses, options).await
+    greet(stream, origin, addresses, options, greeting_wait).await
 }
 
 /// Words a failed dial as gRPC for Go does, because people and tests look for it.
@@ -134,6 +138,7 @@ async fn greet(
     origin: Uri,
     addresses: Option<Addresses>,
     options: &Options,
+    greeting_wait: Option<Duration>,
 ) -> Result<(Connection, Driver), String> {
     let failed = |error: &dyn fmt::Display| format!("{PREFACE}: {error}");
     let (greeted, greeting) = oneshot::channel();
@@ -156,6 +161,9 @@ async fn greet(
             Greeting::Http1 => Err(failed(&HTTP1_GREETING)),
             Greeting::Other => Err(failed(&"http2: frame too large")),
         },
+        () = tokio::time::sleep(greeting_wait.unwrap_or_default()), if greeting_wait.is_some() => {
+            Ok((Connection { sender, origin, addresses }, driver))
+        }
         ended = &mut driver => match ended {
             Ok(()) => Err(failed(&"EOF")),
             Err(error) => Err(failed(&error)),

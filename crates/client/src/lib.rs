@@ -42,6 +42,7 @@ mod watch;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quoin_api::etcdserverpb as pb;
 
@@ -68,6 +69,9 @@ pub use options::{Addresses, FailedAttempt, Observer, Options};
 /// The version of the API that this client speaks, announced with every request.
 pub const API_VERSION: &str = "3.7";
 
+/// How long a client for the status waits for a greeting. A wrong protocol shows within this time.
+const GREETING_WAIT: Duration = Duration::from_millis(250);
+
 /// A handle on a cluster. Clones share the connections, which close with the last clone.
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -81,8 +85,18 @@ impl Client {
     ///
     /// Fails only if the options themselves are wrong. Must be called within a tokio runtime.
     pub fn connect(options: Options) -> Result<Self, Error> {
+        Self::dial(options, None)
+    }
+
+    /// Like [`Self::connect`], but also uses a server that accepts the connection without greeting.
+    /// A quoin member that starts without a quorum does that, and serves only its status.
+    pub fn connect_for_status(options: Options) -> Result<Self, Error> {
+        Self::dial(options, Some(GREETING_WAIT))
+    }
+
+    fn dial(options: Options, greeting_wait: Option<Duration>) -> Result<Self, Error> {
         options.check()?;
-        let pool = Arc::new(Pool::open(&options.endpoints, &options)?);
+        let pool = Arc::new(Pool::open(&options.endpoints, &options, greeting_wait)?);
         Ok(Self { options: Arc::new(options), pool, token: Arc::default() })
     }
 
@@ -179,6 +193,6 @@ impl Client {
         if self.options.endpoints == [endpoint] {
             return Ok(Arc::clone(&self.pool));
         }
-        Ok(Arc::new(Pool::open(&[endpoint.to_owned()], &self.options)?))
+        Ok(Arc::new(Pool::open(&[endpoint.to_owned()], &self.options, None)?))
     }
 }

@@ -50,8 +50,12 @@ enum State {
 }
 
 impl Pool {
-    /// Begins to connect to all endpoints.
-    pub(crate) fn open(endpoints: &[String], options: &Options) -> Result<Self, Error> {
+    /// Begins to connect to all endpoints. After `greeting_wait`, a silent connection counts as up.
+    pub(crate) fn open(
+        endpoints: &[String],
+        options: &Options,
+        greeting_wait: Option<Duration>,
+    ) -> Result<Self, Error> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| Endpoint::parse(text)).collect();
         let handshake = |tls: &Tls| Handshake::new(tls, Protocols::Http2).map_err(Error::Tls);
         // As in etcd, files that cannot be used are an error even if no endpoint needs them.
@@ -69,7 +73,14 @@ impl Pool {
         });
         let keep = |(index, endpoint)| {
             let (slots, handshake) = (slots.clone(), handshake.clone());
-            let keeper = Keeper { index, endpoint, handshake, slots, options: options.clone() };
+            let keeper = Keeper {
+                index,
+                endpoint,
+                handshake,
+                slots,
+                options: options.clone(),
+                greeting_wait,
+            };
             tokio::spawn(keeper.keep())
         };
         let tasks = parsed.into_iter().enumerate().map(keep).collect();
@@ -150,6 +161,7 @@ struct Keeper {
     handshake: Option<Handshake>,
     slots: Arc<Slots>,
     options: Options,
+    greeting_wait: Option<Duration>,
 }
 
 impl Keeper {
@@ -180,7 +192,12 @@ impl Keeper {
     }
 
     async fn dial(&self) -> Result<(Connection, crate::connection::Driver), String> {
-        let dial = Connection::dial(&self.endpoint, self.handshake.as_ref(), &self.options);
+        let dial = Connection::dial(
+            &self.endpoint,
+            self.handshake.as_ref(),
+            &self.options,
+            self.greeting_wait,
+        );
         if self.options.dial_timeout.is_zero() {
             return dial.await;
         }

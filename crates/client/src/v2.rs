@@ -33,6 +33,7 @@ pub use auth::{Access, Role, User};
 pub use error::Error;
 pub use keys::{Change, Event, Node, Reading, Removal, Waiting};
 pub use members::{Member, health, peer_urls};
+pub use transport::is_forwarded;
 pub use url::{Url, canonical_path};
 
 use crate::Tls;

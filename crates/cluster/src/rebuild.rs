@@ -80,8 +80,9 @@ pub async fn others_go_on(dialer: &Dialer, urls: &[String], own: &Metadata) -> R
 }
 
 /// Waits for damage that is found while the member runs. A leader hands over first. A member that
-/// the others can do without starts again, to be rebuilt. Never ends.
-pub async fn watch(peers: Arc<Peers>, dialer: Dialer) {
+/// the others can do without starts again to be rebuilt, if it `can_rebuild`; otherwise it serves
+/// what is intact. Never returns.
+pub async fn watch(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let Peers { member, fs, dir, .. } = &*peers;
     let own = Metadata { node: NodeId(member.id), cluster: member.cluster_id };
     let (mut has_told, mut transfers) = (false, Transfers::default());
@@ -96,7 +97,7 @@ pub async fn watch(peers: Arc<Peers>, dialer: Dialer) {
         let view = member.view();
         let voters: Vec<&Described> = voters(view.membership().members()).collect();
         let mut whole = whole_others(&dialer, &voters, &own).await;
-        if whole.len() > voters.len() / 2 {
+        if can_rebuild && whole.len() > voters.len() / 2 {
             // One of them may ask the same at the same time, and must not count on this member from
             // here on. Not earlier: a member that is needed would keep another damaged one, which
             // is down, from coming back.
@@ -110,10 +111,14 @@ pub async fn watch(peers: Arc<Peers>, dialer: Dialer) {
                 let target = transfers.next_target(&whole, Instant::now());
                 member.input(Input::TransferLeader(NodeId(target))).ok();
             }
-            Some(_) if whole.len() > voters.len() / 2 => {
+            Some(_) if can_rebuild && whole.len() > voters.len() / 2 => {
                 begin_again(fs.as_ref(), dir, &reason);
             }
             Some(_) | None if has_told => {}
+            Some(_) | None if !can_rebuild => {
+                has_told = true;
+                log::error!("found corruption; replace this member", "error" => reason);
+            }
             Some(_) | None => {
                 has_told = true;
                 log::error!("found damage; what it concerns is not served, and the other members \

@@ -1157,7 +1157,8 @@ fn v2_deprecation_turns_v2_off_and_refuses_its_data() {
     let config = |args: &[&str]| parse(args, &[], None).map(|parsed| parsed.config);
     let served = config(&["--v2-deprecation=not-yet"]).unwrap();
     assert!(served.enable_v2 && served.check_v2_content().unwrap().is_none());
-    let file = parse(&["--config-file=f"], &[], Some("v2-deprecation: write-only")).unwrap().config;
+    let file =
+        parse(&["--config-file=c.yml"], &[], Some("v2-deprecation: write-only")).unwrap().config;
     assert!(!file.enable_v2 && file.check_v2_content().is_err());
     let skipped = config(&["--v2-deprecation=write-only-skip-check"]).unwrap();
     assert!(!skipped.enable_v2 && skipped.check_v2_content().unwrap().is_some());
@@ -1166,7 +1167,8 @@ fn v2_deprecation_turns_v2_off_and_refuses_its_data() {
 
 #[test]
 fn own_keys_take_units_and_those_of_etcd_do_not() {
-    let config = |file| parse(&["--config-file=f"], &[], Some(file)).map(|parsed| parsed.config);
+    let config =
+        |file| parse(&["--config-file=c.yml"], &[], Some(file)).map(|parsed| parsed.config);
     let own =
         config("scrub-interval: 72h\nbackup-retention: 1h\nmemory-budget-bytes: 8GiB").unwrap();
     assert_eq!(

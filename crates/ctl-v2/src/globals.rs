@@ -94,10 +94,11 @@ impl<'a> Globals<'a> {
         let given = names.iter().map(|(flag, variable)| self.text_or(flag, variable));
         let given = given.into_iter().find(|text| !text.is_empty());
         let default = if self.wants_tls() { "127.0.0.1:2379" } else { DEFAULT_ENDPOINTS };
-        let list =
-            given.as_deref().unwrap_or(default).split(',').map(|text| {
-                Ok(Url::parse(&with_scheme(text.trim(), self.wants_tls()))?.to_string())
-            });
+        let Tls { cert_file, key_file, trusted_ca_file, .. } = self.tls();
+        let has_files = [cert_file, key_file, trusted_ca_file].iter().any(|it| !it.is_empty());
+        let list = given.as_deref().unwrap_or(default).split(',').map(|text| {
+            Ok(Url::parse(&with_scheme(text.trim(), has_files || self.wants_tls()))?.to_string())
+        });
         let list: Result<Vec<String>, Error> = list.collect();
         Ok((list.map_err(fail::plain)?, given.is_some()))
     }

@@ -125,7 +125,7 @@ fn json_node(node: Option<&Node>, text: &mut String) {
 pub(super) fn listing(node: &Node, slash: bool) -> String {
     let mut text = String::new();
     if !node.dir {
-        text.push_str(&format!("{}\n", node.key));
+        text.push_str(&format!("{}\n", key_of(node)));
     }
     for node in node.nodes.iter().flatten() {
         list(node, slash, &mut text);
@@ -136,10 +136,14 @@ pub(super) fn listing(node: &Node, slash: bool) -> String {
 fn list(node: &Node, slash: bool, text: &mut String) {
     let mark = if node.dir && slash { "/" } else { "" };
     // Writing to a string cannot fail.
-    writeln!(text, "{}{mark}", node.key).ok();
+    writeln!(text, "{}{mark}", key_of(node)).ok();
     for node in node.nodes.iter().flatten() {
         list(node, slash, text);
     }
+}
+
+fn key_of(node: &Node) -> String {
+    String::from_utf8_lossy(&output::listed(node.key.as_bytes())).into_owned()
 }
 
 #[cfg(test)]

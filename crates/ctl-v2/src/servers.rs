@@ -6,7 +6,7 @@ use std::time::Duration;
 use quoin_cli::flags::Argument;
 use quoin_cli::output;
 use quoin_client::Tls;
-use quoin_client::v2::{Client, Node, Options, Reading};
+use quoin_client::v2::{Client, Node, Options, Reading, is_forwarded};
 use quoin_gotext::quote;
 use tokio::time::Instant;
 
@@ -28,13 +28,15 @@ impl std::fmt::Debug for Servers {
 }
 
 impl Servers {
-    /// Endpoints without a scheme use TLS if `tls` is given, as in v3 commands.
+    /// Endpoints without a scheme use TLS if `tls` is given, as in v3 commands. Those behind
+    /// `HTTP_PROXY` are left out, because a v3 command shows neither keys nor passwords to it.
     pub fn new(
         endpoints: &[String],
         tls: Option<Tls>,
         credentials: Option<(String, String)>,
     ) -> Self {
-        let urls = endpoints.iter().map(|endpoint| with_scheme(endpoint, tls.is_some())).collect();
+        let urls = endpoints.iter().map(|endpoint| with_scheme(endpoint, tls.is_some()));
+        let urls = urls.filter(|url| !is_forwarded(url)).collect();
         Self { urls, tls: tls.unwrap_or_default(), credentials }
     }
 

@@ -161,7 +161,7 @@ impl Globals {
             logger.map(|logger| Observer::new(move |attempt| log::failed_attempt(logger, attempt)));
         let endpoints = vec![endpoint.to_owned()];
         let options = Options { endpoints, command_timeout, observer, ..self.options.clone() };
-        let client = Client::connect(options)?;
+        let client = Client::connect_for_status(options)?;
         client.authenticate_for_status().await?;
         Ok(client)
     }

@@ -16,7 +16,8 @@ use quoin_log as log;
 use quoin_store::{Auth, RequestUser, View};
 use tonic::metadata::MetadataMap;
 
-use super::{Caller, Services};
+use super::audit::Audit;
+use super::{Caller, Reply, Services};
 
 /// How long a request waits until this member knows the token that it brings: an entry gives it,
 /// and another member may have applied that first.
@@ -58,11 +59,7 @@ impl Services {
     ///
     /// A login is a Raft entry, so no token can be issued without a quorum. The password is checked
     /// against local state, which is why it grants nothing but the member's status.
-    pub(super) async fn with_password(
-        &self,
-        caller: Caller,
-        headers: &HeaderMap,
-    ) -> Result<Caller, Error> {
+    pub(super) async fn with_password(&self, caller: Caller, headers: &HeaderMap) -> Reply<Caller> {
         if !headers.contains_key(STATUS_USER) || self.member.leader() != 0 {
             return Ok(caller);
         }
@@ -73,11 +70,14 @@ impl Services {
         let metadata = MetadataMap::from_headers(headers.clone());
         let text = |name| String::from_utf8(metadata.get_bin(name)?.to_bytes().ok()?.into()).ok();
         let (name, password) = text(STATUS_USER).zip(text(STATUS_PASSWORD)).unwrap_or_default();
-        self.auth.check_password(view.auth(), &name, &password).await.inspect_err(|error| {
+        let checked = self.auth.check_password(view.auth(), &name, &password).await;
+        let checked = checked.map_err(|error| {
             log::warn!("invalid authentication was requested",
                 "user" => name.clone(), "error" => error.to_string());
-        })?;
-        Ok(Caller { token: None, common_name: Some(name.into()), ..caller })
+            error.into()
+        });
+        Audit::of_password(&caller, &name).end(&checked);
+        checked.map(|_| Caller { token: None, password_user: Some(name.into()), ..caller })
     }
 
     /// Lets only root pass while authentication is on.
@@ -119,13 +119,14 @@ impl Services {
         if !auth.is_enabled() {
             return Ok(RequestUser::default());
         }
-        let user = match (&caller.token, &caller.common_name) {
-            (Some(token), _) => self.auth.user_of(token, auth),
-            (None, Some(name)) => {
-                Ok(RequestUser { name: name.to_string(), auth_revision: auth.revision() })
-            }
-            (None, None) => Ok(RequestUser::default()),
-        }?;
+        let user =
+            match (&caller.token, caller.password_user.as_ref().or(caller.common_name.as_ref())) {
+                (Some(token), _) => self.auth.user_of(token, auth),
+                (None, Some(name)) => {
+                    Ok(RequestUser { name: name.to_string(), auth_revision: auth.revision() })
+                }
+                (None, None) => Ok(RequestUser::default()),
+            }?;
         // The audit record names the user that the call was authorized as.
         quoin_runtime::audit::update(|record| record.user(&user.name));
         Ok(user)

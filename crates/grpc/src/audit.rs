@@ -42,6 +42,13 @@ impl Audit {
         }))
     }
 
+    /// Begins the record of a password check outside a login. It counts as one.
+    pub(super) fn of_password(caller: &Caller, name: &str) -> Self {
+        Self::begin("Authenticate", caller, |record| {
+            record.text("name", name);
+        })
+    }
+
     /// Begins the record of a call on keys. The user is added when it is known.
     pub(super) fn of_keys(caller: &Caller, request: &Request) -> Self {
         Self::begin(name_of(request), caller, |record| describe_keys(record, request))

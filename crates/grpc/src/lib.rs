@@ -110,6 +110,8 @@ pub struct Caller {
     pub token: Option<Arc<str>>,
     /// The name in the certificate that the client showed, if that counts as a user.
     pub common_name: Option<Arc<str>>,
+    /// The user whose password came with a status request and was correct.
+    pub password_user: Option<Arc<str>>,
     /// Whether the member itself cleans up after the client, which no limit may prevent.
     pub is_unlimited: bool,
 }
@@ -125,7 +127,7 @@ impl Caller {
         });
         // A gateway shows its own certificate, and not that of whoever asks it.
         let common_name = self.common_name.clone().filter(|_| !headers.contains_key(GATEWAY));
-        Self { remote: self.remote, token, common_name, is_unlimited: false }
+        Self { remote: self.remote, token, common_name, ..Self::default() }
     }
 }
 

@@ -67,7 +67,8 @@ pub enum Refusal {
     TooLarge,
 }
 
-const MALFORMED: Refusal = Refusal::Malformed("");
+/// The refusal of a head that is not HTTP.
+pub const MALFORMED: Refusal = Refusal::Malformed("");
 
 impl Refusal {
     /// Returns the whole response. The connection ends after it.

@@ -83,7 +83,7 @@ fn a_json_line_is_zaps() {
         everything.named("raft"),
         &format!(
             "{{\"level\":\"warn\",{HEAD},\"logger\":\"raft\",\"caller\":\"server/config.rs:7\",\
-             \"msg\":\"m\",\"text\":\"a<b>&\u{e9}\u{7f}\",\"texts\":[\"a\",\"\"],\"none\":[],\
+             \"msg\":\"m\",\"text\":\"a<b>&\u{e9}\\u007f\",\"texts\":[\"a\",\"\"],\"none\":[],\
              \"flag\":true,\"int\":-3,\"uint\":18446744073709551615,\"took\":\"1.2ms\",\
              \"long\":\"1h1m1s\"}}"
         ),

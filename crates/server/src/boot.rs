@@ -312,6 +312,7 @@ struct Running {
     db: DbKeeper,
     /// The commit index that recovery found.
     recovered_commit: u64,
+    can_rebuild: bool,
 }
 
 impl Running {
@@ -327,6 +328,7 @@ impl Running {
         let member = Arc::new(new_member(config, &recovered, inputs.clone()));
         let Recovered { node, wal, rebuild, .. } = recovered;
         let recovered_commit = node.raft().commit().0;
+        let can_rebuild = rebuild::is_possible(db.dir());
         let (fs, dir, view) = (Arc::clone(db.fs()), db.dir().clone(), node.store().view());
         let peers = Peers::new(
             Arc::clone(&member),
@@ -378,6 +380,7 @@ impl Running {
             inputs,
             backup: None,
             recovered_commit,
+            can_rebuild,
         })
     }
 
@@ -507,7 +510,11 @@ impl Running {
             vital::spawn(publish::cluster_version(Arc::clone(peer_versions))),
             vital::spawn(self.changes.clone().admit_deferred_learners()),
             vital::spawn(downgrade::watch(Arc::clone(peer_versions), period)),
-            vital::spawn(rebuilding::watch(Arc::clone(&self.peers), comparison.dialer.clone())),
+            vital::spawn(rebuilding::watch(
+                Arc::clone(&self.peers),
+                comparison.dialer.clone(),
+                self.can_rebuild,
+            )),
         ];
         if config.auto_promote {
             tasks.push(vital::spawn(self.changes.clone().auto_promote()));

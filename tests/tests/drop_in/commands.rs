@@ -1,11 +1,13 @@
 //! Commands as a new user types them, and errors that name their cause.
 
 use std::net::TcpStream;
+use std::time::Duration;
 
 use quoin_api::etcdserverpb::PutRequest;
 use quoin_tests::certificates::Authority;
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::{Etcdctl, Outcome};
+use quoin_tests::frames::{RawConnection, SETTINGS};
 use quoin_tests::programs::{reference_v2_etcd, subject_etcd, subject_etcdctl, subject_etcdutl};
 use quoin_tests::rpc::{self, http_get};
 use quoin_tests::server::{START_TIMEOUT, Server};
@@ -32,6 +34,9 @@ fn the_walkthrough_needs_no_variable() {
     ctl.ok(&["set", "/both", "v2"]);
     ctl.ok(&["put", "/both", "v3"]);
     assert_eq!(ctl.ok(&["get", "/both"]), "/both\nv3\n");
+
+    let secure = ctl.run(&["--insecure-transport=false", "--command-timeout=300ms", "defrag"]);
+    assert_fails(&secure, &["does not use TLS"]);
 
     cluster.kill(1);
     assert_eq!(ctl.ok(&["get", "/ts/test/name", "--command-timeout=20s"]), "ts1\n");
@@ -101,7 +106,12 @@ fn a_member_without_a_quorum_reports_its_status_also_after_a_restart() {
     // Until the member is ready it serves no data, which its startup checks have not seen yet.
     let read = root.run(&["--command-timeout=1s", "get", "--consistency=s", "k"]);
     assert!(read.code != 0 && read.stdout.is_empty(), "{read:?}");
+    assert_eq!(http_get(&url, "/readyz?exclude=linearizable_read").0, 503);
+    // gRPC clients keep to their other endpoints until they are greeted.
+    let mut connection = RawConnection::open(&url);
+    assert!(!matches!(connection.next(Duration::from_millis(300)), Ok(Some(_))));
     cluster.spawn(1);
+    assert_eq!(connection.next(START_TIMEOUT).unwrap().unwrap().kind, SETTINGS);
     cluster.wait_ready(0, START_TIMEOUT).unwrap();
     assert_eq!(root.ok(&["get", "k"]), "k\nv\n");
 }

@@ -27,8 +27,9 @@ const HOSTILE: [&[u8]; 10] = [
     b"/",
 ];
 
-/// Each command shows the marker `<>`, which is part of every generated text.
-const COMMANDS: [&str; 27] = [
+/// Each command shows the marker `<>`, which is part of every generated text. The offline
+/// `snapshot` commands run `etcdutl`.
+const COMMANDS: [&str; 28] = [
     "ls /t",
     "ls -r /t",
     "ls -r /t -w json | sed 's/^/<>/'",
@@ -56,6 +57,7 @@ const COMMANDS: [&str; 27] = [
     "role add \"$NAME\"; ctl role grant-permission \"$NAME\" read \"$KEY\"; ctl role get \"$NAME\"",
     "set \"/v2/$NAME\" \"$NAME\"; ctl ls /v2; ctl get \"/v2/$NAME\"",
     "\"$NAME\"",
+    "snapshot save \"$NAME\"; ctl snapshot restore \"$NAME\"; ctl snapshot status \"x$NAME\"",
 ];
 
 /// Returns random bytes without NUL, which no argument can hold.
@@ -70,12 +72,12 @@ fn text(rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-fn on_terminal(url: &str, line: &str, key: &[u8], name: &str) -> String {
+fn on_terminal(dir: &TempDir, url: &str, line: &str, key: &[u8], name: &str) -> String {
     let line = format!("ctl() {{ '{}' \"$@\"; }}; '{0}' {line}", subject_etcdctl().display());
     let mut script = Command::new("/usr/bin/script");
     script.args(["--quiet", "--command", &line, "/dev/null"]).stdin(Stdio::piped()).env_clear();
     script.envs([("ETCDCTL_ENDPOINTS", url), ("EDITOR", "true"), ("NAME", name)]);
-    script.env("PATH", "/usr/bin:/bin").env("KEY", OsStr::from_bytes(key));
+    script.current_dir(dir.path()).env("PATH", "/usr/bin:/bin").env("KEY", OsStr::from_bytes(key));
     let mut child = script.stdout(Stdio::piped()).spawn().unwrap();
     // Kept open, or the terminal would echo the end of its input.
     let _input = child.stdin.take();
@@ -110,7 +112,7 @@ async fn no_control_character_reaches_a_terminal() {
             .await
             .unwrap();
     }
-    let screen = |line| on_terminal(&member.client_url, line, &pairs[0].0, &name);
+    let screen = |line| on_terminal(&dir, &member.client_url, line, &pairs[0].0, &name);
     for line in COMMANDS {
         let screen = screen(line);
         let shown: String = screen.chars().take(2000).collect();

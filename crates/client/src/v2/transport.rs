@@ -181,6 +181,12 @@ fn address(url: &Url) -> Result<String, Error> {
     Ok(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
+/// Returns true if requests for a URL go to `HTTP_PROXY`, which can read them.
+pub fn is_forwarded(url: &str) -> bool {
+    let address = Url::parse(url).ok().filter(|url| url.scheme == "http").map(|url| address(&url));
+    address.and_then(Result::ok).is_some_and(|address| quoin_tls::is_forwarded(&address))
+}
+
 async fn connect(url: &Url, limit: Duration) -> Result<(TcpStream, SocketAddr), Error> {
     let address = address(url)?;
     let route = if url.scheme == "https" { Route::Tunnel } else { Route::Forward };

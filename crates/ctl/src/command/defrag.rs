@@ -45,5 +45,9 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
             }
         }
     }
-    if failed { Err(Exit::silent()) } else { Ok(()) }
+    if failed {
+        quoin_ctl_v2::cause::report().await;
+        return Err(Exit::silent());
+    }
+    Ok(())
 }

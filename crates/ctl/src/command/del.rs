@@ -16,6 +16,7 @@ use super::{confirm, limit};
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;
 use crate::globals::Globals;
+use crate::printer::Format;
 
 const PREFIX: Flag = Flag::bool("prefix", "delete all keys that begin with the key");
 const PREV_KV: Flag = Flag::bool("prev-kv", "show what was deleted");
@@ -68,9 +69,16 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         let globals = Globals::read(invocation).await?;
         let client = globals.client().await?;
         let limits = limit::count_in(&client, &request.key, &request.range_end, 0).await;
-        let response = would_delete(&client, request).await?;
+        let mut response = would_delete(&client, request).await?;
         if limits > 0 {
             output::complain(&format!("Warning: this includes {}.\n", limit::in_words(limits)));
+        }
+        // A line break in a key or a value must not forge an entry of the preview.
+        if globals.printer.format == Format::Simple && !globals.printer.style.hex {
+            for pair in &mut response.prev_kvs {
+                pair.key = output::listed(&pair.key).into();
+                pair.value = output::listed(&pair.value).into();
+            }
         }
         return output::with(|output| globals.printer.print(output, &response));
     }

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 
 use quoin_gotext::system_error;
 use quoin_log as log;
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use quoin_node::DataDir;
+use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx};
 
 /// The permissions of directories that hold data: their owner's alone.
 const PRIVATE_DIR: u32 = 0o700;
@@ -74,8 +75,25 @@ pub(super) fn follow_links(mut path: PathBuf) -> PathBuf {
     path
 }
 
+/// Returns why the directories of a member cannot be renamed, which a rebuild does first.
+pub(super) fn rebuild_obstacle(dir: &DataDir) -> Option<String> {
+    [dir.wal(), dir.store(), dir.snap()].into_iter().find_map(|path| {
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let reason = if path.is_symlink() {
+            "is a symbolic link"
+        } else if is_mount_point(&path) {
+            "is a mount point"
+        } else if access(parent.unwrap_or(Path::new(".")), Access::WRITE_OK).is_err() {
+            "is in a directory that is not writable"
+        } else {
+            return None;
+        };
+        Some(format!("{} {reason}, so it cannot be moved aside", path.display()))
+    })
+}
+
 /// Returns true if a file system is mounted at the directory, so that it cannot be renamed.
-pub(super) fn is_mount_point(dir: &Path) -> bool {
+fn is_mount_point(dir: &Path) -> bool {
     let found = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty());
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))

@@ -12,7 +12,7 @@ use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
 
 use super::bootstrap::while_answering;
-use super::data_dir::is_mount_point;
+use super::data_dir::rebuild_obstacle;
 use super::error::BootError;
 use super::listeners::PeerListeners;
 
@@ -26,6 +26,15 @@ pub(super) fn is_forced(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> 
             "path" => path.display().to_string());
     }
     config.force_new_cluster && !is_ignored
+}
+
+/// Returns whether corruption can be repaired by a rebuild. Warns if not.
+pub(super) fn is_possible(dir: &DataDir) -> bool {
+    let obstacle = rebuild_obstacle(dir);
+    if let Some(obstacle) = &obstacle {
+        log::warn!("this member cannot be rebuilt automatically", "reason" => obstacle);
+    }
+    obstacle.is_none()
 }
 
 /// Names the directories that wait for the operator's decision.
@@ -77,10 +86,8 @@ pub(super) fn prepare(
             "error" => "its log is of a member with other peer URLs");
         return Err(damage.into());
     }
-    if is_mount_point(&dir.wal()) {
-        log::error!("this member is not rebuilt from the others",
-            "error" => "--wal-dir is a mount point, so its files cannot be moved aside; replace \
-                        the member, and use a directory below the mount point");
+    if let Some(obstacle) = rebuild_obstacle(dir) {
+        log::error!("this member is not rebuilt from the others", "error" => obstacle);
         return Err(damage.into());
     }
     log::error!("the files of this member are damaged", "error" => damage.to_string(),

@@ -26,7 +26,7 @@ const DRAIN_POLL: Duration = Duration::from_millis(50);
 const OPENING_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The first byte of a handshake of TLS, with which no other protocol begins.
-const HANDSHAKE: u8 = 22;
+pub(super) const HANDSHAKE: u8 = 22;
 
 pub(super) type Stopped = watch::Receiver<bool>;
 
@@ -109,8 +109,15 @@ fn ended(error: &str) {
 
 async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: Stopped) {
     let mut connection = http2::Http2Connection::new(opened, Arc::clone(&router));
+    let served = async {
+        if router.is_ready() {
+            connection.run().await
+        } else {
+            Box::pin(connection.hold_greeting()).await
+        }
+    };
     let end = tokio::select! {
-        end = connection.run() => Some(end),
+        end = served => Some(end),
         _ = stopped.changed() => None,
     };
     let end = match end {

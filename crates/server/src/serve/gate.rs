@@ -2,20 +2,18 @@
 //!
 //! etcd accepts no connection before it has joined a quorum. A quoin member without a leader
 //! accepts them, but serves only its own status: its data may be stale or corrupt until the startup
-//! checks have run.
+//! checks have run. gRPC clients that wait for the server's greeting do not get it yet.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
 /// The paths that report a member's status without reading keys.
-const STATUS_PATHS: [&str; 8] = [
+const STATUS_PATHS: [&str; 6] = [
     "/etcdserverpb.Cluster/MemberList",
     "/etcdserverpb.Maintenance/Status",
     "/health",
-    "/livez",
     "/metrics",
-    "/readyz",
     "/v3/maintenance/status",
     "/version",
 ];
@@ -48,5 +46,5 @@ impl Gate {
 
 /// Returns true for a path that a leaderless member serves before it is ready.
 pub(super) fn is_status(path: &str) -> bool {
-    STATUS_PATHS.contains(&path)
+    STATUS_PATHS.contains(&path) || path.starts_with("/livez")
 }

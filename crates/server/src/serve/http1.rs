@@ -35,7 +35,7 @@ use tokio::time::Instant;
 use tonic::body::Body;
 
 use self::request::{Arriving, RequestBody};
-use super::connection::Stopped;
+use super::connection::{HANDSHAKE, Stopped};
 use super::opened::{Opened, with_read};
 use super::router::Router;
 use crate::http as endpoints;
@@ -121,6 +121,10 @@ impl Connection {
             let stray = first.take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
             self.input.drain(..stray);
             skippable -= stray;
+            // A TLS client would wait for a response, and the server for the end of a head.
+            if self.input.first() == Some(&HANDSHAKE) {
+                return Ok(Some(Err(http1::MALFORMED)));
+            }
             let length = http1::head_length(&self.input, searched);
             if length.unwrap_or(self.input.len()) > http1::HEAD_BYTES_MAX {
                 return Ok(Some(Err(Refusal::TooLarge)));

@@ -104,6 +104,8 @@ pub(super) struct Http2Connection {
     /// What the requests of this connection hold while they are not whole.
     on_connection: Arc<OnConnection>,
     began: Instant,
+    /// Whether the output is held back; see [`Self::hold_greeting`].
+    is_muted: bool,
 }
 
 /// A call on keys whose request has not ended.
@@ -163,6 +165,7 @@ impl Http2Connection {
             untaken,
             on_connection,
             began,
+            is_muted: false,
         }
     }
 
@@ -178,8 +181,23 @@ impl Http2Connection {
         served
     }
 
+    /// Serves the connection, but sends nothing until the member is ready or a request arrives.
+    ///
+    /// gRPC clients use a connection only after the server's SETTINGS frame. Without it they keep
+    /// to the other endpoints, as with an etcd that does not accept yet.
+    pub(super) async fn hold_greeting(&mut self) -> Result<(), Ended> {
+        let router = Arc::clone(&self.router);
+        self.is_muted = true;
+        tokio::select! {
+            end = self.run() => return end,
+            () = router.gate.wait() => self.is_muted = false,
+        }
+        self.run().await
+    }
+
     /// Takes no more calls; those under way go on.
     pub(super) fn shut_down(&mut self) {
+        self.is_muted = false;
         self.shared.lock().connection.shut_down();
     }
 
@@ -324,6 +342,7 @@ impl Http2Connection {
             self.idle_bytes = 0;
             match event {
                 Event::Request { stream, head, is_end } => {
+                    self.is_muted = false;
                     if !self.router.call_places.enter(state.connection.open_streams()) {
                         state.connection.reset(stream, Code::RefusedStream);
                         continue;
@@ -429,7 +448,7 @@ impl Http2Connection {
     fn poll_write(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
         let mut wrote = false;
         let mut state = self.shared.lock();
-        while !state.connection.output().is_empty() {
+        while !self.is_muted && !state.connection.output().is_empty() {
             let (socket, output) = (Pin::new(&mut self.socket), state.connection.output());
             let written = match output.as_slice() {
                 Some(bytes) => socket.poll_write(context, bytes),

@@ -26,6 +26,7 @@ use tonic::body::Body;
 use super::gate::{self, Gate};
 use super::places::CallPlaces;
 use super::traced;
+use crate::clock::request_timeout;
 use crate::exporter::Exporter;
 use crate::gateway::{Answer, Calls};
 use crate::http as endpoints;
@@ -103,7 +104,7 @@ impl Router {
 
     /// Returns true if a request must wait until the member is ready.
     fn must_wait<B>(&self, request: &Request<B>) -> bool {
-        !self.is_ready() && !(self.member.leader() == 0 && gate::is_status(request.uri().path()))
+        !self.is_ready() && (self.member.leader() != 0 || !gate::is_status(request.uri().path()))
     }
 
     /// Returns a router for one thread, which has watch streams of its own.
@@ -127,8 +128,15 @@ impl Router {
         if self.must_wait(&request) {
             let router = Arc::clone(self);
             return Box::pin(async move {
-                router.gate.wait().await;
-                router.answer(request).await
+                // Nothing else bounds the wait, and the client of an old write may be long gone.
+                let is_probe = request.uri().path().starts_with("/readyz");
+                let limit = if is_probe { Duration::ZERO } else { request_timeout(&router.config) };
+                match tokio::time::timeout(limit, router.gate.wait()).await {
+                    Ok(()) => router.answer(request).await,
+                    Err(_) => {
+                        endpoints::plain_error(StatusCode::SERVICE_UNAVAILABLE).map(Body::new)
+                    }
+                }
             });
         }
         if self.traffic == Traffic::Grpc {
