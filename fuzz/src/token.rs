@@ -4,11 +4,11 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quoin_auth::{Authenticator, Settings};
 use quoin_store::{AuthChange, RequestUser, Store};
-use aws_lc_rs::hmac;
 
 /// The beginning of the only simple token that was given out.
 const PREFIX: &str = "abcdefghABCDEFGH";
