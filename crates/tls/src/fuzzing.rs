@@ -6,7 +6,6 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::certificate::Certificate;
 use crate::clients::is_valid_for;
-use crate::names::Names;
 use crate::reason::certificate_reason;
 use crate::revocations;
 use crate::settings::CipherSuites;
@@ -26,12 +25,13 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
     let certificate = Certificate::read(chain[0])?;
     let claims = |it: &Certificate<'_>| {
         let name = common_name(it.subject).map(str::to_owned);
-        (name, Names::of(it), it.validity(), it.serial.to_vec(), it.key.to_vec())
+        (name, it.validity(), it.serial.to_vec(), it.key.to_vec())
     };
     let claimed = claims(&certificate);
     if let Some(plain) = certificate.to_plain(true) {
         let plain = Certificate::read(&plain).expect("what was written is read");
         assert_eq!(claims(&plain), claimed);
+        assert_eq!(plain.alternative_names().count(), 0, "names are checked on the original");
     }
     let [shown, between, authority] = chain.map(CertificateDer::from);
     is_valid_for(&shown, "good.test");
