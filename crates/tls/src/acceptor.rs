@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_log::{Level, Record};
-use rustls::ServerConfig;
 use rustls::server::{Accepted, Acceptor as Hello};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
@@ -46,7 +45,7 @@ thread_local! {
 /// Takes connections over TLS.
 #[derive(Debug)]
 pub struct Acceptor {
-    config: Reloaded<ServerConfig>,
+    config: Reloaded<config::Configs>,
     places: Places,
 }
 
@@ -119,7 +118,9 @@ impl Acceptor {
         let hello = StartHandshake::from_parts(read_hello(&mut socket).await?, socket);
         *server_name = hello.client_hello().server_name().unwrap_or_default().to_owned();
         let turn = SIGNING.with(Arc::clone).acquire_owned().await;
-        let rest = hello.into_stream(self.config.current());
+        let groups = hello.client_hello().named_groups().unwrap_or_default();
+        let config = self.config.current().for_groups(groups);
+        let rest = hello.into_stream(config);
         // The next signature waits until the other tasks of this thread had their turn.
         tokio::task::yield_now().await;
         drop(turn);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rustls::NamedGroup;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::PrivateKeyDer;
@@ -16,8 +17,29 @@ use crate::odd_sni;
 use crate::reloaded::Reloaded;
 use crate::settings::Settings;
 
+/// The configurations of a listener.
+///
+/// rustls chooses P-384 whenever both sides support it, and asks a client that sent another key
+/// share to try again. P-384 is therefore enabled only for clients that prefer it.
+#[derive(Debug)]
+pub(crate) struct Configs {
+    usual: Arc<ServerConfig>,
+    with_p384: Arc<ServerConfig>,
+}
+
+impl Configs {
+    /// Returns the configuration for a client that supports these groups, best first.
+    pub(crate) fn for_groups(&self, groups: &[NamedGroup]) -> Arc<ServerConfig> {
+        let is_supported = |group: &&NamedGroup| {
+            self.with_p384.crypto_provider().kx_groups.iter().any(|it| it.name() == **group)
+        };
+        let prefers_p384 = groups.iter().find(is_supported) == Some(&NamedGroup::secp384r1);
+        Arc::clone(if prefers_p384 { &self.with_p384 } else { &self.usual })
+    }
+}
+
 /// Reads the files of a listener.
-pub(crate) fn listener(settings: Settings) -> Result<Reloaded<ServerConfig>, String> {
+pub(crate) fn listener(settings: Settings) -> Result<Reloaded<Configs>, String> {
     check(&settings)?;
     Reloaded::new(settings, load)
 }
@@ -48,20 +70,26 @@ fn check(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-fn load(settings: &Settings) -> Result<ServerConfig, String> {
+fn load(settings: &Settings) -> Result<Configs, String> {
     let provider = odd_sni::provider(&settings.cipher_suites.provider());
     let shown = shown(settings, &provider)?;
     let clients = verifier(settings, &provider)?;
-    let builder = ServerConfig::builder_with_provider(provider);
-    let builder = builder.with_protocol_versions(&settings.versions.supported());
-    let builder = builder.map_err(|error| format!("tls: {error}"))?;
-    let mut config = builder.with_client_cert_verifier(clients).with_cert_resolver(shown);
-    config.alpn_protocols = settings.protocols.names();
-    // A client that resumes a session shows no certificate, so one that was revoked meanwhile would
-    // pass. Clients of etcd keep their connections and resume none.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(config)
+    let build = |provider| {
+        let builder = ServerConfig::builder_with_provider(provider);
+        let builder = builder.with_protocol_versions(&settings.versions.supported());
+        let builder = builder.map_err(|error| format!("tls: {error}"))?;
+        let builder = builder.with_client_cert_verifier(Arc::clone(&clients));
+        let mut config = builder.with_cert_resolver(Arc::clone(&shown) as _);
+        config.alpn_protocols = settings.protocols.names();
+        // A client that resumes a session shows no certificate, so one that was revoked meanwhile
+        // would pass. Clients of etcd keep their connections and resume none.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok::<_, String>(Arc::new(config))
+    };
+    let mut with_p384 = CryptoProvider::clone(&provider);
+    with_p384.kx_groups.push(rustls::crypto::aws_lc_rs::kx_group::SECP384R1);
+    Ok(Configs { usual: build(provider)?, with_p384: build(Arc::new(with_p384))? })
 }
 
 /// Reads the certificate that the other side sees, and its key. The library would refuse one of an

@@ -103,3 +103,36 @@ fn keys_certificates_and_pem_forms_are_accepted_as_by_etcd() {
     let page = std::fs::read_to_string(tests.join("../docs/differences.md")).unwrap();
     DIFFERENCES.iter().for_each(|(.., words)| assert!(page.contains(words), "{words}"));
 }
+
+/// pyOpenSSL writes such certificates, and some clients send `host:port` as their SNI.
+#[test]
+fn a_version_1_certificate_with_extensions_is_served_under_any_sni() {
+    let dir = TempDir::new("version-1");
+    let request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=s -keyout key -outform DER";
+    bash(dir.path(), &format!("{request} -out der"));
+    let mut der = std::fs::read(dir.join("der")).unwrap();
+    // Drops the version, and corrects the lengths of the two sequences around it. No one checks the
+    // signature of a server's own certificate.
+    assert_eq!(der.drain(8..13).as_slice(), [0xa0, 3, 2, 1, 2]);
+    for at in [2, 6] {
+        let length = u16::from_be_bytes([der[at], der[at + 1]]) - 5;
+        der[at..at + 2].copy_from_slice(&length.to_be_bytes());
+    }
+    std::fs::write(dir.join("der"), der).unwrap();
+    let pem = "echo '-----BEGIN CERTIFICATE-----'; base64 der; echo '-----END CERTIFICATE-----'";
+    std::fs::write(dir.join("crt"), bash(dir.path(), pem)).unwrap();
+    let mut member = Member::alone(dir.path(), "m");
+    let address = member.client_url.replace("http://", "");
+    member.client_url = format!("https://{address}");
+    member.settings = vec![("cert-file", "crt".to_owned()), ("key-file", "key".to_owned())];
+    let launch = member.launch_by_flags(&programs::subject_etcd(), dir.path());
+    let _server = Server::start(&launch).unwrap();
+    for name in ["localhost", "localhost:2379", "etcd.1"] {
+        for version in ["-tls1_2", "-tls1_3"] {
+            let client = format!("openssl s_client -quiet {version} -servername {name} {address}");
+            let get = r"printf 'GET /version HTTP/1.0\r\n\r\n'";
+            let response = bash(dir.path(), &format!("{get} | timeout 30 {client} || true"));
+            assert!(response.contains("etcdserver"), "{name} {version}: {response:?}");
+        }
+    }
+}
