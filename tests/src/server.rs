@@ -161,6 +161,25 @@ impl Server {
     pub fn signal(&mut self, signal: Signal) {
         if self.try_exit().is_none() {
             kill_process(self.pid(), signal).expect("our own child can be signalled");
+            if signal == Signal::STOP {
+                self.wait_stopped();
+            }
+        }
+    }
+
+    /// Waits until SIGSTOP has suspended every thread. Delivery is asynchronous: on a busy machine
+    /// a process can serve requests for milliseconds after `kill` returns.
+    fn wait_stopped(&self) {
+        let tasks = format!("/proc/{}/task", self.pid().as_raw_nonzero());
+        let is_running = |task: std::fs::DirEntry| {
+            let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+            // The state follows the thread's name, which is in parentheses.
+            stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['T', 't', 'Z', 'X']))
+        };
+        let deadline = Instant::now() + START_TIMEOUT;
+        while std::fs::read_dir(&tasks).into_iter().flatten().flatten().any(is_running) {
+            assert!(Instant::now() < deadline, "SIGSTOP had no effect");
+            std::thread::sleep(Duration::from_millis(1));
         }
     }
 
