@@ -100,11 +100,12 @@ fn start(dir: &TempDir) -> (Server, Etcdctl, Store) {
     (server, ctl, Store { kv, runtime })
 }
 
-/// The table in `crates/kubernetes` is written by a command. If this fails,
+/// The table in `crates/tools/kubernetes` is written by a command. If this fails,
 /// `cargo xtask kubernetes` writes it again.
 #[test]
 fn the_table_of_fields_is_that_of_kubernetes() {
-    let table = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/kubernetes/src/types.txt");
+    let table =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/tools/kubernetes/src/types.txt");
     let table = std::fs::read_to_string(table).expect("the table");
     assert!(table == kubernetes("types"), "the table is not what `cargo xtask kubernetes` writes");
 }

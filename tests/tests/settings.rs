@@ -1,6 +1,6 @@
 //! What single settings do, each as far as a client, an operator or a disk sees it.
 //!
-//! The table of all settings and their tests is in `crates/config/src/support/tests.rs`.
+//! The table of all settings and their tests is in `crates/server/config/src/support/tests.rs`.
 
 use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};

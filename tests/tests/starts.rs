@@ -397,7 +397,7 @@ fn settings_that_do_not_fit_are_refused() {
     check(&unfit());
 }
 
-/// The story stands at `crates/config/src/yaml/tests.rs`.
+/// The story stands at `crates/server/config/src/yaml/tests.rs`.
 #[test]
 fn configuration_files_are_read_in_the_yaml_of_etcd() {
     check(&files());

@@ -34,7 +34,7 @@ const DESCRIPTORS: &str = "services.bin";
 
 /// Generates the messages and services of `quoin-api`, or checks that they are up to date.
 pub(crate) fn run(check: bool) -> Result<(), String> {
-    let api = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/api");
+    let api = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/core/api");
     let target = api.join("src/generated");
     let scratch = Scratch::create()?;
     generate(&api.join("proto"), &scratch.0)?;

@@ -143,6 +143,6 @@ fn is_crate_root(path: &str) -> bool {
 
 /// The name of the directory that holds a file's crate.
 fn crate_of(path: &str) -> &str {
-    let path = path.strip_prefix("crates/").unwrap_or(path);
-    path.split('/').next().unwrap_or(path)
+    let depth = if path.starts_with("crates/") { 2 } else { 0 };
+    path.split('/').nth(depth).unwrap_or(path)
 }

@@ -17,7 +17,7 @@ const LETTERS: &str = "nzscqla";
 /// The gRPC path of every method. They come from the protocol files, because the descriptors omit
 /// services that the JSON gateway does not serve.
 pub(crate) static GRPC_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    paths_below(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/api/proto"))
+    paths_below(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/core/api/proto"))
 });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -36,7 +36,8 @@ pub(super) type Table = BTreeMap<String, Row>;
 /// The names of the directories below `crates/` that hold a manifest.
 pub(super) fn crates_of(paths: &[String]) -> BTreeSet<String> {
     let manifest = |path: &String| {
-        let name = path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml")?;
+        let directory = path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml")?;
+        let (_group, name) = directory.split_once('/')?;
         (!name.contains('/')).then(|| name.to_owned())
     };
     paths.iter().filter_map(manifest).collect()
@@ -151,10 +152,10 @@ mod tests {
     #[test]
     fn crates_are_directories_with_a_manifest() {
         let paths = [
-            "crates/api/Cargo.toml",
-            "crates/api/src/lib.rs",
+            "crates/core/api/Cargo.toml",
+            "crates/core/api/src/lib.rs",
             "xtask/Cargo.toml",
-            "crates/api/fuzz/Cargo.toml",
+            "crates/core/api/fuzz/Cargo.toml",
         ]
         .map(str::to_owned);
         assert_eq!(crates_of(&paths), names(&["api"]));

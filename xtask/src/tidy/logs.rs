@@ -21,7 +21,7 @@ const CALLS: &[&str] =
 const LEVELS: &[&str] = &["Info", "Warn", "Error", "Fatal"];
 
 /// The programs that write to a terminal and not to a log.
-const TOOLS: &[&str] = &["crates/ctl/", "crates/ctl-v2/", "crates/utl/"];
+const TOOLS: &[&str] = &["crates/tools/etcdctl/", "crates/tools/ctl-v2/", "crates/tools/etcdutl/"];
 
 /// Returns true for files whose messages are looked at.
 pub(super) fn is_source(path: &str) -> bool {
@@ -157,10 +157,10 @@ mod tests {
 
     #[test]
     fn only_the_server_speaks() {
-        assert!(is_source("crates/server/src/boot.rs"));
+        assert!(is_source("crates/server/server/src/boot.rs"));
         for other in [
-            "crates/ctl/src/log.rs",
-            "crates/server/src/log/tests.rs",
+            "crates/tools/etcdctl/src/log.rs",
+            "crates/server/server/src/log/tests.rs",
             "crates/a/tests/it.rs",
             "xtask/src/a.rs",
         ] {

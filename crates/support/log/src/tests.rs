@@ -44,7 +44,7 @@ fn logger(level: Level, format: Format, offset: UtcOffset) -> (Logger, Writes) {
 
 /// A record from a known place.
 fn at(mut record: Record) -> Record {
-    record.caller = Caller { file: "crates/server/src/config.rs", line: 7 };
+    record.caller = Caller { file: "crates/server/server/src/config.rs", line: 7 };
     record
 }
 
@@ -184,8 +184,8 @@ fn levels_are_read_in_any_case() {
 #[test]
 fn the_caller_is_short_and_without_src() {
     let cases = [
-        ("crates/server/src/config.rs", "server/config.rs:1"),
-        ("crates/server/src/config/flags.rs", "config/flags.rs:1"),
+        ("crates/server/server/src/config.rs", "server/config.rs:1"),
+        ("crates/server/server/src/config/flags.rs", "config/flags.rs:1"),
         ("src/main.rs", "main.rs:1"),
     ];
     for (file, short) in cases {

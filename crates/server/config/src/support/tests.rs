@@ -79,7 +79,7 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     ("discovery-cert", "tests/tests/discovery.rs", "a_service_with_tls_and_users_is_asked"),
     (
         "discovery-dial-timeout",
-        "crates/server/src/boot/discovery.rs",
+        "crates/server/server/src/boot/discovery.rs",
         "the_client_does_what_the_flags_say",
     ),
     ("discovery-endpoints", "tests/tests/discovery.rs", "members_find_each_other_by_a_token"),
@@ -95,23 +95,27 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     ),
     (
         "discovery-keepalive-time",
-        "crates/server/src/boot/discovery.rs",
+        "crates/server/server/src/boot/discovery.rs",
         "the_client_does_what_the_flags_say",
     ),
     (
         "discovery-keepalive-timeout",
-        "crates/server/src/boot/discovery.rs",
+        "crates/server/server/src/boot/discovery.rs",
         "the_client_does_what_the_flags_say",
     ),
     ("discovery-key", "tests/tests/discovery.rs", "a_service_with_tls_and_users_is_asked"),
     ("discovery-password", "tests/tests/discovery.rs", "a_service_with_tls_and_users_is_asked"),
     (
         "discovery-request-timeout",
-        "crates/server/src/boot/discovery.rs",
+        "crates/server/server/src/boot/discovery.rs",
         "the_client_does_what_the_flags_say",
     ),
-    ("discovery-srv", "crates/server/src/boot/srv.rs", "a_member_finds_its_name_by_its_address"),
-    ("discovery-srv-name", "crates/server/src/boot/srv.rs", "the_service_may_have_a_suffix"),
+    (
+        "discovery-srv",
+        "crates/server/server/src/boot/srv.rs",
+        "a_member_finds_its_name_by_its_address",
+    ),
+    ("discovery-srv-name", "crates/server/server/src/boot/srv.rs", "the_service_may_have_a_suffix"),
     ("discovery-token", "tests/tests/discovery.rs", "members_find_each_other_by_a_token"),
     ("discovery-user", "tests/tests/discovery.rs", "a_service_with_tls_and_users_is_asked"),
     (
@@ -132,7 +136,7 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     ("election-timeout", "tests/tests/settings.rs", "a_lost_quorum_is_noticed_after_the_timeout"),
     ("enable-grpc-gateway", "tests/tests/gateway.rs", "the_gateway_can_be_turned_off"),
     ("enable-v2", "tests/tests/settings.rs", "the_v2_api_can_be_turned_off"),
-    ("feature-gates", "crates/config/src/support/tests.rs", "every_gate_is_accounted_for"),
+    ("feature-gates", "crates/server/config/src/support/tests.rs", "every_gate_is_accounted_for"),
     ("force-new-cluster", "tests/tests/members.rs", "a_member_goes_on_without_the_others"),
     ("grpc-keepalive-interval", "tests/tests/settings.rs", "silent_connections_are_pinged"),
     ("grpc-keepalive-timeout", "tests/tests/settings.rs", "silent_connections_are_pinged"),
@@ -234,18 +238,18 @@ const GATE_EFFECTS: &[(Feature, &str, &str)] = &[
     (Feature::InitialCorruptCheck, "tests/tests/members.rs", "members_compare_their_data"),
     (
         Feature::LeaseCheckpoint,
-        "crates/node/src/node/leases/tests.rs",
+        "crates/core/node/src/node/leases/tests.rs",
         "a_leader_that_shall_not_checkpoint_leases_proposes_none",
     ),
     (
         Feature::SetMemberLocalAddr,
-        "crates/peer/src/dialer.rs",
+        "crates/server/peer/src/dialer.rs",
         "connections_come_from_the_chosen_address",
     ),
 ];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
 }
 
 #[track_caller]

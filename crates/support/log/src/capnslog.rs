@@ -347,10 +347,10 @@ mod tests {
     fn what_is_new_keeps_its_message_and_shows_its_fields() {
         let mut record = record!(Warn, "news", "a" => "b c", "list" => vec!["x".to_owned()],
             "n" => 1_u32, "took" => Duration::from_millis(1500));
-        record.caller = Caller { file: "crates/peer/src/x.rs", line: 1 };
+        record.caller = Caller { file: "crates/server/peer/src/x.rs", line: 1 };
         check(record, &["W | rafthttp: news (a=b c, list=[x], n=1, took=1.5s)"]);
         let mut record = record!(Fatal, "the end");
-        record.caller = Caller { file: "crates/server/src/driver.rs", line: 1 };
+        record.caller = Caller { file: "crates/server/server/src/driver.rs", line: 1 };
         check(record, &["C | etcdserver: the end"]);
     }
 
@@ -385,10 +385,10 @@ mod tests {
     /// lost.
     #[test]
     fn every_message_of_the_table_is_logged_somewhere() {
-        let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let children = |dir| std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
         let mut text = String::new();
-        for entry in std::fs::read_dir(crates).expect("the sources are there") {
-            let speaker = entry.expect("the sources are there").path();
+        for speaker in children(crates).flat_map(children) {
             // The table itself is in this crate.
             if !speaker.ends_with("log") {
                 read_sources(&speaker.join("src"), &mut text);
