@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use quoin_bolt::{BoltError, Db, Layout, Pair, Row, WriteError};
+use quoin_bbolt::{BoltError, Db, Layout, Pair, Row, WriteError};
 use quoin_store::{Checkpoint, DbExport, DbImport};
 use quoin_vfs::{FileSystem, MemFs};
 

@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use quoin_api::SERVICES;
-use quoin_gateway::{Method, Refused, RequestReader, ResponseWriter};
-use quoin_gotext::{JsonEnd, JsonScanner};
+use quoin_gocompat::{JsonEnd, JsonScanner};
+use quoin_json_gateway::{Method, Refused, RequestReader, ResponseWriter};
 
 /// How deep a response is nested at most, and more.
 const DEPTH_MAX: usize = 1000;

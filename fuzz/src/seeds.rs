@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
-use quoin_bolt::{Layout, Row, WriteError};
+use quoin_bbolt::{Layout, Row, WriteError};
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::{Metadata, Options, Wal};

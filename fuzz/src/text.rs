@@ -1,7 +1,7 @@
 //! The small decoders of text: HTTP/1, YAML and JSON, Go's notations, the rules of limits.
 
 use bytes::Bytes;
-use quoin_gotext::{Base, GoDuration, Url, parse_int, parse_size, quote, split_quoted};
+use quoin_gocompat::{Base, GoDuration, Url, parse_int, parse_size, quote, split_quoted};
 use quoin_http_codec::http1::{RequestHead, head_length};
 use quoin_limits::Rule;
 use quoin_yaml::Node;

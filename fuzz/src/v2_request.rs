@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::Request;
+use quoin_api_v2::read_request;
 use quoin_store::V2Store;
-use quoin_v2::read_request;
 
 use crate::input::{Input, with_length};
 

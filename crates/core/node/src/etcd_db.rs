@@ -30,7 +30,7 @@ mod snap_files;
 mod tests;
 
 pub use policy::{Action, Facts, Policy, Reason, has_space, should_release};
-pub use quoin_bolt::{Origin, Stamp};
+pub use quoin_bbolt::{Origin, Stamp};
 pub use snap_files::{guard_version, write_snap_file};
 
 /// Unfinished files have names with this prefix, which etcd removes too.

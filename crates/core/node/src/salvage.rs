@@ -18,7 +18,7 @@
 
 use std::path::PathBuf;
 
-use quoin_bolt::Origin;
+use quoin_bbolt::Origin;
 use quoin_raft::{Entry, EntryKind, Index, SnapshotMeta, Term};
 use quoin_store::salvage::Salvage;
 pub use quoin_store::salvage::{KeyLoss, Report, Salvaged};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use tokio::time::timeout;

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use quoin_gotext::{pem_blocks, read_file, system_error};
+use quoin_gocompat::{pem_blocks, read_file, system_error};
 use rustls::pki_types::CertificateDer;
 
 use crate::certificate::Certificate;

@@ -10,7 +10,7 @@
 
 use std::net::IpAddr;
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use crate::certificate::Certificate;
 

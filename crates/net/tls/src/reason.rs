@@ -3,7 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use quoin_gotext::system_error;
+use quoin_gocompat::system_error;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
 use time::OffsetDateTime;

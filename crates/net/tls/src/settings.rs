@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_log as log;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{self, kx_group};

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - Of a field that is given more than once the first counts; the body comes before the query.
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use super::path::unescape;
 

@@ -3,9 +3,9 @@
 //! Names of fields count in any case, an unknown one is ignored, `null` leaves a field as it was,
 //! and what is not UTF-8 is replaced.
 //!
-//! Not here: what is JSON and what is not (`quoin_gotext::JsonScanner`), writing.
+//! Not here: what is JSON and what is not (`quoin_gocompat::JsonScanner`), writing.
 
-use quoin_gotext::{JsonEnd, JsonScanner};
+use quoin_gocompat::{JsonEnd, JsonScanner};
 
 /// How deep arrays and objects may be nested.
 const DEPTH_MAX: usize = 500;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use quoin_api::etcdserverpb::Request;
-use quoin_gotext::{Base, parse_bool, parse_uint};
+use quoin_gocompat::{Base, parse_bool, parse_uint};
 use quoin_store::{V2Action, V2Event, V2WatchOptions};
 use tonic::body::Body;
 

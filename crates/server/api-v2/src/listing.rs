@@ -17,7 +17,7 @@ use super::error::KeyError;
 use super::render::now_ns;
 use super::service::V2;
 use super::{answer, render};
-use quoin_large::{self as large, ResponseBudget};
+use quoin_response_budget::{self as large, ResponseBudget};
 
 /// Directories that are listed at once.
 pub(super) const LISTINGS_AT_ONCE: usize = 4;

@@ -4,7 +4,7 @@
 
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use quoin_gotext::GoDuration;
+use quoin_gocompat::GoDuration;
 use quoin_metrics::AppendState;
 use quoin_peer::FollowerStats;
 use quoin_store::{V2Stats, push_json_string};

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quoin_gotext::json_string;
+use quoin_gocompat::json_string;
 
 use crate::queue::Queue;
 

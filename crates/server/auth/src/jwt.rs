@@ -18,7 +18,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quoin_api::error::Error;
-use quoin_gotext::GoDuration;
+use quoin_gocompat::GoDuration;
 use quoin_log as log;
 use quoin_store::RequestUser;
 use serde_json::{Map, Value, json};
@@ -61,7 +61,7 @@ impl SignedTokens {
         let ttl = option("ttl").map(GoDuration::parse).transpose().map_err(invalid)?;
         let read = |name: &str| {
             let read = |path| {
-                let read = quoin_gotext::read_file(path, KEY_FILE_BYTES_MAX);
+                let read = quoin_gocompat::read_file(path, KEY_FILE_BYTES_MAX);
                 read.map_err(|error| format!("open {path}: {error}"))
             };
             option(name).map(read).transpose().map_err(invalid)

@@ -12,7 +12,7 @@ use aws_lc_rs::signature::{
     self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _, ParsedPublicKey,
     RsaEncoding, RsaKeyPair, VerificationAlgorithm,
 };
-use quoin_gotext::pem_blocks;
+use quoin_gocompat::pem_blocks;
 use quoin_tls::key_of_certificate;
 
 /// What etcd says of missing keys, and of two that are not a pair.

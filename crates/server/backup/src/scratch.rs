@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quoin_gotext::size;
+use quoin_gocompat::size;
 use quoin_vfs::{FileSystem, OsFs};
 
 use crate::error::Error;

@@ -45,7 +45,7 @@ struct Key([u8; KEY_BYTES]);
 
 impl Keys {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        let text = quoin_gotext::read_file(path, KEY_FILE_BYTES_MAX)
+        let text = quoin_gocompat::read_file(path, KEY_FILE_BYTES_MAX)
             .map_err(|error| Error::Settings(format!("cannot read key file {path:?}: {error}")))?;
         Self::parse(&String::from_utf8_lossy(&text)).ok_or_else(|| {
             Error::Settings(format!(

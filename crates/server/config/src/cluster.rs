@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quoin_gotext::{GoDuration, Scheme, Url, quote};
+use quoin_gocompat::{GoDuration, Scheme, Url, quote};
 use quoin_log::{Record, record};
 
 use super::settings::Config;

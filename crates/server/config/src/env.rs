@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_log::{Record, record};
 
 use super::flags::{Draft, names};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quoin_gotext::{parse_bool, quote};
+use quoin_gocompat::{parse_bool, quote};
 use quoin_log::{Record, record};
 
 use super::legacy::{self, Legacy};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quoin_gotext::parse_bool;
+use quoin_gocompat::parse_bool;
 use quoin_yaml::Node;
 
 use super::value::{Refusal, Setting};

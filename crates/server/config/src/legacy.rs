@@ -3,7 +3,7 @@
 //!
 //! Each use is logged with the name of today. When both names are given the one of today wins.
 
-use quoin_gotext::parse_bool;
+use quoin_gocompat::parse_bool;
 use quoin_log::{Record, record};
 use quoin_yaml::Node;
 

@@ -33,7 +33,7 @@ pub mod version;
 pub use cluster::{AutoCompaction, InitialCluster};
 pub use gates::{Feature, FeatureGates};
 pub use help::{Described, USAGE, described};
-pub use quoin_gotext::{Scheme, Url};
+pub use quoin_gocompat::{Scheme, Url};
 pub use settings::Config;
 pub use validate::texts;
 pub use value::{ClusterState, Hosts, Origins};
@@ -41,7 +41,7 @@ pub use value::{ClusterState, Hosts, Origins};
 use std::io;
 use std::path::Path;
 
-use quoin_gotext::{GoDuration, quote, system_error};
+use quoin_gocompat::{GoDuration, quote, system_error};
 use quoin_log::{LogSettings, Record, record};
 
 use self::env::EnvError;

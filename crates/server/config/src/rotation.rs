@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quoin_gotext::{JsonEnd, JsonScanner};
+use quoin_gocompat::{JsonEnd, JsonScanner};
 use quoin_log::Rotation;
 use serde_json::value::RawValue;
 

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use quoin_gotext::{GoDuration, Url, parse_size};
+use quoin_gocompat::{GoDuration, Url, parse_size};
 use quoin_yaml::Node;
 
 use super::gates::FeatureGates;

@@ -1,7 +1,7 @@
 //! `--v2-deprecation`, as in etcd 3.5: every stage after `not-yet` turns the v2 API off, and
 //! refuses to start on v2 data that would become unreachable.
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_log::{Record, record};
 
 use crate::Config;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use quoin_gotext::{Url, quote};
+use quoin_gocompat::{Url, quote};
 use quoin_log::{Format, Level, LogSettings, Output, Record, Rotation, record};
 
 use super::gates::Feature;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use quoin_gotext::{Base, GoDuration, Url, parse_bool, parse_int, parse_uint, quote};
+use quoin_gocompat::{Base, GoDuration, Url, parse_bool, parse_int, parse_uint, quote};
 use quoin_yaml::Node;
 
 /// Why the configuration file was refused.

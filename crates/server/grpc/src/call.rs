@@ -18,8 +18,8 @@ use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Versi
 use http_body_util::BodyExt as _;
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
-use quoin_large as large;
 use quoin_metrics::{Call, Received};
+use quoin_response_budget as large;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;

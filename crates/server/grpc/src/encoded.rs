@@ -19,7 +19,7 @@ use hyper::body::Frame;
 use prost::Message;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response as Keys;
-use quoin_large::Reservation;
+use quoin_response_budget::Reservation;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
@@ -270,7 +270,7 @@ mod tests {
     use http_body_util::BodyExt as _;
     use quoin_api::etcdserverpb::{RangeResponse, ResponseHeader};
     use quoin_api::mvccpb::KeyValue;
-    use quoin_large::{LargeRead, ResponseBudget};
+    use quoin_response_budget::{LargeRead, ResponseBudget};
     use tokio::time::Duration;
     use tonic::Code;
 

@@ -16,8 +16,8 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, TxnRequest};
-use quoin_large::{INLINE, Unanswered};
 use quoin_metrics::Histogram;
+use quoin_response_budget::{INLINE, Unanswered};
 use quoin_runtime::{Member, Outcome, Proposal};
 use quoin_store::{
     ChosenRange, EntryReply, PendingReply, RangeRead, RequestUser, View, check_delete, check_put,

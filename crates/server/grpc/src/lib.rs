@@ -88,7 +88,7 @@ pub struct Services {
     /// What each user or prefix may use.
     pub limiter: Arc<limits::Limiter>,
     /// The bytes that large responses may take.
-    pub room: Arc<quoin_large::ResponseBudget>,
+    pub room: Arc<quoin_response_budget::ResponseBudget>,
     /// Who a client is.
     pub auth: Arc<Authenticator>,
     /// Renewals, wherever the leader is.

@@ -17,7 +17,7 @@ use quoin_store::{Bound, View};
 use tonic::Status;
 
 use super::keys::look;
-use quoin_large::{INLINE, ResponseBudget};
+use quoin_response_budget::{INLINE, ResponseBudget};
 
 /// Keys in the first chunk.
 const FIRST_CHUNK_KEYS: i64 = 10;

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 /// Reads the tokens of one value. Commas and colons are passed over.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use base64::{Engine as _, alphabet::Alphabet};
 use bytes::BytesMut;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
-use quoin_gotext::{JsonEnd, JsonScanner};
+use quoin_gocompat::{JsonEnd, JsonScanner};
 use thiserror::Error;
 
 use crate::json::{Token, Tokens, is_in_word};

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Buf as _, Bytes, BytesMut};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
-use quoin_gotext::json_string;
+use quoin_gocompat::json_string;
 use thiserror::Error;
 
 use crate::{DEPTH_MAX, Flow, Method, PREFIX_BYTES};

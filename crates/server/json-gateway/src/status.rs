@@ -1,6 +1,6 @@
 //! How a call failed, in JSON and as a status of HTTP.
 
-use quoin_gotext::json_string;
+use quoin_gocompat::json_string;
 
 /// Returns the status of HTTP for a code of gRPC.
 pub fn http_status(code: i32) -> u16 {

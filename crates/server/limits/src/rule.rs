@@ -9,7 +9,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use serde::{Deserialize, Serialize};
 
 /// What the keys of all rules begin with. It is outside `/`, which applications list and delete.

@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use quoin_gotext::connect_text;
+use quoin_gocompat::connect_text;
 use quoin_tls::{Connector, DialError, Route, Settings, Socket, Stream, dial, reason};
 use tokio::net::UnixStream;
 

@@ -9,8 +9,8 @@
 use std::sync::{Arc, Mutex};
 
 use quoin_api::raftpb::Message;
+use quoin_critical_task as vital;
 use quoin_log::record;
-use quoin_vital as vital;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 

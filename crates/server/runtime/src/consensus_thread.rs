@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use quoin_critical_task::AbortOnPanic;
 use quoin_log as log;
 use quoin_node::driver::{self, Published};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
@@ -18,7 +19,6 @@ use quoin_node::{
 };
 use quoin_store::{AuthChange, Checkpoint, V2Changes, View, WriteOptions};
 use quoin_vfs::FileSystem;
-use quoin_vital::AbortOnPanic;
 
 use crate::admission::Admission;
 use crate::background::{Pace, yield_to_requests};

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Instant;
 
-use quoin_gotext::size;
+use quoin_gocompat::size;
 use quoin_log::{self as log, record};
 use quoin_store::{CompactionHash, HashKv, View};
 

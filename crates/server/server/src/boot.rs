@@ -33,7 +33,8 @@ use quoin_cluster::{
     rebuild as rebuilding, states,
 };
 use quoin_config::{Config, Feature, Url, version};
-use quoin_gotext::size;
+use quoin_critical_task as vital;
+use quoin_gocompat::size;
 use quoin_grpc::Services;
 use quoin_grpc::limits::Limiter;
 use quoin_grpc::quota::{self, Quota};
@@ -45,9 +46,8 @@ use quoin_node::recover::{Others, Rebuild, Recovered, recover_with};
 use quoin_node::{DataDir, Options, RecoverError, RequestIds, wal};
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{INPUTS_MAX, Limits, Member, Parts, PeerNetwork, Queued, Threads, Waiters};
-use quoin_trace::Tracing;
+use quoin_telemetry::Tracing;
 use quoin_vfs::{FileSystem, OsFs};
-use quoin_vital as vital;
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -65,7 +65,7 @@ use crate::http::Listening;
 use crate::memory;
 use crate::notify::ServiceManager;
 use crate::serve::Router;
-use quoin_v2::{self as v2, V2, Watchers};
+use quoin_api_v2::{self as v2, V2, Watchers};
 
 /// The value of `--metrics` that asks for how long handlers take. All others do not, as in etcd.
 const EXTENSIVE: &str = "extensive";
@@ -565,7 +565,7 @@ fn tracing(config: &Config) -> Result<Option<Arc<Tracing>>, BootError> {
     if !config.enable_distributed_tracing {
         return Ok(None);
     }
-    let settings = quoin_trace::Settings {
+    let settings = quoin_telemetry::Settings {
         address: config.distributed_tracing_address.clone(),
         service_name: config.distributed_tracing_service_name.clone(),
         instance_id: config.distributed_tracing_instance_id.clone(),

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quoin_config::{self as config, Config, Exit, Parsed, Url};
-use quoin_gotext::{read_file, system_error};
+use quoin_gocompat::{read_file, system_error};
 use quoin_log::{self as log, Format, Logger};
 
 /// The largest configuration file that is read. etcd's own sample has 4 KiB.

@@ -16,7 +16,7 @@ use quoin_peer::Transport;
 use quoin_runtime::Member;
 use quoin_store::{View, WatchStats};
 
-use quoin_large::ResponseBudget;
+use quoin_response_budget::ResponseBudget;
 
 use crate::db_status::DbStatus;
 

@@ -25,9 +25,9 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUT
 use http::{HeaderMap, Method as HttpMethod, Request, Response, StatusCode, Uri, Version};
 use http_body_util::Full;
 use hyper::body::Body as HttpBody;
-use quoin_gateway::{Flow, Method, http_status, status_json};
 use quoin_grpc::unfinished::{Charge, Charged, OnConnection};
 use quoin_grpc::{Caller, call};
+use quoin_json_gateway::{Flow, Method, http_status, status_json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tonic::body::Body;

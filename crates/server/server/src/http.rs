@@ -40,7 +40,7 @@ use self::responses::{failure, json, method_not_allowed, text};
 use self::v2_guards::V2Guards;
 use crate::exporter::Exporter;
 use crate::gateway::{self, Calls};
-use quoin_v2::{self as v2, Usual, V2};
+use quoin_api_v2::{self as v2, Usual, V2};
 
 /// What `/health` says.
 #[derive(Serialize)]

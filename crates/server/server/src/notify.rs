@@ -20,7 +20,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_gotext::system_error;
+use quoin_gocompat::system_error;
 use quoin_log as log;
 use quoin_runtime::Member;
 use tokio::time::Instant;

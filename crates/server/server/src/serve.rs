@@ -26,10 +26,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use quoin_critical_task::{self as vital, AbortOnPanic};
 use quoin_log as log;
 use quoin_runtime::ResponseQueue;
 use quoin_tls::{Acceptor, DetachedSocket, Stream};
-use quoin_vital::{self as vital, AbortOnPanic};
 use tokio::sync::{mpsc, watch};
 
 use places::{Place, Places};

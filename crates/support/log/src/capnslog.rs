@@ -11,7 +11,7 @@
 //!
 //! Not here: which record had which old lines (`old_lines`).
 
-use quoin_gotext::{GoDuration, quote};
+use quoin_gocompat::{GoDuration, quote};
 use time::OffsetDateTime;
 
 use super::clock::Clock;

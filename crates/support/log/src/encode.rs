@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use quoin_gotext::GoDuration;
+use quoin_gocompat::GoDuration;
 use time::OffsetDateTime;
 
 use super::capnslog;

@@ -14,7 +14,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
 
-use quoin_gotext::system_error;
+use quoin_gocompat::system_error;
 
 use super::record::{Level, Record};
 

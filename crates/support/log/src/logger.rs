@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use quoin_gotext::system_error;
+use quoin_gocompat::system_error;
 
 use super::clock::Clock;
 use super::encode::{Format, encode};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quoin_gotext::json_string;
+use quoin_gocompat::json_string;
 use serde_json::value::RawValue;
 
 use crate::Node;

@@ -8,7 +8,7 @@
 //!
 //! Not here: the flags of the other tools (see `flags`).
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use crate::flags::{Argument, Flag, FlagError, Kind, Parsed, Value, Values};
 

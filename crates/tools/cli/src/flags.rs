@@ -12,7 +12,7 @@ mod list;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quoin_gotext::{Base, GoDuration, parse_bool, parse_int, quote};
+use quoin_gocompat::{Base, GoDuration, parse_bool, parse_int, quote};
 
 /// One word of the command line, which need not be text.
 pub type Argument = Vec<u8>;

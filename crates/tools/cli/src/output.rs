@@ -6,7 +6,7 @@
 use std::io::{BufWriter, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quoin_gotext::{escape_controls, one_line};
+use quoin_gocompat::{escape_controls, one_line};
 
 use crate::exit::Exit;
 use crate::progress;

@@ -115,7 +115,7 @@ pub struct Stderr;
 
 impl Write for Stderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let escaped = io::stderr().is_terminal().then(|| quoin_gotext::escape_controls(bytes));
+        let escaped = io::stderr().is_terminal().then(|| quoin_gocompat::escape_controls(bytes));
         let shown = escaped.as_ref().map_or(bytes, String::as_bytes);
         suspend(|| io::stderr().write_all(shown)).map(|()| bytes.len())
     }

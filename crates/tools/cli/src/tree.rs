@@ -5,7 +5,7 @@
 //!
 //! Not here: the commands themselves (see `command`), and how help is written (see `usage`).
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use crate::flags::{Argument, Flag, takes_next};
 

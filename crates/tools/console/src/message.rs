@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::Response;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Body as HttpBody;
-use quoin_gateway::{http_status, status_json};
+use quoin_json_gateway::{http_status, status_json};
 use tonic::Status;
 use tonic::body::Body;
 

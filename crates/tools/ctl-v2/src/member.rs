@@ -3,7 +3,7 @@
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::v2::Member;
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use super::command_line::Invocation;
 use super::fail;

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::v2::{Event, Node};
-use quoin_gotext::json_string;
+use quoin_gocompat::json_string;
 
 /// The form of the output.
 #[derive(Clone, Debug, PartialEq, Eq)]

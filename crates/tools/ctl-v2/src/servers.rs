@@ -7,7 +7,7 @@ use quoin_cli::flags::Argument;
 use quoin_cli::output;
 use quoin_client::Tls;
 use quoin_client::v2::{Client, Node, Options, Reading, is_forwarded};
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use tokio::time::Instant;
 
 /// How long a lookup may delay a command whose v3 result is known.

@@ -9,7 +9,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Argument;
 use quoin_cli::output;
 use quoin_client::v2::{Event, Node, Waiting};
-use quoin_gotext::system_error;
+use quoin_gocompat::system_error;
 
 use super::command_line::Invocation;
 use super::fail::{self, Code};

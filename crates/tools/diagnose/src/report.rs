@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quoin_gotext::size;
+use quoin_gocompat::size;
 use serde::Serialize;
 
 use crate::words::{count, list};

@@ -13,7 +13,7 @@ use quoin_cli::flags::{Flag, Values};
 use quoin_cli::output;
 use quoin_client::{Client, Credentials, Observer, Options, Tls, discover};
 use quoin_ctl_v2::{Servers, cause, password};
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_log::{fatal, warn};
 
 use crate::action::{Action, Invocation};

@@ -16,7 +16,7 @@ use quoin_api::etcdserverpb::{Compare, RequestOp};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{self, Argument, Parsed};
 use quoin_cli::tree::{self, Found};
-use quoin_gotext::{Base, Quoted, parse_int, quote, split_quoted, unquote};
+use quoin_gocompat::{Base, Quoted, parse_int, quote, split_quoted, unquote};
 
 use crate::action::{Action, Command};
 use crate::command::{del, get, put};

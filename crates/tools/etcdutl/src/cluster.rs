@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_store::{Member, cluster_id, member_id};
 
 /// A new cluster.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quoin_bolt::{BoltError, Db, Layout, Origin, Row, WriteError};
+use quoin_bbolt::{BoltError, Db, Layout, Origin, Row, WriteError};
 use quoin_vfs::FileSystem;
 
 use crate::files::{failed, parent_of, sync_dir, wait_for_lock, write_file};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quoin_cli::output::complain;
-use quoin_gotext::system_error;
+use quoin_gocompat::system_error;
 use quoin_log::old_line;
 use quoin_node::export::ExportDirError;
 use quoin_vfs::{File, FileSystem, Lock, OpenMode};

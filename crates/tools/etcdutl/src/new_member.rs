@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_log::info;
 use quoin_node::etcd_db::EtcdDbError;
 use quoin_node::recover::restored;

@@ -5,7 +5,7 @@ use std::io::Write;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Values;
 use quoin_cli::{output, table};
-use quoin_gotext::{json_string, size};
+use quoin_gocompat::{json_string, size};
 
 /// What a snapshot holds.
 #[derive(Clone, Debug, PartialEq, Eq)]

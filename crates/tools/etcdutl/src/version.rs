@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quoin_cli::exit::Exit;
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 /// A version without its patch release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

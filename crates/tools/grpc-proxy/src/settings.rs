@@ -6,7 +6,7 @@ use std::time::Duration;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Values;
 use quoin_client::Tls;
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_log as log;
 use quoin_tls::{CipherSuites, Settings as Listener, Versions, common_name_of_file, self_signed};
 

@@ -8,7 +8,7 @@ use quoin_api::etcdserverpb::RangeRequest;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Values;
 use quoin_client::{Client, Options, Tls};
-use quoin_gotext::{quote, system_error};
+use quoin_gocompat::{quote, system_error};
 use quoin_log as log;
 use quoin_tls::{Acceptor, BoundSocket, SocketListener};
 use tokio::time::sleep;

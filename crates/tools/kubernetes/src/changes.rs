@@ -27,7 +27,7 @@ pub fn difference(old: Option<&[u8]>, new: Option<&[u8]>) -> String {
                 ChangeTag::Insert => "+ ",
             });
             let line = change.value().trim_end_matches('\n');
-            text.push_str(&quoin_gotext::escape_controls(line.as_bytes()));
+            text.push_str(&quoin_gocompat::escape_controls(line.as_bytes()));
             text.push('\n');
         }
     }

@@ -1,7 +1,7 @@
 //! Types whose JSON is not that of their fields: times, quantities, numbers that may be texts, and
 //! JSON inside of messages.
 
-use quoin_gotext::GoDuration;
+use quoin_gocompat::GoDuration;
 use quoin_yaml::Node;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

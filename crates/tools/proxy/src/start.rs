@@ -10,7 +10,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Values;
 use quoin_cli::output;
 use quoin_client::{Discovered, discover_records};
-use quoin_gotext::{quote, system_error};
+use quoin_gocompat::{quote, system_error};
 use quoin_log as log;
 use quoin_tls::BoundSocket;
 use tokio::net::{TcpListener, lookup_host};

@@ -19,7 +19,7 @@
 use std::io;
 use std::sync::Arc;
 
-use quoin_bolt::Origin;
+use quoin_bbolt::Origin;
 use quoin_raft::{Index, SnapshotMeta};
 use quoin_store::{Checkpoint, CheckpointId, DbImport, Store};
 use quoin_vfs::FileSystem;

@@ -16,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_bolt::Origin;
+use quoin_bbolt::Origin;
 use quoin_raft::{Entry, Index, SnapshotMeta, Term};
 use quoin_store::{
     Checkpoint, CheckpointError, ClusterReplay, DbImport, Fatal, ImportError, Loaded, SnapFile,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoin_api::error::Error;
-use quoin_bolt::{Planner, WriteError, Writer};
+use quoin_bbolt::{Planner, WriteError, Writer};
 
 use super::BUCKETS;
 use super::rows::{Row, Rows};

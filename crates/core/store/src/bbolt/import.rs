@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use quoin_api::etcdserverpb::AlarmMember;
 use quoin_api::leasepb;
-use quoin_bolt::{BoltError, Bucket, Db, Pair};
+use quoin_bbolt::{BoltError, Bucket, Db, Pair};
 use quoin_vfs::FileSystem;
 
 use super::keys::{Keys, read_row_key};

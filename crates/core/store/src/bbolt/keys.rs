@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quoin_bolt::{Db, Pair};
+use quoin_bbolt::{Db, Pair};
 use quoin_vfs::File;
 
 use crate::history::segment::{Location, Segment};

@@ -10,7 +10,7 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
 use quoin_api::raftpb::{self, ConfChange};
 use quoin_api::snappb;
-use quoin_bolt::{Db, Layout, Row, WriteError};
+use quoin_bbolt::{Db, Layout, Row, WriteError};
 use quoin_vfs::{FileSystem, MemFs};
 
 use super::{

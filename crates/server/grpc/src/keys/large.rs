@@ -6,7 +6,7 @@ use std::time::Instant;
 use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use quoin_large::LargeRead;
+use quoin_response_budget::LargeRead;
 use quoin_runtime::Member;
 use quoin_store::{Bound, ChosenRange, EntryReply, PendingReply, View};
 

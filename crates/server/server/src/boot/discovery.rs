@@ -336,7 +336,7 @@ fn credentials(user: &str, password: &str) -> Option<Credentials> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use quoin_gotext::GoDuration;
+    use quoin_gocompat::GoDuration;
 
     use super::*;
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_config::Config;
-use quoin_gotext::GoDuration;
+use quoin_gocompat::GoDuration;
 use quoin_log as log;
 use quoin_peer::Transport;
 use quoin_runtime::{Input, Member};

@@ -10,6 +10,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use quoin_critical_task::AbortOnPanic;
 use quoin_log as log;
 use quoin_node::DataDir;
 use quoin_node::etcd_db::{
@@ -19,7 +20,6 @@ use quoin_node::recover::Rebuild;
 use quoin_runtime::Member;
 use quoin_store::View;
 use quoin_vfs::FileSystem;
-use quoin_vital::AbortOnPanic;
 
 use crate::clock::now_ms;
 use crate::db_status::DbStatus;

@@ -1,7 +1,7 @@
 //! The sockets on which a member listens.
 
 use quoin_config::Url;
-use quoin_gotext::system_error;
+use quoin_gocompat::system_error;
 use quoin_log as log;
 use quoin_tls::BoundSocket;
 

@@ -8,7 +8,7 @@
 
 use quoin_client::{Target, look_up_service};
 use quoin_config::{Config, Url, texts};
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_log::{self as log, record};
 
 /// The services, each with the scheme of its URLs and the line that says what was found.

@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_gateway::{Method, Refused, RequestReader};
 use quoin_grpc::unfinished::{Charge, OnConnection, RestTime};
+use quoin_json_gateway::{Method, Refused, RequestReader};
 use tonic::Status;
 
 /// How much longer JSON may be than the message that it says: values take four bytes for three, and

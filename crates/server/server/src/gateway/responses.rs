@@ -8,7 +8,7 @@ use http::Response;
 use http::header::{HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_gateway::{Flow, MalformedResponse, Method, ResponseWriter, stream_error_json};
+use quoin_json_gateway::{Flow, MalformedResponse, Method, ResponseWriter, stream_error_json};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::body::Body;
 use tonic::{Code, Status};

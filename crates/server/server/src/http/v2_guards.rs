@@ -2,9 +2,9 @@
 
 use http::request::Parts;
 use quoin_api::error::Error;
+use quoin_api_v2::{Guards, QuotaCharge, Verdict};
 use quoin_grpc::{Caller, Services};
 use quoin_store::RequestUser;
-use quoin_v2::{Guards, QuotaCharge, Verdict};
 
 pub(super) struct V2Guards<'a>(pub(super) &'a Services);
 

@@ -24,12 +24,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as HttpBody;
+use quoin_api_v2::{KeyAnswer, Usual};
 use quoin_grpc::Caller;
 use quoin_grpc::unfinished::OnConnection;
 use quoin_http_codec::http1::{
     self, Expectation, Refusal, RequestHead, ResponseBody, ResponseHead,
 };
-use quoin_v2::{KeyAnswer, Usual};
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 use tonic::body::Body;

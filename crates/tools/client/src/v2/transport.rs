@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use quoin_gotext::system_error;
+use quoin_gocompat::system_error;
 use quoin_tls::{Protocols, Route, Socket};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

@@ -16,7 +16,9 @@ use http_body_util::StreamBody;
 use hyper::body::{Frame, Incoming};
 use quoin_client::v2::fetch_page;
 use quoin_client::{Client, Error, ForwardedCall, Options, Tls};
-use quoin_gateway::{Flow, Method, PREFIX_BYTES, RequestReader, ResponseWriter, stream_error_json};
+use quoin_json_gateway::{
+    Flow, Method, PREFIX_BYTES, RequestReader, ResponseWriter, stream_error_json,
+};
 use tokio::sync::OnceCell;
 use tonic::body::Body;
 use tonic::{Code, Status};

@@ -1,6 +1,6 @@
 //! What is stored: how much of it, how old it is, and whether it is the same everywhere.
 
-use quoin_gotext::size;
+use quoin_gocompat::size;
 
 use super::members::endpoints;
 use crate::metrics::label;

@@ -18,7 +18,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_cli::{output, process};
 use quoin_client::{Client, prefix_end};
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use super::key::ZERO;
 use super::{metric, throttle};

@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use quoin_gotext::{quote, system_error};
+use quoin_gocompat::{quote, system_error};
 
 /// How a program ended, in the words of Go.
 pub(super) fn ending(status: ExitStatus) -> String {

@@ -5,7 +5,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_cli::progress::{Measure, Progress};
-use quoin_gotext::{Base, parse_int};
+use quoin_gocompat::{Base, parse_int};
 
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;

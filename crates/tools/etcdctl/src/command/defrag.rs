@@ -8,7 +8,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_cli::progress::{Measure, Progress};
-use quoin_gotext::GoDuration;
+use quoin_gocompat::GoDuration;
 
 use super::endpoint::endpoints;
 use crate::action::{Action, Command, Invocation, group};

@@ -9,7 +9,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag, Values};
 use quoin_cli::output;
 use quoin_client::Client;
-use quoin_gotext::{parse_bool, quote};
+use quoin_gocompat::{parse_bool, quote};
 
 use super::key::{Keys, check_choice};
 use super::{confirm, limit};

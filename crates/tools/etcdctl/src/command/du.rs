@@ -13,7 +13,7 @@ use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_cli::progress::{self, Measure};
 use quoin_client::{Client, Code};
-use quoin_gotext::size;
+use quoin_gocompat::size;
 
 use super::list::{Paths, directory, level, place};
 use super::scan::{PAGE_KEYS_MAX, Scan, Store};

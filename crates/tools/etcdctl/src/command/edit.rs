@@ -17,7 +17,7 @@ use quoin_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_cli::process::Signal;
-use quoin_gotext::{one_line, read_file};
+use quoin_gocompat::{one_line, read_file};
 use quoin_kubernetes::Editable;
 
 use tokio::signal::unix::{SignalKind, signal};

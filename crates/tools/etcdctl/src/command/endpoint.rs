@@ -10,7 +10,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::{Client, Code, Error};
-use quoin_gotext::GoDuration;
+use quoin_gocompat::GoDuration;
 use tokio::task::JoinSet;
 
 use crate::action::{Action, Command, Invocation, group};

@@ -8,7 +8,7 @@ use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag, Values};
 use quoin_cli::output;
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use super::key::{Keys, check_choice};
 use crate::action::{Action, Command, Invocation, group};

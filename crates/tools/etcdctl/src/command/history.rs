@@ -8,7 +8,7 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_gotext::{hex_escape, quote};
+use quoin_gocompat::{hex_escape, quote};
 
 use super::scan::{Store, is_compacted, newest, read_one, unreadable};
 use crate::action::{Action, Command, Invocation, group};

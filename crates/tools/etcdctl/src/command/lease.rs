@@ -4,7 +4,7 @@ use quoin_api::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
-use quoin_gotext::{Base, id_text, parse_int};
+use quoin_gocompat::{Base, id_text, parse_int};
 
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;

@@ -7,7 +7,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::Client;
-use quoin_gotext::{parse_size, quote};
+use quoin_gocompat::{parse_size, quote};
 use quoin_limits::{Limit, RULES_END, RULES_PREFIX, Rule, Subject};
 
 use crate::action::{Action, Command, Invocation, group};

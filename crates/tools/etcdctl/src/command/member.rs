@@ -4,7 +4,7 @@ use quoin_api::etcdserverpb::{Member, MemberAddRequest, MemberUpdateRequest};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
-use quoin_gotext::{Base, Url, parse_uint, quote};
+use quoin_gocompat::{Base, Url, parse_uint, quote};
 
 use super::get::is_serializable;
 use crate::action::{Action, Command, Invocation, group};

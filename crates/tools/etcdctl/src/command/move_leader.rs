@@ -2,7 +2,7 @@
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
-use quoin_gotext::{Base, parse_uint};
+use quoin_gocompat::{Base, parse_uint};
 
 use super::user::one;
 use crate::action::{Action, Command, Invocation, group};

@@ -7,7 +7,7 @@ use quoin_api::etcdserverpb::PutRequest;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag, Values};
 use quoin_cli::output;
-use quoin_gotext::{Base, parse_int};
+use quoin_gocompat::{Base, parse_int};
 
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;

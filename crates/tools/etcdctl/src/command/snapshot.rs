@@ -16,7 +16,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_cli::progress::{self, Measure, Progress};
 use quoin_client::{Client, Error, Snapshot};
-use quoin_gotext::system_error;
+use quoin_gocompat::system_error;
 use quoin_log::info;
 
 use super::offline;
@@ -108,7 +108,7 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, S
     info!(
         "fetched snapshot",
         "endpoint" => endpoint.to_owned(),
-        "size" => quoin_gotext::size(size),
+        "size" => quoin_gocompat::size(size),
         "took" => start.elapsed(),
         "etcd-version" => &version,
     );

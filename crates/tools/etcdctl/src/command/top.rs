@@ -21,8 +21,8 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::{Client, Watch, prefix_end};
-use quoin_gotext::one_line;
-use quoin_gotext::{json_string, size};
+use quoin_gocompat::one_line;
+use quoin_gocompat::{json_string, size};
 use quoin_kubernetes::last_writer;
 use tokio::time::{Instant, timeout_at};
 

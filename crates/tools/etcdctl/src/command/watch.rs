@@ -17,7 +17,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
 use quoin_client::{Watch, WatchUpdate};
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use super::child::{ending, not_started};
 use crate::action::{Action, Command, Invocation, group};

@@ -6,7 +6,7 @@ use quoin_api::authpb::permission::Type;
 use quoin_api::etcdserverpb as pb;
 use quoin_cli::exit::Exit;
 use quoin_client::prefix_end;
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use super::fields::{self, field};
 use super::json::Object;

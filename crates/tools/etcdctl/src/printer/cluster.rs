@@ -4,7 +4,7 @@ use prost::Message;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quoin_cli::exit::Exit;
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use super::fields::{self, field, id};
 use super::json::{self, Object};

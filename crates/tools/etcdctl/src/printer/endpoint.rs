@@ -3,7 +3,7 @@
 use quoin_api::etcdserverpb::{HashKvResponse, StatusResponse};
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
-use quoin_gotext::{json_string, quote, size};
+use quoin_gocompat::{json_string, quote, size};
 
 use super::fields::{self, field};
 use super::json::{self, Object};

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use quoin_api::etcdserverpb::ResponseHeader;
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
-use quoin_gotext::{id_text, quote};
+use quoin_gocompat::{id_text, quote};
 
 use super::{Output, Style};
 

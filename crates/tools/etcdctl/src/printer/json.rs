@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quoin_api::etcdserverpb::ResponseHeader;
 use quoin_api::mvccpb::KeyValue;
-use quoin_gotext::json_string;
+use quoin_gocompat::json_string;
 
 /// A JSON object under construction.
 pub(crate) struct Object(String);

@@ -6,7 +6,7 @@ use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::mvccpb::Event;
 use quoin_api::mvccpb::event::EventType;
 use quoin_cli::exit::Exit;
-use quoin_gotext::json_string;
+use quoin_gocompat::json_string;
 
 use super::fields::{self, field};
 use super::json::{self, Object};

@@ -6,7 +6,7 @@
 use prost::Message;
 use quoin_api::etcdserverpb as pb;
 use quoin_cli::exit::Exit;
-use quoin_gotext::{id_text, json_string};
+use quoin_gocompat::{id_text, json_string};
 
 use super::fields::{self, field, lease_id};
 use super::json::{self, Object};
@@ -124,7 +124,7 @@ impl Print for TimeToLive {
         let r = &self.response;
         lease_fields(output, style, r.header.as_ref(), r.id, r.ttl)?;
         field(output, "GrantedTTL", r.granted_ttl)?;
-        r.keys.iter().try_for_each(|key| field(output, "Key", quoin_gotext::quote(key)))
+        r.keys.iter().try_for_each(|key| field(output, "Key", quoin_gocompat::quote(key)))
     }
 
     fn json(&self, _: Style) -> String {

@@ -4,7 +4,7 @@
 
 use quoin_cli::exit::Exit;
 use quoin_cli::progress::{Measure, Progress};
-use quoin_gotext::{hex_escape, one_line};
+use quoin_gocompat::{hex_escape, one_line};
 
 use super::json::Object;
 use super::{Format, Output, Printer, unsupported};

@@ -2,7 +2,7 @@
 
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
-use quoin_gotext::hex_escape;
+use quoin_gocompat::hex_escape;
 
 use super::{Output, Style};
 

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_log::old_line;
 use quoin_node::DataDir;
 use quoin_store::SnapFile;

@@ -116,7 +116,7 @@ impl Server {
             }
             (user, _) if user.is_empty() => None,
             (user, file) => {
-                let text = quoin_gotext::read_file(&file, PASSWORD_FILE_BYTES_MAX);
+                let text = quoin_gocompat::read_file(&file, PASSWORD_FILE_BYTES_MAX);
                 let text = text.map_err(|it| Exit::failure(failed("open", file.as_ref(), &it)))?;
                 let text = String::from_utf8_lossy(&text);
                 let password = text.lines().next().unwrap_or_default().to_owned();

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use quoin_bolt::{Bucket, Db};
+use quoin_bbolt::{Bucket, Db};
 use quoin_cli::exit::Exit;
 use quoin_cli::{output, usage};
 use quoin_vfs::FileSystem;

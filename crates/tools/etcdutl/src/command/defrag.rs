@@ -55,12 +55,12 @@ fn defragment(fs: &dyn FileSystem, data_dir: &str, timeout: Duration) -> Result<
     let before = size()?;
     let shown = path.to_string_lossy().into_owned();
     info!("defragmenting", "path" => &shown, "current-db-size-bytes" => before,
-        "current-db-size" => quoin_gotext::size(before));
+        "current-db-size" => quoin_gocompat::size(before));
     rewrite(fs, &path, timeout, |_| Ok(true))?;
     let after = size()?;
     info!(DONE, "path" => shown,
         "current-db-size-bytes-diff" => after.cast_signed() - before.cast_signed(),
-        "current-db-size-bytes" => after, "current-db-size" => quoin_gotext::size(after),
+        "current-db-size-bytes" => after, "current-db-size" => quoin_gocompat::size(after),
         "took" => begin.elapsed());
     Ok(())
 }

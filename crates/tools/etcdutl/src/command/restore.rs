@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quoin_backup::Timestamp;
-use quoin_bolt::{Db, Origin};
+use quoin_bbolt::{Db, Origin};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_log::{info, warn};

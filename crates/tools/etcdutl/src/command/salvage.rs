@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_node::DataDir;
 use quoin_node::export::ExportDirError;
 use quoin_node::salvage::{KeyLoss, Report, Salvaged, salvage};

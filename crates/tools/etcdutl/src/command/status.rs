@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::mvccpb::KeyValue;
-use quoin_bolt::{Db, Pair};
+use quoin_bbolt::{Db, Pair};
 use quoin_cli::exit::Exit;
 use quoin_vfs::FileSystem;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
-use quoin_bolt::Stamp;
+use quoin_bbolt::Stamp;
 use quoin_raft::{Entry, EntryKind, HardState, NodeId};
 use quoin_store::Member;
 use quoin_vfs::{CrashMode, MemFs, OpenMode};

@@ -5,7 +5,7 @@
 
 use std::io::Write as _;
 
-use quoin_v2::KeyAnswer;
+use quoin_api_v2::KeyAnswer;
 
 /// What every origin is told.
 const ORIGINS: &str = "Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE\r\n\

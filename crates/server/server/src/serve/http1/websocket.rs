@@ -29,9 +29,9 @@ use http::header::{
 use http::{HeaderMap, Method as HttpMethod, Request, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_gateway::{Flow, Method};
 use quoin_grpc::unfinished::Charge;
 use quoin_http_codec::http1::RequestHead;
+use quoin_json_gateway::{Flow, Method};
 use sha1::{Digest as _, Sha1};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;

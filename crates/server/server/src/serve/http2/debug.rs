@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::sync::LazyLock;
 
 use http::header::HOST;
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 use quoin_http_codec::Head;
 
 /// Whether heads are written. Read once: nobody pays for it otherwise.

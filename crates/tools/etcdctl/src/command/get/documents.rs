@@ -7,7 +7,7 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_cli::output;
-use quoin_gotext::{one_line, quote};
+use quoin_gocompat::{one_line, quote};
 use quoin_kubernetes::{Content, open};
 use quoin_yaml::Node;
 

@@ -8,7 +8,7 @@ use quoin_api::quoinpb::WatchedRange;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::{Code, prefix_end};
-use quoin_gotext::one_line;
+use quoin_gocompat::one_line;
 
 use crate::command::key::ZERO;
 use crate::errors::refused;

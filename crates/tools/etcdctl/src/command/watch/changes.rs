@@ -11,7 +11,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::{Watch, WatchUpdate};
-use quoin_gotext::one_line;
+use quoin_gocompat::one_line;
 use quoin_kubernetes::difference;
 use time::OffsetDateTime;
 

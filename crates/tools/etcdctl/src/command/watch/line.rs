@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::WatchCreateRequest;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Values};
-use quoin_gotext::quote;
+use quoin_gocompat::quote;
 
 use crate::command::key::ZERO;
 use quoin_client::prefix_end;

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quoin_bolt::{BoltError, Db, Layout, Row, WriteError};
+use quoin_bbolt::{BoltError, Db, Layout, Row, WriteError};
 use quoin_raft::{Index, Term};
 use quoin_store::{DbExport, View};
 use quoin_vfs::{FileSystem, Lock};

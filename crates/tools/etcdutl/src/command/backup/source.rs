@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quoin_bolt::Origin;
+use quoin_bbolt::Origin;
 use quoin_cli::output::complain;
 use quoin_log::old_line;
 use quoin_node::DataDir;

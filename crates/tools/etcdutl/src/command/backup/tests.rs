@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest, Request, RequestHeader};
-use quoin_bolt::{Db, Layout, Row, WriteError};
+use quoin_bbolt::{Db, Layout, Row, WriteError};
 use quoin_cli::flags;
 use quoin_raft::{ConfState, Entry, EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{DbImport, EntryData, Member, Store};
