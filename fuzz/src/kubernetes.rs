@@ -1,7 +1,7 @@
 //! Values that somebody else has stored, as objects of Kubernetes.
 
+use quoin_gocompat::yaml::Node;
 use quoin_kubernetes::{Content, open, replace};
-use quoin_yaml::Node;
 
 /// Opens a value. An object that was not changed is written back as it is, and one that lost a
 /// field is refused or can be read again.

@@ -1,10 +1,10 @@
 //! The small decoders of text: HTTP/1, YAML and JSON, Go's notations, the rules of limits.
 
 use bytes::Bytes;
+use quoin_gocompat::yaml::Node;
 use quoin_gocompat::{Base, GoDuration, Url, parse_int, parse_size, quote, split_quoted};
 use quoin_http_codec::http1::{RequestHead, head_length};
 use quoin_limits::Rule;
-use quoin_yaml::Node;
 
 /// Gives bytes to the decoder that the first of them chooses.
 pub fn text(data: &[u8]) {
@@ -37,7 +37,7 @@ fn http1(bytes: &[u8]) {
 
 /// What `etcdctl edit` shows of a string is read back as that string.
 fn document(bytes: &[u8]) {
-    if let Ok(file) = quoin_yaml::read(bytes) {
+    if let Ok(file) = quoin_gocompat::yaml::read(bytes) {
         file.root.to_yaml();
     }
     if let Ok(node) = Node::from_json(bytes) {
@@ -45,7 +45,10 @@ fn document(bytes: &[u8]) {
     }
     if let Ok(text) = str::from_utf8(bytes) {
         let node = Node::Map([("name".to_owned(), Node::Text(text.to_owned()))].into());
-        assert_eq!(quoin_yaml::read(node.to_yaml().as_bytes()).map(|file| file.root), Ok(node));
+        assert_eq!(
+            quoin_gocompat::yaml::read(node.to_yaml().as_bytes()).map(|file| file.root),
+            Ok(node)
+        );
     }
 }
 

@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
+use quoin_gocompat::yaml::Node;
 use quoin_log::{Record, record};
-use quoin_yaml::Node;
 
 use super::legacy;
 use super::settings::{Config, ROWS, Row};
@@ -30,7 +30,7 @@ pub(super) fn load(
     config: &mut Config,
     bytes: &[u8],
 ) -> Result<(Vec<Record>, Vec<String>), FileError> {
-    let file = quoin_yaml::read(bytes)
+    let file = quoin_gocompat::yaml::read(bytes)
         .map_err(|reason| FileError::Logged(format!("error converting YAML to JSON: {reason}")))?;
     let entries = match file.root {
         Node::Null => BTreeMap::new(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use quoin_gocompat::parse_bool;
-use quoin_yaml::Node;
+use quoin_gocompat::yaml::Node;
 
 use super::value::{Refusal, Setting};
 

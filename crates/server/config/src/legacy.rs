@@ -4,8 +4,8 @@
 //! Each use is logged with the name of today. When both names are given the one of today wins.
 
 use quoin_gocompat::parse_bool;
+use quoin_gocompat::yaml::Node;
 use quoin_log::{Record, record};
-use quoin_yaml::Node;
 
 use super::gates::Feature;
 use super::settings::{Config, row};

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeSet;
 
+use quoin_gocompat::yaml::Node;
 use quoin_gocompat::{GoDuration, Url, parse_size};
-use quoin_yaml::Node;
 
 use super::gates::FeatureGates;
 use super::value::{ClusterState, Hosts, Origins, Refusal, Setting};

@@ -18,6 +18,7 @@ mod quote;
 mod size;
 mod system;
 mod url;
+pub mod yaml;
 
 pub use duration::GoDuration;
 pub use json::json_string;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quoin_yaml::Node;
+use quoin_gocompat::yaml::Node;
 use similar::{ChangeTag, TextDiff};
 
 use crate::{Content, open};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quoin_yaml::Node;
+use quoin_gocompat::yaml::Node;
 
 use crate::schema::{self, Field, Kind, Message, Shape};
 use crate::special;

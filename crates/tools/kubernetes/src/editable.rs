@@ -1,6 +1,6 @@
 //! A value as a text to be changed, and back.
 
-use quoin_yaml::Node;
+use quoin_gocompat::yaml::Node;
 
 use crate::{Content, Refusal, cbor, open, replace};
 
@@ -52,7 +52,7 @@ impl Editable {
             return Ok(None);
         }
         let value = if self.is_object {
-            let file = quoin_yaml::read(&edited)?;
+            let file = quoin_gocompat::yaml::read(&edited)?;
             if file.has_more_documents {
                 return Err("the text has more than one document".to_owned());
             }

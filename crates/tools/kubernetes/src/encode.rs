@@ -6,7 +6,7 @@
 //!
 //! Errors begin with the place in the object: `.spec.replicas: ...`.
 
-use quoin_yaml::Node;
+use quoin_gocompat::yaml::Node;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -25,7 +25,7 @@ mod wire;
 
 use std::fmt;
 
-use quoin_yaml::Node;
+use quoin_gocompat::yaml::Node;
 
 use decode::Seen;
 use envelope::Envelope;

@@ -2,7 +2,7 @@
 //! JSON inside of messages.
 
 use quoin_gocompat::GoDuration;
-use quoin_yaml::Node;
+use quoin_gocompat::yaml::Node;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 

@@ -49,7 +49,7 @@ status: {}
 #[test]
 fn fields_that_are_not_known_survive_a_change() {
     let yaml = object(&pod()).0.to_yaml().replace("name: app", "image: new\n    name: app");
-    let changed = quoin_yaml::read(yaml.as_bytes()).unwrap().root;
+    let changed = quoin_gocompat::yaml::read(yaml.as_bytes()).unwrap().root;
     let stored = replace(&pod(), &changed).unwrap();
     let (node, has_unknown_fields) = object(&stored);
     assert_eq!((node, has_unknown_fields), (changed, true));
@@ -77,7 +77,7 @@ fn what_is_wrong_is_named_with_its_place() {
             ".spec.containers[0].resources.limits[cpu]: \"x\" is no quantity like 500m or 2Gi",
         ),
     ] {
-        let changed = quoin_yaml::read(yaml.replace(from, to).as_bytes()).unwrap().root;
+        let changed = quoin_gocompat::yaml::read(yaml.replace(from, to).as_bytes()).unwrap().root;
         assert_eq!(replace(&pod(), &changed), Err(error.to_owned()));
     }
 }

@@ -7,9 +7,9 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_cli::output;
+use quoin_gocompat::yaml::Node;
 use quoin_gocompat::{one_line, quote};
 use quoin_kubernetes::{Content, open};
-use quoin_yaml::Node;
 
 pub(super) const FLAG: Flag =
     Flag::text("output", "show values as documents, those of Kubernetes too: yaml or json")

@@ -5,8 +5,8 @@
 
 use std::fmt::Write as _;
 
-use crate::Node;
-use crate::read::scalar::is_plain_text;
+use crate::yaml::Node;
+use crate::yaml::read::scalar::is_plain_text;
 
 impl Node {
     /// Writes the value as a document of YAML, with the end of its last line.
@@ -150,7 +150,7 @@ fn quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::read;
+    use crate::yaml::read;
 
     #[test]
     fn documents_look_like_those_of_kubectl() {

@@ -23,7 +23,7 @@ use std::panic;
 use libyaml_safer::{Error, ErrorKind, Event, EventData, Mark, Parser, ScalarStyle};
 
 use self::scalar::Scalar;
-use crate::Node;
+use crate::yaml::Node;
 
 /// How deep lists and mappings may be nested. etcd stops at 10000; its own keys need 4.
 const MAX_DEPTH: usize = 100;

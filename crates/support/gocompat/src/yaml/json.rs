@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use quoin_gocompat::json_string;
+use crate::json_string;
 use serde_json::value::RawValue;
 
-use crate::Node;
-use crate::read::scalar::float_text;
+use crate::yaml::Node;
+use crate::yaml::read::scalar::float_text;
 
 /// Values within each other, as in YAML.
 const DEPTH_MAX: usize = 100;
@@ -161,7 +161,7 @@ mod tests {
         let json = r#"{"a":[15.655466379538385,1.0,1e3,123456789012345678901234567890],"b":1}"#;
         let old = Node::from_json(json.as_bytes()).unwrap();
         let yaml = old.to_yaml().replace("b: 1", "b: 2");
-        let new = crate::read(yaml.as_bytes()).unwrap().root.with_digits_of(&old);
+        let new = crate::yaml::read(yaml.as_bytes()).unwrap().root.with_digits_of(&old);
         assert_eq!(new.to_json(), json.replace(r#""b":1"#, r#""b":2"#));
     }
 }
