@@ -46,7 +46,7 @@ use quoin_node::recover::{Others, Rebuild, Recovered, recover_with};
 use quoin_node::{DataDir, Options, RecoverError, RequestIds, wal};
 use quoin_peer::{self as peer, Dialer, Transport};
 use quoin_runtime::{INPUTS_MAX, Limits, Member, Parts, PeerNetwork, Queued, Threads, Waiters};
-use quoin_telemetry::Tracing;
+use quoin_telemetry::trace::Tracing;
 use quoin_vfs::{FileSystem, OsFs};
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -565,7 +565,7 @@ fn tracing(config: &Config) -> Result<Option<Arc<Tracing>>, BootError> {
     if !config.enable_distributed_tracing {
         return Ok(None);
     }
-    let settings = quoin_telemetry::Settings {
+    let settings = quoin_telemetry::trace::Settings {
         address: config.distributed_tracing_address.clone(),
         service_name: config.distributed_tracing_service_name.clone(),
         instance_id: config.distributed_tracing_instance_id.clone(),

@@ -131,7 +131,8 @@ fn health(method: &Method, checked: Result<(), String>) -> Page {
 
 async fn profile(name: String, query: Option<&str>) -> Page {
     let query = query.unwrap_or_default().to_owned();
-    let made = tokio::task::spawn_blocking(move || quoin_profile::page(&name, &query)).await;
+    let made =
+        tokio::task::spawn_blocking(move || quoin_telemetry::profile::page(&name, &query)).await;
     let Ok(made) = made else {
         let reason = "Internal server error\n".to_owned();
         return text(StatusCode::INTERNAL_SERVER_ERROR, reason);

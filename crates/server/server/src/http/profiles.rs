@@ -5,7 +5,7 @@ use http::header::{CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
 use http_body_util::Full;
 use quoin_config::Config;
-use quoin_profile::Page;
+use quoin_telemetry::profile::Page;
 use tokio::sync::Semaphore;
 
 /// Where the pages are.
@@ -27,7 +27,7 @@ pub(super) async fn handle(name: String, query: String) -> Response<Full<Bytes>>
     };
     let made = tokio::task::spawn_blocking(move || {
         let _place = place;
-        quoin_profile::page(&name, &query)
+        quoin_telemetry::profile::page(&name, &query)
     });
     let Ok(Page { status, content_type, body }) = made.await else {
         return refused(StatusCode::INTERNAL_SERVER_ERROR);

@@ -18,7 +18,7 @@ use quoin_grpc::{Services, admission, call, counted, watch as watching};
 use quoin_http_codec::KeepAliveTimes;
 use quoin_metrics::Call;
 use quoin_runtime::Member;
-use quoin_telemetry::Tracing;
+use quoin_telemetry::trace::Tracing;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;

@@ -3,7 +3,7 @@
 //! The body of a recorded call is looked through as it passes: a message begins the span of its
 //! request. The spans end with the response.
 //!
-//! Not here: what is said of a request, and where spans go (`quoin_telemetry`).
+//! Not here: what is said of a request, and where spans go (`quoin_telemetry::trace`).
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +13,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, Request, Response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quoin_grpc::framing::{PREFIX_BYTES, message_bytes};
-use quoin_telemetry::{CallSpan, RequestSpan, Tracing};
+use quoin_telemetry::trace::{CallSpan, RequestSpan, Tracing};
 use tonic::Status;
 use tonic::body::Body;
 

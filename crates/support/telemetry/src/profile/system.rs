@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::form::{Builder, Place, Profile};
+use crate::profile::form::{Builder, Place, Profile};
 
 const THREADS: &str = "/proc/self/task";
 const STATUS: &str = "/proc/self/status";

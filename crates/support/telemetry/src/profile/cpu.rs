@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pprof::{ProfilerGuardBuilder, Symbol};
 
-use crate::form::{Builder, Place, Profile};
+use crate::profile::form::{Builder, Place, Profile};
 
 /// The longest time of a profile.
 pub const SECONDS_MAX: u64 = 600;

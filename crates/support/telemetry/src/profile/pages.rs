@@ -1,7 +1,7 @@
 //! Which page is what, as Go's `net/http/pprof` has it.
 
-use crate::form::Profile;
-use crate::{cpu, system};
+use crate::profile::form::Profile;
+use crate::profile::{cpu, system};
 
 /// The time of a profile that is asked for without one, as in Go.
 const SECONDS_DEFAULT: u64 = 30;
