@@ -56,8 +56,8 @@ fn page() -> String {
         page.item(&format!("--{} '{}'", setting.flag, setting.default), setting.help);
     }
     page.heading("COMMANDS");
-    page.commands(&quoin_proxy::ROOT);
-    page.commands(&quoin_grpc_proxy::ROOT);
+    page.commands(&quoin_proxy::tcp::ROOT);
+    page.commands(&quoin_proxy::grpc::ROOT);
     page.heading("ENVIRONMENT");
     page.paragraphs(
         "Each flag can be set by a variable instead: ETCD_ and its name in upper case with \
@@ -75,8 +75,8 @@ fn completions(shell: &[u8]) -> Option<String> {
     };
     let settings: Vec<Flag> = config::described().map(flag).chain(OTHERS).collect();
     // Both programs begin with a row of their own for `etcd`, of which only the subcommand counts.
-    let mut below = completion::rows(&quoin_proxy::ROOT);
-    below.extend(completion::rows(&quoin_grpc_proxy::ROOT));
+    let mut below = completion::rows(&quoin_proxy::tcp::ROOT);
+    below.extend(completion::rows(&quoin_proxy::grpc::ROOT));
     let (roots, below): (Vec<Row<'_>>, Vec<Row<'_>>) =
         below.into_iter().partition(|row| row.called.is_empty());
     let subcommands = roots.into_iter().flat_map(|root| root.subcommands).collect();

@@ -16,8 +16,8 @@ pub fn run() -> Option<ExitCode> {
     let arguments: Vec<Vec<u8>> = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
     let on_ready = || ServiceManager::of_environment().ready();
     match arguments.first()?.as_slice() {
-        b"gateway" => Some(quoin_proxy::run(arguments, on_ready)),
-        b"grpc-proxy" => Some(quoin_grpc_proxy::run(arguments, on_ready)),
+        b"gateway" => Some(quoin_proxy::tcp::run(arguments, on_ready)),
+        b"grpc-proxy" => Some(quoin_proxy::grpc::run(arguments, on_ready)),
         b"manual" => Some(about::manual()),
         b"completion" => Some(about::completion(&arguments[1..])),
         _ => None,

@@ -13,13 +13,13 @@ use quoin_log as log;
 use quoin_tls::{Acceptor, BoundSocket, SocketListener};
 use tokio::time::sleep;
 
-use crate::members::Members;
-use crate::namespace::Namespace;
-use crate::pages::Pages;
-use crate::proxy::Proxy;
-use crate::serve::{Limits, Listener, accept_all};
-use crate::settings::{self, Served, duration};
-use crate::upstream::Upstream;
+use crate::grpc::members::Members;
+use crate::grpc::namespace::Namespace;
+use crate::grpc::pages::Pages;
+use crate::grpc::proxy::Proxy;
+use crate::grpc::serve::{Limits, Listener, accept_all};
+use crate::grpc::settings::{self, Served, duration};
+use crate::grpc::upstream::Upstream;
 
 /// How long an attempt to connect may take, as in etcd.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(),
     let acceptor = acceptor.transpose().map_err(failed)?;
     log::info!("listening for gRPC proxy client requests", "address" => &address);
 
-    let found = quoin_proxy::endpoints(flags).await?;
+    let found = crate::tcp::endpoints(flags).await?;
     let endpoints: Vec<String> = found.into_iter().map(|endpoint| endpoint.url).collect();
     let tls = settings::cluster_tls(flags)?;
     let options = Options {

@@ -16,8 +16,8 @@ use quoin_log as log;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::namespace::Namespace;
-use crate::upstream::Upstream;
+use crate::grpc::namespace::Namespace;
+use crate::grpc::upstream::Upstream;
 
 /// The pause before a registration or a watch that ended is made again, as in etcd.
 const PAUSE: Duration = Duration::from_secs(1);

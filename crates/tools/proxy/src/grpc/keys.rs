@@ -12,9 +12,9 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_client::ForwardedCall;
 use tonic::Status;
 
-use crate::cache::{Found, KeyRange};
-use crate::messages::{decode, encode};
-use crate::proxy::Proxy;
+use crate::grpc::cache::{Found, KeyRange};
+use crate::grpc::messages::{decode, encode};
+use crate::grpc::proxy::Proxy;
 
 /// The end of a range that has none.
 const OPEN: Bytes = Bytes::from_static(b"\0");

@@ -28,7 +28,7 @@ use tonic::server::Grpc;
 use tonic::{Status, Streaming};
 use tower_service::Service;
 
-use crate::proxy::Proxy;
+use crate::grpc::proxy::Proxy;
 
 /// Bytes of the largest request, as in etcd.
 const REQUEST_BYTES_MAX: usize = 4 << 20;

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quoin_metrics::{Counter, Metrics, Page, process};
 
-use crate::broadcasts::Broadcasts;
-use crate::cache::Cache;
-use crate::held::Held;
-use crate::members::Members;
-use crate::namespace::Namespace;
-use crate::renewals::Renewals;
-use crate::upstream::Upstream;
+use crate::grpc::broadcasts::Broadcasts;
+use crate::grpc::cache::Cache;
+use crate::grpc::held::Held;
+use crate::grpc::members::Members;
+use crate::grpc::namespace::Namespace;
+use crate::grpc::renewals::Renewals;
+use crate::grpc::upstream::Upstream;
 
 /// What all connections share.
 #[derive(Debug)]

@@ -15,9 +15,9 @@ use quoin_log as log;
 use quoin_tls::BoundSocket;
 use tokio::net::{TcpListener, lookup_host};
 
-use crate::address::{Address, host_port};
-use crate::forward::accept_all;
-use crate::servers::{Endpoint, Servers, connect};
+use crate::tcp::address::{Address, host_port};
+use crate::tcp::forward::accept_all;
+use crate::tcp::servers::{Endpoint, Servers, connect};
 
 /// Runs the gateway. `on_ready` is called once it listens.
 ///

@@ -32,11 +32,11 @@ use tokio::time::sleep;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
-use crate::cache::KeyRange;
-use crate::messages::{decode, encode};
-use crate::namespace::Namespace;
-use crate::outbox::Outbox;
-use crate::upstream::Upstream;
+use crate::grpc::cache::KeyRange;
+use crate::grpc::messages::{decode, encode};
+use crate::grpc::namespace::Namespace;
+use crate::grpc::outbox::Outbox;
+use crate::grpc::upstream::Upstream;
 
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// The pause before a broken watch of the cluster is made again.

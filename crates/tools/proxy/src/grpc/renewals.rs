@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 use tonic::{Status, Streaming};
 
-use crate::messages::{decode, encode, received};
-use crate::upstream::Upstream;
+use crate::grpc::messages::{decode, encode, received};
+use crate::grpc::upstream::Upstream;
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// How long a renewal may take, as in etcd: the time of a request.

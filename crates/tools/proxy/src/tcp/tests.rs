@@ -7,9 +7,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::address::{Address, host_port};
-use crate::forward::accept_all;
-use crate::servers::{Endpoint, Servers};
+use crate::tcp::address::{Address, host_port};
+use crate::tcp::forward::accept_all;
+use crate::tcp::servers::{Endpoint, Servers};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const LONG: Duration = Duration::from_secs(3600);

@@ -21,11 +21,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 
-use crate::broadcasts::{NO_WATCH, Progress, Receiver, WATCH, Watched};
-use crate::cache::KeyRange;
-use crate::messages::{decode, encode};
-use crate::outbox::Outbox;
-use crate::proxy::Proxy;
+use crate::grpc::broadcasts::{NO_WATCH, Progress, Receiver, WATCH, Watched};
+use crate::grpc::cache::KeyRange;
+use crate::grpc::messages::{decode, encode};
+use crate::grpc::outbox::Outbox;
+use crate::grpc::proxy::Proxy;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 /// How long the leader may take to say what "now" is. Then the nearest member says it.

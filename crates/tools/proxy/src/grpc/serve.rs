@@ -25,8 +25,8 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tonic::body::Body;
 
-use crate::calls;
-use crate::pages::Pages;
+use crate::grpc::calls;
+use crate::grpc::pages::Pages;
 
 /// Connections at once, if there are file descriptors for them.
 const CONNECTIONS_MAX: usize = 1 << 16;

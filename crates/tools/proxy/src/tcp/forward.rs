@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::servers::Servers;
+use crate::tcp::servers::Servers;
 
 /// Connections of clients at once, if there are file descriptors for them.
 const CONNECTIONS_MAX: usize = 1 << 15;

@@ -15,7 +15,7 @@ use quoin_metrics::CONTENT_TYPE as METRICS_TYPE;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::proxy::Proxy;
+use crate::grpc::proxy::Proxy;
 
 /// How long a read may take that shows health, and a watch, as in etcd.
 const READ_TIME_MAX: Duration = Duration::from_secs(1);
