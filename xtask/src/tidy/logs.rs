@@ -21,7 +21,7 @@ const CALLS: &[&str] =
 const LEVELS: &[&str] = &["Info", "Warn", "Error", "Fatal"];
 
 /// The programs that write to a terminal and not to a log.
-const TOOLS: &[&str] = &["crates/tools/etcdctl/", "crates/tools/ctl-v2/", "crates/tools/etcdutl/"];
+const TOOLS: &[&str] = &["crates/tools/etcdctl/", "crates/tools/etcdutl/"];
 
 /// Returns true for files whose messages are looked at.
 pub(super) fn is_source(path: &str) -> bool {

@@ -4,8 +4,8 @@
 //! have needs it. `ls` is meant for v2 if it has flags, or comes with variables, that only v2
 //! knows.
 
+use crate::v2::{LISTED, shared_flags};
 use quoin_cli::flags::{Argument, Flag, Kind};
-use quoin_ctl_v2::{LISTED, shared_flags};
 
 use crate::{command, globals};
 

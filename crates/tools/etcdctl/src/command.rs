@@ -51,11 +51,11 @@ mod tests;
 
 use std::future::Future;
 
+use crate::v2;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Argument;
 use quoin_cli::{completion, flags, manual, output, program, tree, usage};
-use quoin_ctl_v2 as v2;
 
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals;

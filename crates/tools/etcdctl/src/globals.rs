@@ -8,11 +8,11 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
+use crate::v2::{Servers, cause, password};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, Values};
 use quoin_cli::output;
 use quoin_client::{Client, Credentials, Observer, Options, Tls, discover};
-use quoin_ctl_v2::{Servers, cause, password};
 use quoin_gocompat::quote;
 use quoin_log::{fatal, warn};
 

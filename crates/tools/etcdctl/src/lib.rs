@@ -21,13 +21,13 @@ mod hint;
 mod log;
 mod printer;
 mod txn;
+mod v2;
 
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::process::ExitCode;
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Argument;
-use quoin_ctl_v2 as v2;
 
 use action::Invocation;
 

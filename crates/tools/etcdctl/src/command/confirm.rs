@@ -2,9 +2,9 @@
 
 use std::io::{self, IsTerminal};
 
+use crate::v2::password::read_line;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
-use quoin_ctl_v2::password::read_line;
 
 /// Whether a person can be asked: input and output are terminals.
 pub(super) fn is_possible() -> bool {

@@ -46,7 +46,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         }
     }
     if failed {
-        quoin_ctl_v2::cause::report().await;
+        crate::v2::cause::report().await;
         return Err(Exit::silent());
     }
     Ok(())

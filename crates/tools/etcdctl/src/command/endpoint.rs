@@ -132,7 +132,7 @@ pub(super) async fn status(invocation: &Invocation) -> Result<(), Exit> {
     }
     output::with(|output| globals.printer.print(output, &list))?;
     if failed {
-        quoin_ctl_v2::cause::report().await;
+        crate::v2::cause::report().await;
         return Err(Exit::silent());
     }
     Ok(())

@@ -100,7 +100,7 @@ pub(super) const FIRST_PAGE_KEYS: i64 = 4;
 /// What `ls` has found; its call says where else to look if it is nothing.
 #[derive(Debug)]
 pub(super) struct Found {
-    pub(super) servers: quoin_ctl_v2::Servers,
+    pub(super) servers: crate::v2::Servers,
     pub(super) directory: Argument,
     pub(super) is_empty: bool,
 }

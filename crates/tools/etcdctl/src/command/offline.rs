@@ -50,5 +50,5 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     }
     words.push("--".into());
     words.extend(invocation.arguments.iter().cloned().map(OsString::from_vec));
-    quoin_ctl_v2::run_etcdutl(&words)
+    crate::v2::run_etcdutl(&words)
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::v2::password;
 use quoin_api::authpb::UserAddOptions;
 use quoin_api::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
@@ -12,7 +13,6 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::output;
 use quoin_client::AuthRequest;
-use quoin_ctl_v2::password;
 
 use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;

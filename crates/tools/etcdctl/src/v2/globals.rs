@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use super::command_line::Invocation;
 use super::fail::{self, Code, no_password};
 use super::print::Format;
-use crate::servers::{Servers, with_scheme};
-use crate::{cause, password};
+use crate::v2::servers::{Servers, with_scheme};
+use crate::v2::{cause, password};
 
 /// Where a server is looked for if no endpoint is given.
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";

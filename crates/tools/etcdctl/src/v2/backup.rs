@@ -36,7 +36,7 @@ fn options(flags: &Values) -> Vec<OsString> {
 }
 
 /// Runs the offline tool, with its outputs and its exit code.
-pub fn run_etcdutl(options: &[OsString]) -> Result<(), Exit> {
+pub(crate) fn run_etcdutl(options: &[OsString]) -> Result<(), Exit> {
     let program = program();
     let status = Command::new(&program).args(options).status().map_err(|error| {
         let name = program.display();

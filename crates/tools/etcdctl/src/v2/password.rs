@@ -21,7 +21,7 @@ const MAX_PASSWORD_BYTES: usize = 64 * 1024;
 ///
 /// # Errors
 /// As [`ask`].
-pub async fn credentials(
+pub(crate) async fn credentials(
     prompt: &str,
     text: &str,
     refuse: fn(String) -> Exit,
@@ -37,7 +37,7 @@ pub async fn credentials(
 ///
 /// # Errors
 /// What `refuse` makes of the reason, or the end of a program that was interrupted.
-pub async fn ask(prompt: &str, refuse: fn(String) -> Exit) -> Result<String, Exit> {
+pub(crate) async fn ask(prompt: &str, refuse: fn(String) -> Exit) -> Result<String, Exit> {
     output::print(prompt)?;
     let _intercepted = quoin_cli::process::Signal::Interrupt.intercept();
     let silence = Silence::begin();
@@ -59,7 +59,7 @@ pub async fn ask(prompt: &str, refuse: fn(String) -> Exit) -> Result<String, Exi
 ///
 /// # Errors
 /// If standard input cannot be read.
-pub fn read_line() -> io::Result<Vec<u8>> {
+pub(crate) fn read_line() -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     let mut byte = [0];
     let mut input = io::stdin().lock();

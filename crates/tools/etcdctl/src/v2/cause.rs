@@ -13,7 +13,7 @@ use quoin_cli::output;
 use quoin_client::Tls;
 use quoin_client::v2::fetch;
 
-use crate::Servers;
+use crate::v2::Servers;
 
 /// Error texts that do not name their cause.
 const VAGUE: [&str; 4] = [
@@ -28,12 +28,12 @@ const PROBES_MAX: usize = 5;
 static SERVERS: OnceLock<Servers> = OnceLock::new();
 
 /// Records the servers of the running command.
-pub fn remember(servers: Servers) {
+pub(crate) fn remember(servers: Servers) {
     SERVERS.get_or_init(|| servers);
 }
 
 /// Prints the cause of an error that does not name one.
-pub fn explain(exit: &Exit) {
+pub(crate) fn explain(exit: &Exit) {
     // Scripts that ask for the v2 tool by name get its exact output.
     let is_v2_script = std::env::var_os("ETCDCTL_API").is_some_and(|version| version == "2")
         && !std::io::stderr().is_terminal();
@@ -47,7 +47,7 @@ pub fn explain(exit: &Exit) {
 }
 
 /// Probes the command's servers and prints the first cause that it finds.
-pub async fn report() {
+pub(crate) async fn report() {
     let Some(Servers { urls, tls, .. }) = SERVERS.get() else { return };
     let probe = |url: &String| tokio::spawn(find(url.clone(), tls));
     let probes: Vec<_> = urls.iter().take(PROBES_MAX).map(probe).collect();

@@ -109,7 +109,7 @@ pub(super) static ROOT: Command = Command {
 };
 
 /// The commands that only the v2 API has, with their help: they need no variable.
-pub static LISTED: &[(&str, &str)] = &[
+pub(crate) static LISTED: &[(&str, &str)] = &[
     line(BACKUP),
     line(HEALTH),
     line(MK),

@@ -10,14 +10,14 @@
 
 mod auth;
 mod backup;
-pub mod cause;
+pub(crate) mod cause;
 mod command_line;
 mod fail;
 mod globals;
 mod health;
 mod keys;
 mod member;
-pub mod password;
+pub(crate) mod password;
 mod print;
 mod role;
 mod servers;
@@ -32,12 +32,12 @@ use quoin_cli::flags::{Argument, Flag};
 use command_line::Invocation;
 use table::{ROOT, Verb};
 
-pub use backup::run_etcdutl;
-pub use servers::Servers;
-pub use table::LISTED;
+pub(crate) use backup::run_etcdutl;
+pub(crate) use servers::Servers;
+pub(crate) use table::LISTED;
 
 /// The flags that every command of v2 mode has.
-pub fn shared_flags() -> &'static [Flag] {
+pub(crate) fn shared_flags() -> &'static [Flag] {
     ROOT.shared_flags
 }
 
@@ -45,7 +45,7 @@ pub fn shared_flags() -> &'static [Flag] {
 ///
 /// # Errors
 /// If it cannot be listed, with the text and the exit code of the v2 tool.
-pub fn ls(servers: &Servers, directory: Argument, is_recursive: bool) -> Result<(), Exit> {
+pub(crate) fn ls(servers: &Servers, directory: Argument, is_recursive: bool) -> Result<(), Exit> {
     let mut arguments = servers.flags();
     arguments.push(b"ls".to_vec());
     arguments.extend(is_recursive.then(|| b"--recursive".to_vec()));
@@ -58,7 +58,7 @@ pub fn ls(servers: &Servers, directory: Argument, is_recursive: bool) -> Result<
 ///
 /// # Errors
 /// If it fails, with the text and the exit code of the v2 tool.
-pub fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
+pub(crate) fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
     let Some(invocation) = command_line::read(&ROOT, arguments)? else {
         return Ok(());
     };

@@ -7,7 +7,7 @@ use quoin_client::v2::{Client, User};
 use super::command_line::Invocation;
 use super::fail::{self, no_password};
 use super::globals::Globals;
-use crate::password;
+use crate::v2::password;
 
 /// Reads the one argument of most commands and makes the client.
 async fn named<'a>(invocation: &'a Invocation) -> Result<(Globals<'a>, Client, String), Exit> {

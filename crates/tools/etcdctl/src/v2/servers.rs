@@ -15,7 +15,7 @@ const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The endpoints of a command as URLs, and how to connect to them.
 #[derive(Clone)]
-pub struct Servers {
+pub(crate) struct Servers {
     pub(crate) urls: Vec<String>,
     pub(crate) tls: Tls,
     credentials: Option<(String, String)>,
@@ -30,7 +30,7 @@ impl std::fmt::Debug for Servers {
 impl Servers {
     /// Endpoints without a scheme use TLS if `tls` is given, as in v3 commands. Those behind
     /// `HTTP_PROXY` are left out, because a v3 command shows neither keys nor passwords to it.
-    pub fn new(
+    pub(crate) fn new(
         endpoints: &[String],
         tls: Option<Tls>,
         credentials: Option<(String, String)>,
@@ -41,18 +41,18 @@ impl Servers {
     }
 
     /// Returns the value of a v2 key.
-    pub async fn value(&self, key: &[u8]) -> Option<String> {
+    pub(crate) async fn value(&self, key: &[u8]) -> Option<String> {
         self.find(key).await.filter(|node| !node.dir).map(|node| node.value)
     }
 
     /// Returns true if v2 has a directory of this name that is not empty.
-    pub async fn has_entries(&self, directory: &[u8]) -> bool {
+    pub(crate) async fn has_entries(&self, directory: &[u8]) -> bool {
         let found = self.find(directory).await;
         found.and_then(|node| node.nodes).is_some_and(|nodes| !nodes.is_empty())
     }
 
     /// Tells a terminal how to read a key that only v2 has.
-    pub async fn hint(&self, key: &[u8]) {
+    pub(crate) async fn hint(&self, key: &[u8]) {
         if std::io::stderr().is_terminal()
             && self.find(key).await.is_some_and(|node| !node.key.is_empty())
         {
