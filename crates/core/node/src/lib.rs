@@ -20,17 +20,22 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
+mod apply;
+mod backfill;
 mod by_id;
 mod checkpoints;
+mod consensus;
 mod data_dir;
 pub mod driver;
 pub mod etcd_db;
 pub mod export;
 mod forwarded;
 mod leadership;
+mod leases;
 mod lessor;
 pub mod log_work;
 mod member_change;
+mod members;
 mod node;
 mod options;
 mod reads;
@@ -54,10 +59,11 @@ pub use quoin_wal as wal;
 pub use checkpoints::Backlog;
 pub use data_dir::DataDir;
 pub use driver::{Environment, Input};
+pub use leases::LeaseCall;
 pub use lessor::LeaseTime;
 pub use log_work::LogWork;
 pub use member_change::MemberChange;
-pub use node::{LeaseCall, Node};
+pub use node::Node;
 pub use options::Options;
 pub use recover::{RecoverError, Recovered};
 pub use request_id::RequestIds;

@@ -30,15 +30,8 @@ use crate::upkeep::Upkeep;
 use crate::writes::{Expired, Urgency, Writes};
 use crate::{Answer, Clients, Counts, Event, Failure, LogWork, Options, RequestIds, Status, Turn};
 
-mod apply;
-mod backfill;
-mod consensus;
-mod leases;
-mod members;
-
-use backfill::Backfill;
-pub use leases::LeaseCall;
-use leases::{Leases, Reader};
+use crate::backfill::Backfill;
+use crate::leases::{Leases, Reader};
 
 /// Reads that may wait for a confirmation.
 const READS_WAITING_MAX: usize = 256 * 1024;
@@ -52,38 +45,38 @@ const URGENT_APPLY_LAG_MAX: u64 = 2 * APPLY_LAG_MAX;
 /// Each field has a module of its own that alone can write what is in it.
 #[derive(Debug)]
 pub struct Node<C: Clients> {
-    options: Options,
+    pub(crate) options: Options,
     /// Ticks since the node began.
-    now: u64,
+    pub(crate) now: u64,
     /// The last work for the log that is durable.
     persisted: u64,
 
     // What is replicated. Only the two halves of a turn change it.
-    raft: Raft,
-    store: Store,
+    pub(crate) raft: Raft,
+    pub(crate) store: Store,
 
     // Who waits, and what they are told with the next turn.
-    writes: Writes<C::Write>,
-    forwarded: Forwarded,
-    reads: Reads<Reader<C>>,
-    leases: Leases<C>,
-    answers: Vec<Answer<C>>,
+    pub(crate) writes: Writes<C::Write>,
+    pub(crate) forwarded: Forwarded,
+    pub(crate) reads: Reads<Reader<C>>,
+    pub(crate) leases: Leases<C>,
+    pub(crate) answers: Vec<Answer<C>>,
 
     // What is known of other members.
-    leadership: Leadership,
-    senders: Senders,
-    retention: Retention,
-    backfill: Backfill,
+    pub(crate) leadership: Leadership,
+    pub(crate) senders: Senders,
+    pub(crate) retention: Retention,
+    pub(crate) backfill: Backfill,
 
     /// Whether the log was lost and is not there again.
     is_refilling: bool,
 
     // What becomes of the state in files.
-    received_snapshots: ReceivedSnapshots,
-    checkpoints: Checkpoints,
-    upkeep: Upkeep,
+    pub(crate) received_snapshots: ReceivedSnapshots,
+    pub(crate) checkpoints: Checkpoints,
+    pub(crate) upkeep: Upkeep,
 
-    counts: Counts,
+    pub(crate) counts: Counts,
 }
 
 impl<C: Clients> Node<C> {
@@ -146,7 +139,7 @@ impl<C: Clients> Node<C> {
         self.push_read(Reader::Client(waiter));
     }
 
-    fn push_read(&mut self, reader: Reader<C>) {
+    pub(crate) fn push_read(&mut self, reader: Reader<C>) {
         if self.reads.len() >= READS_WAITING_MAX {
             self.fail_read(reader, Failure::Overloaded);
             return;
@@ -155,7 +148,7 @@ impl<C: Clients> Node<C> {
         self.reads.push(deadline, reader);
     }
 
-    fn fail_read(&mut self, reader: Reader<C>, failure: Failure) {
+    pub(crate) fn fail_read(&mut self, reader: Reader<C>, failure: Failure) {
         match reader {
             Reader::Client(waiter) => self.answers.push(Answer::Read(waiter, Err(failure))),
             Reader::Lease(_, waiter) => self.answers.push(Answer::Lease(waiter, Err(failure))),
@@ -374,12 +367,12 @@ impl<C: Clients> Node<C> {
     }
 
     /// Returns what a snapshot of the present state says of itself.
-    fn snapshot_meta(&self) -> SnapshotMeta {
+    pub(crate) fn snapshot_meta(&self) -> SnapshotMeta {
         let (index, term) = self.store.applied();
         SnapshotMeta { index: Index(index), term: Term(term), conf: self.raft.conf().clone() }
     }
 
-    fn applied(&self) -> Index {
+    pub(crate) fn applied(&self) -> Index {
         Index(self.store.applied().0)
     }
 

@@ -76,47 +76,31 @@
 //!
 //! Not here: files, sockets, clocks, threads, ambient randomness, the meaning of an entry's bytes.
 
-mod types;
-
-mod message;
-
-mod error;
-
-mod config;
-
-mod ready;
-
-mod notice;
-
-mod status;
-
-mod validate;
-
-mod raft;
-
-mod leader;
-
-mod role;
-
 mod ballot;
-
-mod timer;
-
-mod membership;
-
-mod write_queue;
-
-mod lost_log;
-
-mod outbox;
-
+mod config;
+mod election;
+mod error;
+mod follower;
+mod inspect;
+mod leader;
 mod log;
-
+mod lost_log;
+mod membership;
+mod message;
+mod notice;
+mod outbox;
+mod output;
 mod progress;
-
-mod read_only;
-
 mod quorum;
+mod raft;
+mod read_only;
+mod ready;
+mod role;
+mod status;
+mod timer;
+mod types;
+mod validate;
+mod write_queue;
 
 pub use config::{Config, Restored};
 pub use error::{ProposalDropped, ReadDropped, RestoreError, StepError};

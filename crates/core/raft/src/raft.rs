@@ -12,11 +12,6 @@
 //! - A leader appends to its log and never changes what is there.
 //! - Nothing that this module does depends on anything but its inputs and the seed.
 
-mod election;
-mod follower;
-mod output;
-mod status;
-
 use bytes::Bytes;
 
 use crate::ballot::Ballot;
@@ -43,23 +38,23 @@ use crate::write_queue::WriteQueue;
 /// [`Raft::set_applied`].
 #[derive(Clone, Debug)]
 pub struct Raft {
-    config: Config,
+    pub(crate) config: Config,
     /// Term and vote.
-    ballot: Ballot,
+    pub(crate) ballot: Ballot,
     /// How long this node has waited for a leader.
-    timer: ElectionTimer,
+    pub(crate) timer: ElectionTimer,
     /// Follower, candidate or leader, with the state that only this role has.
-    role: RoleState,
-    log: Log,
-    membership: Membership,
+    pub(crate) role: RoleState,
+    pub(crate) log: Log,
+    pub(crate) membership: Membership,
     /// Whether the node has forgotten what it promised.
-    lost_log: LostLog,
+    pub(crate) lost_log: LostLog,
     /// What is on its way to the disk.
-    writes: WriteQueue,
+    pub(crate) writes: WriteQueue,
     /// What waits to be sent.
-    outbox: Outbox,
+    pub(crate) outbox: Outbox,
     /// Leader and role as they were handed out last.
-    last_soft_state: SoftState,
+    pub(crate) last_soft_state: SoftState,
 }
 
 impl Raft {
@@ -241,7 +236,7 @@ impl Raft {
     }
 
     /// Returns the leader that this node is, if it is one.
-    fn as_leader(&mut self) -> Option<Leader<'_>> {
+    pub(crate) fn as_leader(&mut self) -> Option<Leader<'_>> {
         Some(Leader {
             config: &self.config,
             term: self.ballot.term(),

@@ -18,6 +18,7 @@
 //! Not here: Raft, the WAL, when a lease expires, who a client is.
 
 mod alarm;
+mod apply;
 mod auth;
 mod bbolt;
 mod check;
@@ -29,8 +30,10 @@ mod index;
 mod kv;
 mod lease;
 mod membership;
+mod pending;
 mod record;
 mod refound;
+mod request;
 mod revision;
 pub mod salvage;
 mod state_hash;
@@ -61,9 +64,10 @@ pub use membership::{
     BadChange, ClusterVersion, ConfState, DEFAULT_MAX_LEARNERS, Downgrade, Member, Membership,
     cluster_id, member_id,
 };
+pub use pending::{Effect, PendingReply};
 pub use revision::Revision;
 pub use state_hash::{STATE_HASH_VERSION, STATE_POINT_EVERY, StatePoint};
-pub use store::{Applied, Effect, EntryData, EntryReply, Fatal, PendingReply, SegmentUse, Store};
+pub use store::{Applied, EntryData, EntryReply, Fatal, SegmentUse, Store};
 pub use tally::{RequestKind, Tally};
 pub use v2::{
     V2Action, V2Delivery, V2Error, V2ErrorCode, V2Event, V2Listing, V2Node, V2Notice, V2Outcome,

@@ -29,17 +29,14 @@ use crate::tally::Tally;
 use crate::v2::{V2Error, V2Outcome, V2Store};
 use crate::view::{CompactionHash, View};
 
-mod apply;
-mod pending;
-mod request;
 #[cfg(test)]
 mod tests;
 
-pub use pending::{Effect, PendingReply};
+use crate::pending::PendingReply;
 
 /// Keys that each entry looks at for garbage, and records of it that it drops, so that garbage
 /// shrinks also in a store that is never idle.
-const COLLECT_PER_ENTRY: usize = 4;
+pub(crate) const COLLECT_PER_ENTRY: usize = 4;
 
 /// Views from before compactions that are kept until they are taken, which is after every batch of
 /// entries.
@@ -58,9 +55,9 @@ pub struct Store {
     /// The states right before the last compactions, until they are taken.
     pre_compaction_views: Vec<View>,
     /// What the last compaction leaves behind, until it is taken.
-    compaction: Option<CompactionHash>,
+    pub(crate) compaction: Option<CompactionHash>,
     /// What happened to users and roles, until it is taken.
-    auth_changes: Vec<AuthChange>,
+    pub(crate) auth_changes: Vec<AuthChange>,
     /// What other members compare, until it is taken.
     state_point: Option<StatePoint>,
 }
@@ -383,7 +380,7 @@ impl Store {
         std::mem::take(&mut self.pre_compaction_views)
     }
 
-    fn keep_pre_compaction_view(&mut self, view: View) {
+    pub(crate) fn keep_pre_compaction_view(&mut self, view: View) {
         if self.pre_compaction_views.len() == PRE_COMPACTION_VIEWS_MAX {
             // The oldest goes. Watchers that still needed it learn that compaction has overtaken
             // them, which they have to handle anyway.

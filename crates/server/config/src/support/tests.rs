@@ -238,7 +238,7 @@ const GATE_EFFECTS: &[(Feature, &str, &str)] = &[
     (Feature::InitialCorruptCheck, "tests/tests/members.rs", "members_compare_their_data"),
     (
         Feature::LeaseCheckpoint,
-        "crates/core/node/src/node/leases/tests.rs",
+        "crates/core/node/src/leases/tests.rs",
         "a_leader_that_shall_not_checkpoint_leases_proposes_none",
     ),
     (

@@ -43,7 +43,7 @@ pub enum LeaseCall {
 
 /// Who waits for a confirmation of leadership.
 #[derive(Debug)]
-pub(super) enum Reader<C: Clients> {
+pub(crate) enum Reader<C: Clients> {
     /// A client that wants to read.
     Client(C::Read),
     /// Someone who asked about a lease.
@@ -62,7 +62,7 @@ struct Parked<W> {
 
 /// Everything about leases that is not replicated.
 #[derive(Debug)]
-pub(super) struct Leases<C: Clients> {
+pub(crate) struct Leases<C: Clients> {
     clock: Clock,
     /// The lessor and its term, while this node leads.
     lessor: Option<(Term, Lessor)>,
@@ -94,7 +94,7 @@ enum Confirmation {
 }
 
 impl<C: Clients> Leases<C> {
-    pub(super) fn new(clock: Clock) -> Self {
+    pub(crate) fn new(clock: Clock) -> Self {
         Self {
             clock,
             lessor: None,
@@ -112,7 +112,7 @@ impl<C: Clients> Leases<C> {
     }
 
     /// Takes everyone who waits, with the reason why there is no answer.
-    pub(super) fn fail_all(&mut self, failure: Failure) -> Vec<Answer<C>> {
+    pub(crate) fn fail_all(&mut self, failure: Failure) -> Vec<Answer<C>> {
         let mut taken = std::mem::take(&mut self.to_clear);
         taken.extend(std::mem::take(&mut self.clearing).into_iter().flat_map(|(_, them)| them));
         taken.extend(std::mem::take(&mut self.ending).into_values().flatten());
@@ -191,7 +191,7 @@ impl<C: Clients> Node<C> {
     }
 
     /// Answers someone who asked about a lease: leadership was confirmed since.
-    pub(super) fn serve_lease(&mut self, call: LeaseCall, waiter: C::Lease) {
+    pub(crate) fn serve_lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         let now = self.now;
         let Some((_, lessor)) = &mut self.leases.lessor else {
             return self.answers.push(Answer::Lease(waiter, Err(Failure::NotLeader)));
@@ -237,7 +237,7 @@ impl<C: Clients> Node<C> {
     }
 
     /// Takes note that leadership was confirmed for the lessor of this term.
-    pub(super) fn lessor_confirmed(&mut self, term: Term) {
+    pub(crate) fn lessor_confirmed(&mut self, term: Term) {
         let of_this_term = self.leases.lessor.as_ref().is_some_and(|(of, _)| *of == term);
         if of_this_term && self.leases.confirmation == Confirmation::Asked {
             self.leases.confirmation = Confirmation::Given;
@@ -245,21 +245,21 @@ impl<C: Clients> Node<C> {
     }
 
     /// Takes note that no confirmation will come for the lessor of this term.
-    pub(super) fn lessor_unconfirmed(&mut self, term: Term) {
+    pub(crate) fn lessor_unconfirmed(&mut self, term: Term) {
         if self.leases.lessor.as_ref().is_some_and(|(of, _)| *of == term) {
             self.leases.confirmation = Confirmation::None;
             self.leases.pause_until = self.now.saturating_add(1);
         }
     }
 
-    pub(super) fn tick_leases(&mut self) {
+    pub(crate) fn tick_leases(&mut self) {
         for waiter in self.leases.take_expired(self.now) {
             self.answers.push(Answer::Lease(waiter, Err(Failure::Timeout)));
         }
     }
 
     /// Drops the lessor if the leadership that it belongs to has ended.
-    pub(super) fn check_leadership(&mut self) {
+    pub(crate) fn check_leadership(&mut self) {
         let Some((term, _)) = self.leases.lessor else { return };
         if self.raft.role() == Role::Leader && self.raft.term() == term {
             return;
@@ -269,7 +269,7 @@ impl<C: Clients> Node<C> {
     }
 
     /// Takes note of an entry that was applied. `previous` is the term of the entry before it.
-    pub(super) fn applied_to_leases(&mut self, entry: &Entry, previous: Term, applied: &Applied) {
+    pub(crate) fn applied_to_leases(&mut self, entry: &Entry, previous: Term, applied: &Applied) {
         if self.leases.lessor.is_none() {
             self.promote(entry, previous);
             return;

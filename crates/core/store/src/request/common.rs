@@ -191,7 +191,7 @@ fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
 
 /// Whether applying an entry may read stored values. Every proposal comes through here, so nothing
 /// is decoded or allocated. An entry that looks unusual counts as one that may.
-pub(in crate::store) fn may_read_values(entry: &Bytes) -> bool {
+pub(crate) fn may_read_values(entry: &Bytes) -> bool {
     find_read(entry, 0..entry.len(), Part::Envelope).unwrap_or(true)
 }
 

@@ -26,7 +26,7 @@ const CHECKPOINT_LEASES_MAX: usize = 1000;
 
 impl<C: Clients> Node<C> {
     /// Proposes what is due about leases. Whatever is refused is due again with the next tick.
-    pub(in crate::node) fn propose_for_leases(&mut self) {
+    pub(crate) fn propose_for_leases(&mut self) {
         self.check_leadership();
         self.serve_lists();
         if self.leases.lessor.is_none() || self.now < self.leases.pause_until {

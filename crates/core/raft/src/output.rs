@@ -2,8 +2,8 @@
 //!
 //! Not here: what the parts of a [`Ready`] oblige the driver to, which its fields say.
 
-use super::Raft;
 use crate::notice::Notice;
+use crate::raft::Raft;
 use crate::ready::{Ready, SoftState};
 use crate::types::HardState;
 

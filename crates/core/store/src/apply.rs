@@ -13,15 +13,15 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::raftpb::ConfChange;
 
-use super::pending::{Done, Found};
-use super::request::{Envelope, Request, is_known_to, may_read_values, read, read_of_cluster};
-use super::{Applied, COLLECT_PER_ENTRY, EntryData, Fatal, PendingReply, Store};
 use crate::auth::{Access, Auth, AuthRequest, RequestUser};
 use crate::cluster::Cluster;
 use crate::kv::{Failure, Pending, Stored, Write, run_txn};
 use crate::lease::LeaseChange;
 use crate::membership::{Change, ClusterVersion, Downgrade};
+use crate::pending::{Done, Found, PendingReply};
+use crate::request::{Envelope, Request, is_known_to, may_read_values, read, read_of_cluster};
 use crate::state_hash::STATE_POINT_EVERY;
+use crate::store::{Applied, COLLECT_PER_ENTRY, EntryData, Fatal, Store};
 use crate::tally::RequestKind;
 use crate::view::CompactionHash;
 

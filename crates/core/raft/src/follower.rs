@@ -8,19 +8,19 @@
 
 use bytes::Bytes;
 
-use super::Raft;
 use crate::error::StepError;
 use crate::log::Appended;
 use crate::lost_log::LostLog;
 use crate::message::{Body, Rejection};
 use crate::notice::Notice;
+use crate::raft::Raft;
 use crate::ready::ReadState;
 use crate::status::Role;
 use crate::types::{Entry, EntryId, Index, NodeId, Snapshot, Term};
 
 impl Raft {
     /// Takes entries from the leader, or responds where the logs might match.
-    pub(super) fn handle_append(
+    pub(crate) fn handle_append(
         &mut self,
         from: NodeId,
         prev: EntryId,
@@ -65,7 +65,7 @@ impl Raft {
     }
 
     /// Takes a sign of life from the leader.
-    pub(super) fn handle_heartbeat(
+    pub(crate) fn handle_heartbeat(
         &mut self,
         from: NodeId,
         commit: Index,
@@ -91,7 +91,7 @@ impl Raft {
     }
 
     /// Takes a snapshot from the leader, unless the log holds it already.
-    pub(super) fn handle_snapshot(&mut self, from: NodeId, mut snapshot: Snapshot) {
+    pub(crate) fn handle_snapshot(&mut self, from: NodeId, mut snapshot: Snapshot) {
         snapshot.meta.conf.normalize();
         let meta = &snapshot.meta;
         // A second snapshot can wait for the first; and one that does not know this node as a
@@ -115,14 +115,14 @@ impl Raft {
     }
 
     /// Handles the response to a read request that this node has forwarded.
-    pub(super) fn handle_read_index_response(&mut self, index: Index, context: Bytes) {
+    pub(crate) fn handle_read_index_response(&mut self, index: Index, context: Bytes) {
         if self.role() == Role::Follower {
             self.outbox.confirm_read(ReadState { index, context });
         }
     }
 
     /// Enters the first term after the loss of the log, if the message comes from a leader.
-    pub(super) fn begin_refilling(&mut self, known: Term, from: NodeId, term: Term, body: &Body) {
+    pub(crate) fn begin_refilling(&mut self, known: Term, from: NodeId, term: Term, body: &Body) {
         // A candidate must not learn of this node before it can refuse its vote, and the others
         // have nothing to say to it yet.
         if !matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_)) {
@@ -138,7 +138,7 @@ impl Raft {
     }
 
     /// Ends the time in which this node gives no vote, if its log is complete again.
-    pub(super) fn end_refilling_if_due(&mut self) {
+    pub(crate) fn end_refilling_if_due(&mut self) {
         let is_durable = self.writes.durable().term == self.ballot.term();
         // An entry of this term comes from a leader that was elected without this node, and stands
         // behind everything that this leader held before.
@@ -151,7 +151,7 @@ impl Raft {
     }
 
     /// Records the members that count now.
-    pub(super) fn notice_members(&mut self) {
+    pub(crate) fn notice_members(&mut self) {
         let conf = self.membership.conf();
         let (voters, learners) = (conf.voters.clone(), conf.learners.clone());
         self.outbox.notice(Notice::Configured { voters, learners });

@@ -5,13 +5,13 @@ use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{ConfChangeKind, Entry, EntryKind, Term};
 use quoin_store::{EntryData, V2Changes};
 
-use super::Node;
-use super::leases::Reader;
+use crate::leases::Reader;
+use crate::node::Node;
 use crate::{Answer, Clients, Event, Fatal, Turn, wire};
 
 impl<C: Clients> Node<C> {
     /// Applies committed entries in order and answers who waited for them.
-    pub(super) fn apply_turn(&mut self, committed: Vec<Entry>, turn: &mut Turn<C>) {
+    pub(crate) fn apply_turn(&mut self, committed: Vec<Entry>, turn: &mut Turn<C>) {
         let moved = !committed.is_empty();
         // Where the answers are moved to a larger list again and again, that takes longer than to
         // make them.

@@ -12,13 +12,13 @@
 //!
 //! Not here: what a leader does with its followers.
 
-use super::Raft;
 use crate::error::StepError;
 use crate::leader::{Leadership, Outlook};
 use crate::lost_log::LostLog;
 use crate::message::Body;
 use crate::notice::{Notice, Poll, VoteAnswer};
 use crate::quorum::VoteResult;
+use crate::raft::Raft;
 use crate::status::Role;
 use crate::types::{EntryId, NodeId, Term};
 use crate::validate;
@@ -72,7 +72,7 @@ impl Raft {
     }
 
     /// Enters a term, or starts over in the present one, as a follower.
-    pub(super) fn become_follower(&mut self, term: Term, leader: NodeId) {
+    pub(crate) fn become_follower(&mut self, term: Term, leader: NodeId) {
         self.ballot.enter(term);
         self.timer.reset();
         self.role.become_follower(leader);
@@ -80,7 +80,7 @@ impl Raft {
     }
 
     /// Acknowledges that `from` leads this term.
-    pub(super) fn follow(&mut self, from: NodeId) -> Result<(), StepError> {
+    pub(crate) fn follow(&mut self, from: NodeId) -> Result<(), StepError> {
         match self.role() {
             // There is one leader in a term. This message, or this node's own election, is a lie.
             Role::Leader => Err(StepError::Malformed("another node claims to lead this term")),
@@ -97,7 +97,7 @@ impl Raft {
     }
 
     /// Returns true if a leader was heard of so recently that nobody should depose it.
-    pub(super) fn is_in_lease(&self) -> bool {
+    pub(crate) fn is_in_lease(&self) -> bool {
         self.config.check_quorum
             && !self.leader().is_none()
             && self.ticks_since_leader() < self.config.election_ticks
@@ -105,12 +105,12 @@ impl Raft {
 
     /// Returns the ticks since the last sign of a leader. A leader was last sure of itself when it
     /// heard of a quorum.
-    pub(super) fn ticks_since_leader(&self) -> u32 {
+    pub(crate) fn ticks_since_leader(&self) -> u32 {
         self.role.leadership().map_or(self.timer.elapsed(), Leadership::check_elapsed)
     }
 
     /// Responds to a request for this node's vote in its present term.
-    pub(super) fn handle_vote(&mut self, from: NodeId, last: EntryId) {
+    pub(crate) fn handle_vote(&mut self, from: NodeId, last: EntryId) {
         let grant = self.can_vote() && self.is_free_to_vote(from) && self.log.is_up_to_date(last);
         self.notice_vote(Poll::Real, from, last, answer_of(grant));
         if grant {
@@ -125,7 +125,7 @@ impl Raft {
 
     /// Answers the question whether this node would vote for `from` in `term`. Learners answer,
     /// too: the candidate may know that they have been promoted before they know it themselves.
-    pub(super) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
+    pub(crate) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
         let own_term = self.ballot.term();
         // In a later term the vote of this one does not bind.
         let is_free = term > own_term || self.is_free_to_vote(from);
@@ -144,14 +144,14 @@ impl Raft {
     }
 
     /// Handles the response to a vote request of this term.
-    pub(super) fn handle_vote_response(&mut self, from: NodeId, granted: bool) {
+    pub(crate) fn handle_vote_response(&mut self, from: NodeId, granted: bool) {
         if self.role() == Role::Candidate {
             self.count_vote(from, granted);
         }
     }
 
     /// Handles the response to a pre-vote request.
-    pub(super) fn handle_pre_vote_response(&mut self, from: NodeId, term: Term, granted: bool) {
+    pub(crate) fn handle_pre_vote_response(&mut self, from: NodeId, term: Term, granted: bool) {
         // A response to an earlier question says nothing about this one.
         let own_term = self.ballot.term();
         let asked = if granted { own_term.next() } else { own_term };
@@ -161,7 +161,7 @@ impl Raft {
     }
 
     /// Campaigns because the leader said so. There is no need to ask first.
-    pub(super) fn handle_timeout_now(&mut self, from: NodeId) {
+    pub(crate) fn handle_timeout_now(&mut self, from: NodeId) {
         if self.role() == Role::Follower {
             self.outbox.notice(Notice::TimeoutNowReceived { from, term: self.ballot.term() });
             self.start_campaign(Campaign::Transfer);
@@ -169,7 +169,7 @@ impl Raft {
     }
 
     /// Handles the response to a heartbeat, after which a removed leader may go.
-    pub(super) fn handle_heartbeat_response(&mut self, from: NodeId, context: &[u8]) {
+    pub(crate) fn handle_heartbeat_response(&mut self, from: NodeId, context: &[u8]) {
         if let Some(mut leader) = self.as_leader() {
             let outlook = leader.handle_heartbeat_response(from, context);
             self.step_down_if_due(outlook);
@@ -177,7 +177,7 @@ impl Raft {
     }
 
     /// Counts this candidate's vote for itself, now that it is durable.
-    pub(super) fn count_durable_vote(&mut self) {
+    pub(crate) fn count_durable_vote(&mut self) {
         let (id, durable) = (self.config.id, self.writes.durable());
         let is_durable = durable.term == self.ballot.term() && durable.vote == id;
         if self.role() == Role::Candidate && is_durable {
@@ -186,7 +186,7 @@ impl Raft {
     }
 
     /// Records the response to a request for a vote, before the vote is cast.
-    pub(super) fn notice_vote(
+    pub(crate) fn notice_vote(
         &mut self,
         poll: Poll,
         candidate: NodeId,

@@ -10,11 +10,11 @@ use quoin_api::etcdserverpb::{
     LeaseRevokeResponse, PutResponse, ResponseHeader, ResponseOp, TxnResponse,
 };
 
-use super::EntryReply;
 use crate::alarm::Alarms;
 use crate::auth::AuthReply;
 use crate::kv::{Bound, Failure, Halt, Pending, Stored};
 use crate::membership::Membership;
+use crate::store::EntryReply;
 use crate::v2::{Refusal, V2Outcome};
 
 /// What an entry found, as far as its reply needs it. Cloning it copies pointers; it keeps alive
@@ -23,7 +23,7 @@ use crate::v2::{Refusal, V2Outcome};
 pub struct PendingReply(Found);
 
 #[derive(Clone, Default)]
-pub(super) enum Found {
+pub(crate) enum Found {
     /// The entry has no reply, or no client waits for it.
     #[default]
     Nothing,
@@ -39,7 +39,7 @@ pub(super) enum Found {
 
 /// What a request did whose reply needs nothing that is stored.
 #[derive(Clone)]
-pub(super) enum Done {
+pub(crate) enum Done {
     /// A put whose client does not ask for the former pair.
     Put,
     /// A transaction that ran nothing but such puts, as the writes of Kubernetes do.
@@ -78,7 +78,7 @@ pub struct Effect {
 
 impl PendingReply {
     /// The reply to an entry that found this. Nothing of it is kept if no client waits.
-    pub(super) fn of(found: Found, is_awaited: bool) -> Self {
+    pub(crate) fn of(found: Found, is_awaited: bool) -> Self {
         Self(if is_awaited { found } else { Found::Nothing })
     }
 

@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 use quoin_raft::{Entry, Index, NodeId};
 use quoin_wal::Span;
 
-use super::Node;
+use crate::node::Node;
 use crate::{Clients, Event, Turn};
 
 /// What is and was read for followers.
 #[derive(Debug, Default)]
-pub(super) struct Backfill {
+pub(crate) struct Backfill {
     is_reading: bool,
     /// The end of the last span that was asked for on behalf of each follower.
     tried: BTreeMap<NodeId, Index>,
@@ -40,7 +40,7 @@ impl<C: Clients> Node<C> {
     }
 
     /// Returns true if the snapshot that Raft wants to send is put off, because the log may do.
-    pub(super) fn try_backfill(&mut self, to: NodeId, turn: &mut Turn<C>) -> bool {
+    pub(crate) fn try_backfill(&mut self, to: NodeId, turn: &mut Turn<C>) -> bool {
         let Some(span) = self.missing_span(to) else { return false };
         if !self.backfill.is_reading {
             if self.backfill.tried.get(&to).is_some_and(|tried| span.first < *tried) {

@@ -15,17 +15,17 @@ use quoin_api::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
 };
 
-use super::Fatal;
 use crate::auth::{AuthRequest, RequestUser};
 use crate::cluster::{CLUSTER_VERSION_PATH, member_of_attributes_path};
 use crate::membership::{ClusterVersion, read_attributes};
+use crate::store::Fatal;
 
 mod common;
 
-pub(super) use common::may_read_values;
+pub(crate) use common::may_read_values;
 
 /// What an entry asks for.
-pub(super) enum Request {
+pub(crate) enum Request {
     ClusterVersion(ClusterVersionSetRequest),
     MemberAttributes(ClusterMemberAttrSetRequest),
     Downgrade(DowngradeInfoSetRequest),
@@ -44,20 +44,20 @@ pub(super) enum Request {
 }
 
 /// Why an entry has no request for us.
-pub(super) enum Problem {
+pub(crate) enum Problem {
     Undecodable(String),
     NotUnderstood(String),
 }
 
 /// A request, its ID, and who made it.
-pub(super) struct Envelope {
-    pub(super) id: u64,
-    pub(super) user: RequestUser,
-    pub(super) request: Request,
+pub(crate) struct Envelope {
+    pub(crate) id: u64,
+    pub(crate) user: RequestUser,
+    pub(crate) request: Request,
 }
 
 /// Reads an entry that is not empty.
-pub(super) fn read(entry: &Bytes) -> Result<Envelope, Problem> {
+pub(crate) fn read(entry: &Bytes) -> Result<Envelope, Problem> {
     common::read(entry).map_or_else(|| read_any(entry), Ok)
 }
 
@@ -75,7 +75,7 @@ fn read_any(entry: &Bytes) -> Result<Envelope, Problem> {
 
 /// Reads the request of an entry that is not empty if it changes what the cluster has agreed on:
 /// its members, or the store of the v2 API.
-pub(super) fn read_of_cluster(entry: &Bytes) -> Result<Option<Request>, Problem> {
+pub(crate) fn read_of_cluster(entry: &Bytes) -> Result<Option<Request>, Problem> {
     let is_of_cluster = InternalRaftRequest::decode(entry.clone()).map(|envelope| {
         envelope.v2.is_some()
             || envelope.cluster_version_set.is_some()
@@ -88,7 +88,7 @@ pub(super) fn read_of_cluster(entry: &Bytes) -> Result<Option<Request>, Problem>
 
 /// Whether an etcd of this version can apply an entry that is not empty, and may run in the cluster
 /// after it.
-pub(super) fn is_known_to(entry: &Bytes, version: ClusterVersion) -> bool {
+pub(crate) fn is_known_to(entry: &Bytes, version: ClusterVersion) -> bool {
     let since = |minor| version >= ClusterVersion { major: 3, minor, patch: 0 };
     if let Ok(envelope) = InternalRaftRequest::decode(entry.clone()) {
         let about_members = envelope.cluster_version_set.is_some()
@@ -117,7 +117,7 @@ pub(super) fn is_known_to(entry: &Bytes, version: ClusterVersion) -> bool {
 
 impl Problem {
     /// The problem as one with the entry at `index`.
-    pub(super) fn at(self, index: u64) -> Fatal {
+    pub(crate) fn at(self, index: u64) -> Fatal {
         match self {
             Self::Undecodable(reason) => Fatal::Undecodable { index, reason },
             Self::NotUnderstood(what) => Fatal::NotUnderstood { index, what },

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use quoin_raft::{NodeId, Role};
 
-use super::Node;
+use crate::node::Node;
 use crate::{Answer, Clients, Failure, Urgency};
 
 /// The part of the leader's log that a learner must hold to be promoted, in percent, as in etcd.

@@ -4,13 +4,13 @@
 use quoin_raft::{Body, Entry, Message, NodeId, ProgressState, Ready, Snapshot, SnapshotMeta};
 use quoin_store::{Checkpoint, ConfState};
 
-use super::Node;
+use crate::node::Node;
 use crate::received_snapshots::received_id;
 use crate::{Clients, Event, Failure, Turn};
 
 impl<C: Clients> Node<C> {
     /// Hands waiting proposals and reads to Raft.
-    pub(super) fn hand_over(&mut self) {
+    pub(crate) fn hand_over(&mut self) {
         let leader = self.raft.leader();
         let can_propose = self.leadership.takes_proposals(leader, self.options.id);
         // Records that are in no file are in memory, and clients can write faster than checkpoints
@@ -34,7 +34,7 @@ impl<C: Clients> Node<C> {
     }
 
     /// Takes what Raft has ready. Returns the entries to apply.
-    pub(super) fn consensus_turn(&mut self, turn: &mut Turn<C>) -> Vec<Entry> {
+    pub(crate) fn consensus_turn(&mut self, turn: &mut Turn<C>) -> Vec<Entry> {
         let ready = self.raft.ready();
         self.note_leader(turn);
         // The log may begin after a checkpoint once it names it, and gives up its older segments
@@ -122,7 +122,7 @@ impl<C: Clients> Node<C> {
         turn.events.push(Event::SendSnapshot(Message { body, ..message }, checkpoint));
     }
 
-    pub(super) fn checkpoint_at(&mut self, meta: &SnapshotMeta) -> Checkpoint {
+    pub(crate) fn checkpoint_at(&mut self, meta: &SnapshotMeta) -> Checkpoint {
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
         let (voters, learners) = (ids(&meta.conf.voters), ids(&meta.conf.learners));
         self.store.checkpoint(ConfState { voters, learners })

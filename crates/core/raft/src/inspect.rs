@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::Raft;
 use crate::lost_log::LostLog;
 use crate::progress::Progress;
+use crate::raft::Raft;
 use crate::status::{PeerStatus, Role, Status};
 use crate::types::{ConfState, Entry, EntryId, Index, NodeId, Term};
 
