@@ -15,6 +15,7 @@ mod generated;
 pub mod error;
 pub mod keys;
 pub mod metadata;
+pub mod rpc;
 
 #[cfg(feature = "grpc")]
 pub use bytes_codec::BytesCodec;
