@@ -4,6 +4,7 @@
 
 use prost::Message;
 use quoin_api::etcdserverpb as pb;
+use quoin_api::rpc::Rpc;
 
 use crate::call::{Method, Repeat};
 use crate::{Client, Error};
@@ -19,33 +20,32 @@ pub trait AuthRequest: Message + Clone + 'static {
 }
 
 macro_rules! requests {
-    ($($request:ident => $response:ident $method:literal $is_read:literal;)+) => {
+    ($($request:ident => $response:ident $rpc:ident;)+) => {
         $(impl AuthRequest for pb::$request {
             type Response = pb::$response;
-            const PATH: &'static str = concat!("/etcdserverpb.Auth/", $method);
-            const IS_READ: bool = $is_read;
+            const PATH: &'static str = Rpc::$rpc.path();
+            const IS_READ: bool = Rpc::$rpc.is_read();
         })+
     };
 }
 
 requests! {
-    AuthEnableRequest => AuthEnableResponse "AuthEnable" false;
-    AuthDisableRequest => AuthDisableResponse "AuthDisable" false;
-    AuthStatusRequest => AuthStatusResponse "AuthStatus" true;
-    AuthUserAddRequest => AuthUserAddResponse "UserAdd" false;
-    AuthUserGetRequest => AuthUserGetResponse "UserGet" true;
-    AuthUserListRequest => AuthUserListResponse "UserList" true;
-    AuthUserDeleteRequest => AuthUserDeleteResponse "UserDelete" false;
-    AuthUserChangePasswordRequest => AuthUserChangePasswordResponse "UserChangePassword" false;
-    AuthUserGrantRoleRequest => AuthUserGrantRoleResponse "UserGrantRole" false;
-    AuthUserRevokeRoleRequest => AuthUserRevokeRoleResponse "UserRevokeRole" false;
-    AuthRoleAddRequest => AuthRoleAddResponse "RoleAdd" false;
-    AuthRoleGetRequest => AuthRoleGetResponse "RoleGet" true;
-    AuthRoleListRequest => AuthRoleListResponse "RoleList" true;
-    AuthRoleDeleteRequest => AuthRoleDeleteResponse "RoleDelete" false;
-    AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse "RoleGrantPermission" false;
-    AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse
-        "RoleRevokePermission" false;
+    AuthEnableRequest => AuthEnableResponse AuthEnable;
+    AuthDisableRequest => AuthDisableResponse AuthDisable;
+    AuthStatusRequest => AuthStatusResponse AuthStatus;
+    AuthUserAddRequest => AuthUserAddResponse UserAdd;
+    AuthUserGetRequest => AuthUserGetResponse UserGet;
+    AuthUserListRequest => AuthUserListResponse UserList;
+    AuthUserDeleteRequest => AuthUserDeleteResponse UserDelete;
+    AuthUserChangePasswordRequest => AuthUserChangePasswordResponse UserChangePassword;
+    AuthUserGrantRoleRequest => AuthUserGrantRoleResponse UserGrantRole;
+    AuthUserRevokeRoleRequest => AuthUserRevokeRoleResponse UserRevokeRole;
+    AuthRoleAddRequest => AuthRoleAddResponse RoleAdd;
+    AuthRoleGetRequest => AuthRoleGetResponse RoleGet;
+    AuthRoleListRequest => AuthRoleListResponse RoleList;
+    AuthRoleDeleteRequest => AuthRoleDeleteResponse RoleDelete;
+    AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse RoleGrantPermission;
+    AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse RoleRevokePermission;
 }
 
 impl Client {

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use quoin_api::error::Error as Known;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::metadata::{STATUS_PASSWORD, STATUS_USER};
+use quoin_api::rpc::Rpc;
 use tokio::time::Instant;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -16,7 +17,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use crate::call::{Method, Repeat, deadline_after};
 use crate::{Client, Credentials, Error};
 
-const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+const AUTHENTICATE: &str = Rpc::Authenticate.path();
 
 impl Client {
     /// Asks for a token, if the client has a password.

@@ -15,6 +15,7 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use quoin_api::error::Error as Known;
 use quoin_api::etcdserverpb as pb;
+use quoin_api::rpc::Rpc;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
@@ -46,6 +47,11 @@ pub(crate) struct Method {
 impl Method {
     pub(crate) fn new(path: &'static str, repeat: Repeat) -> Self {
         Self { path, repeat, requires_leader: false }
+    }
+
+    /// Returns an RPC with the retry rule that its idempotence implies.
+    pub(crate) fn of(rpc: Rpc) -> Self {
+        Self::new(rpc.path(), if rpc.is_read() { Repeat::IfUnavailable } else { Repeat::IfRefused })
     }
 
     /// Asks the server to fail at once if it has no leader. The caller expects that error.

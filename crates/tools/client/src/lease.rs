@@ -10,14 +10,15 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use quoin_api::error::Error as Known;
 use quoin_api::etcdserverpb as pb;
+use quoin_api::rpc::Rpc;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::call::{FAR, Method, Repeat};
+use crate::call::{FAR, Method};
 use crate::stream::{Broken, Inbound, REQUESTS_WAITING};
 use crate::{Client, Error};
 
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+const KEEP_ALIVE: &str = Rpc::LeaseKeepAlive.path();
 /// The pause before a broken stream is opened again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long the first renewal may take if connecting has no limit of its own.
@@ -29,13 +30,13 @@ impl Client {
         &self,
         request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, Error> {
-        let method = Method::new("/etcdserverpb.Lease/LeaseGrant", Repeat::IfRefused);
+        let method = Method::of(Rpc::LeaseGrant);
         self.unary(&self.pool, method, request).await
     }
 
     /// Ends a lease and deletes the keys attached to it.
     pub async fn lease_revoke(&self, id: i64) -> Result<pb::LeaseRevokeResponse, Error> {
-        let method = Method::new("/etcdserverpb.Lease/LeaseRevoke", Repeat::IfRefused);
+        let method = Method::of(Rpc::LeaseRevoke);
         self.unary(&self.pool, method, pb::LeaseRevokeRequest { id }).await
     }
 
@@ -44,13 +45,13 @@ impl Client {
         &self,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, Error> {
-        let method = Method::new("/etcdserverpb.Lease/LeaseTimeToLive", Repeat::IfUnavailable);
+        let method = Method::of(Rpc::LeaseTimeToLive);
         self.unary(&self.pool, method, request).await
     }
 
     /// Lists the leases.
     pub async fn lease_list(&self) -> Result<pb::LeaseLeasesResponse, Error> {
-        let method = Method::new("/etcdserverpb.Lease/LeaseLeases", Repeat::IfUnavailable);
+        let method = Method::of(Rpc::LeaseLeases);
         self.unary(&self.pool, method, pb::LeaseLeasesRequest {}).await
     }
 

@@ -45,8 +45,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb as pb;
+use quoin_api::rpc::Rpc;
 
-use call::{Method, Repeat};
+use call::Method;
 use credentials::Token;
 use pool::Pool;
 
@@ -109,13 +110,12 @@ impl Client {
 
     /// Stores a value under a key.
     pub async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, Error> {
-        self.unary(&self.pool, Method::new("/etcdserverpb.KV/Put", Repeat::IfRefused), request)
-            .await
+        self.unary(&self.pool, Method::of(Rpc::Put), request).await
     }
 
     /// Reads a key or a range of keys.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
-        let method = Method::new("/etcdserverpb.KV/Range", Repeat::IfUnavailable);
+        let method = Method::of(Rpc::Range);
         self.unary(&self.pool, method, request).await
     }
 
@@ -124,7 +124,7 @@ impl Client {
         &self,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Error> {
-        self.collect_range("/etcdserverpb.KV/RangeStream", request).await
+        self.collect_range(Rpc::RangeStream.path(), request).await
     }
 
     /// Deletes a key or a range of keys.
@@ -132,14 +132,13 @@ impl Client {
         &self,
         request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, Error> {
-        let method = Method::new("/etcdserverpb.KV/DeleteRange", Repeat::IfRefused);
+        let method = Method::of(Rpc::DeleteRange);
         self.unary(&self.pool, method, request).await
     }
 
     /// Compares, then runs one of two lists of operations as a whole.
     pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
-        self.unary(&self.pool, Method::new("/etcdserverpb.KV/Txn", Repeat::IfRefused), request)
-            .await
+        self.unary(&self.pool, Method::of(Rpc::Txn), request).await
     }
 
     /// Drops the history before a revision.
@@ -147,13 +146,13 @@ impl Client {
         &self,
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, Error> {
-        let method = Method::new("/etcdserverpb.KV/Compact", Repeat::IfRefused);
+        let method = Method::of(Rpc::Compact);
         self.unary(&self.pool, method, request).await
     }
 
     /// Lists the members; `linearizable` asks the leader instead of the endpoint alone.
     pub async fn member_list(&self, linearizable: bool) -> Result<pb::MemberListResponse, Error> {
-        let method = Method::new("/etcdserverpb.Cluster/MemberList", Repeat::IfUnavailable);
+        let method = Method::of(Rpc::MemberList);
         self.unary(&self.pool, method, pb::MemberListRequest { linearizable }).await
     }
 
@@ -162,13 +161,13 @@ impl Client {
         &self,
         request: pb::MemberAddRequest,
     ) -> Result<pb::MemberAddResponse, Error> {
-        let method = Method::new("/etcdserverpb.Cluster/MemberAdd", Repeat::IfRefused);
+        let method = Method::of(Rpc::MemberAdd);
         self.unary(&self.pool, method, request).await
     }
 
     /// Removes a member for good.
     pub async fn member_remove(&self, id: u64) -> Result<pb::MemberRemoveResponse, Error> {
-        let method = Method::new("/etcdserverpb.Cluster/MemberRemove", Repeat::IfRefused);
+        let method = Method::of(Rpc::MemberRemove);
         self.unary(&self.pool, method, pb::MemberRemoveRequest { id }).await
     }
 
@@ -177,13 +176,13 @@ impl Client {
         &self,
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, Error> {
-        let method = Method::new("/etcdserverpb.Cluster/MemberUpdate", Repeat::IfRefused);
+        let method = Method::of(Rpc::MemberUpdate);
         self.unary(&self.pool, method, request).await
     }
 
     /// Makes a learner a voter.
     pub async fn member_promote(&self, id: u64) -> Result<pb::MemberPromoteResponse, Error> {
-        let method = Method::new("/etcdserverpb.Cluster/MemberPromote", Repeat::IfRefused);
+        let method = Method::of(Rpc::MemberPromote);
         self.unary(&self.pool, method, pb::MemberPromoteRequest { id }).await
     }
 

@@ -5,11 +5,12 @@
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::downgrade_request::DowngradeAction;
+use quoin_api::rpc::Rpc;
 
 use crate::call::{Method, Repeat};
 use crate::{Client, Error};
 
-const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
+const ALARM: &str = Rpc::Alarm.path();
 
 impl Client {
     /// Lists the alarms of all members.
@@ -22,14 +23,14 @@ impl Client {
 
     /// Asks the member behind `endpoint` for its state.
     pub async fn status(&self, endpoint: &str) -> Result<pb::StatusResponse, Error> {
-        let method = Method::new("/etcdserverpb.Maintenance/Status", Repeat::IfUnavailable);
+        let method = Method::of(Rpc::Status);
         let pool = self.pool_of(endpoint)?;
         self.unary(&pool, method, pb::StatusRequest {}).await
     }
 
     /// Asks any connected member for its state.
     pub async fn any_status(&self) -> Result<pb::StatusResponse, Error> {
-        let method = Method::new("/etcdserverpb.Maintenance/Status", Repeat::IfUnavailable);
+        let method = Method::of(Rpc::Status);
         self.unary(&self.pool, method, pb::StatusRequest {}).await
     }
 
@@ -39,7 +40,7 @@ impl Client {
         endpoint: &str,
         revision: i64,
     ) -> Result<pb::HashKvResponse, Error> {
-        let method = Method::new("/etcdserverpb.Maintenance/HashKV", Repeat::IfUnavailable);
+        let method = Method::of(Rpc::HashKv);
         let pool = self.pool_of(endpoint)?;
         self.unary(&pool, method, pb::HashKvRequest { revision }).await
     }
@@ -54,7 +55,7 @@ impl Client {
 
     /// Asks the leader, which the client must lead to, to hand over to another member.
     pub async fn move_leader(&self, target_id: u64) -> Result<pb::MoveLeaderResponse, Error> {
-        let method = Method::new("/etcdserverpb.Maintenance/MoveLeader", Repeat::IfRefused);
+        let method = Method::of(Rpc::MoveLeader);
         self.unary(&self.pool, method, pb::MoveLeaderRequest { target_id }).await
     }
 
@@ -64,14 +65,14 @@ impl Client {
         action: DowngradeAction,
         version: &str,
     ) -> Result<pb::DowngradeResponse, Error> {
-        let method = Method::new("/etcdserverpb.Maintenance/Downgrade", Repeat::IfRefused);
+        let method = Method::of(Rpc::Downgrade);
         let request = pb::DowngradeRequest { action: action.into(), version: version.to_owned() };
         self.unary(&self.pool, method, request).await
     }
 
     /// Asks the member behind `endpoint` to give unused space of its files back.
     pub async fn defragment(&self, endpoint: &str) -> Result<pb::DefragmentResponse, Error> {
-        let method = Method::new("/etcdserverpb.Maintenance/Defragment", Repeat::IfRefused);
+        let method = Method::of(Rpc::Defragment);
         let pool = self.pool_of(endpoint)?;
         self.unary(&pool, method, pb::DefragmentRequest {}).await
     }

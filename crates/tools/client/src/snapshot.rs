@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use quoin_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use quoin_api::rpc::Rpc;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
@@ -41,7 +42,7 @@ impl Client {
             self.renew_token(deadline).await?;
             let connection = self.pool.next().await;
             let request = self.request(&SnapshotRequest {}, deadline)?;
-            let path = PathAndQuery::from_static("/etcdserverpb.Maintenance/Snapshot");
+            let path = PathAndQuery::from_static(Rpc::Snapshot.path());
             let codec: ProstCodec<SnapshotRequest, SnapshotResponse> = ProstCodec::default();
             let stream = self.grpc(connection).server_streaming(request, path, codec).await?;
             let mut stream = stream.into_inner();

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use quoin_api::etcdserverpb as pb;
+use quoin_api::rpc::Rpc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -30,7 +31,7 @@ use crate::{Client, Error};
 
 use table::{Delivery, Table};
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+const WATCH: &str = Rpc::Watch.path();
 /// How many updates may wait in one watch.
 const UPDATES_WAITING: usize = 16;
 /// How many calls to a watcher may wait for its task.

@@ -10,42 +10,43 @@ use quoin_api::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
     WatchRequest,
 };
+use quoin_api::rpc::Rpc;
 
 /// Returns the name of the span of a request, and its attributes; none if etcd has no such span.
 pub(crate) fn describe(path: &str, message: &Bytes) -> Option<(&'static str, Vec<KeyValue>)> {
-    Some(match path {
-        "/etcdserverpb.KV/Range" => {
+    Some(match Rpc::from_path(path)? {
+        Rpc::Range => {
             let request: RangeRequest = decode(message)?;
             let mut attributes = of_range(&request);
             attributes.push(KeyValue::new("keys_only", request.keys_only));
             ("range", attributes)
         }
-        "/etcdserverpb.KV/RangeStream" => ("range_streaming", of_range(&decode(message)?)),
-        "/etcdserverpb.KV/Put" => ("put", vec![text("key", &decode::<PutRequest>(message)?.key)]),
-        "/etcdserverpb.KV/DeleteRange" => {
+        Rpc::RangeStream => ("range_streaming", of_range(&decode(message)?)),
+        Rpc::Put => ("put", vec![text("key", &decode::<PutRequest>(message)?.key)]),
+        Rpc::DeleteRange => {
             let request: DeleteRangeRequest = decode(message)?;
             let range = [text("range_begin", &request.key), text("range_end", &request.range_end)];
             ("delete_range", range.into())
         }
-        "/etcdserverpb.KV/Txn" => ("txn", of_txn(&decode(message)?)),
-        "/etcdserverpb.KV/Compact" => {
+        Rpc::Txn => ("txn", of_txn(&decode(message)?)),
+        Rpc::Compact => {
             let request: CompactionRequest = decode(message)?;
             let is_physical = KeyValue::new("is_physical", request.physical);
             ("compact", vec![is_physical, KeyValue::new("rev", request.revision)])
         }
-        "/etcdserverpb.Lease/LeaseGrant" => {
+        Rpc::LeaseGrant => {
             let LeaseGrantRequest { id, ttl } = decode(message)?;
             ("lease_grant", vec![KeyValue::new("id", id), KeyValue::new("ttl", ttl)])
         }
-        "/etcdserverpb.Lease/LeaseRevoke" => {
+        Rpc::LeaseRevoke => {
             let LeaseRevokeRequest { id } = decode(message)?;
             ("lease_revoke", vec![KeyValue::new("id", id)])
         }
-        "/etcdserverpb.Lease/LeaseKeepAlive" => {
+        Rpc::LeaseKeepAlive => {
             let LeaseKeepAliveRequest { id } = decode(message)?;
             ("lease_renew", vec![KeyValue::new("id", id)])
         }
-        "/etcdserverpb.Watch/Watch" => {
+        Rpc::Watch => {
             let request: WatchRequest = decode(message)?;
             let Some(RequestUnion::CreateRequest(create)) = request.request_union else {
                 return None;
