@@ -12,6 +12,7 @@ use http::HeaderMap;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use quoin_api::metadata::{STATUS_PASSWORD, STATUS_USER};
+use quoin_api::rpc::Privilege;
 use quoin_log as log;
 use quoin_store::{Auth, RequestUser, View};
 use tonic::metadata::MetadataMap;
@@ -25,30 +26,17 @@ const TOKEN_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often it looks.
 const TOKEN_POLL: Duration = Duration::from_millis(5);
 
-/// What a method needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
-    /// Nothing.
-    Nothing,
-    /// Some user.
-    User,
-    /// A user with the role `root`.
-    Root,
-    /// What its request says: the handler looks, or the entry does when it is applied.
-    AsRequested,
-}
-
 impl Services {
     /// Refuses a caller that may not use a method.
-    pub(super) async fn admit(&self, caller: &Caller, need: Need) -> Result<(), Error> {
+    pub(super) async fn admit(&self, caller: &Caller, privilege: Privilege) -> Result<(), Error> {
         if !self.member.peek().auth().is_enabled() {
             return Ok(());
         }
         self.await_token(caller).await;
-        match need {
-            Need::Nothing | Need::AsRequested => Ok(()),
-            Need::User => self.check_somebody(caller),
-            Need::Root => {
+        match privilege {
+            Privilege::Anyone | Privilege::PerRequest => Ok(()),
+            Privilege::User => self.check_somebody(caller),
+            Privilege::Root => {
                 let view = self.member.peek();
                 view.access(&self.user_of(caller, view.auth())?).check_root()
             }
@@ -85,7 +73,7 @@ impl Services {
     /// # Errors
     /// For everybody else.
     pub async fn admit_root(&self, caller: &Caller) -> Result<(), Error> {
-        self.admit(caller, Need::Root).await
+        self.admit(caller, Privilege::Root).await
     }
 
     /// Returns the user that a caller's token or certificate names.
@@ -93,7 +81,7 @@ impl Services {
     /// # Errors
     /// If authentication is on and the caller is anonymous, or its token is invalid.
     pub async fn authenticated(&self, caller: &Caller) -> Result<RequestUser, Error> {
-        self.admit(caller, Need::User).await?;
+        self.admit(caller, Privilege::User).await?;
         self.user_of(caller, self.member.peek().auth())
     }
 

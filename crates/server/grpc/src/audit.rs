@@ -7,23 +7,29 @@
 
 use std::future::Future;
 
+use bytes::Bytes;
+use prost::Message;
+use quoin_api::authpb::Permission;
 use quoin_api::error::{Error, STATUS_NAMES};
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
-use quoin_api::etcdserverpb::{LeaseGrantResponse, ResponseHeader, WatchRequest};
+use quoin_api::etcdserverpb::{
+    LeaseGrantResponse, MemberAddResponse, ResponseHeader, WatchRequest,
+};
+use quoin_api::rpc::Rpc;
 use quoin_audit::Record;
 use quoin_runtime::{Outcome, Proposal, audit};
 use quoin_store::PendingReply;
 use tonic::{Code, Status};
 
-use super::encoded::Answered;
+use super::encoded::{Answered, Encoded};
 use super::{Caller, Reply, Services};
 
-mod calls;
 mod operations;
 
-use operations::{describe_executed, describe_keys, name_of};
+use operations::describe_executed;
+pub(super) use operations::describe_keys;
 
 /// The codes of requests that were invalid, forbidden or over a limit.
 const REFUSALS: [Code; 4] =
@@ -42,6 +48,25 @@ impl Audit {
         }))
     }
 
+    /// Opens the record of an RPC with a single request.
+    pub(super) async fn of_rpc(
+        services: &Services,
+        caller: &Caller,
+        rpc: Rpc,
+        describe: impl FnOnce(&mut Record),
+    ) -> Self {
+        if !rpc.is_audited() {
+            return Self::default();
+        }
+        let mut audit = Self::begin(rpc.name(), caller, describe);
+        if audit.0.is_some() && services.waits_for_token(caller) {
+            services.await_token(caller).await;
+        }
+        // Resolve the user first: the RPC may delete it or disable authentication.
+        audit.identify(services, caller);
+        audit
+    }
+
     /// Begins the record of a password check outside a login. It counts as one.
     pub(super) fn of_password(caller: &Caller, name: &str) -> Self {
         Self::begin("Authenticate", caller, |record| {
@@ -51,7 +76,7 @@ impl Audit {
 
     /// Begins the record of a call on keys. The user is added when it is known.
     pub(super) fn of_keys(caller: &Caller, request: &Request) -> Self {
-        Self::begin(name_of(request), caller, |record| describe_keys(record, request))
+        Self::begin(Rpc::of_kv(request).name(), caller, |record| describe_keys(record, request))
     }
 
     /// Begins the record of something that is done to a lease as a part of another call.
@@ -117,6 +142,21 @@ impl Audit {
         }
     }
 
+    /// Closes the record of a unary RPC, adding the revision and any ID that the RPC assigned.
+    pub(super) fn end_unary(&mut self, rpc: Rpc, result: &Reply<Encoded>) {
+        if let (Some(record), Ok(encoded)) = (&mut self.0, result) {
+            let response = encoded.only_message().unwrap_or_default();
+            if rpc == Rpc::LeaseGrant {
+                lease(record, decode::<LeaseGrantResponse>(&response).id);
+            } else if rpc == Rpc::MemberAdd {
+                let added = decode::<MemberAddResponse>(&response).member;
+                record.id("member", added.map_or(0, |member| member.id));
+            }
+            revision(record, decode::<AnyResponse>(&response).header);
+        }
+        self.end(result);
+    }
+
     /// Ends the record of a lease that was granted as a part of another call.
     pub(super) fn end_grant(&mut self, granted: &Reply<LeaseGrantResponse>) {
         if let (Some(record), Ok(granted)) = (&mut self.0, granted) {
@@ -177,11 +217,27 @@ impl Audit {
     }
 }
 
-fn keys<'a>(record: &'a mut Record, key: &[u8], range_end: &[u8]) -> &'a mut Record {
+/// The first field of every response of etcd's services.
+#[derive(Message)]
+struct AnyResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+}
+
+fn decode<T: Message + Default>(message: &Bytes) -> T {
+    T::decode(message.clone()).unwrap_or_default()
+}
+
+pub(super) fn permission(record: &mut Record, permission: Permission) -> &mut Record {
+    record.text("permission", permission.perm_type().as_str_name());
+    keys(record, &permission.key, &permission.range_end)
+}
+
+pub(super) fn keys<'a>(record: &'a mut Record, key: &[u8], range_end: &[u8]) -> &'a mut Record {
     record.text("key", key).text("range_end", range_end)
 }
 
-fn lease(record: &mut Record, id: i64) -> &mut Record {
+pub(super) fn lease(record: &mut Record, id: i64) -> &mut Record {
     record.id("lease", id.cast_unsigned())
 }
 

@@ -9,6 +9,7 @@
 //! Not here: which path is which method, the limits of connections.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,20 +25,24 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::access::Need;
-use super::admission::requires_leader;
 use super::audit::Audit;
-use super::encoded::{self, Encode as _, Encoded};
+use super::encoded::{self, Encode as _, Encoded, StreamTerms};
 use super::encoding::{self, Encoding, Inflated};
 use super::framing::{PREFIX_BYTES, message_bytes};
-use super::keys::{self, Next};
+use super::kv::pipeline::{self, Next};
 use super::lease::Renewals;
 use super::messages::Messages;
-use super::methods::{Method, Unary};
+pub use super::methods::KvDecoder;
+use super::methods::{Handler, unknown_path};
+use super::preflight::{Preflight, requires_leader};
 use super::requests::Requests;
 use super::stats::Stats;
 use super::unfinished::OnConnection;
-use super::{Caller, Services, counted};
+use super::{Caller, Services, counted, watch};
+use quoin_api::rpc::Rpc;
+
+/// The pending HTTP response to an RPC.
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// Marks a request of the JSON gateway. It reports every expired deadline as `DeadlineExceeded`, as
 /// etcd's gateway does, and its clients attach no retry rule to that code.
@@ -83,39 +88,66 @@ pub fn usual_deadline(method: &HttpMethod, headers: &HeaderMap) -> Option<Option
     deadline(headers).ok().filter(|_| is_usual)
 }
 
-/// Answers a call with messages of at most `limit` bytes. What was begun as `rpc` is counted.
-pub async fn call<B>(
-    services: Arc<Services>,
-    request: Request<B>,
-    limit: usize,
-    rpc: Option<Call>,
-) -> Response<Body>
+/// Returns the request decoder of an RPC that the KV pipeline serves.
+pub fn kv_decoder(rpc: Rpc) -> Option<KvDecoder> {
+    match Handler::of(rpc) {
+        Handler::Kv(decode) => Some(decode),
+        Handler::Unary(..)
+        | Handler::ServerStream(..)
+        | Handler::LeaseKeepAlive
+        | Handler::Watch => None,
+    }
+}
+
+/// Serves an RPC whose messages have at most `limit` bytes. This is the entry point for every RPC
+/// that does not take the KV fast path.
+pub fn serve<B>(services: &Arc<Services>, request: Request<B>, limit: usize) -> ResponseFuture
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let Terms { deadline, encoding } = match check(&request) {
+    let rpc = Rpc::from_path(request.uri().path());
+    let metrics = &services.member.metrics;
+    let counted = rpc.and_then(|rpc| Call::begin(metrics, rpc));
+    if let Some(counted) = &counted {
+        metrics.clients.count(request.headers(), counted.is_stream());
+    }
+    let ready = |counted, response| -> ResponseFuture {
+        Box::pin(std::future::ready(counted::count(counted, response)))
+    };
+    let preflight = Preflight::new(rpc, request.headers()).check(&services.member);
+    let preflight = preflight.map_err(|error| (StatusCode::OK, Status::from(error)));
+    let Terms { deadline, encoding } = match preflight.and_then(|()| check(&request)) {
         Ok(terms) => terms,
         Err((code, status)) => {
             let mut response = status.into_http();
             *response.status_mut() = code;
-            return counted::count(rpc, response);
+            return ready(counted, response);
         }
     };
-    let received = rpc.as_ref().map(Call::received);
-    let ends_at = deadline.and_then(|deadline| Instant::now().checked_add(deadline));
-    let may_commit = request.extensions().get::<FromGateway>().is_none()
-        && Method::of(request.uri().path()).is_ok_and(Method::must_not_repeat);
-    let answered = answer(services, request, limit, encoding, received, ends_at);
-    let limit = deadline.map(|deadline| time_limit(deadline, may_commit));
-    let answered =
-        within(limit, answered).await.map_err(|_| Status::from(deadline_error(may_commit)));
-    let response = answered.flatten().unwrap_or_else(Status::into_http);
-    large::pace(encoding::deflate(encoding, counted::count(rpc, response)))
+    let Some(rpc) = rpc else { return ready(None, unknown_path(request.uri().path()).into_http()) };
+    let received = counted.as_ref().map(Call::received);
+    if rpc == Rpc::Watch {
+        let response =
+            watch::open(services, request, limit, Terms { deadline, encoding }, received);
+        return ready(counted, response);
+    }
+    let expires_at = deadline.and_then(|deadline| Instant::now().checked_add(deadline));
+    let may_commit = rpc.must_not_repeat() && request.extensions().get::<FromGateway>().is_none();
+    let services = Arc::clone(services);
+    Box::pin(async move {
+        let handled = dispatch(services, rpc, request, limit, encoding, received, expires_at);
+        let timeout = deadline.map(|deadline| time_limit(deadline, may_commit));
+        let handled = within(timeout, handled).await.map_err(|_| deadline_error(may_commit).into());
+        let response = handled.flatten().unwrap_or_else(Status::into_http);
+        large::pace(encoding::deflate(encoding, counted::count(counted, response)))
+    })
 }
 
-async fn answer<B>(
+/// Identifies the caller, reads the request, and runs the handler within its audit record.
+async fn dispatch<B>(
     services: Arc<Services>,
+    rpc: Rpc,
     request: Request<B>,
     limit: usize,
     encoding: Encoding,
@@ -127,52 +159,60 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let (head, body) = request.into_parts();
-    let method = Method::of(head.uri.path())?;
     let connection = head.extensions.get::<Arc<OnConnection>>().cloned();
     let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
     let mut caller = caller.with_token_of(&head.headers);
-    if matches!(method, Method::Unary(Unary::Status | Unary::MemberList)) {
+    if rpc.is_served_early() {
         caller = services.with_password(caller, &head.headers).await?;
     }
-    if method == Method::LeaseKeepAlive {
+    let terms = StreamTerms { deadline, requires_leader: requires_leader(&head.headers) };
+    let handler = Handler::of(rpc);
+    if let Handler::LeaseKeepAlive = handler {
         let requests = Requests::new(body, limit, encoding, received, connection);
-        let needs_leader = requires_leader(&head.headers);
-        // Each renewal is allowed or not by the keys of its lease.
-        services.admit(&caller, Need::AsRequested).await?;
-        let renewals = Renewals::new(&services, requests, needs_leader, caller);
+        services.admit(&caller, rpc.privilege()).await?;
+        let renewals = Renewals::new(&services, requests, terms.requires_leader, caller);
         return Ok(encoded::stream(renewals, deadline));
     }
     let messages = Messages::new(body, limit).encoded(encoding).counted_by(received.clone());
     let messages = messages.charged_to(connection).unary();
-    let mut messages = Inflated::new(messages, encoding, limit, received);
-    let request = only_message(&mut messages).await?;
-    let mut audit = Audit::of_call(&services, &caller, method, head.uri.path(), &request).await;
-    match method {
-        Method::ServerStream(method) => {
-            let requires_leader = requires_leader(&head.headers);
-            let opened = method.answer(&services, request, caller, requires_leader, deadline);
-            let opened = audit.track(opened).await;
-            audit.end(&opened);
-            opened
+    let message = only_message(&mut Inflated::new(messages, encoding, limit, received)).await?;
+    match handler {
+        Handler::Kv(decode) => {
+            let response = pipeline::execute(&services, decode(message)?, caller).await?;
+            Ok(response.encode().await?.into_http())
         }
-        Method::Unary(method) => {
+        Handler::Unary(handler, fields) => {
+            let mut audit = Audit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
             let stats = Stats::begin(&caller);
-            let answered = audit.track(method.answer(Arc::clone(&services), request, caller)).await;
-            audit.end_unary(method, &answered);
-            // Calls on keys have a line that says more.
-            if !method.is_on_keys() {
-                stats.end_unknown(&services.config, head.uri.path());
-            }
-            answered.map(Encoded::into_http)
+            let handled = audit.track(async {
+                services.admit(&caller, rpc.privilege()).await?;
+                handler(Arc::clone(&services), message, caller, terms).await
+            });
+            let result = handled.await;
+            audit.end_unary(rpc, &result);
+            stats.end_unknown(&services.config, rpc.path());
+            result.map(Encoded::into_http)
         }
-        Method::LeaseKeepAlive => Err(Status::internal("a stream that is answered as one call")),
+        Handler::ServerStream(handler, fields) => {
+            let mut audit = Audit::of_rpc(&services, &caller, rpc, |it| fields(it, &message)).await;
+            let opened = audit.track(async {
+                services.admit(&caller, rpc.privilege()).await?;
+                handler(Arc::clone(&services), message, caller, terms).await
+            });
+            let result = opened.await;
+            audit.end(&result);
+            result
+        }
+        Handler::LeaseKeepAlive | Handler::Watch => {
+            Err(Status::internal("a bidirectional stream was dispatched as a single request"))
+        }
     }
 }
 
 /// Ends a call on keys that was begun by its connection and has to wait. What was begun as `rpc` is
 /// counted.
 pub async fn finish(services: Arc<Services>, next: Next, rpc: Call) -> Response<Body> {
-    let encoded = async { keys::finish(&services, next).await?.encode().await };
+    let encoded = async { pipeline::finish(&services, next).await?.encode().await };
     let response = encoded.await.map_or_else(Status::into_http, Encoded::into_http);
     large::pace(counted::count(Some(rpc), response))
 }

@@ -8,10 +8,10 @@ use quoin_api::etcdserverpb::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
+use quoin_api::rpc::Privilege;
 use quoin_config::{Url, texts};
 use quoin_store::Member;
 
-use super::access::Need;
 use super::{Caller, Reply, Services};
 
 pub(super) async fn list(
@@ -34,7 +34,7 @@ pub(super) async fn add(
 ) -> Reply<MemberAddResponse> {
     // Whoever asks is told first that the URLs are none, as in etcd.
     let urls = texts(&peer_urls(&request.peer_ur_ls)?);
-    services.admit(&caller, Need::Root).await?;
+    services.admit(&caller, Privilege::Root).await?;
     let (member, members) = services.changes.add(urls, request.is_learner).await?;
     let (member, members) = (Some(described(&member)), members.iter().map(described).collect());
     Ok(MemberAddResponse { header: header(services), member, members })

@@ -127,6 +127,8 @@ mod tests {
 
     use http_body_util::BodyExt as _;
 
+    use quoin_api::rpc::Rpc;
+
     use super::*;
     use quoin_metrics::Metrics;
 
@@ -145,13 +147,13 @@ mod tests {
     /// The codes that puts have ended with after a response was sent, or dropped.
     async fn handled(response: Response<Body>, is_read: bool) -> String {
         let metrics = Arc::new(Metrics::new(false));
-        let counted = count(Call::begin(&metrics, "/etcdserverpb.KV/Put"), response);
+        let counted = count(Call::begin(&metrics, Rpc::Put), response);
         if is_read {
             drop(counted.into_body().collect().await);
         } else {
             drop(counted);
         }
-        let codes = metrics.rpcs.codes("/etcdserverpb.KV/Put");
+        let codes = metrics.rpcs.codes(Rpc::Put);
         codes.join(" ")
     }
 

@@ -20,6 +20,7 @@ use prost::Message;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response as Keys;
 use quoin_response_budget::Reservation;
+use quoin_runtime::Member;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
@@ -60,6 +61,13 @@ pub(crate) struct EncodedPairs {
 
 /// What comes of a call.
 pub type Answered = Result<Answer, Status>;
+
+/// The conditions under which a response stream terminates early.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StreamTerms {
+    pub(super) deadline: Option<Instant>,
+    pub(super) requires_leader: bool,
+}
 
 /// What a handler returns.
 pub(crate) trait Encode {
@@ -106,6 +114,17 @@ impl Answer {
     /// An answer that takes a part of the room.
     pub(crate) fn large(response: Keys, room: Reservation) -> Self {
         Self { room: Some(room), ..Self::from(response) }
+    }
+
+    /// Adds the cluster ID, member ID and term to the response header.
+    pub(crate) fn with_header(mut self, member: &Member) -> Self {
+        member.fill(match &mut self.response {
+            Keys::ResponseRange(response) => &mut response.header,
+            Keys::ResponsePut(response) => &mut response.header,
+            Keys::ResponseDeleteRange(response) => &mut response.header,
+            Keys::ResponseTxn(response) => &mut response.header,
+        });
+        self
     }
 
     /// Whether it may be encoded on the thread that serves connections.

@@ -1,61 +1,35 @@
-//! The KV service. Calls on keys are in `keys`.
+//! The KV service. `Range`, `Put`, `DeleteRange` and `Txn` run in the [`pipeline`].
+
+mod large;
+pub mod pipeline;
+mod range_stream;
+mod read;
+mod write;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt as _};
 use prost::Message as _;
-use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, InternalRaftRequest, PutRequest,
-    RangeRequest, RangeStreamResponse, TxnRequest,
+    CompactionRequest, CompactionResponse, InternalRaftRequest, RangeRequest, RangeStreamResponse,
 };
-use quoin_store::check_range_stream;
 use tonic::Status;
 
-use super::encoded::Answered;
-use super::range_stream::Chunks;
-use super::{Caller, Reply, Services, keys};
+use self::range_stream::Chunks;
+use crate::encoded::StreamTerms;
+use crate::{Caller, Reply, Services};
 
 /// How often a physical compaction looks whether all it made unreachable is gone and hashed.
 const COLLECT_POLL: Duration = Duration::from_millis(10);
-
-pub(super) async fn range(
-    services: &Arc<Services>,
-    request: RangeRequest,
-    caller: Caller,
-) -> Answered {
-    keys::answer(services, Request::RequestRange(request), caller).await
-}
-
-pub(super) async fn put(services: &Arc<Services>, request: PutRequest, caller: Caller) -> Answered {
-    keys::answer(services, Request::RequestPut(request), caller).await
-}
-
-pub(super) async fn delete_range(
-    services: &Arc<Services>,
-    request: DeleteRangeRequest,
-    caller: Caller,
-) -> Answered {
-    keys::answer(services, Request::RequestDeleteRange(request), caller).await
-}
-
-pub(super) async fn txn(services: &Arc<Services>, request: TxnRequest, caller: Caller) -> Answered {
-    keys::answer(services, Request::RequestTxn(request), caller).await
-}
 
 pub(super) async fn range_stream(
     services: &Arc<Services>,
     request: RangeRequest,
     caller: Caller,
+    _: StreamTerms,
 ) -> Reply<impl Stream<Item = Reply<RangeStreamResponse>> + Send + use<>> {
-    check_range_stream(&request)?;
-    let allowance = services.allow(&caller, &Request::RequestRange(request.clone()))?;
-    if !request.serializable {
-        services.member.linearize().await?;
-    }
-    let view = services.member.view();
-    services.check_read(&caller, &view, |access| access.check_range(&request))?;
+    let (view, allowance) = pipeline::open_view(services, &request, &caller).await?;
     let chunks = Chunks::new(Arc::clone(&services.member), view, request);
     let chunks = chunks.stream(Arc::clone(&services.room));
     Ok(chunks.inspect_ok(move |chunk| allowance.charge_response(|| chunk.encoded_len())))

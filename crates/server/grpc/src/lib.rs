@@ -15,7 +15,6 @@
 //! Not here: connections, streams of HTTP, the JSON gateway.
 
 mod access;
-pub mod admission;
 mod audit;
 mod auth;
 pub mod call;
@@ -28,8 +27,7 @@ mod encoding;
 pub mod framing;
 mod health;
 mod inspect;
-pub mod keys;
-mod kv;
+pub mod kv;
 mod lease;
 pub mod limits;
 mod lock;
@@ -37,8 +35,8 @@ mod maintenance;
 mod messages;
 mod methods;
 mod own_client;
+pub mod preflight;
 pub mod quota;
-mod range_stream;
 mod requests;
 mod slow;
 mod snapshot;

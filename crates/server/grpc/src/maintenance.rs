@@ -12,6 +12,7 @@ use quoin_api::etcdserverpb::{
     HashResponse, InternalRaftRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
     StatusResponse,
 };
+use quoin_api::rpc::Privilege;
 use quoin_cluster::{downgrade, storage_version};
 use quoin_config::version;
 use quoin_node::raft::NodeId;
@@ -19,7 +20,6 @@ use quoin_runtime::{Input, store_bytes};
 use quoin_store::View;
 use tonic::Status;
 
-use super::access::Need;
 use super::{Caller, Reply, Services};
 
 /// How often a transfer of leadership looks whether it has happened.
@@ -33,7 +33,7 @@ pub(super) async fn alarm(
     caller: Caller,
 ) -> Reply<AlarmResponse> {
     let is_look = request.action == i32::from(AlarmAction::Get);
-    services.admit(&caller, if is_look { Need::User } else { Need::Root }).await?;
+    services.admit(&caller, if is_look { Privilege::User } else { Privilege::Root }).await?;
     if AlarmAction::try_from(request.action).is_err() {
         return Err(Status::invalid_argument("etcdserver: unknown alarm action"));
     }

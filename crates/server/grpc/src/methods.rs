@@ -1,271 +1,261 @@
-//! Which path is which handler.
+//! Maps each RPC to its handler and to the request fields that its audit record shows.
+//!
+//! All other facts about an RPC are in `quoin_api::rpc`. Only the fields named here are audited, so
+//! a value, password or token cannot reach the audit log by default.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::Stream;
 use http::Response;
-use quoin_api::etcdserverpb::SnapshotRequest;
-use tokio::time::Instant;
+use prost::Message;
+use quoin_api::etcdserverpb::request_op::Request;
+use quoin_api::etcdserverpb::*;
+use quoin_api::healthpb::{HealthCheckRequest, HealthCheckResponse};
+use quoin_api::quoinpb::{UsageRequest, WatchedRequest};
+use quoin_api::rpc::{Rpc, unknown_path_message};
+use quoin_api::v3electionpb::{
+    CampaignRequest, LeaderRequest, LeaderResponse, ProclaimRequest, ResignRequest,
+};
+use quoin_api::v3lockpb::{LockRequest, UnlockRequest};
+use quoin_audit::Record;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::access::Need;
-use super::encoded::{self, Encode as _, Encoded};
-use super::{
-    Caller, Services, auth, cluster, election, health, inspect, kv, lease, lock, maintenance,
-    snapshot,
+use crate::encoded::{self, Encode as _, Encoded, StreamTerms};
+use crate::{
+    Caller, Reply, Services, audit, auth, cluster, election, health, inspect, kv, lease, lock,
+    maintenance, snapshot,
 };
 
-/// The services that exist. A path of another one is answered differently from an unknown method.
-const SERVICES: &[&str] = &[
-    "etcdserverpb.Auth",
-    "etcdserverpb.KV",
-    "etcdserverpb.Cluster",
-    "etcdserverpb.Lease",
-    "etcdserverpb.Maintenance",
-    "etcdserverpb.Watch",
-    "grpc.health.v1.Health",
-    "quoinpb.Inspect",
-    "v3electionpb.Election",
-    "v3lockpb.Lock",
-];
+/// A running handler. Boxing each one separately keeps the future of a small RPC small.
+type HandlerFuture<T> = Pin<Box<dyn Future<Output = Reply<T>> + Send>>;
 
-/// A call that is being answered. Each has a box of its own size.
-pub(super) type Answering = Pin<Box<dyn Future<Output = Result<Encoded, Status>> + Send>>;
+/// Adds the fields of an encoded request to its audit record.
+pub(super) type AuditFields = fn(&mut Record, &Bytes);
 
-macro_rules! unary {
-    ($($name:ident $path:literal $need:ident $handler:path;)+) => {
-        /// The methods of one message each way.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(super) enum Unary {
-            $($name),+
+/// Serves an RPC whose request is a single message.
+type HandlerFn<T> = fn(Arc<Services>, Bytes, Caller, StreamTerms) -> HandlerFuture<T>;
+
+/// Decodes the request of a KV RPC.
+pub type KvDecoder = fn(Bytes) -> Result<Request, Status>;
+
+/// The code that serves an RPC.
+#[derive(Clone, Copy)]
+pub(super) enum Handler {
+    /// The KV pipeline, which writes its own audit record. The function decodes the request.
+    Kv(KvDecoder),
+    Unary(HandlerFn<Encoded>, AuditFields),
+    ServerStream(HandlerFn<Response<Body>>, AuditFields),
+    LeaseKeepAlive,
+    Watch,
+}
+
+macro_rules! audit_fields {
+    (name_only) => {
+        |_, _| {}
+    };
+    // A malformed request is recorded as an empty one; its handler rejects it.
+    (fields($request:ty, |$record:ident, $it:ident| $fields:expr)) => {
+        |$record, message| {
+            let $it = <$request>::decode(message.clone()).unwrap_or_default();
+            $fields;
         }
+    };
+}
 
-        impl Unary {
-            fn of(path: &str) -> Option<Self> {
-                match path {
-                    $($path => Some(Self::$name),)+
-                    _ => None,
-                }
-            }
-
-            /// What a caller needs for it while authentication is on.
-            pub(super) fn need(self) -> Need {
-                match self {
-                    $(Self::$name => Need::$need,)+
-                }
-            }
-
-            /// Decodes a request and has its handler answer it.
-            pub(super) fn answer(
-                self,
-                services: Arc<Services>,
-                request: Bytes,
-                caller: Caller,
-            ) -> Answering {
-                match self {
-                    $(Self::$name => Box::pin(async move {
-                        services.admit(&caller, self.need()).await?;
-                        $handler(&services, decode(request)?, caller).await?.encode().await
-                    }),)+
+macro_rules! handlers {
+    (
+        kv { $($kv:ident => $variant:ident;)+ }
+        unary { $($unary:ident => $handler:path, $kind:ident $(($($fields:tt)+))?;)+ }
+        server_stream { $($stream:ident => $open:path, $skind:ident $(($($sfields:tt)+))?;)+ }
+        bidi { $($bidi:ident;)+ }
+    ) => {
+        impl Handler {
+            pub(super) fn of(rpc: Rpc) -> Self {
+                match rpc {
+                    $(Rpc::$kv => Self::Kv(|message| decode(message).map(Request::$variant)),)+
+                    $(Rpc::$unary => Self::Unary(
+                        |services, message, caller, _| Box::pin(async move {
+                            $handler(&services, decode(message)?, caller).await?.encode().await
+                        }),
+                        audit_fields!($kind $(($($fields)+))?),
+                    ),)+
+                    $(Rpc::$stream => Self::ServerStream(
+                        |services, message, caller, terms| Box::pin(async move {
+                            let responses = $open(&services, decode(message)?, caller, terms);
+                            Ok(encoded::stream(responses.await?, terms.deadline))
+                        }),
+                        audit_fields!($skind $(($($sfields)+))?),
+                    ),)+
+                    $(Rpc::$bidi => Self::$bidi,)+
                 }
             }
         }
     };
 }
 
-unary! {
-    Range "/etcdserverpb.KV/Range" AsRequested kv::range;
-    Put "/etcdserverpb.KV/Put" AsRequested kv::put;
-    DeleteRange "/etcdserverpb.KV/DeleteRange" AsRequested kv::delete_range;
-    Txn "/etcdserverpb.KV/Txn" AsRequested kv::txn;
-    Compact "/etcdserverpb.KV/Compact" Root kv::compact;
-    LeaseGrant "/etcdserverpb.Lease/LeaseGrant" User lease::grant;
-    LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" User lease::revoke;
-    LeaseTimeToLive "/etcdserverpb.Lease/LeaseTimeToLive" User lease::time_to_live;
-    LeaseLeases "/etcdserverpb.Lease/LeaseLeases" User lease::list;
-    MemberAdd "/etcdserverpb.Cluster/MemberAdd" AsRequested cluster::add;
-    MemberRemove "/etcdserverpb.Cluster/MemberRemove" Root cluster::remove;
-    MemberUpdate "/etcdserverpb.Cluster/MemberUpdate" Root cluster::update;
-    MemberList "/etcdserverpb.Cluster/MemberList" User cluster::list;
-    MemberPromote "/etcdserverpb.Cluster/MemberPromote" Root cluster::promote;
-    Alarm "/etcdserverpb.Maintenance/Alarm" AsRequested maintenance::alarm;
-    Status "/etcdserverpb.Maintenance/Status" User maintenance::status;
-    Defragment "/etcdserverpb.Maintenance/Defragment" Root maintenance::defragment;
-    Hash "/etcdserverpb.Maintenance/Hash" Root maintenance::hash;
-    HashKv "/etcdserverpb.Maintenance/HashKV" Root maintenance::hash_kv;
-    MoveLeader "/etcdserverpb.Maintenance/MoveLeader" Root maintenance::move_leader;
-    Downgrade "/etcdserverpb.Maintenance/Downgrade" Root maintenance::downgrade;
-    AuthEnable "/etcdserverpb.Auth/AuthEnable" AsRequested auth::enable;
-    AuthDisable "/etcdserverpb.Auth/AuthDisable" AsRequested auth::disable;
-    AuthStatus "/etcdserverpb.Auth/AuthStatus" AsRequested auth::status;
-    Authenticate "/etcdserverpb.Auth/Authenticate" Nothing auth::authenticate;
-    UserAdd "/etcdserverpb.Auth/UserAdd" AsRequested auth::add_user;
-    UserGet "/etcdserverpb.Auth/UserGet" AsRequested auth::user;
-    UserList "/etcdserverpb.Auth/UserList" AsRequested auth::users;
-    UserDelete "/etcdserverpb.Auth/UserDelete" AsRequested auth::delete_user;
-    UserChangePassword "/etcdserverpb.Auth/UserChangePassword" AsRequested
-        auth::change_password;
-    UserGrantRole "/etcdserverpb.Auth/UserGrantRole" AsRequested auth::grant_role;
-    UserRevokeRole "/etcdserverpb.Auth/UserRevokeRole" AsRequested auth::revoke_role;
-    RoleAdd "/etcdserverpb.Auth/RoleAdd" AsRequested auth::add_role;
-    RoleGet "/etcdserverpb.Auth/RoleGet" AsRequested auth::role;
-    RoleList "/etcdserverpb.Auth/RoleList" AsRequested auth::roles;
-    RoleDelete "/etcdserverpb.Auth/RoleDelete" AsRequested auth::delete_role;
-    RoleGrantPermission "/etcdserverpb.Auth/RoleGrantPermission" AsRequested
-        auth::grant_permission;
-    RoleRevokePermission "/etcdserverpb.Auth/RoleRevokePermission" AsRequested
-        auth::revoke_permission;
-    HealthCheck "/grpc.health.v1.Health/Check" Nothing health::check;
-    HealthList "/grpc.health.v1.Health/List" Nothing health::list;
-    Usage "/quoinpb.Inspect/Usage" AsRequested inspect::usage;
-    Watched "/quoinpb.Inspect/Watched" Root inspect::watched;
-    Campaign "/v3electionpb.Election/Campaign" AsRequested election::campaign;
-    Proclaim "/v3electionpb.Election/Proclaim" AsRequested election::proclaim;
-    Leader "/v3electionpb.Election/Leader" AsRequested election::leader;
-    Resign "/v3electionpb.Election/Resign" AsRequested election::resign;
-    Lock "/v3lockpb.Lock/Lock" AsRequested lock::lock;
-    Unlock "/v3lockpb.Lock/Unlock" AsRequested lock::unlock;
-}
-
-impl Unary {
-    /// Whether its handler is in `keys`.
-    pub(super) fn is_on_keys(self) -> bool {
-        matches!(self, Self::Range | Self::Put | Self::DeleteRange | Self::Txn)
+handlers! {
+    kv {
+        Range => RequestRange;
+        Put => RequestPut;
+        DeleteRange => RequestDeleteRange;
+        Txn => RequestTxn;
+    }
+    unary {
+        Compact => kv::compact, fields(CompactionRequest, |record, it|
+            record.number("at", it.revision));
+        LeaseGrant => lease::grant, fields(LeaseGrantRequest, |record, it|
+            record.number("ttl", it.ttl));
+        LeaseRevoke => lease::revoke, fields(LeaseRevokeRequest, |record, it|
+            audit::lease(record, it.id));
+        LeaseTimeToLive => lease::time_to_live, fields(LeaseTimeToLiveRequest, |record, it|
+            audit::lease(record, it.id));
+        LeaseLeases => lease::list, name_only;
+        MemberAdd => cluster::add, fields(MemberAddRequest, |record, it|
+            record.text("peer_urls", it.peer_ur_ls.join(",")).flag("learner", it.is_learner));
+        MemberRemove => cluster::remove, fields(MemberRemoveRequest, |record, it|
+            record.id("member", it.id));
+        MemberUpdate => cluster::update, fields(MemberUpdateRequest, |record, it|
+            record.id("member", it.id).text("peer_urls", it.peer_ur_ls.join(",")));
+        MemberList => cluster::list, name_only;
+        MemberPromote => cluster::promote, fields(MemberPromoteRequest, |record, it|
+            record.id("member", it.id));
+        Alarm => maintenance::alarm, fields(AlarmRequest, |record, it|
+            record.text("action", it.action().as_str_name())
+            .text("alarm", it.alarm().as_str_name()).id("member", it.member_id));
+        Status => maintenance::status, name_only;
+        Defragment => maintenance::defragment, name_only;
+        Hash => maintenance::hash, name_only;
+        HashKv => maintenance::hash_kv, name_only;
+        MoveLeader => maintenance::move_leader, fields(MoveLeaderRequest, |record, it|
+            record.id("member", it.target_id));
+        Downgrade => maintenance::downgrade, fields(DowngradeRequest, |record, it|
+            record.text("action", it.action().as_str_name()).text("version", it.version));
+        AuthEnable => auth::enable, name_only;
+        AuthDisable => auth::disable, name_only;
+        AuthStatus => auth::status, name_only;
+        Authenticate => auth::authenticate, fields(AuthenticateRequest, |record, it|
+            record.text("name", it.name));
+        UserAdd => auth::add_user, fields(AuthUserAddRequest, |record, it|
+            record.text("name", it.name));
+        UserGet => auth::user, fields(AuthUserGetRequest, |record, it|
+            record.text("name", it.name));
+        UserList => auth::users, name_only;
+        UserDelete => auth::delete_user, fields(AuthUserDeleteRequest, |record, it|
+            record.text("name", it.name));
+        UserChangePassword => auth::change_password, fields(AuthUserChangePasswordRequest, |record, it|
+            record.text("name", it.name));
+        UserGrantRole => auth::grant_role, fields(AuthUserGrantRoleRequest, |record, it|
+            record.text("name", it.user).text("role", it.role));
+        UserRevokeRole => auth::revoke_role, fields(AuthUserRevokeRoleRequest, |record, it|
+            record.text("name", it.name).text("role", it.role));
+        RoleAdd => auth::add_role, fields(AuthRoleAddRequest, |record, it|
+            record.text("role", it.name));
+        RoleGet => auth::role, fields(AuthRoleGetRequest, |record, it|
+            record.text("role", it.role));
+        RoleList => auth::roles, name_only;
+        RoleDelete => auth::delete_role, fields(AuthRoleDeleteRequest, |record, it|
+            record.text("role", it.role));
+        RoleGrantPermission => auth::grant_permission, fields(AuthRoleGrantPermissionRequest, |record, it|
+            audit::permission(record.text("role", it.name), it.perm.unwrap_or_default()));
+        RoleRevokePermission => auth::revoke_permission, fields(AuthRoleRevokePermissionRequest, |record, it|
+            audit::keys(record.text("role", it.role), &it.key, &it.range_end));
+        HealthCheck => health::check, name_only;
+        HealthList => health::list, name_only;
+        Usage => inspect::usage, fields(UsageRequest, |record, it|
+            record.text("prefix", it.prefix));
+        Watched => inspect::watched, fields(WatchedRequest, |record, it|
+            record.text("prefix", it.prefix));
+        Campaign => election::campaign, fields(CampaignRequest, |record, it|
+            record.text("name", it.name));
+        Proclaim => election::proclaim, fields(ProclaimRequest, |record, it|
+            record.text("key", it.leader.unwrap_or_default().key));
+        Leader => election::leader, fields(LeaderRequest, |record, it|
+            record.text("name", it.name));
+        Resign => election::resign, fields(ResignRequest, |record, it|
+            record.text("key", it.leader.unwrap_or_default().key));
+        Lock => lock::lock, fields(LockRequest, |record, it| record.text("name", it.name));
+        Unlock => lock::unlock, fields(UnlockRequest, |record, it| record.text("key", it.key));
+    }
+    server_stream {
+        RangeStream => kv::range_stream, fields(RangeRequest, |record, it|
+            audit::describe_keys(record, &Request::RequestRange(it)));
+        Snapshot => open_snapshot, name_only;
+        HealthWatch => open_health_watch, name_only;
+        Observe => open_observe, fields(LeaderRequest, |record, it| record.text("name", it.name));
+    }
+    bidi {
+        LeaseKeepAlive;
+        Watch;
     }
 }
 
-/// The methods of one request and any number of responses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ServerStream {
-    Range,
-    Snapshot,
-    Health,
-    Observe,
+async fn open_snapshot(
+    services: &Arc<Services>,
+    _: SnapshotRequest,
+    _: Caller,
+    _: StreamTerms,
+) -> Reply<impl Stream<Item = Reply<SnapshotResponse>> + Send + use<>> {
+    snapshot::send(&services.member).await
 }
 
-impl ServerStream {
-    /// As [`Unary::need`].
-    fn need(self) -> Need {
-        match self {
-            Self::Range | Self::Observe => Need::AsRequested,
-            Self::Snapshot => Need::Root,
-            Self::Health => Need::Nothing,
-        }
-    }
-
-    /// Decodes a request and has its handler answer it until the deadline. `requires_leader` is
-    /// true if the client wants no answers from a member without a leader.
-    pub(super) async fn answer(
-        self,
-        services: &Arc<Services>,
-        request: Bytes,
-        caller: Caller,
-        requires_leader: bool,
-        deadline: Option<Instant>,
-    ) -> Result<Response<Body>, Status> {
-        services.admit(&caller, self.need()).await?;
-        Ok(match self {
-            Self::Range => {
-                let responses = kv::range_stream(services, decode(request)?, caller).await?;
-                encoded::stream(responses, deadline)
-            }
-            Self::Snapshot => {
-                decode::<SnapshotRequest>(request)?;
-                encoded::stream(snapshot::send(&services.member).await?, deadline)
-            }
-            Self::Health => encoded::stream(health::watch(services, &decode(request)?), deadline),
-            Self::Observe => {
-                let request = decode(request)?;
-                let responses = election::observe(services, request, caller, requires_leader);
-                encoded::stream(responses, deadline)
-            }
-        })
-    }
+async fn open_health_watch(
+    services: &Arc<Services>,
+    request: HealthCheckRequest,
+    _: Caller,
+    _: StreamTerms,
+) -> Reply<impl Stream<Item = Reply<HealthCheckResponse>> + Send + use<>> {
+    Ok(health::watch(services, &request))
 }
 
-/// How a call goes. Streams of watches are in `watch`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Method {
-    /// One message each way.
-    Unary(Unary),
-    ServerStream(ServerStream),
-    /// Any number of messages each way.
-    LeaseKeepAlive,
+async fn open_observe(
+    services: &Arc<Services>,
+    request: LeaderRequest,
+    caller: Caller,
+    terms: StreamTerms,
+) -> Reply<impl Stream<Item = Reply<LeaderResponse>> + Send + use<>> {
+    Ok(election::observe(services, request, caller, terms.requires_leader))
 }
 
-impl Method {
-    /// Whether a second copy of the request could change the state again. This is the default for
-    /// unary methods.
-    pub(super) fn must_not_repeat(self) -> bool {
-        let Self::Unary(method) = self else { return false };
-        let is_read = matches!(
-            method,
-            Unary::Range
-                | Unary::LeaseTimeToLive
-                | Unary::LeaseLeases
-                | Unary::MemberList
-                | Unary::Status
-                | Unary::Hash
-                | Unary::HashKv
-                | Unary::AuthStatus
-                | Unary::UserGet
-                | Unary::UserList
-                | Unary::RoleGet
-                | Unary::RoleList
-                | Unary::HealthCheck
-                | Unary::HealthList
-                | Unary::Usage
-                | Unary::Watched
-                | Unary::Leader
-        );
-        // A lease has one key per lock or election, and a deadline is the usual end of the wait.
-        !is_read && !matches!(method, Unary::Authenticate | Unary::Lock | Unary::Campaign)
-    }
-
-    /// Returns the method at a path, or the refusal of a path at which there is none.
-    pub(super) fn of(path: &str) -> Result<Self, Status> {
-        match path {
-            "/etcdserverpb.KV/RangeStream" => Ok(Self::ServerStream(ServerStream::Range)),
-            "/etcdserverpb.Maintenance/Snapshot" => Ok(Self::ServerStream(ServerStream::Snapshot)),
-            "/grpc.health.v1.Health/Watch" => Ok(Self::ServerStream(ServerStream::Health)),
-            "/v3electionpb.Election/Observe" => Ok(Self::ServerStream(ServerStream::Observe)),
-            "/etcdserverpb.Lease/LeaseKeepAlive" => Ok(Self::LeaseKeepAlive),
-            _ => Unary::of(path).map(Self::Unary).ok_or_else(|| unknown(path)),
-        }
-    }
+/// Returns the error for a path that names no RPC.
+pub(super) fn unknown_path(path: &str) -> Status {
+    let has_service = |service: &str| Rpc::ALL.iter().any(|rpc| rpc.service() == service);
+    Status::unimplemented(unknown_path_message(path, has_service))
 }
 
-fn unknown(path: &str) -> Status {
-    Status::unimplemented(match path.strip_prefix('/').and_then(|name| name.rsplit_once('/')) {
-        Some((service, method)) if SERVICES.contains(&service) => {
-            format!("unknown method {method} for service {service}")
-        }
-        Some((service, _)) => format!("unknown service {service}"),
-        None => format!("malformed method name: {path:?}"),
-    })
-}
-
-fn decode<T: prost::Message + Default>(message: Bytes) -> Result<T, Status> {
+fn decode<T: Message + Default>(message: Bytes) -> Reply<T> {
     T::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
+    use quoin_api::rpc::Streaming;
+
     use super::*;
 
     #[test]
-    fn a_path_without_a_method_is_refused_in_the_words_of_etcd() {
+    fn unknown_paths_get_the_messages_of_etcd() {
         for (path, text) in [
             ("/etcdserverpb.KV/put", "unknown method put for service etcdserverpb.KV"),
             ("/etcdserverpb.Watch/", "unknown method  for service etcdserverpb.Watch"),
             ("/etcdserverpb.Kv/Put", "unknown service etcdserverpb.Kv"),
             ("/Put", "malformed method name: \"/Put\""),
         ] {
-            assert_eq!(Method::of(path).unwrap_err().message(), text);
+            assert_eq!(unknown_path(path).message(), text);
         }
-        assert_eq!(Method::of("/etcdserverpb.KV/Put").unwrap(), Method::Unary(Unary::Put));
+    }
+
+    #[test]
+    fn handlers_match_the_streaming_column() {
+        for rpc in Rpc::ALL {
+            let streaming = match Handler::of(rpc) {
+                Handler::Kv(_) | Handler::Unary(..) => Streaming::Unary,
+                Handler::ServerStream(..) => Streaming::Server,
+                Handler::LeaseKeepAlive | Handler::Watch => Streaming::Bidi,
+            };
+            assert_eq!(streaming, rpc.streaming(), "{rpc:?}");
+        }
     }
 }

@@ -17,8 +17,9 @@ use tonic::Status;
 
 use super::audit::Audit;
 use super::encoded::Answer;
+use super::kv::pipeline;
 use super::watch::{Changes, Followed};
-use super::{Caller, Reply, Services, keys, lease};
+use super::{Caller, Reply, Services, lease};
 
 /// Makes requests in the name of a caller.
 #[derive(Clone, Debug)]
@@ -59,7 +60,7 @@ impl OwnClient {
     }
 
     async fn keys(&self, request: Request) -> Reply<Response> {
-        let answered = keys::answer(&self.services, request, self.caller()).await;
+        let answered = pipeline::execute(&self.services, request, self.caller()).await;
         answered.and_then(Answer::into_response).map_err(as_unknown)
     }
 

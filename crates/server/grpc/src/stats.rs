@@ -14,6 +14,7 @@ use quoin_api::etcdserverpb::compare::TargetUnion;
 use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use quoin_api::rpc::Rpc;
 use quoin_config::Config;
 use quoin_log::{self as log, Level, record};
 use time::OffsetDateTime;
@@ -29,10 +30,6 @@ use super::{Caller, Services};
 #[cfg(test)]
 mod tests;
 
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const PUT: &str = "/etcdserverpb.KV/Put";
-const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
-const TXN: &str = "/etcdserverpb.KV/Txn";
 /// The number of what nobody counts.
 const UNKNOWN: i64 = -1;
 
@@ -136,7 +133,7 @@ impl Stats {
             && let Some(request) = request()
         {
             let response = answered.as_ref().ok().map(|answer| &answer.response);
-            let (method, described) = describe(&request, response);
+            let (method, described) = (Rpc::of_kv(&request).path(), describe(&request, response));
             // etcd counts what is not there as nothing.
             let count = match response {
                 Some(Response::ResponseRange(response)) => response.count,
@@ -193,20 +190,20 @@ fn number(count: usize) -> i64 {
 
 /// Returns the method of a request on keys, and what its line says of it. Of a transaction, the
 /// branch counts that was taken.
-fn describe(request: &Operation, response: Option<&Response>) -> (&'static str, Described) {
+fn describe(request: &Operation, response: Option<&Response>) -> Described {
     let mut content = String::new();
     match request {
         Operation::RequestRange(range) => {
             range_text(&mut content, range);
-            (RANGE, Described { count: 0, bytes: number(range.encoded_len()), content })
+            Described { count: 0, bytes: number(range.encoded_len()), content }
         }
         Operation::RequestPut(put) => {
             put_text(&mut content, put, Some(put.value.len()));
-            (PUT, Described { count: 1, bytes: number(put.encoded_len()), content })
+            Described { count: 1, bytes: number(put.encoded_len()), content }
         }
         Operation::RequestDeleteRange(delete) => {
             delete_text(&mut content, delete);
-            (DELETE_RANGE, Described { count: 0, bytes: number(delete.encoded_len()), content })
+            Described { count: 0, bytes: number(delete.encoded_len()), content }
         }
         Operation::RequestTxn(txn) => {
             let taken: &[RequestOp] = match response {
@@ -216,7 +213,7 @@ fn describe(request: &Operation, response: Option<&Response>) -> (&'static str, 
             };
             let bytes = taken.iter().map(Message::encoded_len).sum();
             txn_text(&mut content, txn);
-            (TXN, Described { count: number(taken.len()), bytes: number(bytes), content })
+            Described { count: number(taken.len()), bytes: number(bytes), content }
         }
     }
 }

@@ -20,19 +20,19 @@ use hyper::body::{Body as HttpBody, Frame};
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
-use quoin_metrics::{Call, Received};
+use quoin_metrics::Received;
 use quoin_store::Access;
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::admission::requires_leader;
 use super::audit::Audit;
-use super::call::{self, Terms};
+use super::call::Terms;
+use super::preflight::requires_leader;
 use super::requests::Requests;
 use super::turn::yield_to_sockets;
 use super::unfinished::OnConnection;
-use super::{Caller, Services, counted, encoding};
+use super::{Caller, Services, encoding};
 
 mod changes;
 mod shard;
@@ -41,30 +41,15 @@ pub(super) use changes::{Changes, Followed};
 use shard::StreamId;
 pub use shard::{PROGRESS_PERIOD_MIN, Shard};
 
-/// The only method of the service.
-pub const METHOD: &str = "/etcdserverpb.Watch/Watch";
 /// Requests taken from a stream before it is looked for responses.
 const REQUESTS_PER_TURN: usize = 64;
 
-/// Opens a stream with requests of at most `limit` bytes. What was begun as `rpc` is counted.
-pub fn call<B>(
+/// Opens a watch stream whose requests have at most `limit` bytes.
+pub(super) fn open<B>(
     services: &Arc<Services>,
     request: Request<B>,
     limit: usize,
-    rpc: Option<Call>,
-) -> Response<Body>
-where
-    B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let received = rpc.as_ref().map(Call::received);
-    counted::count(rpc, answer(services, request, limit, received))
-}
-
-fn answer<B>(
-    services: &Arc<Services>,
-    request: Request<B>,
-    limit: usize,
+    terms: Terms,
     received: Option<Received>,
 ) -> Response<Body>
 where
@@ -72,14 +57,7 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let shard = &services.watch;
-    let Terms { deadline, encoding } = match call::check(&request) {
-        Ok(terms) => terms,
-        Err((code, status)) => {
-            let mut response = status.into_http();
-            *response.status_mut() = code;
-            return response;
-        }
-    };
+    let Terms { deadline, encoding } = terms;
     let requires_leader = requires_leader(request.headers());
     let id = match shard.open(requires_leader) {
         Ok(id) => id,

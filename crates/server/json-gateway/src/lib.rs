@@ -19,7 +19,8 @@ mod request;
 mod response;
 mod status;
 
-pub use method::{Flow, Method};
+pub use method::Method;
+pub use quoin_api::rpc::Streaming;
 pub use request::{Refused, RequestReader};
 pub use response::{MalformedResponse, ResponseWriter};
 pub use status::{http_status, status_json, stream_error_json};

@@ -15,7 +15,7 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use quoin_gocompat::json_string;
 use thiserror::Error;
 
-use crate::{DEPTH_MAX, Flow, Method, PREFIX_BYTES};
+use crate::{DEPTH_MAX, Method, PREFIX_BYTES, Streaming};
 
 /// Bytes that are no response of their call.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl ResponseWriter {
     pub fn new(method: &Method) -> Self {
         Self {
             message: method.response.clone(),
-            is_stream: method.flow() != Flow::Unary,
+            is_stream: method.streaming() != Streaming::Unary,
             input: BytesMut::new(),
             levels: Vec::new(),
         }

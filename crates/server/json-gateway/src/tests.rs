@@ -81,8 +81,8 @@ fn every_path_has_a_call_with_types_that_are_known() {
         check(&method.response, true, &mut BTreeSet::new());
     }
     assert_eq!(method("kv/lease/revoke").grpc_path(), "/etcdserverpb.Lease/LeaseRevoke");
-    let flows = ["kv/put", "election/observe", "watch"].map(|path| method(path).flow());
-    assert_eq!(flows, [Flow::Unary, Flow::ServerStream, Flow::BidiStream]);
+    let flows = ["kv/put", "election/observe", "watch"].map(|path| method(path).streaming());
+    assert_eq!(flows, [Streaming::Unary, Streaming::Server, Streaming::Bidi]);
     for path in ["/v3/kv/range/", "/v3/lock", "/v3/", "/v2/keys", "/v3/\u{e9}"] {
         assert!(Method::at(path.as_bytes()).is_none(), "{path}");
     }

@@ -38,7 +38,7 @@ use quoin_store::{RequestKind, SegmentUse};
 pub use appends::{AppendRate, AppendReport, AppendState, Appends};
 pub use clients::{Clients, Version};
 pub use peers::{Direction, PeerMetrics};
-pub use rpc::{Call, MethodId, Received, Rpcs, WholeCall};
+pub use rpc::{Call, Received, Rpcs, WholeCall};
 pub use text::{CONTENT_TYPE, Family, Kind, Labels, Page};
 pub use value::{Counter, Gauge, Histogram, Present};
 

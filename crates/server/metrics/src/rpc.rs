@@ -1,8 +1,6 @@
 //! Every gRPC method: calls begun and ended, messages, bytes.
 //!
-//! The table has the methods that etcd lists, also those of services that do not exist here yet:
-//! they answer, with `Unimplemented`, and are counted. A method that is in no table is not counted,
-//! so a client cannot add lines.
+//! Unknown paths are not counted, so a client cannot create series.
 //!
 //! Invariant: what was begun is handled once, by its code, or as `Canceled` if nobody waited.
 
@@ -11,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quoin_api::error::STATUS_NAMES;
+use quoin_api::rpc::{Rpc, Streaming};
 
 use super::Metrics;
 use super::text::{Kind, Page};
@@ -19,91 +18,13 @@ use super::value::{Counter, Histogram};
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
 
-/// How the messages of a method flow, in etcd's words.
-const UNARY: &str = "unary";
-const SERVER: &str = "server_stream";
-const BIDI: &str = "bidi_stream";
-
-/// A method of a service.
-struct Method {
-    service: &'static str,
-    name: &'static str,
-    flow: &'static str,
-}
-
-/// All methods, by service and name in ascending order.
-const METHODS: [Method; 52] = [
-    Method::new("etcdserverpb.Auth", "AuthDisable", UNARY),
-    Method::new("etcdserverpb.Auth", "AuthEnable", UNARY),
-    Method::new("etcdserverpb.Auth", "AuthStatus", UNARY),
-    Method::new("etcdserverpb.Auth", "Authenticate", UNARY),
-    Method::new("etcdserverpb.Auth", "RoleAdd", UNARY),
-    Method::new("etcdserverpb.Auth", "RoleDelete", UNARY),
-    Method::new("etcdserverpb.Auth", "RoleGet", UNARY),
-    Method::new("etcdserverpb.Auth", "RoleGrantPermission", UNARY),
-    Method::new("etcdserverpb.Auth", "RoleList", UNARY),
-    Method::new("etcdserverpb.Auth", "RoleRevokePermission", UNARY),
-    Method::new("etcdserverpb.Auth", "UserAdd", UNARY),
-    Method::new("etcdserverpb.Auth", "UserChangePassword", UNARY),
-    Method::new("etcdserverpb.Auth", "UserDelete", UNARY),
-    Method::new("etcdserverpb.Auth", "UserGet", UNARY),
-    Method::new("etcdserverpb.Auth", "UserGrantRole", UNARY),
-    Method::new("etcdserverpb.Auth", "UserList", UNARY),
-    Method::new("etcdserverpb.Auth", "UserRevokeRole", UNARY),
-    Method::new("etcdserverpb.Cluster", "MemberAdd", UNARY),
-    Method::new("etcdserverpb.Cluster", "MemberList", UNARY),
-    Method::new("etcdserverpb.Cluster", "MemberPromote", UNARY),
-    Method::new("etcdserverpb.Cluster", "MemberRemove", UNARY),
-    Method::new("etcdserverpb.Cluster", "MemberUpdate", UNARY),
-    Method::new("etcdserverpb.KV", "Compact", UNARY),
-    Method::new("etcdserverpb.KV", "DeleteRange", UNARY),
-    Method::new("etcdserverpb.KV", "Put", UNARY),
-    Method::new("etcdserverpb.KV", "Range", UNARY),
-    Method::new("etcdserverpb.KV", "RangeStream", SERVER),
-    Method::new("etcdserverpb.KV", "Txn", UNARY),
-    Method::new("etcdserverpb.Lease", "LeaseGrant", UNARY),
-    Method::new("etcdserverpb.Lease", "LeaseKeepAlive", BIDI),
-    Method::new("etcdserverpb.Lease", "LeaseLeases", UNARY),
-    Method::new("etcdserverpb.Lease", "LeaseRevoke", UNARY),
-    Method::new("etcdserverpb.Lease", "LeaseTimeToLive", UNARY),
-    Method::new("etcdserverpb.Maintenance", "Alarm", UNARY),
-    Method::new("etcdserverpb.Maintenance", "Defragment", UNARY),
-    Method::new("etcdserverpb.Maintenance", "Downgrade", UNARY),
-    Method::new("etcdserverpb.Maintenance", "Hash", UNARY),
-    Method::new("etcdserverpb.Maintenance", "HashKV", UNARY),
-    Method::new("etcdserverpb.Maintenance", "MoveLeader", UNARY),
-    Method::new("etcdserverpb.Maintenance", "Snapshot", SERVER),
-    Method::new("etcdserverpb.Maintenance", "Status", UNARY),
-    Method::new("etcdserverpb.Watch", "Watch", BIDI),
-    Method::new("grpc.health.v1.Health", "Check", UNARY),
-    Method::new("grpc.health.v1.Health", "List", UNARY),
-    Method::new("grpc.health.v1.Health", "Watch", SERVER),
-    Method::new("v3electionpb.Election", "Campaign", UNARY),
-    Method::new("v3electionpb.Election", "Leader", UNARY),
-    Method::new("v3electionpb.Election", "Observe", SERVER),
-    Method::new("v3electionpb.Election", "Proclaim", UNARY),
-    Method::new("v3electionpb.Election", "Resign", UNARY),
-    Method::new("v3lockpb.Lock", "Lock", UNARY),
-    Method::new("v3lockpb.Lock", "Unlock", UNARY),
-];
-
-impl Method {
-    const fn new(service: &'static str, name: &'static str, flow: &'static str) -> Self {
-        Self { service, name, flow }
-    }
-
-    fn labels(&self) -> [(&'static str, &'static str); 3] {
-        [("grpc_method", self.name), ("grpc_service", self.service), ("grpc_type", self.flow)]
-    }
-}
-
 /// Bounds of the time that handlers take, which are those of etcd's gRPC library.
 const HANDLING_BOUNDS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
 
 /// What is counted of all methods.
 #[derive(Debug)]
 pub struct Rpcs {
-    methods: [Rpc; METHODS.len()],
+    methods: [RpcCounters; Rpc::ALL.len()],
     measures_handlers: bool,
     received_bytes: Counter,
     sent_bytes: Counter,
@@ -111,7 +32,7 @@ pub struct Rpcs {
 
 /// What is counted of one method.
 #[derive(Debug)]
-struct Rpc {
+struct RpcCounters {
     started: Counter,
     received: Counter,
     sent: Counter,
@@ -121,7 +42,7 @@ struct Rpc {
 
 impl Rpcs {
     pub(crate) fn new(measures_handlers: bool) -> Self {
-        let rpc = |_| Rpc {
+        let rpc = |_| RpcCounters {
             started: Counter::default(),
             received: Counter::default(),
             sent: Counter::default(),
@@ -137,8 +58,8 @@ impl Rpcs {
     }
 
     /// Returns the codes that calls of the method at this path ended with, each with how often.
-    pub fn codes(&self, path: &str) -> Vec<String> {
-        let rpc = &self.methods[find(path).expect("the method is known")];
+    pub fn codes(&self, method: Rpc) -> Vec<String> {
+        let rpc = &self.methods[method as usize];
         let counts = STATUS_NAMES.iter().zip(rpc.handled.iter().map(Counter::load));
         let counts = counts.filter(|(_, count)| *count > 0);
         counts.map(|(code, count)| format!("{code}={count}")).collect()
@@ -155,8 +76,8 @@ impl Rpcs {
         self.write_counter(page, "grpc_server_msg_sent_total", help, |rpc| &rpc.sent);
         let help = "RPCs that ended, by the code of their end.";
         let mut family = page.family(Kind::Counter, "grpc_server_handled_total", help);
-        for (method, rpc) in METHODS.iter().zip(&self.methods) {
-            let [name, service, flow] = method.labels();
+        for (method, rpc) in self.exported() {
+            let [name, service, flow] = labels(method);
             for (code, count) in STATUS_NAMES.iter().zip(&rpc.handled) {
                 let labels = [("grpc_code", *code), name, service, flow];
                 family.sample(&labels, count.load() as f64);
@@ -165,8 +86,8 @@ impl Rpcs {
         if self.measures_handlers {
             let help = "Time from the beginning of an RPC to its end.";
             let mut family = page.family(Kind::Histogram, "grpc_server_handling_seconds", help);
-            for (method, rpc) in METHODS.iter().zip(&self.methods) {
-                family.histogram(&method.labels(), &rpc.handling);
+            for (method, rpc) in self.exported() {
+                family.histogram(&labels(method), &rpc.handling);
             }
         }
         let help = "Bytes of the gRPC messages that came from clients.";
@@ -181,30 +102,29 @@ impl Rpcs {
         page: &mut Page,
         name: &'static str,
         help: &'static str,
-        count: fn(&Rpc) -> &Counter,
+        count: fn(&RpcCounters) -> &Counter,
     ) {
         let mut family = page.family(Kind::Counter, name, help);
-        for (method, rpc) in METHODS.iter().zip(&self.methods) {
-            family.sample(&method.labels(), count(rpc).load() as f64);
+        for (method, rpc) in self.exported() {
+            family.sample(&labels(method), count(rpc).load() as f64);
         }
     }
-}
 
-/// Returns the number of the method at a path.
-fn find(path: &str) -> Option<usize> {
-    let wanted = path.strip_prefix('/')?.rsplit_once('/')?;
-    METHODS.binary_search_by(|method| (method.service, method.name).cmp(&wanted)).ok()
-}
-
-/// A method that is counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MethodId(usize);
-
-impl MethodId {
-    /// Returns the method at a path, if it is known.
-    pub fn at(path: &str) -> Option<Self> {
-        find(path).map(Self)
+    /// Returns the methods that have series, sorted by service and name as in etcd.
+    fn exported(&self) -> impl Iterator<Item = (Rpc, &RpcCounters)> {
+        let mut methods: Vec<Rpc> = Rpc::ALL.into_iter().filter(|it| it.has_metrics()).collect();
+        methods.sort_unstable_by_key(|method| (method.service(), method.name()));
+        methods.into_iter().map(|method| (method, &self.methods[method as usize]))
     }
+}
+
+fn labels(method: Rpc) -> [(&'static str, &'static str); 3] {
+    let kind = match method.streaming() {
+        Streaming::Unary => "unary",
+        Streaming::Server => "server_stream",
+        Streaming::Bidi => "bidi_stream",
+    };
+    [("grpc_method", method.name()), ("grpc_service", method.service()), ("grpc_type", kind)]
 }
 
 /// A call whose request came as a whole and whose response leaves as a whole. It is a number and a
@@ -212,14 +132,14 @@ impl MethodId {
 #[derive(Clone, Copy, Debug)]
 #[must_use]
 pub struct WholeCall {
-    method: MethodId,
+    method: Rpc,
     began: Option<Instant>,
 }
 
 impl Rpcs {
     /// Begins a call with a request of so many bytes.
-    pub fn begin(&self, method: MethodId, request_bytes: usize) -> WholeCall {
-        let rpc = &self.methods[method.0];
+    pub fn begin(&self, method: Rpc, request_bytes: usize) -> WholeCall {
+        let rpc = &self.methods[method as usize];
         rpc.started.add(1);
         rpc.received.add(1);
         self.received_bytes.add(request_bytes as u64);
@@ -228,14 +148,14 @@ impl Rpcs {
 
     /// Ends a call with a response of so many bytes.
     pub fn end(&self, call: WholeCall, response_bytes: usize) {
-        self.methods[call.method.0].sent.add(1);
+        self.methods[call.method as usize].sent.add(1);
         self.sent_bytes.add(response_bytes as u64);
         self.fail(call, 0);
     }
 
     /// Ends a call with a code and without a response.
     pub fn fail(&self, call: WholeCall, code: usize) {
-        let rpc = &self.methods[call.method.0];
+        let rpc = &self.methods[call.method as usize];
         rpc.handled[if code < STATUS_NAMES.len() { code } else { UNKNOWN }].add(1);
         if let Some(began) = call.began {
             rpc.handling.observe(began.elapsed());
@@ -247,7 +167,7 @@ impl Rpcs {
 #[derive(Debug)]
 pub struct Call {
     metrics: Arc<Metrics>,
-    method: usize,
+    method: Rpc,
     began: Option<Instant>,
     has_ended: bool,
 }
@@ -256,14 +176,16 @@ pub struct Call {
 #[derive(Clone, Debug)]
 pub struct Received {
     metrics: Arc<Metrics>,
-    method: usize,
+    method: Rpc,
 }
 
 impl Call {
-    /// Begins a call of the method at this path, if it is known.
-    pub fn begin(metrics: &Arc<Metrics>, path: &str) -> Option<Self> {
-        let method = find(path)?;
-        metrics.rpcs.methods[method].started.add(1);
+    /// Counts the start of an RPC. Returns `None` if the method has no metrics.
+    pub fn begin(metrics: &Arc<Metrics>, method: Rpc) -> Option<Self> {
+        if !method.has_metrics() {
+            return None;
+        }
+        metrics.rpcs.methods[method as usize].started.add(1);
         let began = metrics.rpcs.measures_handlers.then(Instant::now);
         Some(Self { metrics: Arc::clone(metrics), method, began, has_ended: false })
     }
@@ -271,12 +193,12 @@ impl Call {
     /// Returns a call that was begun as a whole one, and whose response leaves in parts after all.
     pub fn of_whole(metrics: &Arc<Metrics>, call: WholeCall) -> Self {
         let WholeCall { method, began } = call;
-        Self { metrics: Arc::clone(metrics), method: method.0, began, has_ended: false }
+        Self { metrics: Arc::clone(metrics), method, began, has_ended: false }
     }
 
     /// Returns whether more than one message may come or go.
     pub fn is_stream(&self) -> bool {
-        METHODS[self.method].flow != UNARY
+        self.method.streaming() != Streaming::Unary
     }
 
     /// Returns who counts the messages of the client.
@@ -286,7 +208,7 @@ impl Call {
 
     /// Counts messages to the client.
     pub fn sent(&self, messages: u64, bytes: u64) {
-        self.metrics.rpcs.methods[self.method].sent.add(messages);
+        self.metrics.rpcs.methods[self.method as usize].sent.add(messages);
         self.metrics.rpcs.sent_bytes.add(bytes);
     }
 
@@ -300,7 +222,7 @@ impl Call {
         if std::mem::replace(&mut self.has_ended, true) {
             return;
         }
-        let rpc = &self.metrics.rpcs.methods[self.method];
+        let rpc = &self.metrics.rpcs.methods[self.method as usize];
         rpc.handled[code].add(1);
         if let Some(began) = self.began {
             rpc.handling.observe(began.elapsed());
@@ -317,7 +239,7 @@ impl Drop for Call {
 impl Received {
     /// Counts a message of the client.
     pub fn message(&self, bytes: usize) {
-        self.metrics.rpcs.methods[self.method].received.add(1);
+        self.metrics.rpcs.methods[self.method as usize].received.add(1);
         self.metrics.rpcs.received_bytes.add(bytes as u64);
     }
 }
@@ -327,26 +249,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn methods_are_found_by_their_path_and_others_are_not() {
-        for (number, method) in METHODS.iter().enumerate() {
-            assert_eq!(find(&format!("/{}/{}", method.service, method.name)), Some(number));
-        }
-        for path in ["", "/", "/Put", "/etcdserverpb.KV/put", "/etcdserverpb.KV/Put/", "KV/Put"] {
-            assert_eq!(find(path), None, "{path:?}");
-        }
-    }
-
-    #[test]
     fn a_whole_call_is_counted_as_one_in_parts() {
         let metrics = Arc::new(Metrics::new(true));
-        let path = "/etcdserverpb.KV/Put";
-        let method = MethodId::at(path).unwrap();
+        let method = Rpc::Put;
         let begin = || metrics.rpcs.begin(method, 7);
         metrics.rpcs.end(begin(), 9);
         metrics.rpcs.fail(begin(), 8);
         Call::of_whole(&metrics, begin()).end(Some(b"0"));
-        assert_eq!(metrics.rpcs.codes(path), ["OK=2", "ResourceExhausted=1"]);
-        let rpc = &metrics.rpcs.methods[method.0];
+        assert_eq!(metrics.rpcs.codes(method), ["OK=2", "ResourceExhausted=1"]);
+        let rpc = &metrics.rpcs.methods[method as usize];
         assert_eq!((rpc.started.load(), rpc.received.load(), rpc.sent.load()), (3, 3, 1));
         let bytes = [&metrics.rpcs.received_bytes, &metrics.rpcs.sent_bytes].map(Counter::load);
         assert_eq!(bytes, [21, 9]);
@@ -355,13 +266,13 @@ mod tests {
     #[test]
     fn a_call_is_handled_once_and_one_that_nobody_waits_for_is_canceled() {
         let metrics = Arc::new(Metrics::new(false));
-        let begin = || Call::begin(&metrics, "/etcdserverpb.KV/Put").unwrap();
+        let begin = || Call::begin(&metrics, Rpc::Put).unwrap();
         begin().end(Some(b"0"));
         begin().end(Some(b"8"));
         begin().end(Some(b"99"));
         begin().end(None);
         drop(begin());
-        let rpc = &metrics.rpcs.methods[find("/etcdserverpb.KV/Put").unwrap()];
+        let rpc = &metrics.rpcs.methods[Rpc::Put as usize];
         let handled: Vec<u64> = rpc.handled.iter().map(Counter::load).collect();
         assert_eq!(rpc.started.load(), 5);
         assert_eq!(handled, [1, 1, 2, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0]);

@@ -27,7 +27,7 @@ use http_body_util::Full;
 use hyper::body::Body as HttpBody;
 use quoin_grpc::unfinished::{Charge, Charged, OnConnection};
 use quoin_grpc::{Caller, call};
-use quoin_json_gateway::{Flow, Method, http_status, status_json};
+use quoin_json_gateway::{Method, Streaming, http_status, status_json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -116,12 +116,12 @@ where
     let headers = metadata(&head.headers)?;
     let connection = head.extensions.get::<Arc<OnConnection>>().cloned();
     let bytes_max = calls.message_bytes_max();
-    let (body, held) = match method.flow() {
-        Flow::BidiStream => {
+    let (body, held) = match method.streaming() {
+        Streaming::Bidi => {
             let body = Requests::new(method, body, bytes_max, connection.as_ref());
             (Body::new(body), connection.as_ref().map(OnConnection::charge))
         }
-        Flow::Unary | Flow::ServerStream => {
+        Streaming::Unary | Streaming::Server => {
             let mut body = Charged::new(body, connection.as_ref());
             let request = only_request(method, &mut body, bytes_max).await?;
             (Body::new(Full::new(request)), body.into_charge())

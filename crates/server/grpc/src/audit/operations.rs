@@ -5,6 +5,7 @@
 
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{Compare, RequestOp, TxnRequest};
+use quoin_api::rpc::Rpc;
 use quoin_audit::Record;
 
 use super::{keys, lease};
@@ -34,16 +35,7 @@ struct Reads<'a> {
     is_unbounded: bool,
 }
 
-pub(super) fn name_of(request: &Request) -> &'static str {
-    match request {
-        Request::RequestRange(_) => "Range",
-        Request::RequestPut(_) => "Put",
-        Request::RequestDeleteRange(_) => "DeleteRange",
-        Request::RequestTxn(_) => "Txn",
-    }
-}
-
-pub(super) fn describe_keys(record: &mut Record, request: &Request) {
+pub(crate) fn describe_keys(record: &mut Record, request: &Request) {
     let mut reads = Reads::default();
     if let Request::RequestTxn(txn) = request {
         reads.add_txn(txn);
@@ -101,7 +93,7 @@ fn describe(record: &mut Record, request: &Request, listed: Listed) {
 }
 
 fn describe_item(record: &mut Record, request: &Request, listed: Listed) {
-    describe(record.text("op", name_of(request)), request, listed);
+    describe(record.text("op", Rpc::of_kv(request).name()), request, listed);
 }
 
 fn requests(operations: &[RequestOp]) -> impl Iterator<Item = &Request> {

@@ -20,8 +20,8 @@ use quoin_peer::LeaseQuestion;
 use quoin_runtime::{Member, error_of};
 use tonic::{Code, Status};
 
-use crate::admission::LEADERLESS_MAX;
 use crate::audit::Audit;
+use crate::preflight::LEADERLESS_MAX;
 use crate::requests::Requests;
 use crate::{Caller, Reply, Services};
 

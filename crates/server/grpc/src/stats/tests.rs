@@ -11,9 +11,8 @@ fn put(key: &'static str, value: &str) -> PutRequest {
 #[test]
 fn a_put_is_shown_without_its_value() {
     let request = put("k", "secret");
-    let (method, described) = describe(&Operation::RequestPut(request.clone()), None);
+    let described = describe(&Operation::RequestPut(request.clone()), None);
     let content = "key:\"k\" value_size:6 lease:5 prev_kv:true ".to_owned();
-    assert_eq!(method, PUT);
     assert_eq!(described, Described { count: 1, bytes: number(request.encoded_len()), content });
 }
 
@@ -42,8 +41,8 @@ fn a_transaction_is_shown_as_far_as_it_fits() {
     let request = Operation::RequestTxn(request);
     let answered =
         |succeeded| Response::ResponseTxn(TxnResponse { succeeded, ..TxnResponse::default() });
-    let (method, described) = describe(&request, Some(&answered(true)));
-    assert_eq!((method, described.count), (TXN, 1000));
+    let described = describe(&request, Some(&answered(true)));
+    assert_eq!((described.count), (1000));
     assert!(described.bytes > 1000 * 6, "{described:?}");
     assert!(!described.content.contains("secret"), "{}", described.content);
     assert!(described.content.len() < 2000, "{}", described.content.len());
@@ -53,8 +52,8 @@ fn a_transaction_is_shown_as_far_as_it_fits() {
     let failure = "failure:<request_range:<key:\"k\"> request_delete_range:<key:\"d\" \
                    prev_kv:true> request_txn:<>>";
     assert!(described.content.ends_with(failure), "{}", described.content);
-    assert_eq!(describe(&request, Some(&answered(false))).1.count, 3);
-    assert_eq!(describe(&request, None).1.bytes, 0);
+    assert_eq!(describe(&request, Some(&answered(false))).count, 3);
+    assert_eq!(describe(&request, None).bytes, 0);
 }
 
 /// An overloaded member wrote a line for every request, hundreds of megabytes in a few minutes.

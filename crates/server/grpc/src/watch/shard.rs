@@ -25,7 +25,7 @@ use quoin_store::{WatchHub, WatchLimits, WatchOptions, WatchStats, WatchStreamId
 use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
-use crate::admission::LEADERLESS_MAX;
+use crate::preflight::LEADERLESS_MAX;
 
 /// Bytes that a response may have beyond the largest request before it is fragmented, as in etcd.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;

@@ -8,7 +8,7 @@ use http::Response;
 use http::header::{HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
-use quoin_json_gateway::{Flow, MalformedResponse, Method, ResponseWriter, stream_error_json};
+use quoin_json_gateway::{MalformedResponse, Method, ResponseWriter, Streaming, stream_error_json};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -30,7 +30,7 @@ pub(super) async fn convert(
     response: Response<Body>,
     place: Option<OwnedSemaphorePermit>,
 ) -> Response<Body> {
-    let is_stream = method.flow() != Flow::Unary;
+    let is_stream = method.streaming() != Streaming::Unary;
     if let Some(status) = Status::from_header_map(response.headers())
         && status.code() != Code::Ok
     {

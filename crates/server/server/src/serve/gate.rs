@@ -6,17 +6,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quoin_api::rpc::Rpc;
 use tokio::sync::Notify;
 
-/// The paths that report a member's status without reading keys.
-const STATUS_PATHS: [&str; 6] = [
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Maintenance/Status",
-    "/health",
-    "/metrics",
-    "/v3/maintenance/status",
-    "/version",
-];
+/// The HTTP paths that report a member's status without reading keys.
+const STATUS_PATHS: [&str; 4] = ["/health", "/metrics", "/v3/maintenance/status", "/version"];
 
 /// Opens once, when the member is ready.
 #[derive(Debug, Default)]
@@ -46,5 +40,7 @@ impl Gate {
 
 /// Returns true for a path that a leaderless member serves before it is ready.
 pub(super) fn is_status(path: &str) -> bool {
-    STATUS_PATHS.contains(&path) || path.starts_with("/livez")
+    STATUS_PATHS.contains(&path)
+        || path.starts_with("/livez")
+        || Rpc::from_path(path).is_some_and(Rpc::is_served_early)
 }

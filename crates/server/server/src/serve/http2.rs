@@ -19,7 +19,7 @@
 
 mod call;
 mod debug;
-mod keys;
+mod kv_fast_path;
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -33,6 +33,7 @@ use futures_util::stream::FuturesUnordered;
 use http::Response;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
+use quoin_api::rpc::Rpc;
 use quoin_grpc::call::is_grpc_type;
 use quoin_grpc::turn::yield_to_sockets;
 use quoin_grpc::unfinished::OnConnection;
@@ -43,7 +44,7 @@ use tokio::time::{Instant, Sleep};
 use tonic::body::Body;
 
 use self::call::{Arrives, Place, Running, Shared};
-use self::keys::{KeysCall, KeysHead, KnownHeads, only_message};
+use self::kv_fast_path::{KeysCall, KeysHead, KnownHeads, only_message};
 use super::opened::{LINGER, Opened, READ_BYTES, READ_PAUSE, with_read};
 use super::places::{UNTAKEN_MAX, Untaken};
 use super::router::Router;
@@ -59,8 +60,6 @@ const HEADER_LIST_BYTES: usize = 64 << 10;
 const OUTPUT_BYTES: usize = 256 << 10;
 /// How long the rest of a preface, a frame or a header block may take to arrive.
 const REST_TIME_MAX_MS: u64 = 30_000;
-/// The calls whose answers are made once for all that wait for them.
-const WATCH: &str = "/etcdserverpb.Watch/";
 /// Bytes that a stream takes by itself while its answer waits.
 const STREAM_BYTES: usize = 1 << 10;
 /// How long a response that is not gRPC waits for the end of its request.
@@ -430,7 +429,8 @@ impl Http2Connection {
         }
         let mut state = self.shared.lock();
         state.arriving.insert(place.stream, call::Arriving::new(is_end));
-        if head.path.as_str().starts_with(WATCH) {
+        // Watch events are encoded once, and all streams share the buffer.
+        if head.path.path() == Rpc::Watch.path() {
             state.connection.set_shared(place.stream);
         }
         drop(state);

@@ -14,9 +14,8 @@ use quoin_api_v2::V2;
 use quoin_config::Config;
 use quoin_gocompat::quote;
 use quoin_grpc::unfinished::Unfinished;
-use quoin_grpc::{Services, admission, call, counted, watch as watching};
+use quoin_grpc::{Services, call, preflight};
 use quoin_http_codec::KeepAliveTimes;
-use quoin_metrics::Call;
 use quoin_runtime::Member;
 use quoin_telemetry::trace::Tracing;
 use tokio::sync::Semaphore;
@@ -158,7 +157,7 @@ impl Router {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         if self.must_wait(&request) {
-            if admission::requires_leader(request.headers()) && self.member.leader() == 0 {
+            if preflight::requires_leader(request.headers()) && self.member.leader() == 0 {
                 return Box::pin(async { Status::from(Error::NoLeader).into_http() });
             }
             let router = Arc::clone(self);
@@ -168,32 +167,10 @@ impl Router {
             });
         }
         let spans = self.tracing.as_ref().and_then(|tracing| traced::begin(tracing, &request));
-        let Some(spans) = spans else { return self.answer_untraced(request) };
-        let answer = self.answer_untraced(traced::of_request(request, &spans));
+        let (services, limit) = (&self.services, self.message_bytes);
+        let Some(spans) = spans else { return call::serve(services, request, limit) };
+        let answer = call::serve(services, traced::of_request(request, &spans), limit);
         Box::pin(async move { traced::of_response(answer.await, spans) })
-    }
-
-    fn answer_untraced<B>(self: &Arc<Self>, request: Request<B>) -> Answer
-    where
-        B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
-        let path = request.uri().path();
-        let metrics = &self.member.metrics;
-        let rpc = Call::begin(metrics, path);
-        if let Some(rpc) = &rpc {
-            metrics.clients.count(request.headers(), rpc.is_stream());
-        }
-        if let Err(error) = admission::admit(&self.member, path, request.headers()) {
-            let refused = counted::count(rpc, Status::from(error).into_http());
-            return Box::pin(async move { refused });
-        }
-        if path == watching::METHOD {
-            let (services, limit) = (&self.services, self.message_bytes);
-            let response = watching::call(services, request, limit, rpc);
-            return Box::pin(async move { response });
-        }
-        Box::pin(call::call(Arc::clone(&self.services), request, self.message_bytes, rpc))
     }
 }
 

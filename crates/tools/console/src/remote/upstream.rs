@@ -17,7 +17,7 @@ use hyper::body::{Frame, Incoming};
 use quoin_client::v2::fetch_page;
 use quoin_client::{Client, Error, ForwardedCall, Options, Tls};
 use quoin_json_gateway::{
-    Flow, Method, PREFIX_BYTES, RequestReader, ResponseWriter, stream_error_json,
+    Method, PREFIX_BYTES, RequestReader, ResponseWriter, Streaming, stream_error_json,
 };
 use tokio::sync::OnceCell;
 use tonic::body::Body;
@@ -109,7 +109,7 @@ impl Upstream {
             path: PathAndQuery::from_static(method.grpc_path()),
             token: token.transpose().map_err(|_| Status::unauthenticated("malformed token"))?,
             deadline: None,
-            requires_leader: method.flow() != Flow::Unary,
+            requires_leader: method.streaming() != Streaming::Unary,
             is_read: READS.contains(&head.uri.path()),
         };
         match call.token {
@@ -148,7 +148,7 @@ impl Upstream {
         call: &ForwardedCall,
         message: Bytes,
     ) -> Result<Response<Body>, Status> {
-        if method.flow() == Flow::Unary {
+        if method.streaming() == Streaming::Unary {
             let response = self.client.forward(call, message).await?;
             return Ok(respond(JSON, to_json(method, &response)?));
         }

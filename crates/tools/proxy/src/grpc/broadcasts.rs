@@ -24,6 +24,7 @@ use quoin_api::etcdserverpb::watch_create_request::FilterType;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::mvccpb::Event;
 use quoin_api::mvccpb::event::EventType;
+use quoin_api::rpc::Rpc;
 use quoin_client::{Error, ForwardedCall};
 use quoin_metrics::Counter;
 use tokio::sync::{mpsc, oneshot};
@@ -38,7 +39,7 @@ use crate::grpc::namespace::Namespace;
 use crate::grpc::outbox::Outbox;
 use crate::grpc::upstream::Upstream;
 
-pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const WATCH: &str = Rpc::Watch.path();
 /// The pause before a broken watch of the cluster is made again.
 const PAUSE: Duration = Duration::from_millis(100);
 /// A broadcast with more receivers is not merged into another, as in etcd.

@@ -20,8 +20,9 @@ use http::{HeaderMap, Request, Response};
 use hyper::body::Incoming;
 use quoin_api::BytesCodec;
 use quoin_api::error::Error as Known;
+use quoin_api::rpc::{self, Rpc, unknown_path_message};
 use quoin_client::{Error, ForwardedCall, Responses};
-use quoin_metrics::{Call, MethodId};
+use quoin_metrics::Call;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::server::Grpc;
@@ -48,7 +49,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Res
         requires_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
         is_read: false,
     };
-    let rpc = Call::begin(&proxy.metrics, call.path.path());
+    let rpc = Rpc::from_path(call.path.path()).and_then(|rpc| Call::begin(&proxy.metrics, rpc));
     let handler = Handler { proxy, call, rpc };
     let mut grpc = Grpc::new(BytesCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
     grpc.streaming(handler, request).await
@@ -137,21 +138,25 @@ async fn pass(
     call: ForwardedCall,
     mut requests: Streaming<Bytes>,
 ) -> Result<Responses, Status> {
-    match call.path.path() {
-        "/etcdserverpb.Watch/Watch" => return Ok(proxy.watch(call, requests)),
+    let path = call.path.path();
+    let Some(rpc) = Rpc::from_path(path).filter(|rpc| is_proxied(*rpc)) else {
+        let has_service = |service: &str| service.starts_with("etcdserverpb.");
+        return Err(Status::unimplemented(unknown_path_message(path, has_service)));
+    };
+    match rpc {
+        Rpc::Watch => return Ok(proxy.watch(call, requests)),
         // Who may renew a lease is for the cluster to say, so those with a token go by themselves.
-        "/etcdserverpb.Lease/LeaseKeepAlive" if call.token.is_some() => {
+        Rpc::LeaseKeepAlive if call.token.is_some() => {
             let messages = stream::unfold(requests, |mut requests| async move {
                 let message = requests.message().await.ok().flatten()?;
                 Some((message, requests))
             });
             return proxy.upstream.client().forward_stream(&call, messages).await;
         }
-        "/etcdserverpb.Lease/LeaseKeepAlive" => return Ok(proxy.renewals.serve(requests)),
-        "/etcdserverpb.KV/RangeStream" => {
+        Rpc::LeaseKeepAlive => return Ok(proxy.renewals.serve(requests)),
+        Rpc::RangeStream => {
             return Err(Status::unimplemented("RangeStream is not supported by the gRPC proxy"));
         }
-        path if is_unknown(path) => return Err(unknown(path)),
         _ => {}
     }
     let message = match requests.message().await {
@@ -160,19 +165,16 @@ async fn pass(
         Err(status) => return Err(in_words_of_etcd(status)),
     };
     let request_share = proxy.held.share(message.len())?;
-    if matches!(
-        call.path.path(),
-        "/etcdserverpb.Maintenance/Snapshot" | "/v3electionpb.Election/Observe"
-    ) {
+    if rpc.streaming() == rpc::Streaming::Server {
         let message = stream::once(std::future::ready(message));
         return proxy.upstream.client().forward_stream(&call, message).await;
     }
-    let is_range = call.path.path() == "/etcdserverpb.KV/Range";
-    let response = proxy.unary(call, message).await?;
+    let response = proxy.unary(rpc, call, message).await?;
     drop(request_share);
     // "Too many requests" promises that nothing was done, but a write has taken effect by now.
     let share = proxy.held.share(response.len());
-    let share = share.map_err(|full| if is_range { full } else { Known::Timeout.into() })?;
+    let share =
+        share.map_err(|full| if rpc == Rpc::Range { full } else { Known::Timeout.into() })?;
     Ok(Box::pin(stream::unfold((Some(response), share), |(response, share)| async move {
         response.map(|response| (Ok(response), (None, share)))
     })))
@@ -186,19 +188,9 @@ fn in_words_of_etcd(status: Status) -> Status {
     }
 }
 
-/// Whether no service of the proxy has the method. etcd's has no service for its own health.
-fn is_unknown(path: &str) -> bool {
-    MethodId::at(path).is_none() || path.starts_with("/grpc.health.v1.Health/")
-}
-
-fn unknown(path: &str) -> Status {
-    Status::unimplemented(match path.strip_prefix('/').and_then(|name| name.rsplit_once('/')) {
-        Some((service, method)) if service.starts_with("etcdserverpb.") => {
-            format!("unknown method {method} for service {service}")
-        }
-        Some((service, _)) => format!("unknown service {service}"),
-        None => format!("malformed method name: {path:?}"),
-    })
+/// Returns true for the RPCs that etcd's proxy serves: neither health checks nor quoin's additions.
+fn is_proxied(rpc: Rpc) -> bool {
+    !matches!(rpc.service(), "grpc.health.v1.Health" | "quoinpb.Inspect")
 }
 
 #[cfg(test)]

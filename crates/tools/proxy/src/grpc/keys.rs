@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quoin_api::error::Error as Known;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::request_op::Request;
+use quoin_api::rpc::Rpc;
 use quoin_client::ForwardedCall;
 use tonic::Status;
 
@@ -28,51 +29,39 @@ const ORDERED_PAUSE: Duration = Duration::from_millis(50);
 const NO_NEWER_MEMBER: &str = "etcdclient: no cluster members have a revision higher than the \
                                previously received revision";
 
-/// Methods that change nothing, and so may be asked again.
-const READS: [&str; 8] = [
-    "/etcdserverpb.Auth/AuthStatus",
-    "/etcdserverpb.Auth/Authenticate",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Maintenance/Hash",
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Maintenance/Status",
-];
-
 impl Proxy {
     pub(crate) async fn unary(
         &self,
+        rpc: Rpc,
         mut call: ForwardedCall,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let path = call.path.path();
-        call.is_read = READS.contains(&path);
-        match path {
-            "/etcdserverpb.KV/Range" => self.range(call, message).await,
-            "/etcdserverpb.KV/Put" => self.put(&call, message).await,
-            "/etcdserverpb.KV/DeleteRange" => self.delete_range(&call, message).await,
-            "/etcdserverpb.KV/Txn" => self.txn(&call, message).await,
-            "/etcdserverpb.KV/Compact" => {
+        call.is_read = rpc.is_read() || rpc == Rpc::Authenticate;
+        match rpc {
+            Rpc::Range => self.range(call, message).await,
+            Rpc::Put => self.put(&call, message).await,
+            Rpc::DeleteRange => self.delete_range(&call, message).await,
+            Rpc::Txn => self.txn(&call, message).await,
+            Rpc::Compact => {
                 let revision = decode::<pb::CompactionRequest>(&message)?.revision;
                 let response = self.forward(&call, message).await?;
                 self.with_cache(|cache| cache.compact(revision));
                 Ok(response)
             }
-            "/etcdserverpb.Lease/LeaseRevoke" => {
+            Rpc::LeaseRevoke => {
                 let response = self.forward(&call, message).await;
                 // Nobody here knows which keys it had.
                 self.written([KeyRange { key: OPEN, end: OPEN }]);
                 response
             }
-            "/etcdserverpb.Lease/LeaseTimeToLive" if !self.namespace.is_none() => {
+            Rpc::LeaseTimeToLive if !self.namespace.is_none() => {
                 let response = self.forward(&call, message).await?;
                 let mut response: pb::LeaseTimeToLiveResponse = decode(&response)?;
                 // A lease can have keys of other namespaces, too.
                 response.keys.retain_mut(|key| self.namespace.leave(key));
                 Ok(encode(&response))
             }
-            "/etcdserverpb.Cluster/MemberList" => match self.members.list() {
+            Rpc::MemberList => match self.members.list() {
                 Some(members) => Ok(encode(&members)),
                 None => self.forward(&call, message).await,
             },

@@ -13,6 +13,7 @@ use futures_util::stream::{self, FuturesUnordered};
 use http::uri::PathAndQuery;
 use quoin_api::error::Error as Known;
 use quoin_api::etcdserverpb as pb;
+use quoin_api::rpc::Rpc;
 use quoin_client::{ForwardedCall, Responses};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -21,7 +22,7 @@ use tonic::{Status, Streaming};
 use crate::grpc::messages::{decode, encode, received};
 use crate::grpc::upstream::Upstream;
 
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+const KEEP_ALIVE: &str = Rpc::LeaseKeepAlive.path();
 /// How long a renewal may take, as in etcd: the time of a request.
 const RENEWAL_TIME_MAX: Duration = Duration::from_secs(7);
 /// Renewals of one client that are under way.

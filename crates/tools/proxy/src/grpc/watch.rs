@@ -16,6 +16,7 @@ use quoin_api::error::Error as Known;
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::watch_create_request::FilterType;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
+use quoin_api::rpc::Rpc;
 use quoin_client::{Error, ForwardedCall, Responses};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -27,7 +28,7 @@ use crate::grpc::messages::{decode, encode};
 use crate::grpc::outbox::Outbox;
 use crate::grpc::proxy::Proxy;
 
-const RANGE: &str = "/etcdserverpb.KV/Range";
+const RANGE: &str = Rpc::Range.path();
 /// How long the leader may take to say what "now" is. Then the nearest member says it.
 const NOW_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long a member may take to create a watch.

@@ -31,7 +31,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Body as HttpBody, Frame};
 use quoin_grpc::unfinished::Charge;
 use quoin_http_codec::http1::RequestHead;
-use quoin_json_gateway::{Flow, Method};
+use quoin_json_gateway::{Method, Streaming};
 use sha1::{Digest as _, Sha1};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
@@ -141,7 +141,7 @@ impl Connection {
         let stream = Arriving::new(stream, &self.on_connection);
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
         let method = Method::at(&without_beta(head.target.path().as_bytes().to_vec()));
-        let has_more = method.is_some_and(|method| method.flow() == Flow::BidiStream);
+        let has_more = method.is_some_and(|method| method.streaming() == Streaming::Bidi);
         // A client that goes away, or breaks the rules, ends its call.
         relay(socket, parts, has_more, Lines::new(answer)).await?;
         Ok(false)

@@ -11,7 +11,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, Version, response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use quoin_api::error::Error;
-use quoin_grpc::keys::Next;
+use quoin_grpc::kv::pipeline::Next;
 use quoin_grpc::{Caller, Services, call};
 use quoin_http_codec::{Code, Connection, Envelope, Head};
 use quoin_metrics::Call;

@@ -16,7 +16,7 @@ use quoin_runtime::Member;
 use quoin_store::{Bound, View};
 use tonic::Status;
 
-use super::keys::look;
+use super::large::look;
 use quoin_response_budget::{INLINE, ResponseBudget};
 
 /// Keys in the first chunk.

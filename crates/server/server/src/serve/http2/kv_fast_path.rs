@@ -10,17 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message as _;
 use quoin_api::error::Error;
-use quoin_api::etcdserverpb::request_op::Request;
-use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use quoin_api::rpc::Rpc;
+use quoin_grpc::call::{self, KvDecoder};
 use quoin_grpc::encoded::{Answer, Answered, write_prefix};
 use quoin_grpc::framing::{PREFIX_BYTES, message_bytes};
-use quoin_grpc::keys::{self, Next};
-use quoin_grpc::{Caller, admission, call};
+use quoin_grpc::kv::pipeline::{self, Next, Responder};
+use quoin_grpc::preflight::Preflight;
+use quoin_grpc::{Caller, Services};
 use quoin_http_codec::Head;
-use quoin_metrics::{Call, MethodId, Version, WholeCall};
-use tonic::Status;
+use quoin_metrics::{Call, Version, WholeCall};
 
 use super::call::{Place, SUCCESS, Step};
 use crate::serve::router::Router;
@@ -29,22 +28,13 @@ use crate::tls::Traffic;
 /// Heads of calls that are remembered on a connection.
 const KNOWN_HEADS: usize = 16;
 
-/// The kinds of calls on keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Range,
-    Put,
-    DeleteRange,
-    Txn,
-}
-
 /// What the head of a usual call on keys says. A client sends the same few again and again.
 #[derive(Clone, Debug)]
 pub(super) struct KeysHead {
-    kind: Kind,
-    method: MethodId,
+    rpc: Rpc,
+    decode: KvDecoder,
     version: Arc<Version>,
-    needs_leader: bool,
+    preflight: Preflight,
     caller: Caller,
     /// The time after which the RPC expires.
     pub(super) deadline: Option<Duration>,
@@ -79,52 +69,35 @@ impl KnownHeads {
 
 impl KeysHead {
     fn read(head: &Head, router: &Router, caller: &Caller) -> Option<Self> {
-        let kind = match head.path.as_str().strip_prefix("/etcdserverpb.KV/")? {
-            "Range" => Kind::Range,
-            "Put" => Kind::Put,
-            "DeleteRange" => Kind::DeleteRange,
-            "Txn" => Kind::Txn,
-            _ => return None,
-        };
-        // Spans and refusals are made on the general way.
-        let is_refused =
-            router.traffic == Traffic::Http || !admission::has_valid_version(&head.headers);
-        if is_refused || router.tracing.is_some() {
+        let rpc = Rpc::from_path(head.path.as_str())?;
+        let decode = call::kv_decoder(rpc)?;
+        let preflight = Preflight::new(Some(rpc), &head.headers);
+        // The slow path creates spans and reports invalid headers.
+        if router.traffic == Traffic::Http
+            || router.tracing.is_some()
+            || !preflight.has_valid_version
+        {
             return None;
         }
         Some(Self {
-            kind,
-            method: MethodId::at(head.path.as_str())?,
+            rpc,
+            decode,
             version: router.member.metrics.clients.version(&head.headers),
-            needs_leader: admission::requires_leader(&head.headers),
+            preflight,
             caller: caller.with_token_of(&head.headers),
             deadline: call::usual_deadline(&head.method, &head.headers)?
-                .map(|deadline| call::time_limit(deadline, kind != Kind::Range)),
+                .map(|deadline| call::time_limit(deadline, rpc.must_not_repeat())),
         })
     }
 
     /// Whether such a call may be begun now. If not, it is refused in the general way.
     pub(super) fn is_admitted(&self, router: &Router) -> bool {
-        let member = &router.member;
-        router.is_ready() && !member.is_learner() && (!self.needs_leader || member.leader() != 0)
+        router.is_ready() && self.preflight.check(&router.member).is_ok()
     }
 
     /// The error with which the RPC fails at its deadline.
     pub(super) fn deadline_error(&self) -> Error {
-        call::deadline_error(self.kind != Kind::Range)
-    }
-
-    fn decode(&self, message: &[u8]) -> Result<Request, Status> {
-        let message = Bytes::copy_from_slice(message);
-        let request = match self.kind {
-            Kind::Range => RangeRequest::decode(message).map(Request::RequestRange),
-            Kind::Put => PutRequest::decode(message).map(Request::RequestPut),
-            Kind::DeleteRange => {
-                DeleteRangeRequest::decode(message).map(Request::RequestDeleteRange)
-            }
-            Kind::Txn => TxnRequest::decode(message).map(Request::RequestTxn),
-        };
-        request.map_err(|error| Status::internal(error.to_string()))
+        call::deadline_error(self.rpc.must_not_repeat())
     }
 }
 
@@ -148,9 +121,9 @@ impl KeysCall {
     pub(super) fn begin(place: Place, head: &KeysHead, message: &[u8]) {
         let router = Arc::clone(&place.shared.router);
         head.version.count(false);
-        let counted = router.member.metrics.rpcs.begin(head.method, message.len());
-        let next = match head.decode(message) {
-            Ok(request) => keys::begin(&router.services, request, head.caller.clone()),
+        let counted = router.member.metrics.rpcs.begin(head.rpc, message.len());
+        let next = match (head.decode)(Bytes::copy_from_slice(message)) {
+            Ok(request) => pipeline::start(&router.services, request, head.caller.clone()),
             Err(status) => Next::Done(Err(status)),
         };
         Self { place, counted }.go_on(next);
@@ -158,32 +131,13 @@ impl KeysCall {
 
     /// Does what the call needs next.
     fn go_on(self, next: Next) {
-        let shared = Arc::clone(&self.place.shared);
-        let member = &shared.router.member;
         match next {
-            Next::Confirm(read) => member.linearize_then(move |confirmed| {
-                self.step(Box::new(move |services| read.look(services, confirmed)));
-            }),
-            Next::Propose(write) => {
-                let proposal = write.proposal.clone();
-                member.propose_then(&proposal, move |outcome| {
-                    let services = &self.place.shared.router.services;
-                    let settled = write.settle(services, outcome, self.place.is_awaited());
-                    self.step(Box::new(move |services| settled.respond(services)));
-                });
+            Next::Submit(submission) => {
+                let shared = Arc::clone(&self.place.shared);
+                submission.submit(&shared.router.member, self);
             }
             next @ Next::Wait(_) => self.wait(Box::new(move |_| next)),
             Next::Done(answered) => self.end(answered),
-        }
-    }
-
-    /// Takes a step that may make an answer, now or when there is room for one.
-    fn step(self, step: Step) {
-        if self.place.has_room() {
-            let next = step(&self.place.shared.router.services);
-            self.go_on(next);
-        } else {
-            self.wait(step);
         }
     }
 
@@ -222,5 +176,24 @@ impl KeysCall {
         state.wake_task();
         drop(state);
         rpcs.end(counted, length);
+    }
+}
+
+impl Responder for KeysCall {
+    fn services(&self) -> &Arc<Services> {
+        &self.place.shared.router.services
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.place.is_awaited()
+    }
+
+    fn resume(self, stage: impl FnOnce(&Arc<Services>) -> Next + Send + 'static) {
+        if self.place.has_room() {
+            let next = stage(self.services());
+            self.go_on(next);
+        } else {
+            self.wait(Box::new(stage));
+        }
     }
 }

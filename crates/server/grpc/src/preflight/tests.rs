@@ -65,7 +65,9 @@ fn refused(
 ) -> (Vec<&'static str>, Option<Error>) {
     let (mut paths, mut errors) = (Vec::new(), Vec::new());
     for path in STREAMS.into_iter().chain(CALLS) {
-        if let Err(error) = admit(member, path, &headers(needs_leader)) {
+        if let Err(error) =
+            Preflight::new(Rpc::from_path(path), &headers(needs_leader)).check(member)
+        {
             paths.push(path);
             errors.push(error);
         }

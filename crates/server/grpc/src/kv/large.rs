@@ -1,5 +1,6 @@
 //! Looks at a view, and reads that are too large for the thread that serves connections.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -10,10 +11,17 @@ use quoin_response_budget::LargeRead;
 use quoin_runtime::Member;
 use quoin_store::{Bound, ChosenRange, EntryReply, PendingReply, View};
 
-use crate::encoded::EncodedPairs;
+use crate::encoded::{Answered, EncodedPairs};
+
+/// The result of building a response on the network thread.
+pub(super) enum Progress {
+    Done(Answered),
+    /// The response is too large to build inline. The future builds it on a worker thread.
+    Deferred(Pin<Box<dyn Future<Output = Answered> + Send>>),
+}
 
 /// Measures a look at a view for a range, unless it ended at its bound.
-pub(crate) fn look(
+pub(super) fn look(
     member: &Member,
     range: impl FnOnce() -> Result<Option<RangeResponse>, Error>,
 ) -> Result<Option<RangeResponse>, Error> {

@@ -1,0 +1,280 @@
+//! The stages of `Range`, `Put`, `DeleteRange` and `Txn`, for every entry point.
+//!
+//! ```text
+//! start -> enforce_limits -> route -+-> Read:  [read index] -> execute ------------> KvResponse
+//! (validate, await token)           +-> Write: charge_quota -> propose -> complete -> respond
+//! ```
+//!
+//! No stage blocks. Each returns what the request needs [`Next`], and [`Submission::submit`] is the
+//! only place that hands a request to the consensus thread. The result returns through a callback,
+//! so the fast path needs no task per RPC. Async callers use [`execute`], which is the same driver
+//! with a channel as its [`Responder`].
+//!
+//! A write's result has three forms: the store's `PendingReply` points into the applied state,
+//! `KvResponse` is the message built from it, and `Encoded` is its wire format.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use quoin_api::error::Error;
+use quoin_api::etcdserverpb::RangeRequest;
+use quoin_api::etcdserverpb::request_op::Request;
+use quoin_runtime::Member;
+use quoin_store::{
+    RequestUser, View, check_delete, check_put, check_range, check_range_stream, check_txn,
+    is_txn_readonly,
+};
+use tokio::sync::oneshot;
+
+use super::large::Progress;
+use super::read::{Read, ReadRequest};
+use super::write::Write;
+use crate::encoded::Answered;
+use crate::limits::Allowance;
+use crate::quota::{StoreSize, put_cost, txn_cost};
+use crate::stats::Stats;
+use crate::{Caller, Reply, Services};
+
+/// What a request needs in order to make progress.
+pub enum Next {
+    /// A read index or a committed entry.
+    Submit(Submission),
+    /// A task, because it must wait or is too large for the network thread.
+    Wait(Pin<Box<dyn Future<Output = Answered> + Send>>),
+    /// Nothing: this is its result.
+    Done(Answered),
+}
+
+/// A request that is ready for the consensus thread.
+pub struct Submission(Submitted);
+
+enum Submitted {
+    Read(Read),
+    Write(Write),
+}
+
+/// The receiver of a submitted request's result.
+pub trait Responder: Send + 'static {
+    /// Returns the services of the thread that received the request.
+    fn services(&self) -> &Arc<Services>;
+
+    /// Returns false if the client has canceled the request or disconnected.
+    fn is_awaited(&self) -> bool;
+
+    /// Runs the stage that builds the response. The responder may defer it for backpressure.
+    fn resume(self, stage: impl FnOnce(&Arc<Services>) -> Next + Send + 'static);
+}
+
+impl Submission {
+    /// Hands the request to the consensus thread, which resumes `responder` exactly once.
+    pub fn submit(self, member: &Member, responder: impl Responder) {
+        match self.0 {
+            Submitted::Read(read) => member.linearize_then(move |confirmed| {
+                responder.resume(move |services| read.execute(services, confirmed).into());
+            }),
+            Submitted::Write(write) => {
+                let proposal = write.proposal.clone();
+                member.propose_then(&proposal, move |outcome| {
+                    // Quota and audit must not wait for a client that never reads its response.
+                    let write =
+                        write.complete(responder.services(), outcome, responder.is_awaited());
+                    responder.resume(move |services| write.respond(services).into());
+                });
+            }
+        }
+    }
+}
+
+impl From<Progress> for Next {
+    fn from(progress: Progress) -> Self {
+        match progress {
+            Progress::Done(result) => Self::Done(result),
+            Progress::Deferred(work) => Self::Wait(work),
+        }
+    }
+}
+
+/// Resumes a request that a task awaits.
+struct TaskResponder {
+    services: Arc<Services>,
+    sender: oneshot::Sender<Next>,
+}
+
+impl Responder for TaskResponder {
+    fn services(&self) -> &Arc<Services> {
+        &self.services
+    }
+
+    fn is_awaited(&self) -> bool {
+        !self.sender.is_closed()
+    }
+
+    fn resume(self, stage: impl FnOnce(&Arc<Services>) -> Next + Send + 'static) {
+        drop(self.sender.send(stage(&self.services)));
+    }
+}
+
+/// Runs a request through all stages.
+pub(crate) async fn execute(
+    services: &Arc<Services>,
+    request: Request,
+    caller: Caller,
+) -> Answered {
+    finish(services, start(services, request, caller)).await
+}
+
+/// Runs a request through its remaining stages.
+pub(crate) async fn finish(services: &Arc<Services>, mut next: Next) -> Answered {
+    loop {
+        next = match next {
+            Next::Submit(submission) => {
+                let (sender, receiver) = oneshot::channel();
+                let responder = TaskResponder { services: Arc::clone(services), sender };
+                submission.submit(&services.member, responder);
+                receiver.await.map_err(|_| Error::Stopped)?
+            }
+            Next::Wait(work) => return work.await,
+            Next::Done(result) => return result,
+        }
+    }
+}
+
+/// Stage 1: validates the request as etcd does, and waits until this member knows its token.
+pub fn start(services: &Arc<Services>, request: Request, caller: Caller) -> Next {
+    let mut stats = Stats::begin_keys(&caller, &request);
+    if let Err(error) = validate(&services.member, &request) {
+        stats.audit.identify(services, &caller);
+        return Next::Done(stats.refuse(services, request, error));
+    }
+    if services.waits_for_token(&caller) {
+        let services = Arc::clone(services);
+        return Next::Wait(Box::pin(async move {
+            services.await_token(&caller).await;
+            finish(&services, enforce_limits(&services, stats, request, caller)).await
+        }));
+    }
+    enforce_limits(services, stats, request, caller)
+}
+
+fn validate(member: &Member, request: &Request) -> Result<(), Error> {
+    match request {
+        Request::RequestRange(range) if !range.serializable && member.is_learner() => {
+            Err(Error::NotSupportedForLearner)
+        }
+        Request::RequestRange(range) => check_range(range),
+        Request::RequestPut(put) => check_put(put),
+        Request::RequestDeleteRange(delete) => check_delete(delete),
+        Request::RequestTxn(txn) => check_txn(txn, member.limits.txn_ops),
+    }
+}
+
+/// Stage 2: enforces the rate and size limits of the user and the prefix.
+fn enforce_limits(
+    services: &Arc<Services>,
+    mut stats: Stats,
+    request: Request,
+    caller: Caller,
+) -> Next {
+    stats.allowance = match services.allow(&caller, &request) {
+        Ok(allowance) => allowance,
+        Err(status) => {
+            stats.audit.identify(services, &caller);
+            return Next::Done(stats.refuse(services, request, status));
+        }
+    };
+    if stats.allowance.reserve() {
+        return route(services, stats, request, caller);
+    }
+    let services = Arc::clone(services);
+    Next::Wait(Box::pin(async move {
+        if stats.allowance.reserve_later(&services, &request).await {
+            return finish(&services, route(&services, stats, request, caller)).await;
+        }
+        stats.audit.identify(&services, &caller);
+        stats.refuse(&services, request, Error::NoSpace)
+    }))
+}
+
+/// Stage 3: separates reads from writes. A serializable read needs no read index.
+fn route(services: &Arc<Services>, mut stats: Stats, request: Request, caller: Caller) -> Next {
+    let request = match request {
+        Request::RequestRange(range) => ReadRequest::Range(range),
+        Request::RequestTxn(txn) if is_txn_readonly(&txn) => ReadRequest::Txn(txn),
+        write => return charge_quota(services, stats, write, caller),
+    };
+    stats.audit.identify(services, &caller);
+    let read = Read { stats, caller, request };
+    if read.request.is_serializable() {
+        return read.execute(services, Ok(())).into();
+    }
+    Next::Submit(Submission(Submitted::Read(read)))
+}
+
+/// Stage 4 of a write: identifies the user and reserves space in the quota.
+fn charge_quota(
+    services: &Arc<Services>,
+    mut stats: Stats,
+    request: Request,
+    caller: Caller,
+) -> Next {
+    let view = services.member.peek();
+    let user = match services.user_of(&caller, view.auth()) {
+        Ok(user) => user,
+        Err(error) => return Next::Done(stats.refuse(services, request, error)),
+    };
+    stats.audit.set_user(&user.name);
+    let cost = match &request {
+        // Apply rejects unauthenticated writes. Charging them would let an anonymous client block
+        // all writers.
+        _ if view.auth().is_enabled() && user == RequestUser::default() => 0,
+        Request::RequestPut(put) => put_cost(put),
+        Request::RequestTxn(txn) => txn_cost(txn),
+        // Deletes are exempt from the quota.
+        Request::RequestDeleteRange(_) | Request::RequestRange(_) => 0,
+    };
+    if services.quota.try_charge(cost, || StoreSize::of(&services.member)).is_ok() {
+        return propose(services, stats, request, user, &caller, cost);
+    }
+    let services = Arc::clone(services);
+    Next::Wait(Box::pin(async move {
+        if let Err(error) = services.await_space(cost, request.encoded_len()).await {
+            return stats.refuse(&services, request, error);
+        }
+        finish(&services, propose(&services, stats, request, user, &caller, cost)).await
+    }))
+}
+
+/// Stage 5 of a write: encodes the Raft entry.
+fn propose(
+    services: &Arc<Services>,
+    stats: Stats,
+    request: Request,
+    user: RequestUser,
+    caller: &Caller,
+    cost: i64,
+) -> Next {
+    let mut proposal = services.member.keys_proposal(request, user, caller.remote);
+    proposal.is_audited = stats.audit.is_open();
+    let write = Write { stats, proposal, cost };
+    match services.member.check_size(&write.proposal) {
+        Ok(()) => Next::Submit(Submission(Submitted::Write(write))),
+        Err(error) => write.complete_with(services, Err(error)).respond(services).into(),
+    }
+}
+
+/// Runs the stages of a read for `RangeStream`, and returns the view from which to stream.
+pub(super) async fn open_view(
+    services: &Services,
+    range: &RangeRequest,
+    caller: &Caller,
+) -> Reply<(Arc<View>, Allowance)> {
+    check_range_stream(range)?;
+    let allowance = services.allow(caller, &Request::RequestRange(range.clone()))?;
+    let request = ReadRequest::Range(range.clone());
+    if !request.is_serializable() {
+        services.member.linearize().await?;
+    }
+    let view = services.member.view();
+    request.authorize(services, caller, &view)?;
+    Ok((view, allowance))
+}

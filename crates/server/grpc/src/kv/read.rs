@@ -1,0 +1,213 @@
+//! Executes a range or a read-only transaction on a view.
+//!
+//! A read first runs inline, within a key and byte budget. A larger one restarts on a worker thread
+//! once it has a reservation in the response budget.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quoin_api::error::Error;
+use quoin_api::etcdserverpb::request_op::Request;
+use quoin_api::etcdserverpb::response_op::Response;
+use quoin_api::etcdserverpb::{RangeRequest, TxnRequest};
+use quoin_metrics::Histogram;
+use quoin_response_budget::INLINE;
+use quoin_runtime::Member;
+use quoin_store::{ChosenRange, RangeRead, View, is_txn_serializable};
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::Status;
+
+use super::large::{LargeRange, LargeTxn, Progress, look, read_chosen};
+use crate::encoded::{Answer, Answered};
+use crate::slow::Slow;
+use crate::stats::Stats;
+use crate::{Caller, Services};
+
+/// A validated read that is within its limits.
+pub(super) struct Read {
+    pub(super) stats: Stats,
+    pub(super) caller: Caller,
+    pub(super) request: ReadRequest,
+}
+
+pub(super) enum ReadRequest {
+    Range(RangeRequest),
+    Txn(TxnRequest),
+}
+
+impl ReadRequest {
+    pub(super) fn is_serializable(&self) -> bool {
+        match self {
+            Self::Range(range) => range.serializable,
+            Self::Txn(txn) => is_txn_serializable(txn),
+        }
+    }
+
+    /// Checks the caller's permissions on the same view that serves the read.
+    pub(super) fn authorize(
+        &self,
+        services: &Services,
+        caller: &Caller,
+        view: &View,
+    ) -> Result<(), Error> {
+        services.check_read(caller, view, |access| match self {
+            Self::Range(range) => access.check_range(range),
+            // A transaction without keys would otherwise skip the auth revision check.
+            Self::Txn(txn) => access.check_txn(txn).and_then(|()| access.check_revision()),
+        })
+    }
+}
+
+impl Read {
+    /// Authorizes the read and executes it on the latest view, unless its read index failed.
+    pub(super) fn execute(
+        mut self,
+        services: &Arc<Services>,
+        confirmed: Result<(), Error>,
+    ) -> Progress {
+        // A lagging member may have learned the token only while the read was being confirmed.
+        self.stats.audit.identify(services, &self.caller);
+        let member = &services.member;
+        let (mut bound, mut chosen) = (INLINE, None);
+        let read = confirmed.and_then(|()| {
+            let view = member.peek();
+            self.request.authorize(services, &self.caller, &view)?;
+            match &self.request {
+                ReadRequest::Range(range) => {
+                    let response = look(member, || {
+                        Ok(match view.range_or_chosen(range, &mut bound)? {
+                            Some(RangeRead::Response(response)) => Some(response),
+                            Some(RangeRead::Chosen(range)) => {
+                                chosen = Some(range);
+                                None
+                            }
+                            None => None,
+                        })
+                    })?;
+                    Ok(response.map(Response::ResponseRange))
+                }
+                // All its reads share one bound.
+                ReadRequest::Txn(txn) => {
+                    let read = view.txn_within(txn, &mut bound)?;
+                    Ok(read.map(|(response, ranges)| {
+                        count_txn(member, ranges);
+                        Response::ResponseTxn(response)
+                    }))
+                }
+            }
+        });
+        match read {
+            Ok(Some(response)) => Progress::Done(self.end(services, Ok(response.into()))),
+            Ok(None) => {
+                if let Some(chosen) = chosen.take_if(|chosen| chosen.bytes() <= bound.bytes) {
+                    let response = Response::ResponseRange(chosen.response().clone());
+                    let read = read_chosen(member, &chosen).map_err(Status::from);
+                    let answer = read.map(|pairs| Answer { response, pairs, room: None });
+                    return Progress::Done(self.end(services, answer));
+                }
+                let services = Arc::clone(services);
+                // A choice is only kept together with its room, which bounds how many there are.
+                let entered = chosen.and_then(|chosen| {
+                    services.room.try_enter(chosen.bytes()).map(|permit| (chosen, permit))
+                });
+                Progress::Deferred(match entered {
+                    Some((chosen, permit)) => {
+                        Box::pin(self.read_selected(services, chosen, permit))
+                    }
+                    None => Box::pin(self.read_large(services)),
+                })
+            }
+            Err(error) => Progress::Done(self.end(services, Err(error.into()))),
+        }
+    }
+
+    /// Reads the pairs of a range for which there is room.
+    async fn read_selected(
+        self,
+        services: Arc<Services>,
+        chosen: ChosenRange,
+        permit: OwnedSemaphorePermit,
+    ) -> Answered {
+        let member = Arc::clone(&services.member);
+        // The room goes with the work, which goes on if the client does not wait for it.
+        let work = move || (read_chosen(&member, &chosen), chosen.response().clone(), permit);
+        let read = services.room.off_thread(work).await.and_then(|(pairs, response, permit)| {
+            let pairs = pairs?;
+            let bytes = pairs.pieces.iter().map(Bytes::len).sum();
+            let room = Some(services.room.settle(permit, bytes));
+            Ok(Answer { response: Response::ResponseRange(response), pairs, room })
+        });
+        self.end(&services, read.map_err(Status::from))
+    }
+
+    /// Makes a large answer when there is room for it.
+    async fn read_large(self, services: Arc<Services>) -> Answered {
+        let (member, view) = (Arc::clone(&services.member), services.member.view());
+        // Rights may have been taken away since the first look.
+        if let Err(error) = self.request.authorize(&services, &self.caller, &view) {
+            return self.end(&services, Err(error.into()));
+        }
+        let read = match &self.request {
+            ReadRequest::Range(range) => {
+                let read = LargeRange { member, view, request: range.clone() };
+                let read = services.room.read(read).await;
+                read.map(|(response, held)| Answer::large(Response::ResponseRange(response), held))
+            }
+            ReadRequest::Txn(txn) => {
+                let read = services.room.read(LargeTxn { view, request: txn.clone() }).await;
+                read.map(|((response, ranges), held)| {
+                    count_txn(&member, ranges);
+                    Answer::large(Response::ResponseTxn(response), held)
+                })
+            }
+        };
+        self.end(&services, read.map_err(Status::from))
+    }
+
+    /// Measures the read, and logs it if it was slow.
+    fn end(self, services: &Services, read: Answered) -> Answered {
+        let Self { stats, request, .. } = self;
+        let took = stats.took();
+        let requests = &services.member.metrics.requests;
+        let histograms = match &request {
+            ReadRequest::Range(_) => &requests.range,
+            ReadRequest::Txn(_) => &requests.readonly_txn,
+        };
+        if let Some(slow) = note_read(services, histograms, took, read.is_ok()) {
+            let answer = read.as_ref().map_err(Status::message);
+            match &request {
+                ReadRequest::Range(range) => slow.log_range(range, answer),
+                ReadRequest::Txn(txn) => slow.log_txn(txn, answer.map(|answer| &answer.response)),
+            }
+        }
+        let answered = read.map(|answer| answer.with_header(&services.member));
+        let request = || {
+            Some(match request {
+                ReadRequest::Range(range) => Request::RequestRange(range),
+                ReadRequest::Txn(txn) => Request::RequestTxn(txn),
+            })
+        };
+        stats.end_keys(services, took, request, answered)
+    }
+}
+
+fn count_txn(member: &Member, ranges: u64) {
+    let metrics = &member.metrics.store;
+    metrics.ranges.add(ranges);
+    metrics.txns.add(u64::from(ranges > 1));
+}
+
+/// Measures a read that was answered, or failed. Returns what to log if it was slow.
+fn note_read(
+    services: &Services,
+    histograms: &[Histogram; 2],
+    took: Duration,
+    success: bool,
+) -> Option<Slow> {
+    let expected = services.config.warning_apply_duration.std();
+    histograms[usize::from(success)].observe(took);
+    let is_slow = took > expected;
+    services.member.metrics.consensus.slow_applies.add(u64::from(is_slow));
+    is_slow.then_some(Slow { took, expected })
+}

@@ -1,0 +1,107 @@
+//! Completes a write after its entry was applied or its proposal failed.
+
+use std::sync::Arc;
+
+use quoin_api::error::Error;
+use quoin_api::etcdserverpb::response_op::Response;
+use quoin_response_budget::{INLINE, Unanswered};
+use quoin_runtime::{Outcome, Proposal};
+use quoin_store::{EntryReply, PendingReply};
+use tonic::Status;
+
+use super::large::{LargeReply, Progress};
+use crate::Services;
+use crate::encoded::{Answer, Answered};
+use crate::stats::Stats;
+
+/// A write that holds a quota reservation.
+pub(super) struct Write {
+    pub(super) stats: Stats,
+    pub(super) proposal: Proposal,
+    /// The reserved bytes, which are released when the outcome is known.
+    pub(super) cost: i64,
+}
+
+/// A write whose outcome is known and audited, but whose response is not built yet.
+pub(super) struct CompletedWrite {
+    write: Write,
+    reply: Result<PendingReply, Error>,
+}
+
+impl Write {
+    /// Takes the outcome of the entry. `is_awaited` is false if the client has gone.
+    ///
+    /// This must not wait for the client, which may never read its response.
+    pub(super) fn complete(
+        mut self,
+        services: &Services,
+        outcome: Outcome,
+        is_awaited: bool,
+    ) -> CompletedWrite {
+        self.stats.audit.note_delivery(&self.proposal, &outcome, is_awaited);
+        let applied = outcome.conclude(&services.member.metrics, is_awaited);
+        self.complete_with(services, applied.and_then(|applied| applied.result))
+    }
+
+    pub(super) fn complete_with(
+        mut self,
+        services: &Services,
+        reply: Result<PendingReply, Error>,
+    ) -> CompletedWrite {
+        services.quota.release(self.cost);
+        self.stats.allowance.settle(services);
+        self.stats.audit.end_write(&self.proposal, &reply);
+        CompletedWrite { write: self, reply }
+    }
+
+    fn end(self, services: &Services, made: Answered) -> Answered {
+        let Self { stats, proposal, .. } = self;
+        let answered = made.map(|answer| answer.with_header(&services.member));
+        let took = stats.took();
+        stats.end_keys(services, took, || proposal.keys_request(), answered)
+    }
+}
+
+impl CompletedWrite {
+    /// Answers the call with what its entry did.
+    pub(super) fn respond(self, services: &Arc<Services>) -> Progress {
+        let Self { write, reply } = self;
+        let pending = match reply {
+            Ok(pending) => pending,
+            Err(error) => return Progress::Done(write.end(services, Err(error.into()))),
+        };
+        let mut bound = INLINE;
+        match pending.make_within(&mut bound) {
+            Ok(Some(reply)) => {
+                let response = response_of(reply).map(Answer::from);
+                Progress::Done(write.end(services, response))
+            }
+            Ok(None) => {
+                let services = Arc::clone(services);
+                Progress::Deferred(Box::pin(async move {
+                    let read = services.room.read(LargeReply(pending)).await;
+                    let response = match read {
+                        Ok((reply, held)) => response_of(reply).map(|it| Answer::large(it, held)),
+                        // That would say that nothing was done. But the entry took effect.
+                        Err(Unanswered::Failed(Error::TooManyRequests)) => {
+                            Err(Error::Timeout.into())
+                        }
+                        Err(unanswered) => Err(unanswered.into()),
+                    };
+                    write.end(&services, response)
+                }))
+            }
+            Err(error) => Progress::Done(write.end(services, Err(error.into()))),
+        }
+    }
+}
+
+fn response_of(reply: EntryReply) -> Result<Response, Status> {
+    match reply {
+        EntryReply::Range(response) => Ok(Response::ResponseRange(response)),
+        EntryReply::Put(response) => Ok(Response::ResponsePut(response)),
+        EntryReply::DeleteRange(response) => Ok(Response::ResponseDeleteRange(response)),
+        EntryReply::Txn(response) => Ok(Response::ResponseTxn(response)),
+        other => Err(crate::unexpected(&other)),
+    }
+}

@@ -1,0 +1,56 @@
+//! The checks that every RPC passes before its request is read: the learner rule, the client's API
+//! version, and the leader that the client may require.
+//!
+//! The KV pipeline additionally rejects linearizable ranges on a learner.
+
+use http::HeaderMap;
+use quoin_api::error::Error;
+use quoin_api::rpc::Rpc;
+use quoin_runtime::Member;
+
+#[cfg(test)]
+mod tests;
+
+/// Election timeouts without a leader after which a stream that requires one closes, as in etcd.
+pub(super) const LEADERLESS_MAX: u32 = 3;
+
+/// The requirements that a request's headers imply. A connection can cache them per header block.
+#[derive(Clone, Copy, Debug)]
+pub struct Preflight {
+    is_served_by_learners: bool,
+    /// Whether the `client-api-version` header is absent or well formed.
+    pub has_valid_version: bool,
+    requires_leader: bool,
+}
+
+impl Preflight {
+    /// Reads the requirements of a request. `rpc` is `None` for an unknown path.
+    pub fn new(rpc: Option<Rpc>, headers: &HeaderMap) -> Self {
+        // The version becomes a metric label, so it must be UTF-8.
+        let version = headers.get("client-api-version");
+        Self {
+            is_served_by_learners: rpc.is_some_and(Rpc::is_served_by_learners),
+            has_valid_version: version.is_none_or(|it| str::from_utf8(it.as_bytes()).is_ok()),
+            requires_leader: requires_leader(headers),
+        }
+    }
+
+    /// Rejects the request if the member must not serve it in its current state.
+    pub fn check(self, member: &Member) -> Result<(), Error> {
+        if member.is_learner() && !self.is_served_by_learners {
+            return Err(Error::NotSupportedForLearner);
+        }
+        if !self.has_valid_version {
+            return Err(Error::InvalidClientApiVersion);
+        }
+        if self.requires_leader && member.leader() == 0 {
+            return Err(Error::NoLeader);
+        }
+        Ok(())
+    }
+}
+
+/// Returns true if the client wants the RPC to fail while the member has no leader.
+pub fn requires_leader(headers: &HeaderMap) -> bool {
+    headers.get("hasleader").is_some_and(|value| value == "true")
+}
