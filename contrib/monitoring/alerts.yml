@@ -16,14 +16,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} has no leader.'
-          description: 'Start the members that are down. See "Quorum lost" in docs/operations.md.'
+          description: 'Start the members that are down. See "Quorum lost" in docs/guides/operations.md.'
       - alert: QuoinAlarmRaised
         expr: max without (instance, pod) (etcd_debugging_server_alarms) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: 'The alarm {{ $labels.alarm_type }} is raised, and writes are refused.'
-          description: 'See "Alarms" in docs/operations.md.'
+          description: 'See "Alarms" in docs/guides/operations.md.'
       - alert: QuoinQuotaNearlyFull
         expr: quoin_quota_warning{percent="85"} == 1
         for: 5m
@@ -51,7 +51,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} refuses connections or calls.'
-          description: 'The panel "Limits in use" shows which limit is reached; docs/metrics.md explains it.'
+          description: 'The panel "Limits in use" shows which limit is reached; docs/reference/metrics.md explains it.'
       - alert: QuoinCheckpointsTooSlow
         expr: rate(quoin_held_turns_total[5m]) > 0
         for: 10m

@@ -106,7 +106,7 @@ struct Entry {
     index: u64,
 }
 
-/// Writes an entry with a valid checksum after the last record of a segment (docs/formats.md).
+/// Writes an entry with a valid checksum after the last record of a segment (docs/internals/formats.md).
 fn append(segment: &Path, entry: &Entry) {
     const ENTRY_KIND: i64 = 2;
     let bytes = std::fs::read(segment).expect("the first segment");

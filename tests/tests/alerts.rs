@@ -3,7 +3,7 @@
 //!
 //! The expressions say what those of etcd's mixin say, with its thresholds. How long a state must
 //! last before somebody is woken is left out. `etcdDatabaseHighFragmentationRatio` is not here: it
-//! asks for a defragmentation, which nothing needs (docs/metrics.md).
+//! asks for a defragmentation, which nothing needs (docs/reference/metrics.md).
 
 use std::time::{Duration, Instant};
 

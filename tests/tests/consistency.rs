@@ -1,5 +1,5 @@
 //! Which calls a member answers that lags behind the others and has no quorum: the table of
-//! `docs/consistency.md`, and the same calls to a real etcd.
+//! `docs/reference/consistency.md`, and the same calls to a real etcd.
 
 use std::path::Path;
 use std::pin::Pin;

@@ -68,70 +68,70 @@ fn readme_with_our_programs() {
 
 #[test]
 fn first_steps_with_our_programs() {
-    check_ours("docs/first-steps.md");
+    check_ours("docs/guides/first-steps.md");
 }
 
 #[test]
 fn first_steps_with_the_official_tool() {
-    check_official_tool("docs/first-steps.md");
+    check_official_tool("docs/guides/first-steps.md");
 }
 
 #[test]
 fn first_steps_with_a_real_etcd() {
-    check_reference("docs/first-steps.md");
+    check_reference("docs/guides/first-steps.md");
 }
 
 #[test]
 fn recipes_with_our_programs() {
-    check_ours("docs/recipes.md");
+    check_ours("docs/guides/recipes.md");
 }
 
 #[test]
 fn recipes_with_the_official_tool() {
-    check_official_tool("docs/recipes.md");
+    check_official_tool("docs/guides/recipes.md");
 }
 
 #[test]
 fn recipes_with_a_real_etcd() {
-    check_reference("docs/recipes.md");
+    check_reference("docs/guides/recipes.md");
 }
 
 #[test]
 fn members_with_our_programs() {
-    check_ours("docs/members.md");
+    check_ours("docs/guides/members.md");
 }
 
 #[test]
 fn members_with_the_official_tool() {
-    check_official_tool("docs/members.md");
+    check_official_tool("docs/guides/members.md");
 }
 
 #[test]
 fn members_with_a_real_etcd() {
-    check_reference("docs/members.md");
+    check_reference("docs/guides/members.md");
 }
 
 /// Its commands are our own, so no official tool can run the page.
 #[test]
 fn own_commands_of_etcdctl() {
-    check_ours("docs/etcdctl.md");
+    check_ours("docs/reference/etcdctl.md");
 }
 
 #[test]
 fn operations_with_our_programs() {
-    check_ours("docs/operations.md");
+    check_ours("docs/guides/operations.md");
 }
 
 #[test]
 fn operations_with_the_official_tool() {
-    check_official_tool("docs/operations.md");
+    check_official_tool("docs/guides/operations.md");
 }
 
 /// Whoever finds a member ended looks for its last line on the page for operators.
 #[test]
 fn every_fatal_line_has_a_remedy() {
     let read = |name| std::fs::read_to_string(page(name)).expect("the page is there");
-    let (logs, operations) = (read("docs/logs.md"), read("docs/operations.md"));
+    let (logs, operations) = (read("docs/reference/logs.md"), read("docs/guides/operations.md"));
     let fatal: Vec<&str> = logs
         .lines()
         .filter(|row| row.contains("` | fatal"))

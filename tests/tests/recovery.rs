@@ -1,4 +1,4 @@
-//! The recovery procedures of `docs/members.md`, and the mistakes around them. All connections use
+//! The recovery procedures of `docs/guides/members.md`, and the mistakes around them. All connections use
 //! TLS, and all requests need a password.
 
 use std::os::unix::fs::FileExt as _;

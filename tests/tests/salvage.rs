@@ -1,4 +1,4 @@
-//! The recovery procedures of `docs/operations.md` under real faults, with TLS and passwords.
+//! The recovery procedures of `docs/guides/operations.md` under real faults, with TLS and passwords.
 //!
 //! `pages` runs the page on a healthy cluster. Here each test sets the cluster up with the page's
 //! own commands, causes the fault, and then follows the page.
@@ -37,7 +37,7 @@ struct Operator {
 impl Operator {
     /// `environment` has shell commands that set further variables of the members.
     fn start(environment: &str) -> Self {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/operations.md");
         let text = std::fs::read_to_string(path).expect("the page is there");
         let built = [
             ("etcd", programs::subject_etcd()),

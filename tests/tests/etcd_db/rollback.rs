@@ -1,4 +1,4 @@
-//! The procedures of `docs/moving.md`, with TLS and passwords.
+//! The procedures of `docs/guides/moving.md`, with TLS and passwords.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Steps that change the membership or the leader, as in `docs/members.md`.
+//! Steps that change the membership or the leader, as in `docs/guides/members.md`.
 
 use quoin_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,

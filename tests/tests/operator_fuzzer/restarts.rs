@@ -1,5 +1,5 @@
 //! Steps that start a program on a member's directory: with other flags, as the other program, on
-//! an old copy, or while the directory is in use (`docs/moving.md`).
+//! an old copy, or while the directory is in use (`docs/guides/moving.md`).
 
 use std::time::{Duration, Instant};
 

@@ -31,7 +31,8 @@ mod tests {
     const PAGE: &str = "| [1](decisions/0001-a.md) |\n| [2](decisions/0002-b.md) |\n";
 
     fn check(page: &str) -> Vec<String> {
-        let paths = ["docs/decisions/0001-a.md", "docs/decisions/0002-b.md", "docs/formats.md"];
+        let paths =
+            ["docs/decisions/0001-a.md", "docs/decisions/0002-b.md", "docs/internals/formats.md"];
         let paths = paths.map(str::to_owned);
         super::check(page, &paths).iter().map(|finding| finding.message.clone()).collect()
     }

@@ -9,7 +9,7 @@ use super::finding::Finding;
 use super::text::lines_without_tests;
 
 /// The page, relative to the root of the work tree.
-pub(super) const PAGE: &str = "docs/logs.md";
+pub(super) const PAGE: &str = "docs/reference/logs.md";
 
 /// The first column of the tables whose rows begin with a message.
 const COLUMN: &str = "message";
@@ -149,8 +149,8 @@ mod tests {
         check(all, &[]);
         check(&all.replace("| `one` | warn |\n", ""), &["a.rs:3"]);
         check(&all.replace("two, over two lines\n", ""), &["a.rs:4"]);
-        check(&all.replace("`three`", "`four`"), &["a.rs:12", "docs/logs.md:4"]);
-        check(&all.replace("```\n", "five\n```\n"), &["docs/logs.md:8"]);
+        check(&all.replace("`three`", "`four`"), &["a.rs:12", "docs/reference/logs.md:4"]);
+        check(&all.replace("```\n", "five\n```\n"), &["docs/reference/logs.md:8"]);
         // Other tables and blocks say other things.
         check(&format!("{all}\n| field | meaning |\n|---|---|\n| `six` | |\n"), &[]);
     }

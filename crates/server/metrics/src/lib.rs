@@ -11,7 +11,7 @@
 //!
 //! Invariants:
 //! - Names, types, labels and buckets are etcd's; families of our own begin with `quoin_`.
-//!   `docs/metrics.md` lists those, and what of etcd's is left out.
+//!   `docs/reference/metrics.md` lists those, and what of etcd's is left out.
 //! - Nothing that a client sends can add more than a bounded number of lines to the page.
 //!
 //! Not here: who counts what when, the meaning of the counts of pure crates, and which family shows

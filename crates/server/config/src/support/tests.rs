@@ -307,5 +307,6 @@ fn the_page_lists_what_does_nothing() {
 }
 
 fn page() -> String {
-    fs::read_to_string(root().join("docs/settings.md")).expect("there is a page of settings")
+    fs::read_to_string(root().join("docs/reference/settings.md"))
+        .expect("there is a page of settings")
 }
