@@ -67,12 +67,21 @@ fn generate(protos: &Path, out: &Path) -> Result<(), String> {
         .btree_map(".")
         .build_transport(false)
         .codec_path("crate::codec::Codec")
-        .client_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#)
-        .server_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#)
+        .client_mod_attribute(".", r#"#[cfg(feature = "client")]"#)
+        .build_server(false)
         .emit_rerun_if_changed(false)
         .out_dir(out)
         .compile_fds(descriptors)
         .map_err(|error| format!("generate: {error}"))?;
+    // The build script of `quoin-api` generates the servers, for the `grpc` feature only.
+    for (name, mut code) in read_all(out)? {
+        if String::from_utf8_lossy(&code).contains("/// Generated client implementations.") {
+            let include = format!("include!(concat!(env!(\"OUT_DIR\"), \"/{name}\"));");
+            code.extend(format!("#[cfg(feature = \"grpc\")]\n{include}\n").bytes());
+            let path = out.join(name);
+            fs::write(&path, code).map_err(|error| describe(&path, &error))?;
+        }
+    }
     let path = out.join(DESCRIPTORS);
     fs::write(&path, describe_services(protos)?).map_err(|error| describe(&path, &error))
 }

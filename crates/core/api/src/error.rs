@@ -246,7 +246,7 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-#[cfg(feature = "grpc")]
+#[cfg(feature = "client")]
 impl From<Error> for tonic::Status {
     fn from(error: Error) -> Self {
         Self::new(error.code().into(), error.message())

@@ -3,8 +3,11 @@
 #![expect(missing_docs, reason = "messages are documented, a field often says all by its name")]
 #![expect(clippy::use_self, reason = "the generator names a recursive message in full")]
 #![cfg_attr(
+    feature = "client",
+    expect(unused_qualifications, reason = "the generator qualifies what the prelude has")
+)]
+#![cfg_attr(
     feature = "grpc",
-    expect(unused_qualifications, reason = "the generator qualifies what the prelude has"),
     expect(clippy::too_many_lines, reason = "the dispatch of a service is one generated match")
 )]
 

@@ -6,9 +6,9 @@
 //!
 //! Not here: any rule about what a message means.
 
-#[cfg(feature = "grpc")]
+#[cfg(feature = "client")]
 mod bytes_codec;
-#[cfg(feature = "grpc")]
+#[cfg(feature = "client")]
 mod codec;
 mod generated;
 
@@ -17,7 +17,7 @@ pub mod keys;
 pub mod metadata;
 pub mod rpc;
 
-#[cfg(feature = "grpc")]
+#[cfg(feature = "client")]
 pub use bytes_codec::BytesCodec;
 
 /// The descriptors of everything that clients call, as the compiler of protocol files writes them.

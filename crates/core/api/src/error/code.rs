@@ -95,7 +95,7 @@ impl fmt::Display for Code {
     }
 }
 
-#[cfg(feature = "grpc")]
+#[cfg(feature = "client")]
 impl From<Code> for tonic::Code {
     fn from(code: Code) -> Self {
         Self::from_i32(code.number())

@@ -76,7 +76,7 @@ fn codes_are_numbered_and_named_as_in_grpc() {
     assert_eq!(Code::FailedPrecondition.to_string(), "FailedPrecondition");
 }
 
-#[cfg(feature = "grpc")]
+#[cfg(feature = "client")]
 #[test]
 fn a_status_carries_code_and_text() {
     for error in Error::ALL {
