@@ -28,12 +28,9 @@ mod value;
 
 use std::array;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-
-use quoin_node::{Backlog, Counts};
-use quoin_store::{RequestKind, SegmentUse};
 
 pub use appends::{AppendRate, AppendReport, AppendState, Appends};
 pub use clients::{Clients, Version};
@@ -42,8 +39,8 @@ pub use rpc::{Call, Received, Rpcs, WholeCall};
 pub use text::{CONTENT_TYPE, Family, Kind, Labels, Page};
 pub use value::{Counter, Gauge, Histogram, Present};
 
-/// Kinds of requests that an entry can carry.
-const KINDS: usize = RequestKind::ALL.len();
+/// The number of request kinds that have an apply histogram.
+pub const APPLY_KINDS: usize = 12;
 
 /// The counts and measurements of one member.
 #[derive(Debug)]
@@ -100,7 +97,7 @@ pub struct ConsensusMetrics {
     /// Whether the state of a leader is being installed.
     pub snapshots_applied_now: Gauge,
     /// How long entries took to apply, by kind: first those that were refused.
-    pub apply: [[Histogram; 2]; KINDS],
+    pub apply: [[Histogram; 2]; APPLY_KINDS],
 }
 
 impl ConsensusMetrics {
@@ -120,7 +117,7 @@ impl ConsensusMetrics {
 #[derive(Debug)]
 pub struct RequestMetrics {
     /// Proposals, by kind.
-    pub proposed: [[Histogram; 2]; KINDS],
+    pub proposed: [[Histogram; 2]; APPLY_KINDS],
     /// Ranges.
     pub range: [Histogram; 2],
     /// Transactions that only read.
@@ -336,51 +333,5 @@ impl Metrics {
             client_port: ClientPortMetrics::default(),
             appends: Appends::default(),
         }
-    }
-
-    /// Takes over what a turn of the node counted, which took this long.
-    pub fn turned(&self, counts: Counts, took: Duration) {
-        let Counts { applied, store: tally, slow_reads, failed_reads, leases_expired, held_turns } =
-            counts;
-        let store = &self.store;
-        store.held_turns.add(held_turns);
-        self.consensus.slow_reads.add(slow_reads);
-        self.consensus.failed_reads.add(failed_reads);
-        store.leases_expired.add(leases_expired);
-        store.collected.add(tally.collected);
-        if applied == 0 {
-            return;
-        }
-        store.puts.add(tally.puts);
-        store.put_bytes.add(tally.put_bytes);
-        store.deletes.add(tally.deletes);
-        store.ranges.add(tally.ranges);
-        store.txns.add(tally.txns);
-        store.leases_granted.add(tally.granted_ttls_s.len() as u64);
-        store.leases_revoked.add(tally.revoked);
-        for ttl_s in &tally.granted_ttls_s {
-            store.lease_ttl.observe_units(u64::try_from(*ttl_s).unwrap_or(0), 1);
-        }
-        // Nobody looks at the clock between two entries of a batch.
-        let share = took / u32::try_from(applied).unwrap_or(u32::MAX);
-        for kind in RequestKind::ALL {
-            for success in [false, true] {
-                let count = u64::from(tally.applied(kind, success));
-                self.consensus.apply[kind as usize][usize::from(success)].observe_n(share, count);
-            }
-        }
-    }
-
-    /// Takes note of how the segment files are used.
-    pub fn segments(&self, used: SegmentUse) {
-        self.store.segment_files.store(used.files as u64, Ordering::Relaxed);
-        self.store.segment_bytes.store(used.bytes, Ordering::Relaxed);
-        self.store.segment_live_bytes.store(used.live_bytes, Ordering::Relaxed);
-    }
-
-    /// Notes what waits to be put into files.
-    pub fn backlog(&self, backlog: Backlog) {
-        self.store.unwritten_bytes.store(backlog.bytes as u64, Ordering::Relaxed);
-        self.store.unwritten_max_bytes.store(backlog.max_bytes as u64, Ordering::Relaxed);
     }
 }

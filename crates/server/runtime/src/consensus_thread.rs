@@ -28,6 +28,7 @@ use crate::inputs::{Input, Queued};
 use crate::log_thread::{LogThread, SlowSyncs, die};
 use crate::member::Member;
 use crate::member_log_lines::KnownMembers;
+use crate::node_metrics::{record_storage, record_turn};
 use crate::peer_network::PeerNetwork;
 use crate::raft_log_lines::{leader_record, notice_record};
 use crate::requests::Taken;
@@ -296,8 +297,7 @@ impl ConsensusThread {
     /// Looks at what changes slowly, and whether the heartbeats of this tick are late.
     fn measure(&mut self, now: Instant) {
         let metrics = &self.parts.member.metrics;
-        metrics.segments(self.node.store().segments());
-        metrics.backlog(self.node.backlog());
+        record_storage(metrics, self.node.store().segments(), self.node.backlog());
         if !self.parts.member.is_leader() {
             self.led_at = None;
             return;
@@ -338,7 +338,7 @@ impl ConsensusThread {
     fn count(&self, counts: Counts, took: Duration) {
         let (applied, slow) = (counts.applied, self.parts.slow_apply);
         let metrics = &self.parts.member.metrics;
-        metrics.turned(counts, took);
+        record_turn(metrics, counts, took);
         if applied > 0 && took > slow {
             metrics.consensus.slow_applies.add(1);
             log::warn!("apply request took too long", "took" => took,

@@ -39,6 +39,7 @@ mod inputs;
 mod log_thread;
 mod member;
 mod member_log_lines;
+mod node_metrics;
 mod peer_network;
 mod proposal;
 mod raft_log_lines;
