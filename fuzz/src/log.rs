@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quoin_api::varint::put_varint;
 use quoin_raft::{Entry, EntryKind, HardState, NodeId, Term};
 use quoin_vfs::MemFs;
 use quoin_wal::{Options, Replay, Wal, WalError};
@@ -111,12 +112,4 @@ fn put_record(segment: &mut Vec<u8>, checksum: &mut u32, kind: u8, payload: &[u8
     segment.extend_from_slice(&word.to_le_bytes());
     segment.extend_from_slice(&record);
     segment.resize(segment.len() + padding, 0);
-}
-
-fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
 }

@@ -16,6 +16,7 @@ pub mod error;
 pub mod keys;
 pub mod metadata;
 pub mod rpc;
+pub mod varint;
 
 #[cfg(feature = "client")]
 pub use bytes_codec::BytesCodec;

@@ -18,6 +18,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
 use quoin_api::mvccpb::KeyValue;
+use quoin_api::varint::{self, put_varint};
 
 use crate::revision::Revision;
 
@@ -188,16 +189,6 @@ fn put_number(out: &mut BytesMut, tag: u8, number: i64) {
     }
 }
 
-/// Unlike the library's, this is inlined, which counts where it runs for each event or record.
-#[inline(always)]
-pub(crate) fn put_varint(out: &mut impl BufMut, mut number: u64) {
-    while number >= 0x80 {
-        out.put_u8(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.put_u8(number as u8);
-}
-
 /// Reads the fields in their order.
 struct Reader<'a> {
     record: &'a Bytes,
@@ -236,21 +227,9 @@ impl Reader<'_> {
 
     /// A varint in its shortest form.
     fn varint(&mut self) -> Option<u64> {
-        let mut number = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let byte = *self.record.get(self.at)?;
-            self.at += 1;
-            let bits = u64::from(byte & 0x7f);
-            // Nine bytes have brought 63 bits, so only one is left.
-            if shift == 63 && bits > 1 {
-                return None;
-            }
-            number |= bits << shift;
-            if byte < 0x80 {
-                // A last byte of 0 adds nothing: the shorter form is the canonical one.
-                return (byte != 0 || shift == 0).then_some(number);
-            }
-        }
-        None
+        let start = self.at;
+        let number = varint::read_at(self.record, &mut self.at)?;
+        // A last byte of 0 adds nothing: the shorter form is the canonical one.
+        (self.at == start + 1 || self.record[self.at - 1] != 0).then_some(number)
     }
 }

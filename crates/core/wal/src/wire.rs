@@ -1,6 +1,8 @@
 //! The part of protobuf that the log needs, by hand: records are written millions of times, and
 //! what is read back has been checked for size before.
 
+use quoin_api::varint;
+
 /// Bytes that are not the message they should be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -76,29 +78,12 @@ const CUT: DecodeError = DecodeError("the message ends within a field");
 
 /// Takes a variable-length number off the front of `bytes`.
 pub(crate) fn take_number(bytes: &mut &[u8]) -> Result<u64, DecodeError> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (first, rest) = bytes.split_first().ok_or(CUT)?;
-        *bytes = rest;
-        let bits = u64::from(first & 0x7f);
-        // Nine bytes hold 63 bits, so the tenth has room for one.
-        if shift == 63 && bits > 1 {
-            break;
-        }
-        number |= bits << shift;
-        if first & 0x80 == 0 {
-            return Ok(number);
-        }
-    }
-    Err(DecodeError("a number has more than 64 bits"))
+    let number = varint::read(|| bytes.split_off_first().copied().ok_or(CUT))?;
+    number.ok_or(DecodeError("a number has more than 64 bits"))
 }
 
-pub(crate) fn put_number(buffer: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        buffer.push((number & 0x7f) as u8 | 0x80);
-        number >>= 7;
-    }
-    buffer.push(number as u8);
+pub(crate) fn put_number(buffer: &mut Vec<u8>, number: u64) {
+    varint::write(number, |byte| buffer.push(byte));
 }
 
 /// Returns how many bytes [`put_number`] writes.

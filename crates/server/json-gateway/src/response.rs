@@ -12,6 +12,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Buf as _, Bytes, BytesMut};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use quoin_api::varint;
 use quoin_gocompat::json_string;
 use thiserror::Error;
 
@@ -206,14 +207,15 @@ impl Key {
 fn read_varint(bytes: &[u8]) -> Result<Option<(u64, usize)>, MalformedResponse> {
     /// Bytes that 64 bits take.
     const BYTES_MAX: usize = 10;
-    let mut value = 0;
-    for (at, &byte) in bytes.iter().take(BYTES_MAX).enumerate() {
-        value |= u64::from(byte & 0x7f) << (7 * at);
-        if byte < 0x80 {
-            return Ok(Some((value, at + 1)));
-        }
-    }
-    if bytes.len() < BYTES_MAX { Ok(None) } else { Err(MalformedResponse) }
+    let mut length = 0;
+    let number = varint::read(|| {
+        length += 1;
+        // Bits beyond the 64th are ignored.
+        let mask = if length == BYTES_MAX { 0x81 } else { 0xff };
+        bytes.get(length - 1).map(|byte| byte & mask).ok_or(())
+    });
+    let Ok(number) = number else { return Ok(None) };
+    Ok(Some((number.ok_or(MalformedResponse)?, length)))
 }
 
 /// A value that is no message.

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quoin_api::varint;
 use quoin_vfs::{File, FileSystem, OpenMode};
 
 use super::format::{BLOCK_BYTES, BLOCK_HEAD_BYTES};
@@ -119,20 +120,7 @@ impl Content {
 
     /// A number as protobuf has it.
     pub(super) fn varint(&mut self) -> Result<u64, CheckpointError> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8()?;
-            let bits = u64::from(byte & 0x7f);
-            // Nine bytes hold 63 bits, so the tenth has room for one.
-            if shift == 63 && bits > 1 {
-                break;
-            }
-            number |= bits << shift;
-            if byte < 0x80 {
-                return Ok(number);
-            }
-        }
-        Err(self.damaged("a number that is too large"))
+        varint::read(|| self.u8())?.ok_or_else(|| self.damaged("a number that is too large"))
     }
 
     pub(super) fn text(&mut self) -> Result<String, CheckpointError> {

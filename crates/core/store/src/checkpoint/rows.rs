@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::{BufMut, BytesMut};
+use quoin_api::varint::put_varint;
 use quoin_vfs::{File, FileSystem};
 
 use super::blocks::{block, last_block};
@@ -15,7 +16,6 @@ use crate::file_error::CheckpointError;
 use crate::history::segment::Location;
 use crate::history::{HistoryView, Located, SegmentList};
 use crate::index::KeyState;
-use crate::record::put_varint;
 use crate::revision::Revision;
 use crate::tree::Slot;
 

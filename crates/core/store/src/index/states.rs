@@ -18,8 +18,11 @@
 //! before the others, whose bytes stay as they are. Of a deleted key, no creation and no version
 //! means 0. Varints are those of protobuf.
 
+use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
+
+use quoin_api::varint;
 
 use super::past::{Many, Past, RECENT_MAX};
 use super::{Change, KeyState, Latest};
@@ -392,12 +395,8 @@ impl Packed {
         self.length += bytes.len();
     }
 
-    fn varint(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.push(&[number as u8 | 0x80]);
-            number >>= 7;
-        }
-        self.push(&[number as u8]);
+    fn varint(&mut self, number: u64) {
+        varint::write(number, |byte| self.push(&[byte]));
     }
 
     fn bytes(&self) -> &[u8] {
@@ -482,15 +481,8 @@ impl Reader<'_> {
 
     #[inline]
     fn varint(&mut self) -> u64 {
-        let (mut number, mut shift) = (0, 0);
-        loop {
-            let byte = self.byte();
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return number;
-            }
-            shift += 7;
-        }
+        let Ok(number) = varint::read(|| Ok::<_, Infallible>(self.byte()));
+        number.expect("a packed number fits in 64 bits")
     }
 
     fn fixed(&mut self) -> i64 {

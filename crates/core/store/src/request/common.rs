@@ -16,6 +16,7 @@ use quoin_api::etcdserverpb::request_op::Request as Operation;
 use quoin_api::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use quoin_api::varint;
 
 use super::{Envelope, Request};
 use crate::auth::RequestUser;
@@ -249,21 +250,7 @@ impl<'a> Fields<'a> {
     }
 
     fn number(&mut self) -> Option<u64> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = *self.message.get(self.at)?;
-            self.at += 1;
-            let bits = u64::from(byte & 0x7f);
-            // Nine bytes have brought 63 bits, so only one is left.
-            if shift == 63 && byte > 1 {
-                return None;
-            }
-            number |= bits << shift;
-            if byte < 0x80 {
-                return Some(number);
-            }
-        }
-        None
+        varint::read_at(self.message, &mut self.at)
     }
 
     /// Where the bytes are that come next, after their length.

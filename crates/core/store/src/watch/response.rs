@@ -3,9 +3,9 @@
 use prost::Message;
 use prost::encoding::encoded_len_varint;
 use quoin_api::etcdserverpb::{ResponseHeader, WatchResponse};
+use quoin_api::varint::put_varint;
 
 use super::queue::{EventsSize, Output, Queue};
-use crate::record::put_varint;
 
 const HEADER: u8 = 0x0a;
 const WATCH_ID: u8 = 0x10;
