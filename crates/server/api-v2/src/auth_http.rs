@@ -9,13 +9,13 @@ use http::{Method, Response, StatusCode};
 use quoin_store::push_json_string;
 use tonic::body::Body;
 
+use super::answer;
 use super::auth::AuthError;
 use super::error::REJECTED;
 use super::guards::{Effect, Guards};
 use super::json::Json;
 use super::service::V2;
 use super::users::{Role, User, is_empty};
-use super::{answer, path};
 
 const URL_PREFIX: &[u8] = b"/v2/auth";
 const METHODS: &str = "GET,PUT,DELETE";
@@ -44,7 +44,7 @@ impl Resource {
         if !is_user && !below.starts_with(b"/roles/") {
             return None;
         }
-        let clean = path::clean(below);
+        let clean = quoin_gocompat::clean_path(below);
         let parts: Vec<&[u8]> = clean.split(|byte| *byte == b'/').collect();
         Some(match parts[..] {
             [_, _] if is_user => Self::Users,

@@ -6,9 +6,7 @@
 //! Invariants:
 //! - Of a field that is given more than once the first counts; the body comes before the query.
 
-use quoin_gocompat::quote;
-
-use super::path::unescape;
+use quoin_gocompat::{quote, unescape};
 
 /// The media type of a form. Other bodies are not looked at.
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";

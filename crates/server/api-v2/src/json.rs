@@ -5,7 +5,7 @@
 //!
 //! Not here: what is JSON and what is not (`quoin_gocompat::JsonScanner`), writing.
 
-use quoin_gocompat::{JsonEnd, JsonScanner};
+use quoin_gocompat::{JsonEnd, JsonScanner, read_json_string};
 
 /// How deep arrays and objects may be nested.
 const DEPTH_MAX: usize = 500;
@@ -143,65 +143,8 @@ impl Reader<'_> {
 
     /// Reads a string behind its first quote.
     fn string(&mut self) -> String {
-        let mut text = Vec::new();
-        loop {
-            match self.next() {
-                b'"' | 0 => return replace_invalid(&text),
-                b'\\' => self.escape(&mut text),
-                other => text.push(other),
-            }
-        }
+        read_json_string(self.text, &mut self.at).unwrap_or_default()
     }
-
-    fn escape(&mut self, text: &mut Vec<u8>) {
-        text.push(match self.next() {
-            b'b' => 0x08,
-            b'f' => 0x0c,
-            b'n' => b'\n',
-            b'r' => b'\r',
-            b't' => b'\t',
-            b'u' => {
-                let character = self.unicode();
-                text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-                return;
-            }
-            itself => itself,
-        });
-    }
-
-    /// Reads a character behind `\u`. Half a pair of surrogates is replaced.
-    fn unicode(&mut self) -> char {
-        let first = self.four_digits();
-        if let Some(character) = char::from_u32(first) {
-            return character;
-        }
-        let after = self.at;
-        if (0xd800..0xdc00).contains(&first) && self.text.get(after..after + 2) == Some(b"\\u") {
-            self.at += 2;
-            let second = self.four_digits();
-            if (0xdc00..0xe000).contains(&second) {
-                let code = 0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00);
-                return char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER);
-            }
-            self.at = after;
-        }
-        char::REPLACEMENT_CHARACTER
-    }
-
-    fn four_digits(&mut self) -> u32 {
-        let digits = [(); 4].map(|()| char::from(self.next()).to_digit(16).unwrap_or_default());
-        digits.into_iter().fold(0, |code, digit| code << 4 | digit)
-    }
-}
-
-/// Returns a text with a replacement for each byte that is not UTF-8.
-fn replace_invalid(text: &[u8]) -> String {
-    let mut valid = String::with_capacity(text.len());
-    for chunk in text.utf8_chunks() {
-        valid.push_str(chunk.valid());
-        valid.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
-    }
-    valid
 }
 
 #[cfg(test)]

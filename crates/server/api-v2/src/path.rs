@@ -5,6 +5,8 @@
 //!
 //! Not here: which path belongs to whom.
 
+use quoin_gocompat::{canonical_path, clean_path, escape_path, unescape};
+
 /// Where the keys of clients are in the store.
 pub(super) const KEYS_PREFIX: &str = "/1";
 
@@ -13,74 +15,13 @@ pub fn decode(raw: &str) -> Option<Vec<u8>> {
     unescape(raw.as_bytes(), false).ok()
 }
 
-/// Undoes the percent encoding, and takes `+` for a blank where that is usual.
-///
-/// # Errors
-/// Returns the first escape that is malformed.
-pub(super) fn unescape(raw: &[u8], plus_is_blank: bool) -> Result<Vec<u8>, &[u8]> {
-    let mut text = Vec::with_capacity(raw.len());
-    let mut rest = raw;
-    // Long values have few escapes, or none: what is between them is copied as it is.
-    while let Some(at) = memchr::memchr2(b'%', if plus_is_blank { b'+' } else { b'%' }, rest) {
-        text.extend_from_slice(&rest[..at]);
-        rest = match &rest[at..] {
-            [b'+', rest @ ..] => {
-                text.push(b' ');
-                rest
-            }
-            escape => {
-                let digits = match escape {
-                    [_, high, low, ..] => hex(*high).zip(hex(*low)),
-                    _ => None,
-                };
-                let Some((high, low)) = digits else { return Err(&escape[..escape.len().min(3)]) };
-                text.push(high << 4 | low);
-                &escape[3..]
-            }
-        };
-    }
-    text.extend_from_slice(rest);
-    Ok(text)
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        b'A'..=b'F' => Some(digit - b'A' + 10),
-        _ => None,
-    }
-}
-
-/// Returns the shortest path that means the same: rooted, without `.`, `..` and empty parts, and
-/// without a slash at the end.
-pub(super) fn clean(path: &[u8]) -> Vec<u8> {
-    let mut parts: Vec<&[u8]> = Vec::new();
-    for part in path.split(|byte| *byte == b'/') {
-        match part {
-            b"" | b"." => {}
-            b".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    if parts.is_empty() {
-        return b"/".to_vec();
-    }
-    let mut clean = Vec::with_capacity(path.len() + 1);
-    for part in parts {
-        clean.push(b'/');
-        clean.extend_from_slice(part);
-    }
-    clean
-}
-
 /// Returns the clean path below a prefix, which is clean itself.
 pub(super) fn join(prefix: &str, path: &[u8]) -> Vec<u8> {
     let mut joined = Vec::with_capacity(prefix.len() + 1 + path.len());
     joined.extend_from_slice(prefix.as_bytes());
     joined.push(b'/');
     joined.extend_from_slice(path);
-    clean(&joined)
+    clean_path(&joined)
 }
 
 /// Returns where a request goes whose path is not clean. A slash at the end stays.
@@ -88,14 +29,11 @@ pub fn redirect(path: &[u8], query: Option<&str>) -> Option<String> {
     if is_clean(path) {
         return None;
     }
-    let mut wanted = clean(path);
-    if path.ends_with(b"/") && wanted != b"/" {
-        wanted.push(b'/');
-    }
+    let wanted = canonical_path(path);
     if wanted == path {
         return None;
     }
-    let mut location = escape(&wanted);
+    let mut location = escape_path(&wanted);
     if let Some(query) = query {
         location.push('?');
         location.push_str(query);
@@ -111,19 +49,6 @@ fn is_clean(path: &[u8]) -> bool {
         || inner.split(|byte| *byte == b'/').all(|part| !matches!(part, b"" | b"." | b".."))
 }
 
-fn escape(path: &[u8]) -> String {
-    let mut text = String::with_capacity(path.len());
-    for byte in path {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' => text.push(char::from(*byte)),
-            b'-' | b'_' | b'.' | b'~' | b'$' | b'&' | b'+' | b',' | b'/' | b':' | b';' | b'='
-            | b'@' => text.push(char::from(*byte)),
-            other => text.push_str(&format!("%{other:02X}")),
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,11 +59,7 @@ mod tests {
             ["/", "/a", "/a/", "/a/b.c/..d", "", "a", "//", "/a//", "/./a", "/a/..", "/a//b"]
         {
             let path = path.as_bytes();
-            let mut cleaned = clean(path);
-            if path.ends_with(b"/") && cleaned != b"/" {
-                cleaned.push(b'/');
-            }
-            assert_eq!(is_clean(path), cleaned == path, "{path:?}");
+            assert_eq!(is_clean(path), canonical_path(path) == path, "{path:?}");
         }
     }
 

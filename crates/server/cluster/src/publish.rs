@@ -12,10 +12,10 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request};
 use quoin_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
 use quoin_config::version;
+use quoin_gocompat::json_string;
 use quoin_log::{self as log, Record, record};
 use quoin_runtime::Member;
 use quoin_store::{Applied, ClusterVersion, EntryReply};
-use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::downgrade;
@@ -33,15 +33,6 @@ const EARLY_POLL: Duration = Duration::from_millis(500);
 const LEADER_POLL: Duration = Duration::from_millis(100);
 /// The pause after a failed attempt to publish.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// What a member publishes of itself, as it stands in a v2 request.
-#[derive(Serialize)]
-struct V2Attributes<'a> {
-    #[serde(skip_serializing_if = "str::is_empty")]
-    name: &'a str,
-    #[serde(rename = "clientURLs", skip_serializing_if = "<[String]>::is_empty")]
-    client_urls: &'a [String],
-}
 
 /// Publishes this member's name and client URLs; tries until it has succeeded.
 /// `timeout` is how long an attempt may take, for the log.
@@ -116,10 +107,8 @@ async fn propose_attributes(
 ) -> Result<Applied, Error> {
     match form {
         Form::V2Request => {
-            let attributes = V2Attributes { name, client_urls };
-            let json = serde_json::to_string(&attributes).expect("strings have a JSON form");
             let path = format!("/0/members/{:x}/attributes", member.id);
-            member.propose_v2(v2_put(path, go_json(&json))).await
+            member.propose_v2(v2_put(path, attributes_json(name, client_urls))).await
         }
         Form::RaftRequest => {
             let client_urls = client_urls.to_vec();
@@ -278,19 +267,17 @@ fn v2_put(path: String, value: String) -> V2Request {
     }
 }
 
-/// Returns JSON as Go writes it: some characters that HTML or JavaScript would misread are escaped.
-fn go_json(json: &str) -> String {
-    let mut text = String::with_capacity(json.len());
-    for character in json.chars() {
-        match character {
-            // They stand in strings only.
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                text.push_str(&format!("\\u{:04x}", u32::from(character)));
-            }
-            other => text.push(other),
-        }
+/// Encodes a member's attributes for a v2 request as Go does, omitting empty fields.
+fn attributes_json(name: &str, client_urls: &[String]) -> String {
+    let mut fields = Vec::new();
+    if !name.is_empty() {
+        fields.push(format!("\"name\":{}", json_string(name.as_bytes())));
     }
-    text
+    if !client_urls.is_empty() {
+        let urls: Vec<_> = client_urls.iter().map(|url| json_string(url.as_bytes())).collect();
+        fields.push(format!("\"clientURLs\":[{}]", urls.join(",")));
+    }
+    format!("{{{}}}", fields.join(","))
 }
 
 #[cfg(test)]
@@ -318,10 +305,7 @@ mod tests {
     #[test]
     fn attributes_are_written_as_go_writes_them() {
         let urls = ["http://a:2379".to_owned(), "http://b:2379".to_owned()];
-        let json = |name, client_urls| {
-            let attributes = V2Attributes { name, client_urls };
-            go_json(&serde_json::to_string(&attributes).expect("strings have a JSON form"))
-        };
+        let json = attributes_json;
         assert_eq!(
             json("m1", &urls),
             r#"{"name":"m1","clientURLs":["http://a:2379","http://b:2379"]}"#

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quoin_gocompat::{parse_bool, quote};
+use quoin_gocompat::{parse_bool, quote, split_flag};
 use quoin_log::{Record, record};
 
 use super::legacy::{self, Legacy};
@@ -118,17 +118,10 @@ impl Draft {
             if argument == "--" {
                 return Ok(rest.next().cloned());
             }
-            let Some(flag) = argument.strip_prefix('-').filter(|flag| !flag.is_empty()) else {
+            if argument == "-" || !argument.starts_with('-') {
                 return Ok(Some(argument.clone()));
-            };
-            let flag = flag.strip_prefix('-').unwrap_or(flag);
-            if flag.is_empty() || flag.starts_with(['-', '=']) {
-                return Err(Stop::Malformed(format!("bad flag syntax: {argument}")));
             }
-            let (name, value) = match flag.split_once('=') {
-                Some((name, value)) => (name, Some(value)),
-                None => (flag, None),
-            };
+            let (name, value) = split_flag(argument).map_err(Stop::Malformed)?;
             let Some(found) = Flag::find(name) else {
                 if name == "help" || name == "h" {
                     return Err(Stop::Help);

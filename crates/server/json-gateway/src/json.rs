@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use quoin_gocompat::quote;
+use quoin_gocompat::{quote, read_json_escape};
 
 /// Reads the tokens of one value. Commas and colons are passed over.
 #[derive(Debug)]
@@ -122,40 +122,13 @@ impl<'a> Tokens<'a> {
 
     /// Reads what begins with a backslash. Returns how long it is.
     fn escape(&self, rest: &[u8]) -> Result<(usize, char), String> {
-        let character = match rest.get(1) {
-            Some(b'b') => '\u{8}',
-            Some(b'f') => '\u{c}',
-            Some(b'n') => '\n',
-            Some(b'r') => '\r',
-            Some(b't') => '\t',
-            Some(b'u') => return self.unicode(rest),
-            other => other.copied().map_or('\\', char::from),
-        };
-        Ok((2, character))
-    }
-
-    /// Reads a character by its number, or two that are one.
-    fn unicode(&self, rest: &[u8]) -> Result<(usize, char), String> {
         const LENGTH: usize = r"\u0000".len();
-        let code = |escape: &[u8]| {
-            let digits = std::str::from_utf8(escape.strip_prefix(b"\\u")?).ok()?;
-            u32::from_str_radix(digits, 16).ok()
-        };
-        let first = rest.get(..LENGTH).and_then(code).unwrap_or_default();
-        if let Some(character) = char::from_u32(first) {
-            return Ok((LENGTH, character));
+        if let Some((length, Some(character))) = read_json_escape(rest) {
+            return Ok((length, character));
         }
-        let Some(pair) = rest.get(LENGTH..2 * LENGTH) else {
-            return Err("proto: unexpected EOF".to_owned());
-        };
-        let units = [Some(first), code(pair)].map(|unit| unit.unwrap_or_default() as u16);
-        match char::decode_utf16(units).next() {
-            Some(Ok(character)) => Ok((2 * LENGTH, character)),
-            _ => {
-                let text = format!("invalid escape code {} in string", quote(pair));
-                Err(self.syntax_error(self.at, &text))
-            }
-        }
+        // The scanner has rejected malformed escapes, so this is an unpaired surrogate.
+        let pair = rest.get(LENGTH..2 * LENGTH).ok_or("proto: unexpected EOF")?;
+        Err(self.syntax_error(self.at, &format!("invalid escape code {} in string", quote(pair))))
     }
 }
 

@@ -10,9 +10,11 @@
 //! Not here: which flags exist, log lines, what a JSON value means.
 
 mod duration;
+mod flag;
 mod json;
 mod json_scanner;
 mod number;
+mod path;
 mod pem;
 mod quote;
 mod size;
@@ -21,11 +23,13 @@ mod url;
 pub mod yaml;
 
 pub use duration::GoDuration;
-pub use json::json_string;
+pub use flag::split_flag;
+pub use json::{json_string, push_json_string, read_json_escape, read_json_string};
 pub use json_scanner::{JsonEnd, JsonScanner};
 pub use number::{Base, NumberError, id_text, parse_bool, parse_int, parse_uint};
+pub use path::{canonical_path, clean_path, escape_path, escape_query, unescape};
 pub use pem::{PemBlock, pem_blocks};
 pub use quote::{Quoted, escape_controls, hex_escape, one_line, quote, split_quoted, unquote};
 pub use size::{parse_size, size};
 pub use system::{connect_text, read_file, system_error};
-pub use url::{Scheme, Url};
+pub use url::{Scheme, Url, UrlParts, split_fragment};

@@ -39,7 +39,7 @@ impl Url {
     /// Returns Go's text for a malformed URL, and etcd's for one that is of no use as an address.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let parts = Parts::split(text).map_err(|reason| {
+        let parts = UrlParts::checked(text).map_err(|reason| {
             let text = quote(text);
             format!("parse {text}: {reason}")
         })?;
@@ -53,7 +53,7 @@ impl Url {
             }
         };
         if matches!(scheme, Scheme::Http | Scheme::Https) {
-            if split_port(&parts.authority).is_none() {
+            if split_port(parts.authority).is_none() {
                 return Err(format!("URL address does not have the form \"host:port\": {text}"));
             }
             if !parts.path.is_empty() {
@@ -61,7 +61,7 @@ impl Url {
             }
         }
         let text = format!("{}{}", parts.scheme, &text[parts.scheme.len()..]);
-        Ok(Self { text, scheme, authority: parts.authority, path: parts.path })
+        Ok(Self { text, scheme, authority: parts.authority.into(), path: parts.path.into() })
     }
 
     /// Reads a comma-separated list and sorts it, as etcd does: members of one URL list compare
@@ -204,32 +204,32 @@ fn split_port(authority: &str) -> Option<(&str, &str)> {
     }
 }
 
-struct Parts {
-    /// In lower case; empty if there is none.
-    scheme: String,
-    /// Without the user.
-    authority: String,
-    path: String,
+/// The components of a URL, split as Go's `url.Parse` does, but not validated or unescaped.
+#[derive(Debug)]
+pub struct UrlParts<'a> {
+    /// The scheme in lower case, or empty.
+    pub scheme: String,
+    /// Whether no slash follows the scheme, as in `localhost:2379`. `path` then holds the rest.
+    pub is_opaque: bool,
+    /// The user, host and port.
+    pub authority: &'a str,
+    /// The path.
+    pub path: &'a str,
+    /// The query, without its question mark.
+    pub query: &'a str,
 }
 
-impl Parts {
-    /// Splits as Go's `url.Parse` does. Errors are Go's reasons.
-    fn split(text: &str) -> Result<Self, String> {
-        if text.chars().any(|c| c.is_ascii_control()) {
-            return Err("net/url: invalid control character in URL".to_owned());
-        }
-        let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
-        check_escapes(fragment)?;
-        let (scheme, rest) = split_scheme(rest)?;
-        let rest = rest.split_once('?').map_or(rest, |(before, _)| before);
-        if !rest.starts_with('/') {
-            if !scheme.is_empty() {
-                return Ok(Self { scheme, authority: String::new(), path: rest.to_owned() });
-            }
-            let first_segment = rest.split('/').next().unwrap_or(rest);
-            if first_segment.contains(':') {
-                return Err("first path segment in URL cannot contain colon".to_owned());
-            }
+impl<'a> UrlParts<'a> {
+    /// Splits a URL whose fragment was removed by [`split_fragment`].
+    ///
+    /// # Errors
+    /// Returns Go's reason if the URL is malformed.
+    pub fn split(text: &'a str) -> Result<Self, String> {
+        let (scheme, rest) = split_scheme(text)?;
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let is_opaque = !scheme.is_empty() && !rest.starts_with('/');
+        if !is_opaque && rest.split('/').next().is_some_and(|segment| segment.contains(':')) {
+            return Err("first path segment in URL cannot contain colon".to_owned());
         }
         let (authority, path) = match rest.strip_prefix("//") {
             Some(rest) if !scheme.is_empty() || !rest.starts_with('/') => {
@@ -237,11 +237,32 @@ impl Parts {
             }
             _ => ("", rest),
         };
-        let authority = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-        check_authority(authority)?;
-        check_escapes(path)?;
-        Ok(Self { scheme, authority: authority.to_owned(), path: path.to_owned() })
+        Ok(Self { scheme, is_opaque, authority, path, query })
     }
+
+    /// Splits and validates a URL, and drops the user from its authority.
+    fn checked(text: &'a str) -> Result<Self, String> {
+        let (rest, fragment) = split_fragment(text)?;
+        check_escapes(fragment)?;
+        let mut parts = Self::split(rest)?;
+        if !parts.is_opaque {
+            parts.authority = parts.authority.rsplit('@').next().unwrap_or_default();
+            check_authority(parts.authority)?;
+            check_escapes(parts.path)?;
+        }
+        Ok(parts)
+    }
+}
+
+/// Splits a URL at its first `#`.
+///
+/// # Errors
+/// Returns Go's reason if the URL contains a control character.
+pub fn split_fragment(text: &str) -> Result<(&str, &str), String> {
+    if text.chars().any(|c| c.is_ascii_control()) {
+        return Err("net/url: invalid control character in URL".to_owned());
+    }
+    Ok(text.split_once('#').unwrap_or((text, "")))
 }
 
 /// Splits `scheme:rest`; what does not begin like a scheme has none.

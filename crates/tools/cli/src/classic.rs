@@ -8,7 +8,7 @@
 //!
 //! Not here: the flags of the other tools (see `flags`).
 
-use quoin_gocompat::quote;
+use quoin_gocompat::{quote, split_flag};
 
 use crate::flags::{Argument, Flag, FlagError, Kind, Parsed, Value, Values};
 
@@ -27,19 +27,12 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
             break;
         }
         let text = String::from_utf8_lossy(&argument).into_owned();
-        let bare = text.strip_prefix("--").unwrap_or(&text[1..]);
-        if bare.is_empty() || bare.starts_with(['-', '=']) {
-            return Err(FlagError::new(format!("bad flag syntax: {text}")));
-        }
-        let (name, value) = match bare.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (bare, None),
-        };
+        let (name, value) = split_flag(&text).map_err(FlagError::new)?;
         let Some(flag) = values.flags().iter().copied().find(|flag| flag.has_name(name)) else {
             return Err(FlagError::new(format!("flag provided but not defined: -{name}")));
         };
         let value = match value {
-            Some(value) => value,
+            Some(value) => value.to_owned(),
             None if flag.kind == Kind::Bool => "true".to_owned(),
             None => match arguments.next() {
                 Some(next) => String::from_utf8_lossy(&next).into_owned(),

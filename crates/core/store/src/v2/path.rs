@@ -14,6 +14,7 @@
 //! - No function here goes deeper into the stack for a deeper path.
 
 use bytes::Bytes;
+pub(super) use quoin_gocompat::clean_path as clean;
 
 /// How deep a node may lie. A snapshot of etcd repeats the whole path at each level, and the
 /// decoder of Go refuses what is nested more than 10,000 deep, so etcd could not read its own
@@ -28,26 +29,6 @@ pub(super) const MAX_READ_PATH_BYTES: usize = 3 * MAX_PATH_BYTES;
 const SEPARATOR: u8 = 0;
 /// Begins a byte of a name that has a meaning in keys.
 const ESCAPE: u8 = 1;
-
-/// The path as etcd cleans it: rooted, without empty names, `.` and `..`.
-pub(super) fn clean(path: &[u8]) -> Vec<u8> {
-    let mut cleaned = Vec::with_capacity(path.len() + 1);
-    for name in path.split(|byte| *byte == b'/') {
-        match name {
-            b"" | b"." => {}
-            // At the root it stays there, as in Go. So no path leads out of the tree.
-            b".." => cleaned.truncate(parent_length(&cleaned)),
-            _ => {
-                cleaned.push(b'/');
-                cleaned.extend_from_slice(name);
-            }
-        }
-    }
-    if cleaned.is_empty() {
-        cleaned.push(b'/');
-    }
-    cleaned
-}
 
 /// The length of a rooted path without its last name and the slash before it.
 fn parent_length(path: &[u8]) -> usize {

@@ -8,6 +8,10 @@
 
 use std::fmt;
 
+pub use quoin_gocompat::canonical_path;
+use quoin_gocompat::{UrlParts, escape_path, split_fragment, unescape};
+pub(super) use quoin_gocompat::{clean_path, escape_query};
+
 use super::Error;
 
 /// An address, taken apart.
@@ -34,32 +38,18 @@ impl Url {
     /// If it cannot be one; the text is Go's.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let fault = |reason: String| Error::Text(format!("parse {text:?}: {reason}"));
-        if text.chars().any(|c| c.is_ascii_control()) {
-            return Err(fault("net/url: invalid control character in URL".to_owned()));
+        let (bare, _) = split_fragment(text).map_err(fault)?;
+        let UrlParts { scheme, is_opaque, authority, path, query } =
+            UrlParts::split(bare).map_err(fault)?;
+        let mut url = Self { scheme, query: query.to_owned(), ..Self::default() };
+        if is_opaque {
+            path.clone_into(&mut url.opaque);
+            return Ok(url);
         }
-        let bare = text.split_once('#').map_or(text, |(before, _)| before);
-        let (scheme, rest) = split_scheme(bare).map_err(fault)?;
-        let mut url = Self { scheme: scheme.to_ascii_lowercase(), ..Self::default() };
-        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        query.clone_into(&mut url.query);
-        if !rest.starts_with('/') {
-            if !scheme.is_empty() {
-                rest.clone_into(&mut url.opaque);
-                return Ok(url);
-            }
-            if rest.split('/').next().is_some_and(|segment| segment.contains(':')) {
-                return Err(fault("first path segment in URL cannot contain colon".to_owned()));
-            }
-        }
-        let mut path = rest;
-        let has_authority = !scheme.is_empty() || !rest.starts_with("///");
-        if let Some(after) = rest.strip_prefix("//").filter(|_| has_authority) {
-            let end = after.find('/').unwrap_or(after.len());
-            let (authority, tail) = after.split_at(end);
-            url.set_authority(authority).map_err(fault)?;
-            path = tail;
-        }
-        url.path = unescape(path).map_err(fault)?;
+        url.set_authority(authority).map_err(fault)?;
+        url.path = unescape(path.as_bytes(), false).map_err(|escape| {
+            fault(format!("invalid URL escape {:?}", String::from_utf8_lossy(escape)))
+        })?;
         Ok(url)
     }
 
@@ -132,91 +122,6 @@ impl fmt::Display for Url {
         }
         Ok(())
     }
-}
-
-/// Splits a scheme off; what cannot be a scheme belongs to the rest.
-fn split_scheme(text: &str) -> Result<(&str, &str), String> {
-    for (index, c) in text.char_indices() {
-        match c {
-            'a'..='z' | 'A'..='Z' => {}
-            '0'..='9' | '+' | '-' | '.' if index > 0 => {}
-            ':' if index == 0 => return Err("missing protocol scheme".to_owned()),
-            ':' => return Ok((&text[..index], &text[index + 1..])),
-            _ => break,
-        }
-    }
-    Ok(("", text))
-}
-
-fn unescape(text: &str) -> Result<Vec<u8>, String> {
-    let bytes = text.as_bytes();
-    let mut path = Vec::with_capacity(bytes.len());
-    let mut index = 0;
-    while let Some(&byte) = bytes.get(index) {
-        if byte != b'%' {
-            path.push(byte);
-            index += 1;
-            continue;
-        }
-        let digits =
-            bytes.get(index + 1..index + 3).and_then(|pair| std::str::from_utf8(pair).ok());
-        let value = digits.filter(|pair| pair.bytes().all(|byte| byte.is_ascii_hexdigit()));
-        let Some(value) = value.and_then(|pair| u8::from_str_radix(pair, 16).ok()) else {
-            let wrong: Vec<u8> = bytes[index..].iter().take(3).copied().collect();
-            return Err(format!("invalid URL escape {:?}", String::from_utf8_lossy(&wrong)));
-        };
-        path.push(value);
-        index += 3;
-    }
-    Ok(path)
-}
-
-/// Escapes a path: letters, digits and the characters that Go leaves alone stay.
-pub(super) fn escape_path(path: &[u8]) -> String {
-    escape(path, |byte| b"-_.~$&+,/:;=@".contains(&byte))
-}
-
-/// Escapes a name or a value of a query or of a form: a space becomes a plus sign.
-pub(super) fn escape_query(bytes: &[u8]) -> String {
-    escape(bytes, |byte| b"-_.~ ".contains(&byte)).replace(' ', "+")
-}
-
-fn escape(bytes: &[u8], is_plain: impl Fn(u8) -> bool) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || is_plain(byte) {
-            text.push(char::from(byte));
-        } else {
-            text.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    text
-}
-
-/// The shortest path that means the same, without a slash at its end: no `//`, `.` and `..`.
-pub(super) fn clean_path(path: &[u8]) -> Vec<u8> {
-    let mut parts: Vec<&[u8]> = Vec::new();
-    for part in path.split(|&byte| byte == b'/') {
-        match part {
-            b"" | b"." => {}
-            b".." => {
-                parts.pop();
-            }
-            part => parts.push(part),
-        }
-    }
-    let mut clean = Vec::from(b"/");
-    clean.extend(parts.join(&b'/'));
-    clean
-}
-
-/// As [`clean_path`], but a slash at the end stays, because it is part of a key's name.
-pub fn canonical_path(path: &[u8]) -> Vec<u8> {
-    let mut clean = clean_path(path);
-    if path.ends_with(b"/") && clean != b"/" {
-        clean.push(b'/');
-    }
-    clean
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@
 //!
 //! Not here: what the pieces mean.
 
+use quoin_gocompat::read_json_string;
+
 /// How deep a value that is passed over may be nested, as in Go.
 const MAX_NESTING: usize = 10_000;
 
@@ -126,60 +128,8 @@ impl<'a> Reader<'a> {
         if !self.skip_literal(b"\"") {
             return Err(self.error("no string"));
         }
-        let mut string = Vec::new();
-        loop {
-            let plain = self.text[self.at..].iter();
-            // Text without escapes is copied in one go; nearly all strings consist of it. A control
-            // character ends it, and then the string is refused, as by Go.
-            let length = plain.take_while(|byte| !matches!(byte, b'"' | b'\\' | 0..0x20)).count();
-            push_utf8(&mut string, &self.text[self.at..self.at + length]);
-            self.at += length;
-            match self.text.get(self.at) {
-                Some(b'"') => {
-                    self.at += 1;
-                    return Ok(string);
-                }
-                Some(b'\\') => self.escape(&mut string)?,
-                _ => return Err(self.error("a string does not end")),
-            }
-        }
-    }
-
-    fn escape(&mut self, string: &mut Vec<u8>) -> Read<()> {
-        let escaped = match self.text.get(self.at + 1) {
-            Some(mark @ (b'"' | b'\\' | b'/')) => *mark,
-            Some(b'b') => 8,
-            Some(b'f') => 12,
-            Some(b'n') => b'\n',
-            Some(b'r') => b'\r',
-            Some(b't') => b'\t',
-            Some(b'u') => return self.code_point(string),
-            _ => return Err(self.error("a bad escape")),
-        };
-        self.at += 2;
-        string.push(escaped);
-        Ok(())
-    }
-
-    fn code_point(&mut self, string: &mut Vec<u8>) -> Read<()> {
-        let first = self.unit(self.at).ok_or_else(|| self.error("a bad escape"))?;
-        self.at += 6;
-        // A character outside of the basic plane is written as two units. One of them alone is
-        // replaced as Go does it.
-        let mut character = char::from_u32(first);
-        if let (0xd800..0xdc00, Some(second @ 0xdc00..0xe000)) = (first, self.unit(self.at)) {
-            self.at += 6;
-            character = char::from_u32(0x1_0000 + ((first - 0xd800) << 10) + (second - 0xdc00));
-        }
-        let character = character.unwrap_or(char::REPLACEMENT_CHARACTER);
-        string.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-        Ok(())
-    }
-
-    /// The UTF-16 unit of an escape `\u0041` at a place.
-    fn unit(&self, at: usize) -> Option<u32> {
-        let digits = self.text.get(at..at + 6)?.strip_prefix(b"\\u")?;
-        digits.iter().try_fold(0, |unit, digit| Some(unit * 16 + char::from(*digit).to_digit(16)?))
+        let string = read_json_string(self.text, &mut self.at);
+        string.map(String::into_bytes).map_err(|reason| self.error(reason))
     }
 
     /// Passes over a value.
@@ -224,16 +174,6 @@ impl<'a> Reader<'a> {
             Some(b'n') if self.null() => Ok(()),
             _ if self.number().is_empty() => Err(self.error("no value")),
             _ => Ok(()),
-        }
-    }
-}
-
-/// Appends what is UTF-8, and a replacement for each other byte.
-fn push_utf8(string: &mut Vec<u8>, bytes: &[u8]) {
-    for chunk in bytes.utf8_chunks() {
-        string.extend_from_slice(chunk.valid().as_bytes());
-        for _ in chunk.invalid() {
-            string.extend_from_slice("\u{fffd}".as_bytes());
         }
     }
 }
