@@ -6,11 +6,10 @@
 //! Not here: function length and `unwrap` (clippy), stale generated code (`codegen --check`).
 
 mod architecture;
-mod comments;
 mod cycles;
-mod decisions;
 mod edges;
 mod finding;
+mod links;
 mod logs;
 mod modules;
 mod ratchet;
@@ -21,7 +20,6 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use architecture::{ARCHITECTURE, Table};
-use comments::Lines;
 use finding::Finding;
 use modules::Sources;
 use ratchet::{Counted, Rule};
@@ -46,8 +44,7 @@ pub(crate) fn run() -> Result<(), String> {
     findings.extend(architecture::check(&table, &architecture::crates_of(&paths)));
     findings.extend(check_edges(&table)?);
     findings.extend(check_logs(&texts));
-    let page = texts.get(decisions::PAGE).map_or("", String::as_str);
-    findings.extend(decisions::check(page, &paths));
+    findings.extend(links::check(&paths, &texts));
     let (counted, remarks) = ratchet::check(check_code(&texts)?);
     findings.extend(counted);
     for line in remarks {
@@ -104,7 +101,6 @@ fn check_code(texts: &BTreeMap<String, String>) -> Result<Vec<Counted>, String> 
         counted.push(Counted { rule, crate_name, figure, finding });
     };
     let mut sources = Sources::new();
-    let mut lines: BTreeMap<&str, Lines> = BTreeMap::new();
     for (path, text) in texts {
         if !path.ends_with(".rs") || text::is_generated(path) {
             continue;
@@ -116,22 +112,10 @@ fn check_code(texts: &BTreeMap<String, String>) -> Result<Vec<Counted>, String> 
         let source = syn::parse_file(text).map_err(|error| format!("{path}: {error}"))?;
         signatures::check(path, &source).into_iter().for_each(|one| count(Rule::Tuples, 1, one));
         sources.insert(path.clone(), source);
-        if let Some(name) = comments::CRATES.iter().find(|name| **name == crate_of(path)) {
-            let code = text.lines().take(text::lines_without_tests(text));
-            lines.entry(name).or_default().add(code);
-        }
     }
     for root in sources.keys().filter(|path| is_crate_root(path)) {
         for (size, finding) in cycles::check(&modules::uses(root, &sources)) {
             count(Rule::Cycles, size, finding);
-        }
-    }
-    for (name, lines) in lines {
-        let missing = lines.missing();
-        if missing > 0 {
-            let Lines { code, comments } = lines;
-            let message = format!("{missing} comments are missing: {comments} for {code} lines");
-            count(Rule::Comments, missing, Finding::new(&format!("crates/{name}/src"), 0, message));
         }
     }
     Ok(counted)

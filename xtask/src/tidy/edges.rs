@@ -19,28 +19,26 @@ const PREFIX: &str = "quoin-";
 /// Crates that may reach the network, themselves or through another crate. All others are plain
 /// functions of their inputs, which tests and the simulator can drive.
 const NETWORKED: &[&str] = &[
+    "api-v2",
     "auth",
     "backup",
     "bench",
     "client",
     "cluster",
     "console",
+    "critical-task",
     "ctl",
-    "ctl-v2",
     "grpc",
-    "grpc-proxy",
-    "runtime",
-    "large",
     "multicall",
     "peer",
     "proxy",
+    "response-budget",
+    "runtime",
     "server",
+    "telemetry",
     "tests",
     "tls",
-    "trace",
     "utl",
-    "v2",
-    "vital",
 ];
 
 /// External crates that bring a network or a runtime.
@@ -66,16 +64,25 @@ pub(super) fn packages(metadata: &str) -> Result<Packages, String> {
 pub(super) fn check_edges(packages: &Packages, table: &Table) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (package, edges) in packages {
-        let row = package.strip_prefix(PREFIX).and_then(|name| table.get(name));
+        let row = crate_name(package).and_then(|name| table.get(name));
         let Some(MayUse::Only(names)) = row.map(|row| &row.may_use) else { continue };
-        for target in edges.iter().filter_map(|edge| edge.strip_prefix(PREFIX)) {
-            if !names.contains(target) {
-                let message = format!("must not depend on {PREFIX}{target}: see {ARCHITECTURE}");
+        for target in edges.iter().filter(|edge| edge.starts_with(PREFIX)) {
+            if crate_name(target).is_some_and(|name| !names.contains(name)) {
+                let message = format!("must not depend on {target}: see {ARCHITECTURE}");
                 findings.push(Finding::new(package, 0, message));
             }
         }
     }
     findings
+}
+
+/// Returns the directory name of a workspace package. Two packages keep their published names.
+fn crate_name(package: &str) -> Option<&str> {
+    Some(match package.strip_prefix(PREFIX)? {
+        "ctl" => "etcdctl",
+        "utl" => "etcdutl",
+        name => name,
+    })
 }
 
 /// Our packages that must not reach the network.

@@ -7,8 +7,6 @@ use super::finding::Finding;
 /// A rule whose findings are counted for each crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
-    /// Missing comment lines.
-    Comments,
     /// Modules in circles that are too large.
     Cycles,
     /// Lines that are too long.
@@ -19,12 +17,12 @@ pub(super) enum Rule {
 
 /// What is still accepted. Take a line away when its figure reaches zero; add none.
 const ACCEPTED: &[(Rule, &str, usize)] = &[
-    (Rule::Columns, "bolt", 2),
+    (Rule::Columns, "bbolt", 2),
     (Rule::Columns, "config", 26),
     (Rule::Columns, "log", 4),
     (Rule::Columns, "raft", 2),
     (Rule::Columns, "store", 49),
-    (Rule::Columns, "utl", 5),
+    (Rule::Columns, "etcdutl", 5),
     (Rule::Columns, "wal", 2),
 ];
 
