@@ -310,3 +310,36 @@ fn page() -> String {
     fs::read_to_string(root().join("docs/reference/settings.md"))
         .expect("there is a page of settings")
 }
+
+/// Run with `UPDATE_DOCS=1` to regenerate the page.
+#[test]
+fn flag_reference_matches_the_settings_table() {
+    let mut expected = "# Server flags\n\n\
+        This page is generated from the settings table, like `etcd --help`. Each flag has an \
+        environment variable: `ETCD_` and the\nflag's name in upper case, with underscores. In a \
+        `--config-file`, the key is the flag's name unless the table lists another.\n\
+        [Settings](settings.md) explains the flags that have no effect.\n"
+        .to_owned();
+    let cell = |text: &str| text.replace('|', "\\|").replace('\n', " ");
+    let code =
+        |text: &str| if text.is_empty() { String::new() } else { format!("`{}`", cell(text)) };
+    let (defaults, mut group) = (crate::Config::default(), "");
+    for row in ROWS.iter().filter(|row| !row.flag.is_empty()) {
+        if std::mem::replace(&mut group, row.group) != group {
+            expected += &format!("\n## {group}\n\n| Flag | Default | File key | Description |\n");
+            expected += "|---|---|---|---|\n";
+        }
+        let key = match row.key {
+            "" => "none".to_owned(),
+            key if key == row.flag => String::new(),
+            key => code(key),
+        };
+        let (default, help) = (code(&(row.show)(&defaults)), cell(row.help).replace('<', "\\<"));
+        expected += &format!("| `--{}` | {default} | {key} | {help} |\n", row.flag);
+    }
+    let path = root().join("docs/reference/flags.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        fs::write(&path, &expected).unwrap();
+    }
+    assert!(fs::read_to_string(path).unwrap() == expected, "regenerate it with UPDATE_DOCS=1");
+}
