@@ -1,22 +1,23 @@
-//! A batch: consecutive committed entries, and the marks that fall among them.
+//! Log batches: consecutive committed entries, plus the marks that fall within their range.
 //!
-//! Since version 2, a batch has the running checksum of the member's log before its first entry and
-//! after each one. A manifest has that of its own entry. A restore applies an entry only to the
-//! state whose checksum precedes it, so it never joins objects of two histories.
+//! In version 2, a batch stores the running checksum of the member's WAL before its first entry and
+//! after each entry. A manifest stores the checksum at its snapshot's entry. A restore applies an
+//! entry only to the state whose checksum precedes it, so it never combines objects from two
+//! histories.
 //!
-//! The payload, with big-endian numbers. Version 1 lacks the first four rows.
+//! Payload layout (big-endian). Version 1 lacks the first four rows.
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 8 | `LINEAGE2`, which no term reaches |
-//! | 8 + 4 | term of the entry before the batch (0 if unknown), checksum of the log up to it |
+//! | 8 | `LINEAGE2` (too large to be a term, which is the first field of version 1) |
+//! | 8 + 4 | term of the entry before the batch (0 if unknown), WAL checksum up to that entry |
 //! | 4 | number of entries |
-//! | n x 4 | checksum of the log up to each entry |
-//! | 8 + 4 | term of the last entry so far (0 if unknown), checksum of the member's log up to it |
+//! | n x 4 | WAL checksum up to each entry |
+//! | 8 + 4 | term of the last entry so far (0 if unknown), WAL checksum up to that entry |
 //! | 4 | version of the state hashes |
 //! | 4 | number of marks |
-//! | n x 40 | marks: index, revision, state hash (0 if none), time seen, time complete |
-//! | n x .. | entries: length 4, then the entry as in etcd's log |
+//! | n x 40 | marks: index, revision, state hash (0 if none), `seen` time, `complete` time |
+//! | n x .. | entries: 4-byte length, then the entry in etcd's WAL encoding |
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use quoin_raft::Entry;
@@ -27,27 +28,28 @@ use crate::clock::Timestamp;
 use crate::error::Error;
 use crate::marks::{Mark, Marks};
 
-const MALFORMED: &str = "is not a batch of the log";
+const MALFORMED: &str = "is not a valid log batch";
 const LINEAGE_MAGIC: &[u8] = b"LINEAGE2";
 
-/// The content of a batch.
+/// The payload of a batch object: log entries and their marks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Batch {
     pub(crate) anchor: Anchor,
     pub(crate) marks: Marks,
     entries: Vec<u8>,
-    /// None in version 1.
+    /// `None` in format version 1.
     links: Option<Links>,
 }
 
-/// The checksums that tie the entries of a batch to those before them.
+/// Running WAL checksums that chain a batch's entries to the preceding entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Links {
     start: Anchor,
     checksums: Vec<u32>,
 }
 
-/// Identifies the member's log at the end of a batch, so that only that log can continue it.
+/// The term and running WAL checksum at the end of a batch. Only a WAL with the same anchor may
+/// continue the timeline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Anchor {
     pub(crate) term: u64,
@@ -92,7 +94,7 @@ impl Batch {
         }
     }
 
-    /// The checksum of the member's log after the first `count` entries of the batch, if known.
+    /// Returns the running WAL checksum after the first `count` entries of the batch, if known.
     pub(crate) fn checksum_after(&self, count: usize) -> Option<u32> {
         let links = self.links.as_ref()?;
         match count.checked_sub(1) {
@@ -105,7 +107,8 @@ impl Batch {
         self.entries.len()
     }
 
-    /// The entries in order, up to the first error. `name` is for errors.
+    /// Decodes the entries in order, stopping at the first error. `name` identifies the object in
+    /// error messages.
     pub(crate) fn entries(&self, name: &str) -> impl Iterator<Item = Result<Entry, Error>> {
         let mut rest = self.entries.as_slice();
         std::iter::from_fn(move || {
@@ -115,7 +118,8 @@ impl Batch {
             let length = rest.try_get_u32().map_or(usize::MAX, |length| length as usize);
             let split = rest.split_at_checked(length);
             rest = split.map_or(&[], |(_, rest)| rest);
-            // Copied, so that what the store keeps of one entry does not pin the whole batch.
+            // Copy the entry, so that a value retained by the store does not pin the whole batch in
+            // memory.
             let entry = split.and_then(|(it, _)| decode_entry(&Bytes::copy_from_slice(it)).ok());
             Some(entry.ok_or_else(|| Error::damaged(name, MALFORMED)))
         })

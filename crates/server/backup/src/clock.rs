@@ -1,4 +1,4 @@
-//! Moments on the wall clock of the machine that makes the backup.
+//! Wall-clock timestamps and the clock abstraction used by a running backup.
 
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -9,9 +9,9 @@ use time::macros::format_description;
 
 const NANOS_PER_MS: i128 = 1_000_000;
 
-/// The clocks of a running backup. The simulation has its own.
+/// Provides wall-clock and monotonic time. The simulation substitutes its own implementation.
 pub(crate) trait Clock: Send + Sync {
-    /// The wall clock, which can jump.
+    /// Returns the wall-clock time, which can jump in either direction.
     fn now(&self) -> Timestamp;
     fn monotonic(&self) -> Instant;
 }
@@ -28,12 +28,12 @@ impl Clock for SystemClock {
     }
 }
 
-/// Milliseconds since 1970. It is shown as RFC 3339, in UTC.
+/// Milliseconds since the Unix epoch. Displayed as RFC 3339 in UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(pub(crate) u64);
 
 impl Timestamp {
-    /// The time so many milliseconds after the Unix epoch.
+    /// Creates a timestamp from milliseconds since the Unix epoch.
     pub fn from_unix_ms(ms: u64) -> Self {
         Self(ms)
     }
@@ -48,7 +48,7 @@ impl Timestamp {
         u64::try_from(nanos / NANOS_PER_MS).ok().map(Self)
     }
 
-    /// The time since an earlier moment; zero if it is a later one.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }

@@ -1,37 +1,37 @@
-//! What can go wrong. The texts are for the operator.
+//! Backup errors. The messages are written for operators.
 
 use std::fmt::Display;
 
-/// Why a backup cannot be written, read or restored.
+/// An error from writing, reading or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A URL, a key or another setting is wrong.
+    /// A URL, an encryption key or another setting is invalid.
     #[error("{0}")]
     Settings(String),
-    /// The object store cannot be reached, or refuses a request.
+    /// The object store is unreachable or rejected a request.
     #[error("the backup store failed: {}", with_cause(.0))]
     Store(#[from] object_store::Error),
-    /// The server that is backed up, or a file on this machine, failed.
+    /// A request to the source server or a local file operation failed.
     #[error("{0}")]
     Local(String),
-    /// An object is not there, or is not what was written.
+    /// An object is missing or corrupt.
     #[error("{object} {problem}")]
     Damaged {
-        /// Its name below the URL.
+        /// The object name, relative to the backup URL.
         object: String,
-        /// What is wrong, as the rest of a sentence.
+        /// The problem, phrased to follow the object name, such as "is missing".
         problem: String,
     },
-    /// The log of the member does not continue the timeline.
+    /// The member's WAL cannot continue the current timeline.
     #[error("{0}")]
     Gap(String),
-    /// The backup does not hold the target, or holds it more than once.
+    /// The restore target is not in the backup, or is ambiguous.
     #[error("{0}")]
     Target(String),
 }
 
 impl Error {
-    /// An [`Error::Local`] with the text of another error.
+    /// Creates an [`Error::Local`] from another error's message.
     pub fn local(error: impl Display) -> Self {
         Self::Local(error.to_string())
     }
@@ -50,7 +50,8 @@ impl From<quoin_wal::TailError> for Error {
     }
 }
 
-/// The HTTP client says "error sending request"; why is only at the end of the chain of causes.
+/// Formats an error together with its root cause. The HTTP client's own message is only "error
+/// sending request".
 fn with_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let cause = std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error);
     let (error, cause) = (error.to_string(), cause.to_string());

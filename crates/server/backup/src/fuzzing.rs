@@ -1,5 +1,5 @@
-//! For the fuzz target: the decoders of names and objects, without an object store. Each function
-//! panics if what it says does not hold.
+//! Fuzzing entry points for the name and object decoders. They need no object store. Each function
+//! panics if the property that it checks is violated.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -13,7 +13,8 @@ use crate::snapshot::Manifest;
 
 const NAME: &str = "name";
 
-/// A name has one spelling. The text is also read as a key file and as the target of a restore.
+/// Checks that any name that parses is formatted back to the same text. Also feeds the text to the
+/// key file and restore target parsers.
 pub fn check_name(text: &str) {
     if let Some(id) = TimelineId::parse(text) {
         assert_eq!(id.to_string(), text);
@@ -33,20 +34,21 @@ pub fn check_name(text: &str) {
     text.parse::<Target>().ok();
 }
 
-/// No envelope opens under two names, and what is sealed is read back as the same.
+/// Checks that sealing round-trips and that no envelope opens under two different names.
 pub fn check_envelope(bytes: &[u8]) {
     for keys in [Keys::default(), Keys::parse(&"a".repeat(64)).expect("64 digits")] {
-        let sealed = keys.seal(NAME, bytes).expect("the system has random numbers");
+        let sealed = keys.seal(NAME, bytes).expect("the system random number generator works");
         assert_eq!(keys.open(NAME, &sealed).ok().as_deref(), Some(bytes));
         for object in [bytes, &sealed] {
             assert!(keys.open(NAME, object).is_err() || keys.open("other", object).is_err());
         }
     }
-    // A hash keeps out accidents only, so what is inside it can be hostile too.
+    // The hash detects only accidental corruption, so the compressed body may be malicious.
     decompress(bytes);
 }
 
-/// A batch is written as what was read. The payload is also read as a manifest.
+/// Checks that a decoded batch survives re-encoding. Also feeds the payload to the manifest
+/// decoder.
 pub fn check_payload(payload: &[u8]) {
     Manifest::decode(payload).ok();
     let Ok(batch) = Batch::decode(NAME, Bytes::copy_from_slice(payload)) else { return };

@@ -1,24 +1,25 @@
-//! Continuous backups to a directory or to S3, and restores to a point in time.
+//! Continuous backups to a directory or S3, and point-in-time restores.
 //!
-//! A member's backup is a *timeline*: its committed log without gaps, cut into *batches*, and
-//! snapshots of its state now and then. Entries carry no time, so batches also hold *marks*: which
-//! entry was the last one at which moment. A restore loads a snapshot and applies the entries after
-//! it with the store's own apply function.
+//! A member's backup is a *timeline*: its committed Raft log without gaps, split into *batches*,
+//! plus periodic snapshots of its state. Raft entries have no timestamps, so batches also hold
+//! *marks*, which record the last entry at a given time. A restore loads a snapshot and replays the
+//! later entries with the store's own apply function.
 //!
 //! Invariants:
-//! - A timeline is written by one member and holds one history. When that cannot be continued
-//!   (entries are gone, or the member was restored), a new timeline begins.
-//! - Objects are written whole and never changed. Each is checked, with its name, when it is read.
-//! - The member never waits for a backup: entries are read from the files of its log.
-//! - A restore reaches its target or fails with the name of what is missing.
-//! - Objects of different histories are never combined, and neither history prunes the other.
+//! - A timeline is written by one member and holds one history. If it cannot be continued (entries
+//!   are no longer in the WAL, or the member was restored), a new timeline starts.
+//! - Objects are written whole and are immutable. Every read verifies an object's content and name.
+//! - A backup never blocks the member, because it reads entries from the WAL files.
+//! - A restore either reaches its target or fails with the name of the missing object.
+//! - Objects from different histories are never combined, and one history never prunes another.
 //!
-//! In reading order: `names` (which objects there are), `seal` (compression and encryption),
-//! `repository` (the object store), `marks`, `batch`, `snapshot`, `timeline` (a listing),
-//! `lineage`, `plan` (what a target needs), `restore`, `omissions`, `verify`, `prune`, `shipper`
-//! (the threads that write).
+//! Suggested reading order: `names` (object layout), `seal` (compression and encryption),
+//! `repository` (object store access), `marks`, `batch`, `snapshot`, `timeline` (listings),
+//! `lineage`, `plan` (resolving a target), `restore`, `omissions`, `verify`, `prune`, `shipper`
+//! (the upload threads).
 //!
-//! Not here: how a server is asked for its state ([`Source`]), and the members of a new cluster.
+//! The caller provides access to the server ([`Source`]) and sets the membership of a restored
+//! cluster.
 
 mod batch;
 mod clock;

@@ -1,11 +1,12 @@
-//! Decides whether objects belong to the same history.
+//! Decides whether backup objects belong to the same history.
 //!
 //! Cluster ID, index and term do not identify a history: a cluster that is wiped, rolled back or
-//! restored from a snapshot file repeats them all. The entries do. Every request carries an ID
-//! that is made from its member and the time, so two logs with the same request at the same index
-//! are the same log up to that index. This holds across members and for every format version.
+//! restored from a snapshot file reuses all three. Entry contents do identify it. Every request has
+//! an ID derived from the proposing member and the time, so two logs with the same request at the
+//! same index are identical up to that index. This holds across members and for every format
+//! version.
 //!
-//! Not here: the checksums that link the snapshots and batches of one timeline (`batch`).
+//! See `batch` for the checksums that link the snapshots and batches within one timeline.
 
 use quoin_raft::{Entry, EntryKind};
 
@@ -16,30 +17,32 @@ use crate::planted::Bug;
 use crate::repository::Repository;
 use crate::timeline::Timeline;
 
-/// Pairs of batches that are searched for a request. Only elections and membership changes write
-/// other entries.
+/// Maximum number of batch pairs to search for an entry that contains a request. Only elections and
+/// membership changes write entries without one.
 const BATCH_PAIRS_MAX: usize = 32;
 
-/// How the histories of two timelines relate.
+/// The result of comparing the histories of two timelines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
-    /// Both have the same entries, as far as the shorter one goes.
+    /// The timelines have identical entries up to the end of the shorter one.
     Same,
-    /// Each has writes that the other lacks, or the clocks suggest it.
+    /// Each timeline has writes that the other lacks, or their timestamps suggest so.
     Different,
-    /// They have no readable request in common.
+    /// The timelines have no readable request in common.
     Unknown,
 }
 
-/// Two batches of one timeline that disagree. Two copies of a member wrote to it.
+/// Two batches of one timeline with different entries at the same index, caused by two copies of a
+/// member writing to that timeline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fork {
-    /// The first entry that is known to differ.
+    /// The index of the first entry known to differ.
     pub(crate) index: u64,
     batches: [BatchId; 2],
 }
 
-/// Compares two timelines up to an entry, or as a whole if that is inconclusive.
+/// Compares the histories of two timelines up to index `up_to`. If that is inconclusive, compares
+/// them up to their last common index.
 pub(crate) fn compare(
     repository: &Repository,
     left: &Timeline,
@@ -60,8 +63,10 @@ pub(crate) fn compare(
     Ok(relation)
 }
 
-/// Compares a timeline with a history, given as timelines that are known to share it. The first of
-/// them must be the longest, and none may end before `other` does unless it passes `up_to`.
+/// Compares `other` with `history`, a set of timelines known to share one history.
+///
+/// The first timeline in `history` must be the longest, and each one must reach the end of `other`
+/// or extend past `up_to`.
 pub(crate) fn compare_with_history(
     repository: &Repository,
     history: &[&Timeline],
@@ -79,9 +84,9 @@ pub(crate) fn compare_with_history(
     Ok(relation)
 }
 
-/// Finds the first entry that has two versions in a timeline.
+/// Finds the first index at which two batches of a timeline have different entries.
 ///
-/// Batches also overlap harmlessly, when the upload of a killed process arrives late.
+/// Overlap alone is not a fork: it also occurs when an upload from a killed process arrives late.
 pub(crate) fn find_fork(
     repository: &Repository,
     timeline: &Timeline,
@@ -121,7 +126,8 @@ impl Fork {
     }
 }
 
-/// Compares entries from `last` backwards until a request decides.
+/// Compares entries backward from index `last`, until they differ or both logs contain the same
+/// request.
 fn compare_entries(
     repository: &Repository,
     left: &Timeline,
@@ -144,7 +150,8 @@ fn compare_entries(
     Ok(Relation::Unknown)
 }
 
-/// The entries of a batch in `after + 1..=last`, or none if it is corrupt or needs another key.
+/// Reads the entries of a batch in `after + 1..=last`. Returns `None` if the batch is corrupt or
+/// needs a different encryption key.
 fn entries(
     repository: &Repository,
     timeline: &Timeline,
@@ -166,12 +173,13 @@ fn entries(
     }
 }
 
-/// Whether the names show that `later` does not continue `earlier`.
+/// Returns whether the object names alone show that `later` does not continue `earlier`.
 fn went_back(earlier: &Timeline, later: &Timeline) -> bool {
     let end = earlier.end();
-    // A timeline begins at a linearizable read, and so after every acknowledged write.
+    // A timeline starts with a linearizable read, so it includes every write acknowledged before
+    // its start.
     let began_later = later.id.began > end.time;
-    // The revision of a snapshot is exact; that of a batch is only a lower bound.
+    // A snapshot's revision is exact, while a batch's revision is only a lower bound.
     let mut snapshots = later.snapshots.iter();
     snapshots.any(|it| it.revision < end.revision && (began_later || it.index >= end.index))
         || (began_later && later.start().index < end.index)

@@ -1,23 +1,24 @@
-//! Marks give the log its times: entries have none, so the member is looked at again and again.
+//! Marks map log indexes to wall-clock times. Raft entries have no timestamps, so the backup polls
+//! the member and records its position.
 
 use std::collections::VecDeque;
 
 use crate::clock::Timestamp;
 
-/// Marks in one queue: 800 KiB, or about an hour of writes at full resolution.
+/// Maximum number of marks in a queue: 800 KiB, or about an hour of writes at full resolution.
 pub(crate) const MARKS_MAX: usize = 16_384;
 
-/// What was known about the state after one entry.
+/// An observation of the member's state after the entry at `index`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) index: u64,
-    /// The state has at least this revision.
+    /// A lower bound for the state's revision.
     pub(crate) revision: i64,
-    /// The hash by which members compare this state, if the server tells it.
+    /// The state hash that members use for corruption checks, if the server reports it.
     pub(crate) state_hash: Option<u64>,
-    /// The state has no write that was sent after this time.
+    /// The state contains no write that was sent after this time.
     pub(crate) seen: Timestamp,
-    /// The state has every write that the cluster acknowledged before this time.
+    /// The state contains every write that the cluster acknowledged before this time.
     pub(crate) complete: Timestamp,
 }
 
@@ -33,7 +34,8 @@ impl Marks {
             return;
         }
         if self.0.len() >= MARKS_MAX {
-            // The store has been down for long. Times get coarser; no entry is lost by this.
+            // The queue fills during a long object store outage. Dropping every other mark lowers
+            // the time resolution but loses no entries.
             self.0 = self.0.iter().step_by(2).copied().collect();
         }
         self.0.push_back(mark);

@@ -1,15 +1,15 @@
-//! The metrics of a running backup.
+//! Prometheus metrics of a running backup.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use quoin_metrics::Page;
 
-/// How far a backup is. Times are 0 until the store has been reached.
+/// Backup progress metrics. Timestamps are 0 until the object store has been reached.
 #[derive(Debug, Default)]
 pub struct Metrics {
-    /// Whether there are test restores.
+    /// Whether test restores are enabled.
     pub(crate) verifies: bool,
-    /// Whether the retention time is limited.
+    /// Whether pruning is enabled, that is, the retention period is not zero.
     pub(crate) prunes: bool,
     pub(crate) pruned_ms: AtomicU64,
     pub(crate) snapshot_ms: AtomicU64,
@@ -22,32 +22,32 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Adds them to a page for Prometheus.
+    /// Appends the metrics to a Prometheus page.
     pub fn write(&self, page: &mut Page) {
         let count = |value: &AtomicU64| value.load(Ordering::Relaxed);
         let seconds = |value: &AtomicU64| count(value) as f64 / 1000.0;
         page.gauge(
             "quoin_backup_last_snapshot_timestamp_seconds",
             seconds(&self.snapshot_ms),
-            "When the newest snapshot in the backup store was taken.",
+            "Unix time at which the newest snapshot in the backup store was taken.",
         );
         page.gauge(
             "quoin_backup_last_shipped_timestamp_seconds",
             seconds(&self.shipped_ms),
-            "Every write that was acknowledged before this time is in the backup store.",
+            "Unix time up to which all acknowledged writes are in the backup store.",
         );
         if self.verifies {
             page.gauge(
                 "quoin_backup_last_verified_timestamp_seconds",
                 seconds(&self.verified_ms),
-                "When a test restore from the backup store last succeeded.",
+                "Unix time of the last successful test restore from the backup store.",
             );
         }
         if self.prunes {
             page.gauge(
                 "quoin_backup_last_pruned_timestamp_seconds",
                 seconds(&self.pruned_ms),
-                "When pruning last succeeded, even if it found nothing to delete.",
+                "Unix time of the last successful pruning run, even if it deleted nothing.",
             );
         }
         page.gauge(
@@ -58,21 +58,22 @@ impl Metrics {
         page.counter(
             "quoin_backup_failures_total",
             count(&self.failures),
-            "Failed attempts to ship the log, take a snapshot, verify or prune.",
+            "Total number of failed attempts to ship the log, take a snapshot, verify or prune.",
         );
         page.counter(
             "quoin_backup_gaps_total",
             count(&self.gaps),
-            "How often a timeline could not be continued, or a test restore found damage.",
+            "Total number of times a timeline could not be continued or a test restore \
+             found corruption.",
         );
         page.counter(
             "quoin_backup_uploaded_bytes_total",
             count(&self.uploaded_bytes),
-            "Bytes of snapshots and log that were written to the backup store.",
+            "Total bytes of snapshots and log batches uploaded to the backup store.",
         );
     }
 
-    /// The same as a page of their own.
+    /// Renders the metrics as a standalone Prometheus page.
     pub fn page(&self) -> String {
         let mut page = Page::default();
         self.write(&mut page);

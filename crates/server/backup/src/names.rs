@@ -1,15 +1,15 @@
-//! The names of objects. They say enough to plan a restore from a listing alone.
+//! Object names. They carry enough information to plan a restore from a listing alone.
 //!
 //! ```text
-//! <cluster>-<member>-<time>/            a timeline, and when it began
-//!     log/<point>_<point>               a batch: the entries after one point up to the other
+//! <cluster>-<member>-<time>/            a timeline, with its start time
+//!     log/<point>_<point>               a batch: entries after the first point, up to the second
 //!     parts/<point>_<number>            a part of a snapshot
-//!     snapshots/<point>                 its manifest, written after all parts
-//!     verified/<point>_<time>           when it passed a test restore
+//!     snapshots/<point>                 the snapshot's manifest, written after all parts
+//!     verified/<point>_<time>           records when the snapshot passed a test restore
 //! ```
 //!
-//! A point is `<time>-<index>-<revision>`; times are milliseconds since 1970. Each batch starts at
-//! the point at which the one before ends, so a missing batch shows in the names.
+//! A point is `<time>-<index>-<revision>`, with times in Unix milliseconds. Each batch starts at
+//! the end point of its predecessor, so the names reveal a missing batch.
 
 use std::fmt;
 
@@ -22,7 +22,7 @@ pub(crate) const PARTS: &str = "parts";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 pub(crate) const VERIFIED: &str = "verified";
 
-/// The name of a timeline. Names are ordered by when the timelines began.
+/// Identifies a timeline. IDs are ordered by start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimelineId {
     pub(crate) began: Timestamp,
@@ -30,19 +30,19 @@ pub struct TimelineId {
     pub(crate) member: u64,
 }
 
-/// A place in a timeline.
+/// A position in a timeline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Point {
-    /// For a snapshot, when it was taken. In the log, every write that was acknowledged before
-    /// this time is before the point.
+    /// For a snapshot, the time at which it was taken. For a log position, a time such that every
+    /// write acknowledged earlier precedes the point.
     pub time: Timestamp,
-    /// The last entry before the point.
+    /// The index of the last entry before the point.
     pub index: u64,
-    /// The revision after that entry. In the log it is a lower bound.
+    /// The revision after that entry. For a log position, this is a lower bound.
     pub revision: i64,
 }
 
-/// The name of a batch. Names are ordered by their end.
+/// Identifies a batch by its start and end points. IDs are ordered by end point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BatchId {
     pub(crate) end: Point,
@@ -92,7 +92,7 @@ impl Point {
         Some(Self { time, index, revision: fields.next()??.try_into().ok()? })
     }
 
-    /// Reads `<point>_<number>`.
+    /// Parses `<point>_<number>`.
     pub(crate) fn parse_with_number(name: &str) -> Option<(Self, u64)> {
         let (point, rest) = name.split_once('_')?;
         Some((Self::parse(point)?, number(rest)?))
@@ -110,7 +110,8 @@ impl fmt::Display for Point {
 }
 
 impl BatchId {
-    /// An idle member ships batches without entries, to record that time has passed.
+    /// Returns whether the batch has entries. An idle member ships empty batches to record that
+    /// time has passed.
     pub(crate) fn has_entries(self) -> bool {
         self.start.index < self.end.index
     }
@@ -118,12 +119,12 @@ impl BatchId {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let (start, end) = name.split_once('_')?;
         let (start, end) = (Point::parse(start)?, Point::parse(end)?);
-        // A batch that did not advance would be its own predecessor.
+        // Require `start < end`: otherwise the batch would be its own predecessor.
         (start < end && start.index <= end.index).then_some(Self { end, start })
     }
 }
 
-/// Reads a number as it is written here. It has at most 63 bits, so adding to it cannot overflow.
+/// Parses a canonical decimal number. The limit of 63 bits keeps later additions from overflowing.
 fn number(text: &str) -> Option<u64> {
     let number: i64 = text.parse().ok()?;
     u64::try_from(number).ok().filter(|number| number.to_string() == text)

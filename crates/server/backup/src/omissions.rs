@@ -1,4 +1,4 @@
-//! Lists the writes in a backup that a restore leaves out, for the operator.
+//! Reports to the operator which backed-up writes a restore leaves out.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -8,7 +8,7 @@ use crate::names::{Point, TimelineId};
 use crate::repository::Repository;
 use crate::timeline::Timeline;
 
-/// A part of a timeline that a restored state lacks, or may lack.
+/// A range of a timeline that is, or may be, missing from a restored state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Omission {
     pub(crate) timeline: TimelineId,
@@ -22,11 +22,13 @@ enum Kind {
     /// The timeline continues after the restored state.
     Later,
     OtherHistory,
-    /// The timeline ends earlier, and nothing proves that it has the restored history.
+    /// The timeline ends before the restored state, but there is no proof that it has the same
+    /// history.
     Unproven,
 }
 
-/// Compares all timelines with the state that was restored from `chosen`.
+/// Returns the ranges of the timelines in `all` that are missing from the state restored from
+/// `chosen`.
 pub fn omissions(
     repository: &Repository,
     all: &[Timeline],
@@ -42,7 +44,7 @@ pub fn omissions(
         } else if matches!(find_fork(repository, timeline), Ok(Some(_))) {
             Relation::Different
         } else {
-            // An unreadable timeline must not block the restore of another. It is reported.
+            // An unreadable timeline must not block restoring another one, so it is only reported.
             compare_with_history(repository, &history, timeline, restored.index)
                 .unwrap_or(Relation::Unknown)
         };
@@ -76,8 +78,8 @@ impl fmt::Display for Omission {
             }
             Kind::OtherHistory => write!(
                 f,
-                "Not restored: timeline {timeline}, which has another history or cluster ID \
-                 (revisions {first} to {last})"
+                "Not restored: timeline {timeline}, which has a different history or \
+                 cluster ID (revisions {first} to {last})"
             ),
             Kind::Unproven => write!(
                 f,

@@ -1,8 +1,9 @@
-//! From a target to a timeline and a place in it.
+//! Resolves a restore target to a timeline and a position in it.
 //!
-//! Members of one cluster write timelines of the same history, and any of them will do. If the
-//! target is ambiguous, or the best timeline is corrupt, planning fails and the operator chooses.
-//! The latest state is found by indexes and lineage, never by the clock.
+//! The members of a cluster write timelines with the same history, so a restore can use any of
+//! them. If the target is ambiguous or the best timeline is corrupt, planning fails and the
+//! operator must choose. The latest state is determined by log index and lineage, never by
+//! wall-clock time.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,33 +18,34 @@ use crate::planted::Bug;
 use crate::repository::Repository;
 use crate::timeline::{Span, Timeline};
 
-/// A time is refused if writes from more than this before it could be missing.
+/// A restore to a time is rejected if writes older than this, relative to that time, could be
+/// missing.
 const UNCERTAINTY_MAX: Duration = Duration::from_secs(5);
 
-/// Which state to restore.
+/// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// The newest one.
+    /// The newest state in the backup.
     Latest,
-    /// The one that this revision made.
+    /// The state created by this revision.
     Revision(i64),
-    /// The newest one that is known to have no write from after this time.
+    /// The newest state known to contain no write made after this time.
     Time(Timestamp),
-    /// The one after this entry of the log.
+    /// The state after the log entry with this index.
     Entry(u64),
 }
 
-/// How a target is reached.
+/// A resolved restore target: the timeline to use and the position at which replay stops.
 #[derive(Debug)]
 pub struct Plan<'a> {
-    /// The timeline that holds it.
+    /// The timeline that contains the target.
     pub timeline: &'a Timeline,
-    /// Every write that was acknowledged before this time is restored, if such a time is known.
+    /// The restored state includes every write acknowledged before this time. `None` if unknown.
     pub complete: Option<Timestamp>,
     pub(crate) goal: Goal,
 }
 
-/// Where a replay stops.
+/// The log index or revision at which a replay stops.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Goal {
     Entry(u64),
@@ -51,10 +53,11 @@ pub(crate) enum Goal {
 }
 
 impl<'a> Plan<'a> {
-    /// Finds a target in these timelines.
+    /// Resolves the target `to` against the timelines in `all`.
     ///
     /// # Errors
-    /// If none holds it, timelines of different histories do, or the best one is corrupt.
+    /// Fails if no timeline contains the target, if timelines with different histories contain it,
+    /// or if the best timeline is corrupt.
     pub fn new(repository: &Repository, all: &'a [Timeline], to: Target) -> Result<Self, Error> {
         let holds = |Span { from, to: end }| match to {
             Target::Latest => true,
@@ -78,7 +81,8 @@ impl<'a> Plan<'a> {
         for timeline in found {
             match Self::within(repository, timeline, to) {
                 Ok(plan) => plans.push(plan),
-                // A member that was down at that time has the entries, but not their times.
+                // A member that was down at the target time has the entries but no marks for them.
+                // Another timeline may have both.
                 Err(error @ Error::Target(_)) => failure = error,
                 Err(error) => return Err(error),
             }
@@ -98,7 +102,8 @@ impl<'a> Plan<'a> {
                     return Err(Error::damaged(timeline.id.manifest(*lost), problem));
                 }
                 let last = timeline.last_batch();
-                // Anybody who can write to the store can make up a name, but not what is in it.
+                // Read the batch to authenticate it: anyone with write access to the store can
+                // forge an object's name, but not its content.
                 if let Some(name) = last.map(|batch| timeline.id.batch(batch)) {
                     Batch::decode(&name, repository.read(&name)?)?;
                 }
@@ -117,7 +122,7 @@ impl<'a> Plan<'a> {
 }
 
 impl Goal {
-    /// How a point lies to the goal.
+    /// Returns whether `point` is before, at or after the goal.
     pub(crate) fn compare(self, point: Point) -> std::cmp::Ordering {
         match self {
             Self::Entry(index) => point.index.cmp(&index),
@@ -126,12 +131,14 @@ impl Goal {
     }
 }
 
-/// The timeline that reaches furthest, unless another one has writes that it is known to lack.
+/// Returns the timeline with the highest log index. Fails if another timeline is known to have
+/// writes that this one lacks.
 fn furthest<'a>(
     repository: &Repository,
     all: &'a [Timeline],
 ) -> Result<Option<&'a Timeline>, Error> {
-    // A restore moves the revision past all others, so this is the newest of successive clusters.
+    // A restore bumps the revision past that of all earlier clusters, so the highest revision
+    // identifies the newest cluster.
     let cluster = all.iter().max_by_key(|it| it.end().revision).map(|it| it.id.cluster);
     let members = || all.iter().filter(|it| Some(it.id.cluster) == cluster);
     let best = members().max_by_key(|it| (it.end().index, it.span().is_some(), it.end().time));
@@ -141,9 +148,10 @@ fn furthest<'a>(
     for other in all.iter().filter(|it| it.id != id) {
         let is_superseded = match compare(repository, best, other, u64::MAX)? {
             Relation::Same => true,
-            // An outage leaves such a timeline. The restore reports it.
+            // An outage can leave a timeline of unknown lineage. The restore reports it as an
+            // omission.
             Relation::Unknown => other.end().revision <= end.revision,
-            // A cluster that ran at the same time may be the one that needs the restore.
+            // If the two clusters ran concurrently, the operator may want to restore either.
             Relation::Different => other.id.cluster != id.cluster && other.end().time < founded,
         };
         if !is_superseded {
@@ -166,7 +174,8 @@ fn check_one_history(
 ) -> Result<(), Error> {
     for (position, later) in timelines.iter().enumerate() {
         for earlier in &timelines[..position] {
-            // Histories that part after the target agree on it.
+            // Histories that diverge only after the target yield the same state, so compare only up
+            // to the target.
             let up_to = index_bound(earlier, target).max(index_bound(later, target));
             if compare(repository, earlier, later, up_to)? == Relation::Different {
                 return Err(ambiguous(earlier, later, target));
@@ -176,7 +185,7 @@ fn check_one_history(
     Ok(())
 }
 
-/// An entry that is not before the target.
+/// Returns a log index at or after the target.
 fn index_bound(timeline: &Timeline, target: Target) -> u64 {
     let mut ends = timeline.batches.iter().map(|batch| batch.end);
     let end = match target {
@@ -197,7 +206,7 @@ fn ambiguous(left: &Timeline, right: &Timeline, target: Target) -> Error {
     ))
 }
 
-/// The newest point that has no write from after `time`.
+/// Returns the newest point that includes no write made after `time`.
 fn point_at(repository: &Repository, timeline: &Timeline, time: Timestamp) -> Result<Point, Error> {
     let batches = &timeline.batches;
     let mut next: Option<BatchId> =
@@ -223,9 +232,9 @@ fn point_at(repository: &Repository, timeline: &Timeline, time: Timestamp) -> Re
     }
     if time.since(point.time) > UNCERTAINTY_MAX {
         return Err(Error::Target(format!(
-            "timeline {} does not know what was written up to {time}: the member was down, had no \
-             quorum or was not backed up then. The last point before is {point}; restore that \
-             revision or a later one",
+            "timeline {} cannot determine the state at {time}: the member was down, had \
+             no quorum or was not being backed up. The last known point is {point}; \
+             restore that revision or a later one",
             timeline.id
         )));
     }

@@ -1,23 +1,24 @@
-//! Bugs that the simulation in `shipper::tests` must find. Each one disables one safety check.
+//! Injected bugs that the simulation in `shipper::tests` must detect. Each disables one safety
+//! check.
 //!
-//! Only test builds can plant them.
+//! They can be enabled only in test builds.
 
-/// A bug.
+/// A bug that the simulation can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
-    /// If the newest object is corrupt, a restore takes a timeline that ends earlier.
+    /// If the newest object is corrupt, a restore silently falls back to an older timeline.
     FallBackOnCorruption,
-    /// The latest state is that of the timeline with the latest time, whatever its history.
+    /// A restore picks the latest timeline by wall-clock time and ignores lineage.
     LatestByTime,
-    /// Objects are joined by their indexes alone.
+    /// A restore combines objects by log index and ignores checksums and forks.
     JoinByIndex,
-    /// A jump of the clock counts as elapsed time.
+    /// Pruning counts a clock jump as elapsed time.
     PruneByClock,
-    /// A timeline is deleted without proof that it has the same history.
+    /// Pruning deletes another timeline without proof that it has the same history.
     PruneWithoutLineage,
-    /// One listing without a manifest proves that its parts are garbage.
+    /// Pruning deletes snapshot parts if a single listing lacks their manifest.
     TrustListing,
-    /// Older snapshots are deleted without reading the one that replaces them.
+    /// Pruning deletes older snapshots even if the snapshot that replaces them is corrupt.
     TrustBaseSnapshot,
 }
 

@@ -1,16 +1,17 @@
-//! Deletes what is older than the retention time. Every deletion needs positive evidence:
+//! Deletes objects older than the retention period. Every deletion needs positive evidence:
 //!
 //! | claim | evidence |
 //! |---|---|
-//! | a snapshot is old | the batches shipped after it add up to the retention time |
-//! | what precedes it is not needed | the snapshot was just read, and is intact |
-//! | another timeline is superseded | in two listings it stops before that snapshot, with our log |
-//! | parts belong to no snapshot | a read of their manifest finds none |
+//! | a snapshot has expired | the batches shipped after it cover the retention period |
+//! | older objects are not needed | the snapshot was just read and is intact |
+//! | another timeline is superseded | same history, and two listings stop before the snapshot |
+//! | parts are orphaned | a direct read of their manifest returns "not found" |
 //!
 //! Invariants:
-//! - The newest [`SNAPSHOTS_MIN`] snapshots stay.
-//! - A manifest goes before its parts and its log, so an interrupted run leaves no broken snapshot.
-//! - Timelines of other histories are never touched.
+//! - The newest [`SNAPSHOTS_MIN`] snapshots are kept.
+//! - A manifest is deleted before its parts and batches, so an interrupted run leaves no broken
+//!   snapshot.
+//! - Timelines with a different history are never modified.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -27,17 +28,19 @@ use crate::timeline::Timeline;
 
 const SNAPSHOTS_MIN: usize = 2;
 
-/// How much history is kept.
+/// The retention policy for pruning.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Retention {
     pub(crate) time: Duration,
-    /// The most that one batch counts for. A running member ships batches more often, so a longer
-    /// one spans an outage or a jump of the clock.
+    /// The maximum age that a single batch contributes. A running member ships batches more often
+    /// than this, so a longer batch spans an outage or a clock jump.
     pub(crate) batch_time_max: Duration,
 }
 
-/// Prunes a member's own timeline, which must have no fork, and deletes the timelines that it
-/// supersedes. Returns how many objects were deleted.
+/// Prunes the member's own timeline and deletes the timelines that it supersedes. Returns the
+/// number of deleted objects.
+///
+/// The caller must have checked that `timeline` has no fork.
 pub(crate) fn prune(
     repository: &Repository,
     timeline: &Timeline,
@@ -45,7 +48,8 @@ pub(crate) fn prune(
 ) -> Result<usize, Error> {
     let Some(base) = base_snapshot(repository, timeline, retention)? else { return Ok(0) };
     let mut deleted = 0;
-    // These go first and oldest first, because the proof for each is in what is deleted after it.
+    // Delete superseded timelines first, oldest first: the lineage proof for each depends on
+    // objects that are deleted after it.
     for ended in superseded(repository, timeline, base)?.iter().rev() {
         deleted += delete_before(repository, ended, None)?;
         repository.remove_folders(ended.id);
@@ -53,7 +57,7 @@ pub(crate) fn prune(
     Ok(deleted + delete_before(repository, timeline, Some(base))?)
 }
 
-/// The newest intact snapshot that is at least as old as the retention time.
+/// Returns the newest intact snapshot that is at least as old as the retention period.
 fn base_snapshot(
     repository: &Repository,
     timeline: &Timeline,
@@ -72,13 +76,13 @@ fn base_snapshot(
     Ok(None)
 }
 
-/// The newest point after which the member has shipped its log for the whole retention time.
+/// Returns the newest point after which the shipped batches cover the whole retention period.
 fn cutoff(timeline: &Timeline, retention: Retention) -> Option<Point> {
     let Retention { time, batch_time_max } = retention;
     let batch_time_max = if Bug::PruneByClock.is_planted() { time } else { batch_time_max };
     let (mut age, mut counted_from) = (Duration::ZERO, timeline.batches.last()?.end.time);
     for BatchId { start, end } in timeline.batches.iter().rev() {
-        // Batches can overlap, and no time counts twice.
+        // Batches can overlap, so count each time interval only once.
         age += end.time.min(counted_from).since(start.time).min(batch_time_max);
         counted_from = counted_from.min(start.time);
         if age >= time {
@@ -88,7 +92,7 @@ fn cutoff(timeline: &Timeline, retention: Retention) -> Option<Point> {
     None
 }
 
-/// The timelines that have the history of `own` and end before `base`, newest first.
+/// Returns the timelines that share the history of `own` and stop before `base`, newest first.
 fn superseded(
     repository: &Repository,
     own: &Timeline,
@@ -96,7 +100,8 @@ fn superseded(
 ) -> Result<Vec<Timeline>, Error> {
     let mut ended = Vec::new();
     for id in repository.timelines()? {
-        // The snapshots identify the timelines of live members, without listing their logs.
+        // The snapshot listing is enough to skip the timelines of live members, which avoids
+        // listing their many batches.
         if id == own.id
             || id.cluster != own.id.cluster
             || Timeline::list_snapshots(repository, id)?.end().index >= base.index
@@ -118,14 +123,15 @@ fn superseded(
         {
             superseded.push(timeline);
         } else {
-            log::info!("backup keeps an ended timeline of another or unknown history",
+            log::info!("backup keeps an inactive timeline with a different or unknown history",
                 "timeline" => timeline.id.to_string(), "end" => timeline.end().to_string());
         }
     }
     Ok(superseded)
 }
 
-/// Deletes the parts that have no manifest. The `listed` snapshots are known to have one.
+/// Deletes snapshot parts that have no manifest. Skips the `listed` snapshots, which are known to
+/// have one.
 pub(crate) fn delete_orphaned_parts(
     repository: &Repository,
     id: TimelineId,
@@ -142,7 +148,8 @@ pub(crate) fn delete_orphaned_parts(
     Ok(deleted)
 }
 
-/// Deletes everything before a snapshot, or everything.
+/// Deletes the objects of a timeline that precede the snapshot `base`, or all objects if `base` is
+/// `None`.
 fn delete_before(
     repository: &Repository,
     timeline: &Timeline,
@@ -153,8 +160,9 @@ fn delete_before(
     let (old, kept): (Vec<Point>, Vec<Point>) =
         timeline.snapshots.iter().copied().partition(is_old);
     let verified = timeline.verified.iter().filter(|(snapshot, _)| is_old(snapshot));
-    // Only the last batch says how new the snapshots after it are (`Timeline::end`). The batch with
-    // the snapshot's own entry is the proof for timelines that end with that entry.
+    // Keep two batches. The last batch dates the state of any later snapshots (see
+    // `Timeline::end`). The batch with the base snapshot's entry is the lineage proof for timelines
+    // that stop at that entry.
     let spared = base.map(|base| [timeline.last_batch(), timeline.batch_with(base.index)]);
     let is_spared = |it: BatchId| spared.is_some_and(|spared| spared.contains(&Some(it)));
     let batches = timeline.batches.iter().filter(|it| is_old(&it.end) && !is_spared(**it));

@@ -1,7 +1,8 @@
-//! The object store behind a URL, with blocking calls that seal and open objects.
+//! Blocking access to the object store at a backup URL. Objects are sealed on write and verified on
+//! read.
 //!
-//! Only whole objects are put, read, listed and deleted. Conditional writes and multipart uploads
-//! are not used, because servers that are compatible with S3 differ most in those.
+//! Only whole-object put, get, list and delete requests are used. Conditional writes and multipart
+//! uploads are avoided, because S3-compatible servers differ most in those features.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,51 +21,55 @@ use crate::names::TimelineId;
 use crate::s3;
 use crate::seal::{Keys, OBJECT_BYTES_MAX};
 
-/// How long a tool retries a request to S3. A failure ends its whole job.
+/// Retry timeout for S3 requests from command-line tools, where one failed request fails the whole
+/// command.
 const TOOL_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for a running backup, which reports the failure and then tries again.
+/// Retry timeout for S3 requests from a running backup, which logs the failure and retries later.
 const SHIPPER_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Objects in one listing: a batch every second for three months.
+/// Maximum number of objects in a listing: one batch per second for three months.
 const LISTED_MAX: usize = 8_000_000;
-/// Requests in flight while many objects are read, to hide the latency of each.
+/// Number of concurrent downloads when reading many objects, to hide request latency.
 const READ_AHEAD: usize = 8;
-/// Larger objects are downloaded only when it is their turn.
+/// Objects larger than this are not prefetched.
 const READ_AHEAD_OBJECT_BYTES_MAX: u64 = 8 << 20;
 
-/// The place where backups are kept.
+/// A backup location: an S3 prefix or a local directory, plus the encryption keys.
 #[derive(Debug)]
 pub struct Repository {
     store: Box<dyn ObjectStore>,
-    /// For S3, a client that uploads without a checksum.
+    /// The fallback S3 client, which uploads without a checksum header.
     without_checksum: Option<Box<dyn ObjectStore>>,
-    /// Whether the server rejected an upload with a checksum and accepted it without.
+    /// Whether the server rejected an upload with a checksum header and then accepted it without
+    /// one.
     rejects_checksum: AtomicBool,
     /// The directory of a `file://` URL.
     directory: Option<PathBuf>,
     keys: Keys,
-    /// Always there, except while it is dropped.
+    /// Always `Some`, except during `drop`.
     runtime: Option<Runtime>,
 }
 
 impl Repository {
-    /// Checks the URL and reads the key file, unless its name is empty. The store is not contacted.
+    /// Validates the URL and reads `key_file`, unless that is empty. Does not contact the object
+    /// store.
     ///
     /// # Errors
-    /// If one of them is wrong.
+    /// Fails if the URL or the key file is invalid.
     pub fn open(url: &str, key_file: &str) -> Result<Self, Error> {
         Self::open_with(url, key_file, TOOL_RETRY_TIMEOUT)
     }
 
-    /// As [`Self::open`], for a [`Shipper`](crate::Shipper): failures are reported sooner.
+    /// Like [`Self::open`], but with a shorter retry timeout, so that a [`Shipper`](crate::Shipper)
+    /// reports failures sooner.
     ///
     /// # Errors
-    /// If the URL or the key file is wrong.
+    /// Fails if the URL or the key file is invalid.
     pub fn open_for_shipping(url: &str, key_file: &str) -> Result<Self, Error> {
         Self::open_with(url, key_file, SHIPPER_RETRY_TIMEOUT)
     }
 
     fn open_with(url: &str, key_file: &str, retry_timeout: Duration) -> Result<Self, Error> {
-        // The URL is not repeated in these errors, in case it has a password in it.
+        // These errors omit the URL, because it may contain a password.
         let bad_url = || {
             let forms = "file:///absolute/path or s3://bucket/prefix";
             Error::Settings(format!("the URL of a backup must be {forms}"))
@@ -96,7 +101,7 @@ impl Repository {
         Ok(repository)
     }
 
-    /// A repository without encryption in any store.
+    /// Creates an unencrypted repository on top of any object store.
     pub(crate) fn over(store: impl ObjectStore) -> Result<Self, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         Ok(Self {
@@ -109,10 +114,10 @@ impl Repository {
         })
     }
 
-    /// Stores an object durably and returns its size.
+    /// Seals an object, stores it durably and returns its stored size.
     pub(crate) fn put(&self, name: &str, payload: &[u8]) -> Result<u64, Error> {
         if let (Some(directory), Some((timeline, _))) = (&self.directory, name.split_once('/')) {
-            // Backups hold secrets, and the library would let every user read them.
+            // Backups contain secrets, and `object_store` would create world-readable directories.
             let path = directory.join(timeline);
             create_private(&path)
                 .map_err(|error| Error::Local(format!("cannot create {path:?}: {error}")))?;
@@ -141,7 +146,7 @@ impl Repository {
         Ok(())
     }
 
-    /// Asks for the object itself, which is stronger evidence than a listing.
+    /// Checks for an object with a direct read, which is stronger evidence than a listing.
     pub(crate) fn exists(&self, name: &str) -> Result<bool, Error> {
         match self.block_on(self.store.get(&name.into())) {
             Ok(_) => Ok(true),
@@ -155,13 +160,13 @@ impl Repository {
         self.keys.open(name, &object)
     }
 
-    /// Reads objects in order.
+    /// Reads the named objects in order, prefetching them in groups.
     pub(crate) fn read_all(
         &self,
         mut names: impl Iterator<Item = String>,
     ) -> impl Iterator<Item = Result<Bytes, Error>> {
-        // A group is finished before the caller gets any of it: a request that was left waiting
-        // for a slow caller would time out.
+        // Finish a whole group before yielding any object. A request left pending while a slow
+        // caller works would time out.
         let groups = std::iter::from_fn(move || {
             let downloads = names.by_ref().take(READ_AHEAD).map(|name| async move {
                 (self.download(&name, READ_AHEAD_OBJECT_BYTES_MAX).await, name)
@@ -188,7 +193,7 @@ impl Repository {
         Ok(found.bytes().await?.into())
     }
 
-    /// The timelines, oldest first.
+    /// Lists the timeline IDs, oldest first.
     pub(crate) fn timelines(&self) -> Result<Vec<TimelineId>, Error> {
         let listed = self.block_on(self.store.list_with_delimiter(None))?.common_prefixes;
         let mut ids: Vec<TimelineId> =
@@ -197,7 +202,7 @@ impl Repository {
         Ok(ids)
     }
 
-    /// The objects in one folder of a timeline, in order. Names that are not ours are left out.
+    /// Lists the objects in one folder of a timeline, sorted. Skips names that `parse` rejects.
     pub(crate) fn list<T: Ord>(
         &self,
         timeline: TimelineId,
@@ -219,7 +224,7 @@ impl Repository {
         })
     }
 
-    /// Deletes objects and returns how many there were.
+    /// Deletes the named objects and returns the number of names.
     pub(crate) fn delete(&self, names: impl Iterator<Item = String>) -> Result<usize, Error> {
         let paths: Vec<object_store::path::Path> = names.map(Into::into).collect();
         let count = paths.len();
@@ -236,10 +241,11 @@ impl Repository {
         })
     }
 
-    /// Removes the folders of a timeline whose objects were deleted, and unfinished files in them.
+    /// For a `file://` URL, removes the directories of a deleted timeline, including any partially
+    /// written files.
     pub(crate) fn remove_folders(&self, timeline: TimelineId) {
         if let Some(directory) = &self.directory {
-            // What stays is not listed as a backup.
+            // Ignore errors: a directory without objects is not listed as a backup.
             std::fs::remove_dir_all(directory.join(timeline.to_string())).ok();
         }
     }
@@ -250,7 +256,8 @@ impl Repository {
 }
 
 impl Drop for Repository {
-    /// A plain drop would wait for a file system that hangs, and panic within another runtime.
+    /// Shuts the runtime down in the background. A normal drop would block on a hung file system,
+    /// and would panic inside another runtime.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -263,7 +270,7 @@ fn is_host_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(is_allowed)
 }
 
-/// Creates a directory, and those above it, durably and for their owner alone.
+/// Durably creates a directory and its missing parents, accessible only to the owner.
 fn create_private(path: &Path) -> std::io::Result<()> {
     let missing = path.ancestors().take_while(|dir| !dir.exists()).count();
     OsFs.create_dir_all(path)?;

@@ -1,6 +1,8 @@
-//! Loads a snapshot and applies the log after it, with the function that members use.
+//! Restores a state by loading a snapshot and replaying later entries with the store's apply
+//! function.
 //!
-//! At every mark on the way, the state is compared with what the member had there.
+//! At every mark, the replayed state is checked against the revision and hash that the member
+//! reported.
 
 use std::path::PathBuf;
 
@@ -22,14 +24,16 @@ use crate::scratch::{Scratch, failed};
 use crate::snapshot::SnapshotFile;
 use crate::timeline::Timeline;
 
-/// Bytes of replayed values in memory beyond which they are written to the scratch directory.
+/// Replayed values are flushed to the scratch directory once they take more than this much memory.
 const UNFLUSHED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 64 << 20 };
 
-/// Returns the state that a plan leads to. It reads values from `scratch`, which must stay until a
-/// checkpoint of the state has been written elsewhere.
+/// Executes a plan and returns the restored state.
+///
+/// The returned store reads its values from `scratch`, so keep that directory until a checkpoint
+/// has been written elsewhere.
 ///
 /// # Errors
-/// If an object that it needs is missing or damaged.
+/// Fails if a required object is missing or corrupt.
 pub fn restore(
     repository: &Repository,
     plan: &Plan<'_>,
@@ -59,8 +63,8 @@ fn reach(
     if let Goal::Entry(_) = goal {
         return from(&usable);
     }
-    // Changes of users, leases and keys of the v2 API make no revision. A snapshot that has the
-    // revision may have hours of them, so it is used only if the backup starts with it.
+    // Changes to users, leases and v2 keys do not increment the revision. A snapshot at the target
+    // revision may include hours of such changes, so use it only if there is no earlier snapshot.
     let (mut reached, before): (Vec<Point>, Vec<Point>) =
         usable.into_iter().partition(|it| goal.compare(*it).is_eq());
     reached.reverse();
@@ -79,7 +83,7 @@ fn reach(
     })
 }
 
-/// Replays from the first of some snapshots that is not damaged.
+/// Replays up to `goal` from the first of `snapshots` that is not corrupt.
 fn from_any(
     repository: &Repository,
     timeline: &Timeline,
@@ -101,20 +105,21 @@ fn from_any(
             Err(error) => return Err(error),
         }
     }
-    Err(failure.unwrap_or_else(|| Error::damaged(timeline.id, "has no snapshot that early")))
+    Err(failure
+        .unwrap_or_else(|| Error::damaged(timeline.id, "has no snapshot at or before the target")))
 }
 
-/// A state on its way through a timeline.
+/// A replay in progress: a store to which the entries of a timeline are being applied.
 pub(crate) struct Replay<'a> {
     repository: &'a Repository,
     timeline: &'a Timeline,
     scratch: &'a Scratch,
     store: Store,
-    /// The checksum of the member's log up to the last applied entry, if it is known.
+    /// The running checksum of the member's WAL at the last applied entry, if known.
     log_checksum: Option<u32>,
-    /// Whether the snapshot had the store of the v2 API.
+    /// Whether the snapshot included the v2 store.
     has_v2: bool,
-    /// Whether the state has segments in the scratch directory.
+    /// Whether the store has flushed segments to the scratch directory.
     is_flushed: bool,
 }
 
@@ -129,7 +134,8 @@ impl<'a> Replay<'a> {
         let mut store = file.load().map_err(|reason| {
             Error::damaged(timeline.id.manifest(snapshot), format!("cannot be loaded: {reason}"))
         })?;
-        // Nobody reads from this store, so a cache would only take memory from a member.
+        // This store serves no reads, so a value cache would only take memory from the running
+        // member.
         store.set_memory_budget(0);
         let has_v2 = !file.manifest.v2_store.is_empty();
         let log_checksum = file.manifest.log_checksum;
@@ -156,7 +162,7 @@ impl<'a> Replay<'a> {
                 self.flush()?;
             }
         }
-        Err(Error::damaged(timeline.id.batch(*last), "ends earlier than its name says"))
+        Err(Error::damaged(timeline.id.batch(*last), "has fewer entries than its name indicates"))
     }
 
     fn apply_batch(&mut self, name: &str, batch: &Batch, goal: Goal) -> Result<(), Error> {
@@ -165,13 +171,14 @@ impl<'a> Replay<'a> {
         for (position, entry) in batch.entries(name).enumerate() {
             let entry = entry?;
             let index = entry.index.0;
-            // The snapshot can lie in the middle of the first batch.
+            // The first batch may start before the snapshot.
             if index <= applied {
                 continue;
             }
             let link = self.log_checksum.zip(batch.checksum_after(position));
             if link.is_some_and(|(ours, theirs)| ours != theirs) && !Bug::JoinByIndex.is_planted() {
-                let problem = format!("has another history than the state before entry {index}");
+                let problem =
+                    format!("belongs to a different history than the state before entry {index}");
                 return Err(Error::damaged(name, problem));
             }
             self.log_checksum = batch.checksum_after(position + 1);
@@ -180,7 +187,7 @@ impl<'a> Replay<'a> {
             while let Some(mark) = marks.next_if(|mark| mark.index <= index) {
                 if mark.index == index && !self.matches(mark) {
                     let problem =
-                        format!("leads to another state than the member's at entry {index}");
+                        format!("produces a state that differs from the member's at entry {index}");
                     return Err(Error::damaged(name, problem));
                 }
             }
@@ -188,7 +195,7 @@ impl<'a> Replay<'a> {
                 break;
             }
         }
-        // These collect for the watchers and metrics of a member.
+        // Discard the output that the store accumulates for a member's watchers and metrics.
         drop(self.store.take_pre_compaction_views());
         drop(self.store.take_compaction());
         drop(self.store.take_v2_changes());
@@ -214,9 +221,9 @@ impl<'a> Replay<'a> {
         Point { index: self.store.applied().0, revision: self.store.revision(), ..Point::default() }
     }
 
-    /// Writes a checkpoint into the scratch directory, and returns where it is.
+    /// Writes a checkpoint to the scratch directory and returns the checkpoint's directory.
     fn flush(&mut self) -> Result<PathBuf, Error> {
-        // The first one copies the whole snapshot, and a later one may rewrite as much.
+        // The first checkpoint copies the whole snapshot, and a later one may rewrite as much.
         self.scratch.check_space(self.store.view().size() as u64)?;
         let dir = self.scratch.path().join("store");
         OsFs.create_dir_all(&dir).map_err(|error| failed(&dir, &error))?;
@@ -228,7 +235,7 @@ impl<'a> Replay<'a> {
         Ok(dir)
     }
 
-    /// Writes the state as the files of a member and loads those, as a start does.
+    /// Writes the state as a checkpoint and loads it back, as a member does at startup.
     pub(crate) fn reload(mut self) -> Result<Store, Error> {
         let dir = self.flush()?;
         drop(self);
@@ -242,14 +249,15 @@ impl<'a> Replay<'a> {
             if store.view().v2().is_used() {
                 log::warn!("the v2 data of the backed-up server is not restored");
             }
-            // What the log alone made of it would be a part that looks like the whole.
+            // A v2 store built from the replayed entries alone would be partial but look complete.
             store.forget_v2();
         }
         if !is_flushed {
             return Ok(store);
         }
-        // A checkpoint in another directory would refer to the segments here. It copies the
-        // records only of a state that was loaded from a database.
+        // A checkpoint of this store in another directory would still refer to the scratch
+        // segments. Only a store loaded from a database has all its records copied, so export and
+        // reload it.
         let file = SnapshotFile::of_view(scratch, &store.view())?;
         drop(store);
         file.load().map_err(Error::Local)

@@ -1,9 +1,9 @@
-//! Builds the S3 clients from the `AWS_` environment variables.
+//! Builds S3 clients from the `AWS_*` environment variables.
 //!
-//! S3-compatible servers differ, so the clients rely on as little as possible:
-//! - Objects are deleted one by one, because some servers have no `DeleteObjects`.
-//! - Uploads carry a checksum, which buckets with Object Lock require. Some servers reject the
-//!   header, so there is a second client without it.
+//! S3-compatible servers differ, so the clients rely on few features:
+//! - Objects are deleted individually, because some servers lack `DeleteObjects`.
+//! - Uploads carry a checksum header, which buckets with Object Lock require. Some servers reject
+//!   the header, so a fallback client omits it.
 //! - An `http://` endpoint works on a machine without CA certificates.
 
 use std::time::Duration;
@@ -13,20 +13,20 @@ use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
 
 use crate::error::Error;
 
-/// High enough that the timeout ends the retries, even with the shortest backoff.
+/// High enough that the retry timeout is always reached first, even with the shortest backoff.
 const RETRIES_MAX: usize = 1000;
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
 
-/// Two clients of one bucket.
+/// Two clients for the same bucket, with and without upload checksums.
 pub(crate) struct Clients {
     pub(crate) with_checksum: AmazonS3,
     pub(crate) without_checksum: AmazonS3,
 }
 
-/// Does not contact the server. The clients retry 5xx, 429 and connection errors until
-/// `retry_timeout` has passed.
+/// Builds the clients without contacting the server. They retry 5xx, 429 and connection errors
+/// until `retry_timeout` has elapsed.
 pub(crate) fn clients(bucket: &str, retry_timeout: Duration) -> Result<Clients, Error> {
-    // The HTTP client uses the provider of the process. It is no error if there is one already.
+    // The HTTP client uses the process-wide crypto provider, which may already be installed.
     rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
     let builder = AmazonS3Builder::from_env();
     check_variables(&builder).map_err(Error::Settings)?;
@@ -40,16 +40,16 @@ pub(crate) fn clients(bucket: &str, retry_timeout: Duration) -> Result<Clients, 
     Ok(Clients { with_checksum: build(checked)?, without_checksum: build(builder)? })
 }
 
-/// Whether a failed upload may have been rejected for its checksum header.
+/// Returns whether a failed upload may have been rejected because of its checksum header.
 pub(crate) fn may_reject_checksum(error: &object_store::Error) -> bool {
-    // The library exposes the status code only in the message.
+    // `object_store` exposes the status code only in the error message.
     let message = error.to_string();
     ["400 Bad Request", "501 Not Implemented"].iter().any(|status| message.contains(status))
 }
 
 fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
-    // The system's certificates are tried first even for plain HTTP: credentials may come from an
-    // HTTPS service.
+    // Try the system CA certificates first, even for a plain HTTP endpoint, because credentials may
+    // come from an HTTPS service.
     let error = match builder.clone().build() {
         Ok(client) => return Ok(client),
         Err(error) => Error::from(error),
@@ -71,14 +71,17 @@ fn endpoint(builder: &AmazonS3Builder) -> Option<String> {
     value(AmazonS3ConfigKey::S3Endpoint).or(value(AmazonS3ConfigKey::Endpoint))
 }
 
-/// The library would find these mistakes only with the first request, some of them by a panic.
+/// Validates the `AWS_*` variables up front. `object_store` would detect these mistakes only on the
+/// first request, and would panic on some.
 fn check_variables(builder: &AmazonS3Builder) -> Result<(), String> {
     use AmazonS3ConfigKey::{AccessKeyId, Client, Endpoint, Region, S3Endpoint, Token};
     let value = |key| builder.get_config_value(&key);
     for key in [AccessKeyId, Endpoint, Region, S3Endpoint, Token] {
         if value(key).is_some_and(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
             let name = key.as_ref().to_uppercase();
-            return Err(format!("{name} has a space, a line break or another invalid character"));
+            return Err(format!(
+                "{name} contains a space, a line break or another invalid character"
+            ));
         }
     }
     let Some(endpoint) = endpoint(builder) else { return Ok(()) };

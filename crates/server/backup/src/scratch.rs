@@ -1,7 +1,7 @@
-//! A local directory for snapshots on their way to and from the store.
+//! A temporary local directory for staging snapshot uploads and downloads.
 //!
-//! By default nothing is written that would leave less than [`RESERVED_BYTES`] free. The directory
-//! often shares its disk with a member, which stops when it cannot write its log.
+//! By default, a write fails if it would leave less than [`RESERVED_BYTES`] free. The directory
+//! often shares a disk with a member, which exits if it cannot write its WAL.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Write};
@@ -13,14 +13,14 @@ use quoin_vfs::{FileSystem, OsFs};
 
 use crate::error::Error;
 
-/// The scratch directory within a data directory that is being restored.
+/// Name of the scratch directory inside a data directory that is being restored.
 pub const RESTORE_SCRATCH: &str = "restore.tmp";
 
 const RESERVED_BYTES: u64 = 512 << 20;
-/// Files are synced in steps of this size, so that no sync of a log waits behind a large one.
+/// Files are synced after this many bytes, so that a WAL sync never waits behind one large flush.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// A directory that this process has to itself, and that is removed when this is dropped.
+/// An exclusively locked temporary directory, removed on drop.
 #[derive(Debug)]
 pub struct Scratch {
     path: PathBuf,
@@ -29,21 +29,22 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Creates the directory, or empties one that a killed process left.
+    /// Creates and locks the directory. Empties it if a killed process left files behind.
     ///
     /// # Errors
-    /// If that fails, or another process uses it.
+    /// Fails on I/O errors, or if another process holds the lock.
     pub fn create(path: &Path) -> Result<Self, Error> {
         let create = || {
             OsFs.create_dir_all(path)?;
-            // In a shared temporary directory, another user could have prepared the name.
+            // In a shared temporary directory, another user could have created this path in
+            // advance.
             let found = path.symlink_metadata()?;
             if found.is_symlink() || found.uid() != rustix::process::geteuid().as_raw() {
-                return Err(io::Error::other("it is a link, or belongs to another user"));
+                return Err(io::Error::other("it is a symbolic link or is owned by another user"));
             }
             let lock = File::open(path)?;
             lock.try_lock().map_err(|error| match error {
-                TryLockError::WouldBlock => io::Error::other("another process uses it"),
+                TryLockError::WouldBlock => io::Error::other("another process is using it"),
                 TryLockError::Error(error) => error,
             })?;
             for entry in std::fs::read_dir(path)? {
@@ -55,19 +56,20 @@ impl Scratch {
         create().map_err(|error| failed(path, &error))
     }
 
-    /// Lets it fill the disk, for a restore: no member runs there yet.
+    /// Disables the free space reserve. Restores use this, because no member is running on the disk
+    /// yet.
     #[must_use]
     pub fn without_reserve(mut self) -> Self {
         self.reserved_bytes = 0;
         self
     }
 
-    /// The directory.
+    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Fails unless so many bytes can be written.
+    /// Fails if writing `bytes` more would leave less than the reserved free space.
     pub(crate) fn check_space(&self, bytes: u64) -> Result<(), Error> {
         let path = &self.path;
         let disk = rustix::fs::statvfs(path).map_err(|error| failed(path, &error.into()))?;
@@ -82,7 +84,7 @@ impl Scratch {
         )))
     }
 
-    /// Writes a file and returns its path.
+    /// Writes `chunks` to the file `name` and returns its path.
     pub(crate) fn write<B: AsRef<[u8]>>(
         &self,
         name: &str,
@@ -108,7 +110,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // What stays is removed by the next use.
+        // Ignore errors: the next `create` removes any leftovers.
         std::fs::remove_dir_all(&self.path).ok();
     }
 }

@@ -1,17 +1,17 @@
-//! The envelope of every object: compressed, then encrypted or hashed.
+//! The envelope of every backup object: the payload is compressed, then encrypted or hashed.
 //!
 //! | bytes | content |
 //! |---|---|
 //! | 8 | `QUOINBAK` |
-//! | 1 | version of the format: 2, or 1 with the same envelope |
+//! | 1 | format version: 2 or 1 (same envelope) |
 //! | 1 | 0: not encrypted; 1: encrypted |
-//! | 8 + 32 | only if encrypted: ID of the key, random salt |
-//! | 4 + n | length of the payload (little-endian), and the payload as an LZ4 block |
-//! | 32 or 16 | SHA-256, or the tag of AES-256-GCM, which encrypts the row above |
+//! | 8 + 32 | only if encrypted: key ID, random salt |
+//! | 4 + n | payload length (little-endian), then the payload as an LZ4 block |
+//! | 32 or 16 | SHA-256 hash, or the AES-256-GCM tag if the previous row is encrypted |
 //!
-//! Hash and tag also cover the head and the name of the object, so no object can stand in for
-//! another. Each object has a key of its own, derived from the salt by HKDF-SHA256; that is why the
-//! nonce can be constant, and why there is no limit on the objects of one key.
+//! The hash or tag also covers the header and the object name, so one object cannot be substituted
+//! for another. Each object is encrypted with its own key, derived from the salt with HKDF-SHA256.
+//! The nonce can therefore be constant, and a master key can encrypt any number of objects.
 
 use std::fmt;
 use std::path::Path;
@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 use crate::error::Error;
 
-/// The largest object and payload: a full batch, and the largest entry that a log can hold.
+/// Maximum size of an object or payload: a full batch plus the largest possible WAL entry.
 pub(crate) const OBJECT_BYTES_MAX: usize = 528 << 20;
 
 const MAGIC: &[u8] = b"QUOINBAK";
@@ -34,10 +34,11 @@ const KEY_BYTES: usize = 32;
 const KEY_ID_BYTES: usize = 8;
 const SALT_BYTES: usize = 32;
 const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
-/// No LZ4 block expands by more than this.
+/// Upper bound for the compression ratio of an LZ4 block.
 const EXPANSION_MAX: usize = 256;
 
-/// The keys of a key file. The first one encrypts; without any, nothing is encrypted.
+/// The encryption keys from a key file. The first key encrypts and all keys decrypt. An empty list
+/// disables encryption.
 #[derive(Default)]
 pub(crate) struct Keys(Vec<Key>);
 
@@ -78,11 +79,12 @@ impl Keys {
     pub(crate) fn open(&self, name: &str, object: &[u8]) -> Result<Bytes, Error> {
         let refused = |problem: &str| Err(Error::Settings(format!("{name} {problem}")));
         let head_before = |rest: &[u8]| &object[..object.len() - rest.len()];
-        let damaged = || Error::damaged(name, "is cut off or damaged");
+        let damaged = || Error::damaged(name, "is truncated or corrupt");
         match object.strip_prefix(MAGIC).ok_or_else(damaged)? {
-            // Otherwise anyone who can write to the store could forge an encrypted backup.
+            // Reject plaintext when keys are configured. Otherwise anyone with write access to the
+            // store could forge objects in an encrypted backup.
             [1..=VERSION, PLAIN, ..] if !self.0.is_empty() => {
-                refused("is not encrypted; if that is expected, give no key file")
+                refused("is not encrypted; if that is expected, omit the key file")
             }
             [1..=VERSION, PLAIN, rest @ ..] => {
                 let split = rest.split_last_chunk::<{ digest::SHA256_OUTPUT_LEN }>();
@@ -96,21 +98,21 @@ impl Keys {
                 let (id, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
                 let (salt, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
                 let Some(key) = self.0.iter().find(|key| key.id() == *id) else {
-                    return refused("is encrypted; give a key file that has its key");
+                    return refused("is encrypted; specify a key file that contains its key");
                 };
                 let (mut body, associated) = (rest.to_vec(), associated(head_before(rest), name));
                 let body = key.cipher(salt).open_in_place(nonce(), associated, &mut body);
                 body.ok().and_then(|body| decompress(body)).ok_or_else(damaged)
             }
             [version, ..] if *version > VERSION => {
-                Err(Error::damaged(name, "is damaged, or was written by a newer release"))
+                Err(Error::damaged(name, "is corrupt, or was written by a newer release"))
             }
             _ => Err(damaged()),
         }
     }
 }
 
-/// Shows no secret.
+/// Prints only the number of keys, never the key material.
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} keys", self.0.len())
@@ -125,7 +127,7 @@ impl Key {
         bytes.try_into().ok().map(Self)
     }
 
-    /// Tells a wrong key from a damaged object.
+    /// Returns the key's public ID, which distinguishes a wrong key from a corrupt object.
     fn id(&self) -> [u8; KEY_ID_BYTES] {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"quoin backup key ID");
         *tag.as_ref().first_chunk().expect("a hash is longer than an ID")
@@ -134,7 +136,7 @@ impl Key {
     fn cipher(&self, salt: &[u8; SALT_BYTES]) -> LessSafeKey {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.0);
         let key = secret.expand(&[b"quoin backup object"], &AES_256_GCM);
-        LessSafeKey::new(key.expect("HKDF can make 32 bytes").into())
+        LessSafeKey::new(key.expect("HKDF can derive 32 bytes").into())
     }
 }
 
@@ -154,7 +156,7 @@ fn hash(head: &[u8], name: &str, body: &[u8]) -> digest::Digest {
 
 pub(crate) fn decompress(body: &[u8]) -> Option<Bytes> {
     let (length, block) = lz4_flex::block::uncompressed_size(body).ok()?;
-    // The length is allocated before anything is decoded.
+    // Validate the claimed length, because the decoder allocates that much up front.
     if length > OBJECT_BYTES_MAX.min(block.len() * EXPANSION_MAX) {
         return None;
     }

@@ -1,13 +1,14 @@
 //! The three threads of a running backup.
 //!
-//! | thread | does | may wait for |
+//! | thread | job | may block on |
 //! |---|---|---|
-//! | `backup-marks` | looks at how far the member is | the member |
-//! | `backup-log` | ships the log, and decides when a timeline begins | the store |
-//! | `backup-snapshot` | takes snapshots, verifies them, prunes | the store, the other two |
+//! | `backup-marks` | polls the member's progress | the member |
+//! | `backup-log` | ships the log and starts new timelines | the object store |
+//! | `backup-snapshot` | takes, verifies and prunes snapshots | the object store, the other threads |
 //!
-//! They are apart so that times are recorded while the store is down, and the log is shipped while
-//! a large snapshot is uploaded. None is vital: the member serves on whatever happens to them.
+//! The threads are separate so that marks are recorded during an object store outage, and log
+//! shipping continues during a large snapshot upload. None is critical: the member keeps serving if
+//! they fail.
 
 mod log_shipping;
 mod shared;
@@ -31,27 +32,28 @@ use log_shipping::LogShipping;
 pub use shared::Settings;
 use shared::Shared;
 
-/// How long a stop waits for the last entries to be shipped.
+/// How long `stop` waits for the remaining entries to be shipped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a snapshot waits for the log before it to be shipped.
+/// How long a snapshot upload waits for the preceding log entries to be shipped.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// The longest pauses between two attempts of each thread.
+/// Maximum retry backoff of each thread.
 const MARK_BACKOFF_MAX: Duration = Duration::from_secs(1);
 const LOG_BACKOFF_MAX: Duration = Duration::from_secs(5);
 const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(30 * 60);
-/// The priority of the thread that takes snapshots, as of other background work.
+/// Nice value of the snapshot thread, the same as for other background work.
 const SNAPSHOT_NICE: i32 = 10;
 
-/// A running backup.
+/// A handle to a running continuous backup.
 pub struct Shipper {
     shared: Arc<Shared>,
 }
 
 impl Shipper {
-    /// Starts to back up a member. A store that is down is no error: it is tried until it is up.
+    /// Starts backing up a member. An unreachable object store is not an error: the threads retry
+    /// until it responds.
     ///
     /// # Errors
-    /// If there are no threads.
+    /// Fails if a thread cannot be spawned.
     pub fn start(
         repository: Repository,
         source: Box<dyn Source>,
@@ -70,7 +72,8 @@ impl Shipper {
         spawn("backup-log", |shared| {
             let mut shipping = LogShipping::new(Arc::clone(shared));
             shared.repeat("ship the log", LOG_BACKOFF_MAX, || shipping.step());
-            // If the server is gone already, the marks so far are shipped.
+            // Take a final mark. If the server has already stopped, ship up to the last recorded
+            // mark.
             shared.mark().ok();
             let is_flushed = shipping.flush().is_ok();
             shared.update(|state| state.is_flushed = Some(is_flushed));
@@ -86,12 +89,13 @@ impl Shipper {
         Ok(Self { shared })
     }
 
-    /// Its metrics.
+    /// Returns the backup's metrics.
     pub fn metrics(&self) -> Arc<Metrics> {
         Arc::clone(&self.shared.metrics)
     }
 
-    /// Ships what is left, for a few seconds at most. A snapshot in progress is not waited for.
+    /// Stops the backup, waiting a few seconds at most for the remaining entries to be shipped.
+    /// Does not wait for a snapshot in progress.
     pub fn stop(self) {
         self.shared.update(|state| state.is_stopping = true);
         let state = self.shared.wait(STOP_TIMEOUT, |state| state.is_flushed.is_some());

@@ -1,7 +1,7 @@
-//! Snapshots: etcd's database file in parts, and a manifest that is written last.
+//! Backup snapshots: an etcd database file split into parts, plus a manifest that is written last.
 //!
-//! A snapshot goes to a local file before it goes to the store. So the server keeps the old state
-//! only for as long as its own disk needs, however slow the store is.
+//! A snapshot is staged in a local file before the upload. The server therefore pins the old state
+//! only for the duration of a local write, however slow the object store is.
 
 use std::fs::File;
 use std::io::Read;
@@ -21,13 +21,15 @@ use crate::repository::Repository;
 use crate::scratch::{Scratch, failed};
 
 const PART_BYTES: u64 = 4 << 20;
-/// Keys that are read at once for a digest. Each value can be megabytes long.
+/// Number of keys read per page when computing a digest. It is small because each value can be
+/// megabytes long.
 const DIGEST_PAGE_KEYS: i64 = 16;
-/// Two names, because a state that was loaded from the first file is exported to the second.
+/// The file names differ because a state loaded from the received file can be exported while that
+/// file is in use.
 const RECEIVED: &str = "received.db";
 const EXPORTED: &str = "exported.db";
 
-/// A snapshot in a scratch directory.
+/// A snapshot staged in a scratch directory.
 #[derive(Debug)]
 pub struct SnapshotFile {
     path: PathBuf,
@@ -35,7 +37,8 @@ pub struct SnapshotFile {
     pub(crate) manifest: Manifest,
 }
 
-/// What the database file does not say. The payload is this protobuf message.
+/// Snapshot metadata that is not in the database file. This protobuf message is the payload of the
+/// manifest object.
 #[derive(Clone, Message)]
 pub(crate) struct Manifest {
     #[prost(uint64, tag = "1")]
@@ -45,20 +48,20 @@ pub(crate) struct Manifest {
     /// See [`digest()`].
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) digest: Vec<u8>,
-    /// The store of the v2 API as JSON; empty if the server does not hand it out.
+    /// The v2 store as JSON. Empty if the server does not expose it.
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) v2_store: Bytes,
     // Tag 5 is reserved: older manifests have a learner limit there.
-    /// The checksum of the member's log up to the snapshot's entry, if the log still had it.
+    /// The running WAL checksum at the snapshot's index, if the WAL still contained that entry.
     #[prost(fixed32, optional, tag = "6")]
     pub(crate) log_checksum: Option<u32>,
 }
 
 impl SnapshotFile {
-    /// Writes the state of a member.
+    /// Exports `view` to a file in the scratch directory.
     ///
     /// # Errors
-    /// If the state cannot be read, or the file cannot be written.
+    /// Fails if the state cannot be read or the file cannot be written.
     pub fn of_view(scratch: &Scratch, view: &View) -> Result<Self, Error> {
         let (index, term) = view.applied();
         let point = Point { time: Timestamp::now(), index, revision: view.revision() };
@@ -75,10 +78,10 @@ impl SnapshotFile {
         Ok(Self { path, point, manifest })
     }
 
-    /// Writes the database that a server sends, which has applied at least entry `applied`.
+    /// Saves a database streamed from a server that has applied at least index `applied`.
     ///
     /// # Errors
-    /// If it does not arrive whole, or the file cannot be written.
+    /// Fails if the stream is incomplete or the file cannot be written.
     pub fn of_stream(
         scratch: &Scratch,
         applied: u64,
@@ -98,7 +101,7 @@ impl SnapshotFile {
         Ok(Self { path, point: Point { time, index, revision: view.revision() }, manifest })
     }
 
-    /// Returns the bytes that the snapshot takes in the store.
+    /// Uploads the parts, then the manifest. Returns the total stored size in bytes.
     pub(crate) fn upload(&self, repository: &Repository, id: TimelineId) -> Result<u64, Error> {
         let io = |error| failed(&self.path, &error);
         let file = File::open(&self.path).map_err(io)?;
@@ -111,7 +114,7 @@ impl SnapshotFile {
         Ok(bytes + repository.put(&id.manifest(self.point), &self.manifest.encode_to_vec())?)
     }
 
-    /// Reads all objects of a snapshot, which verifies their hashes.
+    /// Verifies a snapshot by reading all its objects, which checks their hashes.
     pub(crate) fn check(repository: &Repository, id: TimelineId, at: Point) -> Result<(), Error> {
         let names = (0..Manifest::read(repository, id, at)?.parts()).map(|it| id.part(at, it));
         repository.read_all(names).try_for_each(|part| part.map(drop))
@@ -130,7 +133,8 @@ impl SnapshotFile {
         Ok(Self { path, point, manifest })
     }
 
-    /// Returns the state, which reads its values from the file. The error says what is wrong.
+    /// Loads the snapshot and checks it against the manifest. The returned store reads its values
+    /// from the file.
     pub(crate) fn load(&self) -> Result<Store, String> {
         let Manifest { term, v2_store, .. } = &self.manifest;
         let import = DbImport::read(&OsFs, &self.path).map_err(|error| error.to_string())?;
@@ -152,7 +156,8 @@ impl SnapshotFile {
 impl Manifest {
     pub(crate) fn read(repository: &Repository, id: TimelineId, at: Point) -> Result<Self, Error> {
         let name = id.manifest(at);
-        Self::decode(repository.read(&name)?).map_err(|_| Error::damaged(name, "is no manifest"))
+        Self::decode(repository.read(&name)?)
+            .map_err(|_| Error::damaged(name, "is not a valid manifest"))
     }
 
     fn parts(&self) -> u64 {
@@ -160,8 +165,8 @@ impl Manifest {
     }
 }
 
-/// SHA-256 of the revision and of all live keys, with their values, revisions and leases. Unlike
-/// etcd's hash of the history, it does not depend on how far a compaction has come.
+/// Returns the SHA-256 hash of the revision and of all live keys with their values, revisions and
+/// leases. Unlike etcd's `HashKV`, the result does not depend on compaction progress.
 pub(crate) fn digest(view: &View) -> Result<Vec<u8>, Error> {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(&view.revision().to_be_bytes());

@@ -1,4 +1,4 @@
-//! What a backup needs from a server, besides the files of its log.
+//! The interface that a backup needs from a server, in addition to its WAL files.
 
 use quoin_raft::EntryId;
 use quoin_wal::Metadata;
@@ -7,33 +7,34 @@ use crate::error::Error;
 use crate::scratch::Scratch;
 use crate::snapshot::SnapshotFile;
 
-/// A member that is backed up: this process, or a server that is asked over the network. The two
-/// calls come from two threads and may block.
+/// The member being backed up: either this process or a remote server. The two methods are called
+/// from different threads and may block.
 pub trait Source: Send + Sync {
-    /// Looks at how far the member is.
+    /// Returns the member's current commit position and revision.
     ///
     /// # Errors
-    /// If it does not respond.
+    /// Fails if the member does not respond.
     fn observe(&self) -> Result<Observation, Error>;
 
-    /// Saves its present state.
+    /// Writes a snapshot of the member's current state to `scratch`.
     ///
     /// # Errors
-    /// If that fails.
+    /// Fails if the state cannot be read or the file cannot be written.
     fn snapshot(&self, scratch: &Scratch) -> Result<SnapshotFile, Error>;
 }
 
-/// How far a member is.
+/// A member's progress at one point in time.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
-    /// Which member of which cluster it is.
+    /// The member ID and cluster ID.
     pub identity: Metadata,
-    /// A committed index. The term is that of its entry, or a later one, or 0 if unknown.
+    /// A committed index. The term is that entry's term, a later term, or 0 if unknown.
     pub committed: EntryId,
-    /// The revision after that entry, or a lower one.
+    /// A lower bound for the revision after the `committed` entry.
     pub revision: i64,
-    /// The hash by which members compare the state after that entry, if it is known.
+    /// The state hash after the `committed` entry, as used in corruption checks, if known.
     pub state_hash: Option<u64>,
-    /// Whether a quorum confirmed that this includes every write acknowledged before the call.
+    /// Whether a quorum confirmed that the observation includes every write acknowledged before the
+    /// call.
     pub is_current: bool,
 }

@@ -1,6 +1,8 @@
-//! Timelines in a directory, written by hand with batches of version 1, and what becomes of them.
-//! `format` has the property tests of the bytes. Running backups are tested in `shipper::tests`,
-//! and from outside in `tests/tests/point_in_time.rs`.
+//! Restore, verify and prune tests on timelines that the tests write directly to a directory, using
+//! version 1 batches.
+//!
+//! See `format` for the encoding tests. Running backups are tested in `shipper::tests` and, end to
+//! end, in `tests/tests/point_in_time.rs`.
 
 mod format;
 
@@ -28,15 +30,15 @@ struct Bucket {
     dir: TempDir,
 }
 
-/// A member that puts one key each second: entry n makes revision n + 1.
+/// A fake member that puts one key per second. Entry n creates revision n + 1.
 struct Member<'a> {
     bucket: &'a Bucket,
     id: TimelineId,
-    /// Members with the same number write the same values.
+    /// Members with the same history number write the same values.
     history: u8,
     store: Store,
     at: Point,
-    /// Of the state after each entry, from entry 0 on.
+    /// The digest of the state after each entry, starting at index 0.
     digests: Vec<Vec<u8>>,
 }
 
@@ -66,7 +68,8 @@ impl Bucket {
         Timeline::list_all(&self.repository).unwrap()
     }
 
-    /// Returns the digest of a checkpoint of the restored state, once the scratch files are gone.
+    /// Restores `target`, checkpoints the result, deletes the scratch files, and returns the digest
+    /// of the reloaded checkpoint.
     fn restore(&self, target: Target) -> Result<Vec<u8>, Error> {
         let (timelines, member) = (self.timelines(), TempDir::new().unwrap());
         let scratch = Scratch::create(&self.path("scratch"))?;
@@ -112,7 +115,7 @@ impl Member<'_> {
         Entry { index: Index(index), term: Term(1), data, ..Entry::default() }
     }
 
-    /// Ships a batch of five entries, each after `change` has seen it.
+    /// Ships a batch of five entries, passing each through `change` first.
     fn ship_changed(&mut self, change: impl Fn(&mut Entry)) -> String {
         let (start, mut batch) = (self.at, Batch::default());
         for value in 0..5 {
@@ -140,7 +143,7 @@ impl Member<'_> {
         self.at
     }
 
-    /// A snapshot and three batches, so many times.
+    /// Writes a snapshot followed by three batches, `snapshots` times.
     fn run(mut self, snapshots: usize) -> Self {
         for _ in 0..snapshots {
             self.snapshot();
@@ -151,7 +154,7 @@ impl Member<'_> {
 }
 
 #[test]
-fn every_point_is_restored() {
+fn every_revision_and_time_is_restorable() {
     let bucket = Bucket::new();
     let member = bucket.member(1, 1, second(100)).run(2);
     for (index, expected) in (0..).zip(&member.digests) {
@@ -168,7 +171,7 @@ fn every_point_is_restored() {
 }
 
 #[test]
-fn a_missing_batch_is_named_and_costs_only_what_needs_it() {
+fn missing_batch_is_reported_and_fails_only_dependent_restores() {
     for lost in 0..3 {
         let bucket = Bucket::new();
         let member = bucket.member(1, 1, second(0)).run(2);
@@ -185,7 +188,7 @@ fn a_missing_batch_is_named_and_costs_only_what_needs_it() {
 }
 
 #[test]
-fn an_older_snapshot_stands_in_for_a_damaged_one() {
+fn restore_falls_back_to_older_snapshot_on_corruption() {
     let bucket = Bucket::new();
     let member = bucket.member(1, 1, second(0)).run(1);
     let part = member.id.part(member.snapshot(), 0);
@@ -195,24 +198,24 @@ fn an_older_snapshot_stands_in_for_a_damaged_one() {
 }
 
 #[test]
-fn a_log_that_leads_elsewhere_fails_the_test_restore() {
+fn divergent_log_fails_the_test_restore() {
     let bucket = Bucket::new();
     let mut member = bucket.member(1, 1, second(0)).run(1);
-    // Another last byte of the value: only the digest of the next snapshot covers values.
+    // Change the last byte of the value. Only the next snapshot's digest covers values.
     member.ship_changed(|it| it.data = [&it.data[..it.data.len() - 1], b"x"].concat().into());
     member.snapshot();
     assert!(bucket.problems().contains("differs from the state"));
     let name = member.ship_changed(|entry| entry.data.clear());
-    bucket.assert_refused(Target::Latest, &format!("{name} leads to another state"));
+    bucket.assert_refused(Target::Latest, &format!("{name} produces a state that differs"));
 }
 
 #[test]
-fn a_time_at_which_a_member_was_down_needs_another_member() {
+fn restore_to_a_time_during_downtime_uses_another_member() {
     let bucket = Bucket::new();
     let mut down = bucket.member(1, 1, second(0)).run(1);
     down.at.time = second(50);
     down.ship();
-    bucket.assert_refused(Target::Time(second(25)), "last point before is revision 16 ");
+    bucket.assert_refused(Target::Time(second(25)), "last known point is revision 16 ");
     let up = bucket.member(1, 2, second(0)).run(2);
     assert_eq!(bucket.restore(Target::Time(second(17))).unwrap(), up.digests[17]);
     assert_eq!(bucket.restore(Target::Time(second(25))).unwrap(), up.digests[25]);
@@ -220,8 +223,9 @@ fn a_time_at_which_a_member_was_down_needs_another_member() {
 }
 
 #[test]
-fn histories_are_not_mixed_up() {
-    // A wiped cluster repeats the IDs, indexes and terms, whether it gets less far or further.
+fn restore_rejects_ambiguous_histories() {
+    // A wiped cluster reuses IDs, indexes and terms. Test new logs both shorter and longer than the
+    // old one.
     for (began, snapshots) in [(40, 1), (40, 3), (1, 2)] {
         let bucket = Bucket::new();
         bucket.member(1, 1, second(0)).run(2);
@@ -232,7 +236,7 @@ fn histories_are_not_mixed_up() {
 }
 
 #[test]
-fn a_cluster_that_started_empty_is_not_the_latest() {
+fn latest_does_not_select_a_cluster_that_restarted_empty() {
     for cluster in [1, 2] {
         let bucket = Bucket::new();
         bucket.member(1, 1, second(0)).run(2);
@@ -242,7 +246,7 @@ fn a_cluster_that_started_empty_is_not_the_latest() {
 }
 
 #[test]
-fn a_corrupt_newest_object_is_named_although_another_timeline_is_intact() {
+fn corrupt_newest_object_fails_despite_intact_older_timeline() {
     let bucket = Bucket::new();
     bucket.member(1, 1, second(0)).run(1);
     let name = bucket.member(1, 2, second(0)).run(1).ship();
@@ -251,7 +255,7 @@ fn a_corrupt_newest_object_is_named_although_another_timeline_is_intact() {
 }
 
 #[test]
-fn a_restore_reports_what_it_leaves_out() {
+fn restore_reports_omissions() {
     let bucket = Bucket::new();
     bucket.member(1, 1, second(0)).run(1);
     let (chosen, longer) = (bucket.member(1, 2, second(1)).run(1), bucket.member(1, 3, second(2)));
@@ -261,15 +265,15 @@ fn a_restore_reports_what_it_leaves_out() {
     let expected = [
         format!("Not restored: revisions 17 to 31 of timeline {longer}"),
         format!(
-            "Not restored: timeline {other}, which has another history or cluster ID (revisions 1 \
-             to 16)"
+            "Not restored: timeline {other}, which has a different history or cluster ID \
+             (revisions 1 to 16)"
         ),
     ];
     assert_eq!(Vec::from_iter(report.iter().map(ToString::to_string)), expected);
 }
 
 #[test]
-fn a_jump_of_the_clock_prunes_nothing() {
+fn clock_jump_prunes_nothing() {
     let bucket = Bucket::new();
     let mut member = bucket.member(1, 1, second(0)).run(3);
     member.at.time = second(30 * 86_400);
@@ -306,10 +310,10 @@ fn only_timelines_of_the_same_history_are_pruned() {
     assert_eq!(bucket.repository.timelines().unwrap(), [stranger, wiped, own]);
 }
 
-/// After the others were lost, a member that had been down for days was started alone and took its
-/// overdue snapshot. Its old state passed for the latest, and it pruned the newer backups.
+/// Scenario: the other members are lost, and a member that was down for days starts alone and takes
+/// an overdue snapshot. Its stale state must not count as the latest or prune the newer backups.
 #[test]
-fn a_late_snapshot_of_an_old_state_supersedes_nothing() {
+fn late_snapshot_of_stale_state_supersedes_nothing() {
     let bucket = Bucket::new();
     let newer = bucket.member(1, 1, second(0)).run(2);
     let mut stale = bucket.member(1, 2, second(0)).run(1);
@@ -319,10 +323,10 @@ fn a_late_snapshot_of_an_old_state_supersedes_nothing() {
     assert_eq!(bucket.restore(Target::Latest).unwrap(), newer.digests[30]);
 }
 
-/// Without a quorum a member ships nothing and goes on taking snapshots. When they were old enough
-/// its last batch was pruned, which alone said how old their state was.
+/// Scenario: a member without a quorum ships no entries but keeps taking snapshots. Pruning must
+/// keep its last batch, which is the only record of how old the state in those snapshots is.
 #[test]
-fn a_member_without_a_quorum_never_comes_to_pass_for_the_latest() {
+fn member_without_quorum_is_never_selected_as_latest() {
     let bucket = Bucket::new();
     let newer = bucket.member(1, 1, second(0)).run(2);
     let mut stale = bucket.member(1, 2, second(0)).run(1);
@@ -334,10 +338,10 @@ fn a_member_without_a_quorum_never_comes_to_pass_for_the_latest() {
     }
 }
 
-/// A member that lagged was forced to go on alone after a long stop. Its first pruning deleted the
-/// only copy of the writes that it lacked.
+/// Scenario: after a long outage, a lagging member is restarted with `--force-new-cluster`. Its
+/// first pruning run must not delete the only copy of the writes that it missed.
 #[test]
-fn lost_members_keep_the_writes_that_the_survivor_lacked() {
+fn pruning_keeps_writes_that_the_surviving_member_missed() {
     let bucket = Bucket::new();
     let lost = bucket.member(1, 1, second(0)).run(2).id;
     let mut forced = bucket.member(1, 2, second(0)).run(1);
@@ -347,10 +351,10 @@ fn lost_members_keep_the_writes_that_the_survivor_lacked() {
     assert_eq!(bucket.repository.timelines().unwrap(), [lost, own]);
 }
 
-/// A timeline that never got a snapshot counted as the successor of the only one that had any,
-/// which a member that started empty then deleted at once.
+/// Scenario: a timeline without a snapshot follows the only timeline that has one, and then the
+/// member restarts empty. Pruning must not treat the restorable timeline as superseded.
 #[test]
-fn a_timeline_without_a_snapshot_supersedes_nothing() {
+fn timeline_without_snapshot_supersedes_nothing() {
     let bucket = Bucket::new();
     bucket.member(1, 1, second(0)).run(1);
     bucket.member(1, 1, second(20)).ship();
@@ -358,10 +362,10 @@ fn a_timeline_without_a_snapshot_supersedes_nothing() {
     assert_eq!(bucket.prune(own, 1), 0);
 }
 
-/// Deleting a user makes no revision. Once a snapshot had been taken after it, a restore to the
-/// revision before the mistake restored the mistake.
+/// Scenario: a user is deleted by mistake, which does not increment the revision, and then a
+/// snapshot is taken. A restore to that revision must not include the deletion.
 #[test]
-fn a_revision_is_restored_without_the_entries_after_it() {
+fn restore_to_revision_excludes_later_entries() {
     let bucket = Bucket::new();
     let mut member = bucket.member(1, 1, second(0)).run(1);
     member.store.apply(16, 1, EntryData::Normal(&Bytes::new())).unwrap();
@@ -373,15 +377,15 @@ fn a_revision_is_restored_without_the_entries_after_it() {
         restore(&bucket.repository, &plan, &Scratch::create(&scratch).unwrap()).unwrap().applied().0
     };
     assert_eq!(applied(), 15);
-    // Without the log, the operator must ask for the snapshot.
+    // If the log is missing, the operator must request the snapshot's entry explicitly.
     std::fs::remove_file(bucket.path(&member.id.batch(bucket.timelines()[0].batches[1]))).unwrap();
     bucket.assert_refused(Target::Revision(16), "`--at entry:16` restores the same revision");
 }
 
-/// A copy that ran beside a cluster began another timeline after that had died, and was restored
-/// in its place without a question.
+/// Scenario: a copy runs alongside a cluster and starts another timeline after the original has
+/// failed. A restore to `latest` must not silently pick the copy.
 #[test]
-fn a_cluster_is_not_passed_over_for_a_later_timeline_of_its_copy() {
+fn latest_is_ambiguous_between_a_cluster_and_its_copy() {
     let bucket = Bucket::new();
     bucket.member(1, 1, second(0)).run(2);
     bucket.member(2, 1, second(10)).run(1);
@@ -389,10 +393,11 @@ fn a_cluster_is_not_passed_over_for_a_later_timeline_of_its_copy() {
     bucket.assert_refused(Target::Latest, "different histories");
 }
 
-/// A batch without entries is not replayed. An empty file with such a name made an old timeline the
-/// latest, and the restore said that it was complete up to the time in the name.
+/// Scenario: an empty file is named like a batch without entries, which a restore does not replay.
+/// The forged name must not make an old timeline the latest, or determine the reported completeness
+/// time.
 #[test]
-fn a_made_up_name_does_not_make_a_timeline_the_latest() {
+fn forged_batch_name_does_not_make_a_timeline_the_latest() {
     let bucket = Bucket::new();
     let old = bucket.member(1, 1, second(0)).run(1);
     bucket.member(1, 2, second(0)).run(1);
@@ -410,7 +415,7 @@ fn scratch_space_is_exclusive_and_checked() {
 }
 
 #[test]
-fn wrong_urls_are_refused() {
+fn invalid_urls_are_rejected() {
     for url in ["", "/a", "file://a", "file:///a/../b", "s3://", "s3://a:secret@b", "ftp://a/b"] {
         let error = Repository::open(url, "").unwrap_err().to_string();
         assert!(error.contains("must be") && !error.contains("secret"), "{url}: {error}");

@@ -1,4 +1,4 @@
-//! What the store holds of one timeline, as far as names tell. No object is read here.
+//! The contents of a timeline, derived from object names alone. This module reads no objects.
 
 use std::collections::BTreeMap;
 
@@ -7,33 +7,33 @@ use crate::error::Error;
 use crate::names::{BatchId, LOG, Point, SNAPSHOTS, TimelineId, VERIFIED};
 use crate::repository::Repository;
 
-/// The listing of a timeline.
+/// The listing of a timeline's objects.
 #[derive(Clone, Debug)]
 pub struct Timeline {
-    /// Its name.
+    /// The timeline's ID.
     pub id: TimelineId,
-    /// Its complete snapshots, oldest first.
+    /// The complete snapshots, oldest first.
     pub snapshots: Vec<Point>,
-    /// The snapshots that passed a test restore, and when.
+    /// The snapshots that passed a test restore, with the time of the test.
     pub verified: BTreeMap<Point, Timestamp>,
-    /// Ordered by their ends.
+    /// The log batches, ordered by end point.
     pub(crate) batches: Vec<BatchId>,
 }
 
-/// A stretch of a timeline.
+/// A range of a timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Where it begins.
+    /// The start point.
     pub from: Point,
-    /// Where it ends.
+    /// The end point.
     pub to: Point,
 }
 
 impl Timeline {
-    /// Lists all timelines that hold something, oldest first.
+    /// Lists all non-empty timelines, oldest first.
     ///
     /// # Errors
-    /// If the store fails.
+    /// Fails if a request to the object store fails.
     pub fn list_all(repository: &Repository) -> Result<Vec<Self>, Error> {
         let listed = repository.timelines()?.into_iter().map(|id| Self::list(repository, id));
         let mut all: Vec<Self> = listed.collect::<Result<_, _>>()?;
@@ -45,7 +45,8 @@ impl Timeline {
         let mut timeline = Self::list_snapshots(repository, id)?;
         timeline.batches = repository.list(id, LOG, BatchId::parse)?;
         if !timeline.gaps().is_empty() {
-            // The listing of a directory can skip a file that is added while it is read.
+            // List again to confirm the gap: a directory listing can miss a file that is added
+            // concurrently.
             let end = timeline.end().index;
             let mut batches = repository.list(id, LOG, BatchId::parse)?;
             batches.retain(|batch| batch.start.index < end);
@@ -55,12 +56,12 @@ impl Timeline {
         Ok(timeline)
     }
 
-    /// For decisions that one incomplete listing must not change.
+    /// Merges two listings, for decisions that a single incomplete listing must not affect.
     pub(crate) fn list_twice(repository: &Repository, id: TimelineId) -> Result<Self, Error> {
         Ok(Self::list(repository, id)?.merged(Self::list(repository, id)?))
     }
 
-    /// The objects that are in either of two listings.
+    /// Returns the union of two listings.
     fn merged(mut self, other: Self) -> Self {
         fn merge<T: Ord>(into: &mut Vec<T>, from: Vec<T>) {
             into.extend(from);
@@ -73,7 +74,7 @@ impl Timeline {
         self
     }
 
-    /// Lists everything but the log, which can have many objects.
+    /// Lists the snapshots and verification records, but not the batches, which can be numerous.
     pub(crate) fn list_snapshots(repository: &Repository, id: TimelineId) -> Result<Self, Error> {
         let verified = repository.list(id, VERIFIED, Point::parse_with_number)?;
         let verified = verified.into_iter().map(|(point, at)| (point, Timestamp(at))).collect();
@@ -81,40 +82,42 @@ impl Timeline {
         Ok(Self { id, snapshots, verified, batches: Vec::new() })
     }
 
-    /// From the oldest snapshot to the end; none without a snapshot. There may be [`Self::gaps`].
+    /// Returns the range from the oldest snapshot to the end, or `None` if there is no snapshot.
+    /// The range may contain [`Self::gaps`].
     pub fn span(&self) -> Option<Span> {
         Some(Span { from: *self.snapshots.first()?, to: self.end() })
     }
 
-    /// The oldest point.
+    /// Returns the oldest point.
     pub(crate) fn start(&self) -> Point {
         let starts = self.batches.first().map(|batch| &batch.start).into_iter();
         let start = starts.chain(self.snapshots.first()).min_by_key(|point| point.index);
         start.copied().unwrap_or_default()
     }
 
-    /// The batch that reaches furthest.
+    /// Returns the batch with the highest end index.
     pub(crate) fn last_batch(&self) -> Option<BatchId> {
         self.batches.iter().copied().max_by_key(|batch| (batch.end.index, batch.end.time))
     }
 
-    /// A batch that has this entry.
+    /// Returns a batch that contains the entry at `index`.
     pub(crate) fn batch_with(&self, index: u64) -> Option<BatchId> {
         self.batches.iter().copied().rfind(|it| it.start.index < index && index <= it.end.index)
     }
 
-    /// The newest point.
+    /// Returns the newest point.
     pub fn end(&self) -> Point {
         let last = self.last_batch();
         let ends = last.as_ref().map(|batch| &batch.end).into_iter().chain(&self.snapshots);
         let start = Point { time: self.id.began, ..Point::default() };
         let end = ends.copied().max_by_key(|point| (point.index, point.time)).unwrap_or(start);
-        // A member without a quorum takes snapshots too. Only the log says how new they are.
+        // Prefer the batch's time. A member without a quorum still takes snapshots, so a snapshot's
+        // time does not show how recent its state is.
         let logged = last.filter(|batch| batch.end.index == end.index);
         Point { time: logged.map_or(end.time, |batch| batch.end.time), ..end }
     }
 
-    /// The stretches after the oldest snapshot whose batches are missing.
+    /// Returns the ranges after the oldest snapshot whose batches are missing.
     pub fn gaps(&self) -> Vec<Span> {
         let Some(oldest) = self.snapshots.first() else { return Vec::new() };
         let needed = self.batches.iter().filter(|batch| batch.start.index > oldest.index);
@@ -123,18 +126,19 @@ impl Timeline {
         inner.chain(at_end).collect()
     }
 
-    /// From the end of the log to the end of the timeline. A snapshot is written after the log
-    /// before it, so there are entries here only if batches were lost.
+    /// Returns the range from the end of the last batch to the end of the timeline. A snapshot is
+    /// uploaded after the log that precedes it, so this range has entries only if batches were
+    /// lost.
     pub(crate) fn unlogged_end(&self) -> Span {
         let logged = self.last_batch().map(|batch| batch.end).into_iter();
         let from = logged.chain(self.snapshots.first().copied()).max_by_key(|point| point.index);
         Span { from: from.unwrap_or_default(), to: self.end() }
     }
 
-    /// The batches that lead from a snapshot to the end of `last`, in order.
+    /// Returns the batches from `snapshot` up to and including `last`, in order.
     ///
-    /// They are found from the end. An upload of a killed process can arrive after its successor
-    /// has begun, so two batches may start at one point; but only one ends at a point.
+    /// The search runs backward. An upload from a killed process can arrive after its successor has
+    /// started, so two batches may share a start point, but never an end point.
     pub(crate) fn chain(&self, snapshot: Point, last: BatchId) -> Result<Vec<BatchId>, Error> {
         let (mut chain, mut first) = (vec![last], last);
         while first.start.index > snapshot.index {
@@ -145,11 +149,12 @@ impl Timeline {
         Ok(chain)
     }
 
-    /// The batch before this one, or the gap where it should be.
+    /// Returns the predecessor of `batch`, or the gap if the predecessor is missing.
     pub(crate) fn before(&self, batch: BatchId) -> Result<BatchId, Span> {
         let earlier = &self.batches[..self.batches.partition_point(|it| it.end <= batch.start)];
         let from = match earlier.last() {
-            // Batches without entries may be missing: they only say that time has passed.
+            // Match by index only: empty batches may be missing, because they only record elapsed
+            // time.
             Some(previous) if previous.end.index == batch.start.index => return Ok(*previous),
             Some(previous) => previous.end,
             None => self.snapshots.first().copied().unwrap_or_default(),
@@ -157,7 +162,7 @@ impl Timeline {
         Err(Span { from, to: batch.start })
     }
 
-    /// The error for a gap.
+    /// Returns the error that reports `gap` as missing.
     pub fn missing(&self, gap: Span) -> Error {
         let Span { from, to } = gap;
         Error::damaged(format!("{}/{LOG}", self.id), format!("is missing from {from} to {to}"))

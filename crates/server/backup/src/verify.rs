@@ -1,5 +1,5 @@
-//! Test restores. A snapshot is restored, the log after it is applied, and the result is written
-//! as the files of a member and loaded again. It must equal the next snapshot.
+//! Test restores. Each restores a snapshot, replays the log after it, writes the result as a
+//! checkpoint and reloads it. The reloaded state must equal the next snapshot.
 
 use std::path::Path;
 
@@ -14,11 +14,11 @@ use crate::scratch::Scratch;
 use crate::snapshot::{Manifest, digest};
 use crate::timeline::Timeline;
 
-/// Damaged batches that are named before the rest is skipped. A wrong key fails for all of them.
+/// Maximum number of unreadable batches to report. With a wrong key, every batch fails.
 const PROBLEMS_MAX: usize = 20;
 
-/// Reads and restores everything in a timeline, and returns what is wrong with it. The directory
-/// `scratch` is created and removed.
+/// Reads every object of a timeline, test-restores every snapshot, and returns the problems found.
+/// Creates and removes the directory `scratch`.
 pub fn verify(repository: &Repository, timeline: &Timeline, scratch: &Path) -> Vec<Error> {
     let Timeline { id, snapshots, verified, batches } = timeline;
     let mut problems: Vec<Error> =
@@ -27,7 +27,8 @@ pub fn verify(repository: &Repository, timeline: &Timeline, scratch: &Path) -> V
     problems.extend(lost.map(|snapshot| Error::damaged(id.manifest(*snapshot), "is missing")));
     let fork = find_fork(repository, timeline).transpose();
     problems.extend(fork.map(|fork| fork.map_or_else(|error| error, |it| it.error(timeline))));
-    // A restore skips batches without entries, and stops at the first damage.
+    // Decode all batches separately, because a restore skips empty batches and stops at the first
+    // corrupt one.
     let names = batches.iter().map(|batch| id.batch(*batch));
     let read = names.clone().zip(repository.read_all(names));
     let decoded = read.map(|(name, payload)| Batch::decode(&name, payload?));
@@ -40,7 +41,8 @@ pub fn verify(repository: &Repository, timeline: &Timeline, scratch: &Path) -> V
     problems
 }
 
-/// Restores from a snapshot up to the next one, or to the end of the timeline.
+/// Replays from `snapshot` to the next snapshot and compares the digests. Without a next snapshot,
+/// replays to the end of the timeline.
 pub(crate) fn test_restore(
     repository: &Repository,
     timeline: &Timeline,
@@ -54,7 +56,7 @@ pub(crate) fn test_restore(
     let restored = digest(&replay.reload()?.view())?;
     match next {
         Some(next) if Manifest::read(repository, timeline.id, next)?.digest != restored => {
-            let problem = "differs from the state that the snapshot and log before it lead to";
+            let problem = "differs from the state restored from the previous snapshot and the log";
             Err(Error::damaged(timeline.id.manifest(next), problem))
         }
         Some(_) | None => Ok(()),

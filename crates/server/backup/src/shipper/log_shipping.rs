@@ -1,9 +1,10 @@
-//! Ships committed entries from the files of the member's log to its timeline.
+//! Ships committed entries from the member's WAL files to its timeline.
 //!
 //! Invariants:
-//! - One batch is in memory at a time. While the store is down, entries wait in the member's log.
-//! - A batch whose upload failed is sent again unchanged, because it may have arrived.
-//! - Nothing is remembered locally: after a restart, the store says where to continue.
+//! - At most one batch is in memory. During an object store outage, entries wait in the WAL.
+//! - A failed upload is retried with an identical batch, because the first attempt may have
+//!   succeeded.
+//! - There is no local state: after a restart, the objects in the store determine where to resume.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,15 +22,15 @@ use crate::names::{BatchId, Point, TimelineId};
 use crate::source::Observation;
 use crate::timeline::Timeline;
 
-/// A batch with so many bytes of entries is shipped at once.
+/// A batch is uploaded immediately once its entries reach this size.
 const BATCH_BYTES: usize = 4 << 20;
-/// A committed entry that is not in the member's log after this time is reported.
+/// Shipping reports an error if a committed entry is still not in the WAL after this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct LogShipping {
     shared: Arc<Shared>,
     writer: Option<Writer>,
-    /// Whether the store may hold a timeline to continue.
+    /// Whether the object store may hold a timeline to resume.
     may_resume: bool,
 }
 
@@ -41,10 +42,10 @@ impl LogShipping {
     pub(super) fn step(&mut self) -> Result<(), Error> {
         match self.ship() {
             Err(Error::Gap(reason)) if self.writer.is_some() || self.may_resume => {
-                log::warn!("backup has a gap; a new timeline begins", "reason" => reason);
+                log::warn!("backup has a gap; starting a new timeline", "reason" => reason);
                 self.shared.metrics.gaps.fetch_add(1, Ordering::Relaxed);
                 self.shared.metrics.failures.fetch_add(1, Ordering::Relaxed);
-                // What was observed so far may be of the old history.
+                // Discard the last observation, which may belong to the old history.
                 self.shared.update(|state| (state.current, state.observed) = (None, None));
                 (self.writer, self.may_resume) = (None, false);
                 Ok(())
@@ -53,7 +54,7 @@ impl LogShipping {
         }
     }
 
-    /// Ships everything up to the newest mark.
+    /// Uploads all entries up to the newest mark.
     pub(super) fn flush(&mut self) -> Result<(), Error> {
         self.ship()?;
         self.writer.as_mut().map_or(Ok(()), Writer::upload)
@@ -72,33 +73,35 @@ impl LogShipping {
     }
 }
 
-/// Writes the log of one timeline.
+/// Builds and uploads the batches of one timeline.
 struct Writer {
     shared: Arc<Shared>,
     id: TimelineId,
     tailer: Tailer,
-    /// The marks whose entries have not been read yet.
+    /// Marks whose entries have not been read from the WAL yet.
     marks: Marks,
     batch: Batch,
     batch_id: BatchId,
-    /// Whether an upload of the batch was attempted.
+    /// Whether an upload of `batch` was attempted. If so, the batch must not change.
     is_sealed: bool,
     uploaded_at: Option<Instant>,
 }
 
 impl Writer {
-    /// Continues the member's newest timeline, if it has one.
+    /// Resumes the member's newest timeline. Returns `None` if there is none to resume.
     fn resume(shared: &Arc<Shared>, identity: Metadata) -> Result<Option<Self>, Error> {
         let repository = &shared.repository;
         let mut ids = repository.timelines()?;
         ids.retain(|id| id.is_of(identity));
-        // A timeline that began while the clock was ahead only seems to be the newest.
+        // Skip timelines with a start time in the future. They were created while the clock was
+        // ahead, and only appear to be the newest.
         let newest = ids.iter().rfind(|id| id.began.since(shared.clock.now()) <= CLOCK_SKEW_MAX);
         let Some(&id) = newest.or(ids.last()) else { return Ok(None) };
         let timeline = Timeline::list_twice(repository, id)?;
         let Some(last) = timeline.last_batch() else { return Ok(None) };
         let open = || {
-            // Nothing would prove that the snapshots after the log have the member's history.
+            // If a snapshot is ahead of the last batch, there is no proof that it has the member's
+            // history.
             if last.end.index < timeline.end().index {
                 return Err(timeline.missing(timeline.unlogged_end()));
             }
@@ -107,25 +110,26 @@ impl Writer {
             let entry = EntryId { index: Index(last.end.index), term: Term(anchor.term) };
             match shared.open_log_after(entry.index, entry)? {
                 (tailer, Some(found)) if found == anchor => Ok((tailer, anchor)),
-                _ => Err(Error::Gap("the member has another log now".to_owned())),
+                _ => Err(Error::Gap("the member's WAL does not match the timeline".to_owned())),
             }
         };
         let (tailer, anchor) = open().map_err(|error| match error {
             Error::Store(_) | Error::Local(_) => error,
             _ => ended(id, last.end, error),
         })?;
-        log::info!("backup continues its timeline",
+        log::info!("backup resumed its timeline",
             "timeline" => id.to_string(), "revision" => last.end.revision);
         Ok(Some(Self::new(shared, id, tailer, anchor, last.end)))
     }
 
-    /// Begins a timeline at the member's present state.
+    /// Starts a new timeline at the member's current state.
     fn begin(shared: &Arc<Shared>, observation: Observation, mark: Mark) -> Result<Self, Error> {
         let Observation { identity, committed, .. } = observation;
         let dir = &shared.settings.wal_dir;
         let (tailer, anchor) = match shared.open_log_after(committed.index, committed) {
             Ok((tailer, Some(anchor))) => (tailer, anchor),
-            // The log has no such entry if the state came as a snapshot from the leader.
+            // The WAL lacks this entry if the member received its state as a snapshot from the
+            // leader.
             _ => (Tailer::open(&*shared.fs, dir, committed.index)?, Anchor::default()),
         };
         if tailer.metadata() != Some(identity) {
@@ -135,7 +139,7 @@ impl Writer {
         let (cluster, member) = (identity.cluster, identity.node.0);
         let id = TimelineId { began: mark.complete, cluster, member };
         shared.state().marks = Marks([mark].into());
-        log::info!("backup begins a timeline",
+        log::info!("backup started a new timeline",
             "timeline" => id.to_string(), "revision" => mark.revision);
         let start = Point { time: mark.complete, index: mark.index, revision: mark.revision };
         Ok(Self::new(shared, id, tailer, anchor, start))
@@ -162,7 +166,7 @@ impl Writer {
             self.upload()?;
         }
         let read = self.read();
-        // What was read before the log broke off is still good.
+        // Entries read before a read error are still valid, so upload them.
         if !self.is_sealed && (read.is_err() || self.is_due()) {
             self.upload()?;
         }
@@ -172,7 +176,7 @@ impl Writer {
         })
     }
 
-    /// Reads the entries up to the newest mark, and uploads each batch that gets full.
+    /// Reads entries up to the newest mark, and uploads each batch that fills up.
     fn read(&mut self) -> Result<(), Error> {
         let (marks, observed) = {
             let mut state = self.shared.state();
@@ -180,7 +184,7 @@ impl Writer {
         };
         marks.0.into_iter().for_each(|mark| self.marks.push(mark));
         let Some((observation, _)) = observed else { return Ok(()) };
-        // After the marks were taken, so that none of them is of another history.
+        // Check after taking the marks, so that none of them can belong to a different history.
         self.check(observation)?;
         while let Some(&mark) = self.marks.0.front() {
             while self.batch_id.end.index < mark.index {
@@ -196,7 +200,8 @@ impl Writer {
             }
             self.marks.0.pop_front();
             let end = &mut self.batch_id.end;
-            // A member that has just restarted can be behind what it shipped before.
+            // A member that has just restarted may report an index that is already shipped. Skip
+            // such marks.
             if mark.index == end.index {
                 end.time = end.time.max(mark.complete);
                 end.revision = end.revision.max(mark.revision);
@@ -206,7 +211,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Checks that this is still the member, the log and the clock of the timeline.
+    /// Checks that the timeline can continue: the member and its WAL are the same, and neither the
+    /// log nor the clock has moved backward.
     fn check(&self, observation: Observation) -> Result<(), Error> {
         let checked = self.shared.clock.monotonic();
         if let Some(reason) = self.shared.state().current.and_then(|it| it.must_end) {
@@ -214,12 +220,12 @@ impl Writer {
         }
         self.tailer.check(&*self.shared.fs)?;
         if !self.id.is_of(observation.identity) {
-            return Err(Error::Gap("the server is another member now".to_owned()));
+            return Err(Error::Gap("the server's member ID or cluster ID changed".to_owned()));
         }
         if observation.is_current && observation.committed.index.0 < self.batch_id.end.index {
-            return Err(Error::Gap("the cluster went back to an earlier state".to_owned()));
+            return Err(Error::Gap("the cluster was rolled back to an earlier state".to_owned()));
         }
-        // Times in a timeline never fall, so it would stand still until the clock has caught up.
+        // Times in a timeline never decrease, so they would stall until the clock caught up.
         if self.batch_id.end.time.since(self.shared.clock.now()) > CLOCK_SKEW_MAX {
             return Err(Error::Gap("the clock was set back".to_owned()));
         }
@@ -263,5 +269,5 @@ impl Writer {
 }
 
 fn ended(id: TimelineId, end: Point, reason: Error) -> Error {
-    Error::Gap(format!("timeline {id} ends at {end}: {reason}"))
+    Error::Gap(format!("timeline {id} stops at {end}: {reason}"))
 }

@@ -1,4 +1,4 @@
-//! What the threads of a backup share, and how each of them repeats its work.
+//! State shared by the backup threads, and their retry loop.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -20,46 +20,49 @@ use crate::prune::Retention;
 use crate::repository::Repository;
 use crate::source::{Observation, Source};
 
-/// The time between two marks, and so the precision of a restore to a time.
+/// The interval between marks, which determines the precision of a restore to a time.
 const TICK: Duration = Duration::from_millis(200);
-/// The shortest interval that can be set.
+/// The minimum for the configurable log and snapshot intervals.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
-/// Without entries, a batch is shipped after so many intervals, to record that there were none.
+/// An idle member ships an empty batch after this many log intervals, to record that there were no
+/// writes.
 pub(super) const IDLE_INTERVALS: u32 = 6;
-/// A timeline ends if the clock falls further than this behind its objects.
+/// A new timeline starts if the clock falls more than this behind the current timeline's newest
+/// object.
 pub(super) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
-/// A task that keeps failing is logged once in this time.
+/// Minimum interval between warnings about a task that keeps failing.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What is backed up how often.
+/// Configuration of a continuous backup.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The log of the member.
+    /// The member's WAL directory.
     pub wal_dir: PathBuf,
-    /// In which directory a scratch directory is made.
+    /// The parent of the scratch directory.
     pub scratch_dir: PathBuf,
-    /// The longest time that an entry waits before it is shipped.
+    /// The maximum delay before a committed entry is shipped.
     pub log_interval: Duration,
-    /// The time between two snapshots.
+    /// The interval between snapshots.
     pub snapshot_interval: Duration,
-    /// How far back a restore must be possible; zero to delete nothing.
+    /// How far back restores must be possible. Zero disables pruning.
     pub retention: Duration,
-    /// Whether each snapshot is followed by a test restore.
+    /// Whether to run a test restore after each snapshot.
     pub verifies: bool,
 }
 
 impl Settings {
-    /// Checks the intervals.
+    /// Validates the intervals and the retention period.
     ///
     /// # Errors
-    /// If one is too short.
+    /// Fails if one of them is too short.
     pub fn checked(self) -> Result<Self, Error> {
         if self.log_interval.min(self.snapshot_interval) < INTERVAL_MIN {
             let what = "the log interval and the snapshot interval of a backup";
             return Err(Error::Settings(format!("{what} must be at least {INTERVAL_MIN:?}")));
         }
-        // The configuration file takes nanoseconds, and a mistake there would delete backups.
+        // A bare number in the configuration file means nanoseconds, and that mistake would delete
+        // backups.
         if !self.retention.is_zero() && self.retention < RETENTION_MIN {
             let what = "the retention of a backup";
             return Err(Error::Settings(format!("{what} must be 0 or at least {RETENTION_MIN:?}")));
@@ -79,7 +82,7 @@ pub(super) struct Shared {
     pub(super) settings: Settings,
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: Box<dyn Clock>,
-    /// Where the member's log is.
+    /// The file system that holds the member's WAL.
     pub(super) fs: Arc<dyn FileSystem>,
     state: Mutex<State>,
     changed: Condvar,
@@ -87,29 +90,29 @@ pub(super) struct Shared {
 
 #[derive(Default)]
 pub(super) struct State {
-    /// The newest observation, and its mark.
+    /// The latest observation of the member, and the mark derived from it.
     pub(super) observed: Option<(Observation, Mark)>,
-    /// The marks that the log thread has not taken yet.
+    /// Marks that the log thread has not consumed yet.
     pub(super) marks: Marks,
-    /// The timeline that is being written.
+    /// The progress of the timeline being written.
     pub(super) current: Option<Progress>,
     pub(super) is_stopping: bool,
-    /// Whether the last entries were shipped, once the log thread has ended.
+    /// Set when the log thread exits: whether it shipped the remaining entries.
     pub(super) is_flushed: Option<bool>,
 }
 
-/// How far a timeline is.
+/// The shipping progress of a timeline.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
     pub(super) id: TimelineId,
-    /// The end of its log in the store.
+    /// The end point of the last uploaded batch.
     pub(super) shipped: Point,
-    /// When the member's log was last found to be that of this timeline.
+    /// When the log thread last confirmed that the member's WAL matches this timeline.
     pub(super) checked: Instant,
-    /// A snapshot waits until the log is shipped up to this entry.
+    /// The index up to which a pending snapshot needs the log to be shipped.
     pub(super) wanted: u64,
     pub(super) has_snapshot: bool,
-    /// Why the snapshot thread wants a new timeline.
+    /// Set by the snapshot thread to request a new timeline. Holds the reason.
     pub(super) must_end: Option<&'static str>,
 }
 
@@ -136,12 +139,13 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Records the progress of a timeline, unless another one has begun.
+    /// Updates the progress of timeline `id`. Does nothing if that timeline is no longer current.
     pub(super) fn advance(&self, id: TimelineId, change: impl FnOnce(&mut Progress)) {
         self.update(|state| {
             let Some(progress) = state.current.as_mut().filter(|it| it.id == id) else { return };
             change(progress);
-            // A log without a snapshot restores nothing, so it must not silence an alert.
+            // Batches cannot be restored without a snapshot, so do not report progress that would
+            // silence an alert.
             if progress.has_snapshot {
                 let Point { time, revision, .. } = progress.shipped;
                 self.metrics.shipped_ms.store(time.0, Ordering::Relaxed);
@@ -150,7 +154,7 @@ impl Shared {
         });
     }
 
-    /// Waits until `is_done`, or until the time is over.
+    /// Blocks until `is_done` returns true or `timeout` elapses.
     pub(super) fn wait(
         &self,
         timeout: Duration,
@@ -160,7 +164,7 @@ impl Shared {
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
-    /// Runs a step every tick until the backup stops, with growing pauses while it fails.
+    /// Runs `step` once per tick until the backup stops, with exponential backoff on failure.
     pub(super) fn repeat(
         &self,
         task: &'static str,
@@ -172,7 +176,7 @@ impl Shared {
         while !self.wait(pause, |state| state.is_stopping).is_stopping {
             let Err(error) = step() else {
                 if warned.take().is_some() {
-                    log::info!("backup works again", "task" => task);
+                    log::info!("backup task recovered", "task" => task);
                 }
                 pause = tick;
                 continue;
@@ -182,16 +186,16 @@ impl Shared {
                 log::warn!("backup failed; retrying", "task" => task, "error" => error.to_string());
             }
             self.metrics.failures.fetch_add(1, Ordering::Relaxed);
-            // An outage is over at some moment, and asking costs little. Other failures of a
-            // snapshot cost a pass over the whole database each.
+            // Cap the backoff during an object store outage, where retries are cheap. Retrying any
+            // other snapshot failure costs a pass over the whole database.
             let is_outage = matches!(error, Error::Store(_));
             let max = if is_outage { backoff_max.min(WARNING_INTERVAL) } else { backoff_max };
             pause = (pause * 2).clamp(tick, max);
         }
     }
 
-    /// Opens the member's log after an entry that is not later than `committed`. Without an anchor,
-    /// the log does not have the entry.
+    /// Opens a WAL reader positioned after `index`, which must not exceed `committed`. The returned
+    /// anchor is `None` if the WAL does not contain that entry.
     pub(super) fn open_log_after(
         &self,
         index: Index,
@@ -203,11 +207,11 @@ impl Shared {
         Ok((tailer, found.as_ref().map(Anchor::of)))
     }
 
-    /// Looks at the member and queues a mark.
+    /// Polls the member and queues a mark for its current position.
     pub(super) fn mark(&self) -> Result<(), Error> {
         let asked = self.clock.now();
         let observation = self.source.observe()?;
-        // Rounded up, so that no write of the state is later.
+        // Round up, so that no write in the observed state is later than `seen`.
         let seen = Timestamp(self.clock.now().0 + 1);
         let Observation { committed, revision, state_hash, is_current, .. } = observation;
         let mut state = self.state();

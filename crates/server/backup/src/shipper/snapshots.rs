@@ -1,7 +1,7 @@
-//! Takes a snapshot when one is due, verifies it, and only then prunes.
+//! The snapshot thread: takes a snapshot when one is due, verifies it, and only then prunes.
 //!
-//! What is due is read from the store. So the schedule survives restarts, and a snapshot that was
-//! deleted there is replaced.
+//! The schedule is derived from the object store's listing. It therefore survives restarts, and a
+//! snapshot deleted from the store is replaced.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,19 +20,21 @@ use crate::scratch::Scratch;
 use crate::timeline::Timeline;
 use crate::verify::test_restore;
 
-/// The longest time between two listings of the snapshots.
+/// Maximum interval between listings of the snapshots.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Lets the other threads work until a condition holds, or for a bounded time.
+/// A callback that blocks until a condition on the shared state holds, or until a timeout. The
+/// simulation runs the other threads' steps instead.
 pub(super) type Wait<'a> = &'a mut dyn FnMut(&dyn Fn(&State) -> bool);
 
 pub(super) struct Snapshots {
     shared: Arc<Shared>,
-    /// Until when there is nothing to do for this timeline.
+    /// The timeline that needs no snapshot work, and the time until which that holds.
     idle: Option<(TimelineId, Instant)>,
-    /// The snapshot whose test restore found damage. A new one makes the present restorable again.
+    /// The snapshot whose test restore found corruption. A new snapshot is taken to make the
+    /// current state restorable again.
     damaged: Option<Point>,
-    /// The snapshot after which old ones were last pruned.
+    /// The newest snapshot at the time of the last pruning run.
     pruned: Option<Point>,
 }
 
@@ -51,7 +53,7 @@ impl Snapshots {
         let newest = timeline.snapshots.last().copied();
         self.report(id, newest);
         if newest.is_some_and(|it| it.time.since(clock.now()) > CLOCK_SKEW_MAX) {
-            // No snapshot would be due until the clock has caught up.
+            // Start a new timeline. Otherwise no snapshot would be due until the clock caught up.
             self.shared.advance(id, |progress| progress.must_end = Some("the clock was set back"));
             return Ok(());
         }
@@ -68,7 +70,7 @@ impl Snapshots {
         if settings.verifies && !timeline.verified.contains_key(&newest) {
             let verified = self.verify(id, newest);
             self.damaged = matches!(verified, Err(Error::Damaged { .. })).then_some(newest);
-            // The next snapshot hides the damage from all other metrics.
+            // Count corruption as a gap, because the next snapshot hides it from all other metrics.
             metrics.gaps.fetch_add(u64::from(self.damaged.is_some()), Ordering::Relaxed);
             verified?;
         }
@@ -87,11 +89,12 @@ impl Snapshots {
     fn take(&self, timeline: &Timeline, wait: Wait<'_>) -> Result<Point, Error> {
         let Shared { repository, source, metrics, .. } = &*self.shared;
         let (id, began) = (timeline.id, Instant::now());
-        // Parts of uploads that broke off. A store that forbids deletes must still get snapshots.
+        // Clean up parts of interrupted uploads. Ignore errors, so that a store that forbids
+        // deletes still receives snapshots.
         delete_orphaned_parts(repository, id, &timeline.snapshots).ok();
         let scratch = Scratch::create(&self.scratch_dir(id))?;
         let mut file = source.snapshot(&scratch)?;
-        // Snapshots are ordered by time, so this one would pass for an old one.
+        // Snapshots are ordered by time, so this snapshot would be mistaken for an older one.
         if file.point.time < timeline.snapshots.last().map_or(id.began, |newest| newest.time) {
             return Err(Error::local("the clock was set back during a snapshot"));
         }
@@ -105,13 +108,14 @@ impl Snapshots {
         Ok(file.point)
     }
 
-    /// Waits until the log thread has shipped an entry, and has looked at the member's log again.
-    /// That proves that a snapshot from before this call has the history of the timeline.
+    /// Waits until the log thread has shipped `index` and has rechecked the member's WAL. This
+    /// proves that a snapshot taken before this call has the timeline's history.
     fn wait_for_log(&self, id: TimelineId, index: u64, wait: Wait<'_>) -> Result<(), Error> {
         let now = self.shared.clock.monotonic();
         self.shared.advance(id, |progress| progress.wanted = index);
         let current = |state: &State| state.current.filter(|progress| progress.id == id);
-        // A timeline without any batch could not be continued after a restart.
+        // Also require one shipped batch: a timeline without batches cannot be resumed after a
+        // restart.
         let is_there = |it: Progress| {
             it.checked > now && it.shipped.index >= index && it.shipped.time > id.began
         };
@@ -122,13 +126,15 @@ impl Snapshots {
         Err(Error::Local(format!("the log of timeline {id} did not reach the snapshot")))
     }
 
-    /// The checksum of the member's log up to a shipped entry, unless the log has dropped it.
+    /// Returns the running WAL checksum at a shipped index, or `None` if the WAL no longer has that
+    /// entry.
     fn log_checksum(&self, index: Index) -> Option<u32> {
         let (observation, _) = self.shared.state().observed?;
         self.shared.open_log_after(index, observation.committed).ok()?.1?.known_checksum()
     }
 
-    /// Restores the newest snapshot, and the one before with the log between them.
+    /// Test-restores the newest snapshot, and also the previous snapshot plus the log between the
+    /// two.
     fn verify(&self, id: TimelineId, newest: Point) -> Result<(), Error> {
         let Shared { repository, metrics, clock, .. } = &*self.shared;
         let began = Instant::now();
@@ -145,7 +151,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Lists the whole timeline. If it has two histories, it is ended.
+    /// Lists the whole timeline. If it has a fork, requests a new timeline and fails.
     fn list_without_fork(&self, id: TimelineId) -> Result<Timeline, Error> {
         let timeline = Timeline::list_twice(&self.shared.repository, id)?;
         let Some(fork) = find_fork(&self.shared.repository, &timeline)? else {
@@ -163,7 +169,8 @@ impl Snapshots {
         self.shared.advance(id, |progress| progress.has_snapshot = newest.is_some());
     }
 
-    /// The same after a restart, so that what a crash left is removed.
+    /// Returns the scratch directory. The path is stable across restarts, so files left by a crash
+    /// get removed.
     fn scratch_dir(&self, id: TimelineId) -> PathBuf {
         self.shared.settings.scratch_dir.join(format!("backup-{:x}.tmp", id.member))
     }

@@ -1,10 +1,10 @@
-//! A deterministic simulation of backups, pruning and restores. One seed is one run.
+//! A deterministic simulation of backups, pruning and restores. Each seed defines one run.
 //!
-//! The steps of the three backup threads run in turn, on an object store that fails, loses and
-//! corrupts objects and returns incomplete listings. Clocks jump, and an operator wipes, restores,
-//! rolls back and clones clusters. `checker` has the invariants.
+//! The steps of the three backup threads are interleaved on an object store that fails requests,
+//! loses and corrupts objects, and returns incomplete listings. Clocks jump, and a simulated
+//! operator wipes, restores, rolls back and clones clusters. See `checker` for the invariants.
 //!
-//! `QUOIN_BACKUP_SEEDS=20000` runs more seeds, and `QUOIN_BACKUP_SEED=7` runs that one alone.
+//! Set `QUOIN_BACKUP_SEEDS=20000` to run more seeds, or `QUOIN_BACKUP_SEED=7` to run a single seed.
 
 mod bucket;
 mod checker;
@@ -14,7 +14,7 @@ mod world;
 use crate::planted::{Bug, PLANTED};
 
 const SEEDS: u64 = 60;
-/// Seeds within which each planted bug must be found.
+/// Each injected bug must be detected within this many seeds.
 const SEARCH_SEEDS: u64 = 400;
 
 fn variable(name: &str) -> Option<u64> {
@@ -34,14 +34,15 @@ fn random_runs_pass_the_checker() {
         }
     }
     println!("{count} seeds: {totals:?}");
-    // Refusing every restore and deleting nothing would also pass the checker.
+    // Require some activity: rejecting every restore and deleting nothing would also pass the
+    // checker.
     let world::Totals { restored, refused, pruned_states, pruned_timelines } = totals;
     let is_active = restored.min(pruned_states) as u64 > count && refused.min(pruned_timelines) > 0;
     assert!(is_active || count < SEEDS, "{totals:?}");
 }
 
 #[test]
-fn a_seed_repeats_its_run() {
+fn same_seed_gives_same_run() {
     let run = || {
         let mut totals = world::Totals::default();
         (world::run(3, &mut totals), totals)
@@ -50,7 +51,7 @@ fn a_seed_repeats_its_run() {
 }
 
 #[test]
-fn random_runs_find_each_planted_bug() {
+fn random_runs_detect_each_injected_bug() {
     for (bug, symptom) in [
         (Bug::FallBackOnCorruption, "is not the latest"),
         (Bug::LatestByTime, "is not the latest"),
@@ -65,7 +66,8 @@ fn random_runs_find_each_planted_bug() {
             world::run(seed, &mut world::Totals::default())
         };
         let shows = |seed: &u64| run(*seed, Some(bug)).is_err_and(|it| it.contains(symptom));
-        let seed = (0..SEARCH_SEEDS).find(shows).unwrap_or_else(|| panic!("{bug:?} is not found"));
+        let seed =
+            (0..SEARCH_SEEDS).find(shows).unwrap_or_else(|| panic!("{bug:?} was not detected"));
         println!("{bug:?}: seed {seed}");
         assert_eq!(run(seed, None), Ok(()), "seed {seed} fails without {bug:?}");
     }

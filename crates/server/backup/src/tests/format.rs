@@ -1,4 +1,4 @@
-//! The bytes and names of objects: what is written is read, and nothing else is.
+//! Tests for object encodings and names: valid data round-trips, and anything else is rejected.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -15,7 +15,7 @@ fn keys(digits: &str) -> Keys {
 
 proptest! {
     #[test]
-    fn any_change_of_an_object_is_noticed(
+    fn any_modification_of_an_object_is_detected(
         payload in vec(0..4u8, 0..600),
         digits in "a?",
         at: sample::Index,
@@ -32,7 +32,7 @@ proptest! {
         prop_assert!(keys.open("name", &object).unwrap_err().to_string().starts_with("name "));
     }
 
-    /// A hash keeps out accidents only, so what is inside it can be hostile too.
+    /// The hash detects only accidental corruption, so the decoders must handle malicious payloads.
     #[test]
     fn batches_round_trip_and_hostile_ones_cause_no_panic(
         payloads in vec(vec(any::<u8>(), 0..40), 0..8),
@@ -61,7 +61,7 @@ proptest! {
     }
 
     #[test]
-    fn a_name_has_one_spelling(name in "([+0-9]{1,2}-){2}[0-9]{1,20}_([0-9]{1,2}-){2}-?[0-9]") {
+    fn names_are_canonical(name in "([+0-9]{1,2}-){2}[0-9]{1,20}_([0-9]{1,2}-){2}-?[0-9]") {
         let id = TimelineId { began: second(1), cluster: 2, member: u64::MAX };
         prop_assert_eq!(TimelineId::parse(&id.to_string()), Some(id));
         if let Some(batch) = BatchId::parse(&name) {
@@ -85,7 +85,7 @@ fn keys_can_be_rotated_but_not_skipped() {
 }
 
 #[test]
-fn the_best_compression_is_within_the_bound() {
+fn maximum_compression_ratio_is_accepted() {
     let zeros = vec![0; 1 << 20];
     let object = keys("").seal("name", &zeros).unwrap();
     assert!(object.len() < 5000 && keys("").open("name", &object).unwrap() == zeros);
@@ -99,7 +99,8 @@ fn marks_are_thinned_and_keep_both_ends() {
     assert_eq!((marks.0[0].index, marks.0.back().unwrap().index), (0, last));
 }
 
-/// Backups outlive releases. These bytes were put together from the tables of the format.
+/// Backups must stay readable across releases. These bytes were assembled from the format tables,
+/// not produced by the encoder.
 #[test]
 fn version_1_stays_readable() {
     let hex = "\

@@ -1,4 +1,4 @@
-//! An object store in memory that fails requests and returns incomplete listings.
+//! An in-memory object store that injects request failures and incomplete listings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,17 +19,17 @@ pub(super) struct Bucket(Arc<Mutex<Contents>>);
 #[derive(Debug)]
 pub(super) struct Contents {
     pub(super) objects: BTreeMap<String, Bytes>,
-    /// The objects that are truncated or corrupt.
+    /// Names of the objects that are truncated or corrupt.
     pub(super) corrupt: BTreeSet<String>,
-    /// The uploads since this was last emptied.
+    /// Names of the objects uploaded since the checker last drained this list.
     pub(super) uploads: Vec<String>,
     pub(super) faults: Faults,
-    /// Prefixes whose last listing was incomplete. Their next one is complete.
+    /// Prefixes whose last listing was incomplete. The next listing of each is complete.
     incomplete: BTreeSet<String>,
     rng: Rng,
 }
 
-/// How often a request misbehaves, in percent.
+/// Fault probabilities per request, in percent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Faults {
     pub(super) failure: u8,
@@ -52,7 +52,7 @@ impl Contents {
         self.objects.contains_key(name) && !self.corrupt.contains(name)
     }
 
-    /// Loses, truncates or corrupts an object.
+    /// Deletes, truncates or corrupts an object, chosen at random.
     pub(super) fn damage(&mut self, name: &str) {
         let Some(object) = self.objects.remove(name).filter(|it| !it.is_empty()) else { return };
         let (mut object, at) = (object.to_vec(), self.rng.usize(..object.len()));
@@ -105,7 +105,7 @@ impl ObjectStore for Bucket {
         contents.corrupt.remove(&name);
         contents.objects.insert(name.clone(), object.into());
         contents.uploads.push(name);
-        // The response can be lost too.
+        // Simulate a lost response after a successful write.
         contents.maybe_fail()?;
         Ok(PutResult { e_tag: None, version: None, extensions: Default::default() })
     }

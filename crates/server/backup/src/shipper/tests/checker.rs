@@ -1,10 +1,11 @@
-//! The invariants of every run, checked against the true origin of each object.
+//! Checks the simulation's invariants against the recorded origin of each object.
 //!
-//! - A restored state is one that a cluster had.
-//! - It has every shipped write, or the report names the timeline with the missing ones.
-//! - `latest` fails rather than restore less than the highest revision in the store.
-//! - Pruning makes a state unrestorable only if the pruning member's own history replaced it more
-//!   than the retention time ago.
+//! - A restored state is a state that some cluster actually had.
+//! - A restored state contains every shipped write, or the omission report names the timeline that
+//!   has the missing writes.
+//! - A restore to `latest` fails rather than return less than the highest revision in the store.
+//! - Pruning makes a state unrestorable only if the pruning member's own history superseded that
+//!   state more than the retention period ago.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,13 +31,13 @@ struct Write {
     at: Duration,
 }
 
-/// The true content of a batch or a manifest.
+/// The ground truth about the content of an uploaded batch or manifest.
 #[derive(Debug)]
 struct Origin {
     timeline: TimelineId,
     end: Point,
     is_snapshot: bool,
-    /// The indexes and states from its start to its end.
+    /// The log index and state at each position that the object covers.
     states: Vec<(u64, Option<WriteId>)>,
 }
 
@@ -46,7 +47,7 @@ impl Checker {
         history.writes.push(self.writes.len() - 1);
     }
 
-    /// Attributes the latest uploads to a history.
+    /// Records `history` as the origin of the objects uploaded since the last call.
     pub(super) fn record_uploads(&mut self, contents: &mut Contents, history: &History) {
         for name in contents.uploads.drain(..) {
             let [timeline, folder, file] = name.split('/').collect::<Vec<_>>()[..] else {
@@ -63,7 +64,7 @@ impl Checker {
         }
     }
 
-    /// The states that intact snapshots and batches lead to.
+    /// Returns the states that can be restored from intact snapshots and batches.
     pub(super) fn restorable(&self, contents: &Contents) -> BTreeSet<WriteId> {
         let intact = self.origins.iter().filter(|(name, _)| contents.is_intact(name));
         let mut origins: Vec<&Origin> = intact.map(|(_, origin)| origin).collect();
@@ -80,7 +81,8 @@ impl Checker {
         reached.into_iter().filter_map(|(_, (_, write))| write).collect()
     }
 
-    /// Checks a state that a member of `history` has pruned. Writes before `expired` are old.
+    /// Checks that a member with `history` was allowed to prune `state`. Writes before the time
+    /// `expired` are outside the retention period.
     pub(super) fn check_pruned(
         &self,
         state: WriteId,
@@ -96,7 +98,7 @@ impl Checker {
         }
     }
 
-    /// The writes of a restored store, if they are a history.
+    /// Returns the writes in a restored store. Fails if they do not form a single history.
     pub(super) fn history_of(&self, store: &Store) -> Result<Vec<WriteId>, String> {
         let (key, range_end) = (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
         let all = store.view().range(&RangeRequest { key, range_end, ..Default::default() });
@@ -109,7 +111,8 @@ impl Checker {
         Ok(writes)
     }
 
-    /// Checks the report of a restore against all objects in the store, intact or not.
+    /// Checks that `omissions` names every timeline with writes missing from `restored`, including
+    /// writes in corrupt objects.
     pub(super) fn check_reported(
         &self,
         contents: &Contents,

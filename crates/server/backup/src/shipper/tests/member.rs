@@ -1,4 +1,4 @@
-//! A simulated member: a real store and log, and the steps of its backup threads.
+//! A simulated member with a real store and WAL, whose backup threads run one step at a time.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -21,21 +21,21 @@ use crate::clock::{Clock, Timestamp};
 use crate::{Error, Observation, Repository, Scratch, SnapshotFile, Source};
 
 pub(super) const WAL_DIR: &str = "/member/wal";
-/// The wall clock at the start of a run.
+/// The wall-clock time at the start of a run.
 const EPOCH_MS: u64 = 1_800_000_000_000;
 
-/// Identifies a write in the whole run, and so the state that it leads to.
+/// Uniquely identifies a write within a run, and therefore also the state after that write.
 pub(super) type WriteId = usize;
 
 /// The committed writes of a cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     pub(super) cluster: u64,
-    /// All writes in order. The n-th one puts its ID into the n-th key.
+    /// All writes in order. Write n stores its ID under key n.
     pub(super) writes: Vec<WriteId>,
-    /// How many of them came from a restore. Entry 1 has the next one.
+    /// The number of writes inherited from a restore. The next write is at log index 1.
     pub(super) restored: usize,
-    /// How far restores have moved the revision.
+    /// The total revision bump from restores.
     pub(super) bump: i64,
 }
 
@@ -53,11 +53,12 @@ pub(super) struct Member {
     pub(super) clocks: Clocks,
     fs: MemFs,
     wal: Wal,
-    /// Goes into the log, so that a rebuilt member's log has other checksums.
+    /// The vote stored in the WAL. It varies so that a rebuilt member's WAL has different
+    /// checksums.
     pub(super) vote: u64,
     store: Store,
     view: Arc<Mutex<View>>,
-    /// None while the member is down.
+    /// `None` while the member is down.
     pub(super) process: Option<Process>,
 }
 
@@ -74,7 +75,7 @@ struct Observed {
 }
 
 impl History {
-    /// The state after an entry. Entry 0 of a new cluster has none.
+    /// Returns the state after the entry at `index`, or `None` for index 0 of a new cluster.
     pub(super) fn state_at(&self, index: u64) -> Option<WriteId> {
         self.writes[..self.restored + index as usize].last().copied()
     }
@@ -116,7 +117,8 @@ impl Clock for Clocks {
 }
 
 impl Member {
-    /// A stopped member. Equal arguments give equal files, as a copy of the directory does.
+    /// Creates a stopped member. Equal arguments produce identical files, like a copy of the data
+    /// directory.
     pub(super) fn new(history: &History, id: u64, vote: u64, clocks: Clocks) -> Self {
         let mut store = Store::new();
         for position in 0..history.restored {
@@ -150,7 +152,7 @@ impl Member {
         self.process = Some(Process { shared, shipping, snapshots });
     }
 
-    /// Appends and applies the entries that it lacks.
+    /// Appends and applies the entries of `history` that the member does not have yet.
     pub(super) fn catch_up(&mut self, history: &History) {
         for position in history.restored + self.store.applied().0 as usize..history.writes.len() {
             let (index, term) = (Index(self.store.applied().0 + 1), Term(1));
@@ -163,14 +165,14 @@ impl Member {
         *self.view.lock().unwrap() = self.store.view();
     }
 
-    /// One step of the threads that observe the member and ship its log.
+    /// Runs one step of the marks thread and the log thread.
     pub(super) fn ship(&mut self) {
         if let Some(Process { shared, shipping, .. }) = &mut self.process {
             ship(&self.clocks, shared, shipping);
         }
     }
 
-    /// One step of the thread that takes snapshots, verifies and prunes. Errors are retried.
+    /// Runs one step of the snapshot thread. Ignores errors, because the next step retries.
     pub(super) fn maintain(&mut self) {
         let Some(Process { shared, shipping, snapshots }) = &mut self.process else { return };
         let clocks = &self.clocks;

@@ -1,4 +1,5 @@
-//! One run: clusters that write and back up, random faults, and restores in between.
+//! A single simulation run: clusters write and back up under random faults, with restores in
+//! between.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -17,7 +18,7 @@ const ROUNDS: usize = 60;
 const ROUND_MS: u64 = 10_000;
 const DAY_MS: i64 = 86_400_000;
 
-/// Counts that show that the runs exercise restores and pruning.
+/// Counters that show whether the runs exercised restores and pruning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) restored: usize,
@@ -29,7 +30,7 @@ pub(super) struct Totals {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Kill,
-    /// A member gets a new log with the same entries.
+    /// A member gets a new WAL with the same entries.
     Rebuild,
     DamageAnyObject,
     DamageNewestBatch,
@@ -37,16 +38,16 @@ enum Action {
     JumpClock,
     Wipe,
     RollBack,
-    /// Keeps the cluster ID, and starts again at index 0.
+    /// Restores from a snapshot file: keeps the cluster ID and restarts at log index 0.
     RestoreSnapshotFile,
-    /// Changes the cluster ID, and moves the revision.
+    /// Restores from the backup: changes the cluster ID and bumps the revision.
     RestoreBackup,
-    /// A copy of a member's directory runs alongside the cluster, with the same URL.
+    /// A copy of a member's data directory runs alongside the cluster, with the same backup URL.
     Clone,
 }
 
-/// The actions, and in how many runs of 100 each can happen. A run with two histories refuses most
-/// restores, so those are rarer.
+/// Each action with the percentage of runs in which it is enabled. Actions that create a second
+/// history are rarer, because they cause most restores to be rejected.
 const ACTIONS: [(Action, u8); 11] = [
     (Action::Kill, 40),
     (Action::Rebuild, 50),
@@ -71,19 +72,19 @@ struct World<'a> {
     clocks: Clocks,
     bucket: Bucket,
     settings: Settings,
-    /// The real cluster, and perhaps its clone.
+    /// The original cluster, optionally followed by its clone.
     clusters: Vec<Cluster>,
     checker: Checker,
-    /// The actions so far, with their rounds.
+    /// The actions performed so far, with their round numbers.
     done: Vec<(usize, Action)>,
     totals: &'a mut Totals,
 }
 
-/// Returns the first violation.
+/// Runs the simulation for one seed and returns the first invariant violation.
 pub(super) fn run(seed: u64, totals: &mut Totals) -> Result<(), String> {
     quoin_log::logger().set_level(quoin_log::Level::Error);
     let (mut rng, scratch) = (Rng::with_seed(seed), TempDir::new().unwrap());
-    // Each run has few kinds of faults, so that some go deep into the handling of each.
+    // Enable only a few fault types per run, so that some runs exercise each type in depth.
     let is_enabled = |&(_, percent): &(Action, u8)| rng.u8(..100) < percent;
     let actions: Vec<Action> = ACTIONS.into_iter().filter(is_enabled).map(|it| it.0).collect();
     let faults = Faults { failure: rng.u8(..2) * 3, incomplete_listing: rng.u8(..2) * 20 };
@@ -129,7 +130,8 @@ impl World<'_> {
             self.act(action);
         }
         if action.is_some() || self.rng.u8(..15) == 0 || round == ROUNDS - 1 {
-            // An incomplete listing is indistinguishable from an older backup.
+            // Disable faults for the restore, which cannot distinguish an incomplete listing from
+            // an older backup.
             let faults = std::mem::take(&mut self.bucket.contents().faults);
             self.check_restore()?;
             self.bucket.contents().faults = faults;
@@ -138,7 +140,7 @@ impl World<'_> {
     }
 
     fn step(&mut self, cluster: usize, member: usize) -> Result<(), String> {
-        // Each jump of a clock may count as one batch.
+        // Each clock jump may add up to one batch's maximum duration to the computed age.
         let slack = self.settings.retention().batch_time_max * self.count(&[Action::JumpClock]);
         let may_hide_fork = self.may_hide_fork();
         let Cluster { history, members } = &mut self.clusters[cluster];
@@ -236,7 +238,7 @@ impl World<'_> {
         if let Some(error) = self.restore(&repository, &all, &all, Target::Latest)?
             && is_healthy
         {
-            return Err(format!("a healthy backup is refused: {error}"));
+            return Err(format!("restore of a healthy backup was rejected: {error}"));
         }
         let Some(timeline) = self.rng.choice(all.chunks(1).collect::<Vec<_>>()) else {
             return Ok(());
@@ -246,7 +248,8 @@ impl World<'_> {
         self.restore(&repository, &all, chosen, target).map(drop)
     }
 
-    /// Returns why the restore is refused, if it is.
+    /// Runs and checks a restore. Returns `Ok(Some(error))` if it was rejected, and `Err` on an
+    /// invariant violation.
     fn restore(
         &mut self,
         repository: &Repository,
@@ -283,8 +286,9 @@ impl World<'_> {
         Ok(None)
     }
 
-    /// Damage can destroy the only batches that show that a clone wrote to a timeline. The clone's
-    /// writes can then be pruned or go unreported, but are still never mixed with others.
+    /// Returns whether corruption may have destroyed the only batches that reveal a clone's fork.
+    /// The clone's writes may then be pruned or go unreported, but are still never mixed with
+    /// another history.
     fn may_hide_fork(&self) -> bool {
         self.count(&[Action::Clone]) > 0
             && self.count(&[Action::DamageAnyObject, Action::DamageNewestBatch]) > 0
