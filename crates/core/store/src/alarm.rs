@@ -1,50 +1,52 @@
-//! The alarms: what is wrong with which member, as the cluster has agreed.
+//! Cluster-wide alarms (`NOSPACE`, `CORRUPT`), each raised for one member.
 //!
-//! An alarm that is raised changes what apply accepts, on every member from the same entry on.
+//! Alarms are replicated state: a raised alarm changes which requests apply accepts, on every
+//! member and starting at the same log entry.
 
 use std::collections::BTreeSet;
 
 use quoin_api::etcdserverpb::{AlarmMember, AlarmType};
 
-/// The alarms that are raised.
+/// The set of active alarms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Alarms {
-    /// Kind, then member.
+    /// Pairs of (alarm type, member ID).
     raised: BTreeSet<(i32, u64)>,
 }
 
 impl Alarms {
     pub(crate) fn raise(&mut self, alarm: AlarmMember) {
-        // A member without space asks for its alarm with every write that it refuses, so this has
-        // to be the same alarm each time.
+        // Must be idempotent: a member that is over its quota proposes the alarm again for every
+        // write that it rejects.
         self.raised.insert((alarm.alarm, alarm.member_id));
     }
 
-    /// Whether the alarm was raised before.
+    /// Clears an alarm. Returns whether the alarm was active.
     pub(crate) fn clear(&mut self, alarm: AlarmMember) -> bool {
         self.raised.remove(&(alarm.alarm, alarm.member_id))
     }
 
-    /// The alarms of one kind, or all for the kind `None`.
+    /// Returns the active alarms of one type, or all alarms if `kind` is `AlarmType::None`.
     pub(crate) fn of_kind(&self, kind: i32) -> Vec<AlarmMember> {
         let wanted = |raised: &&(i32, u64)| kind == AlarmType::None as i32 || raised.0 == kind;
-        // The set is ordered, so that all members list their alarms alike.
+        // The set is ordered, so all members list the alarms in the same order.
         let matching = self.raised.iter().filter(wanted);
         matching.map(|&(alarm, member_id)| AlarmMember { member_id, alarm }).collect()
     }
 
-    /// Whether some member has no space left.
+    /// Returns whether a `NOSPACE` alarm is active for any member.
     pub(crate) fn no_space(&self) -> bool {
         self.has(AlarmType::Nospace)
     }
 
-    /// Whether some member has other data than the others.
+    /// Returns whether a `CORRUPT` alarm is active for any member.
     pub(crate) fn corrupt(&self) -> bool {
         self.has(AlarmType::Corrupt)
     }
 
     fn has(&self, kind: AlarmType) -> bool {
-        // One member is enough: what the others accept it would have to apply as well.
+        // An alarm for one member affects the whole cluster, because that member would have to
+        // apply every write that the others accept.
         self.raised.iter().any(|&(raised, _)| raised == kind as i32)
     }
 }

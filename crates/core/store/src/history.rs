@@ -1,32 +1,37 @@
-//! The history: the records of all changes in the order in which they happened.
+//! The MVCC history: one record per key change, in revision order.
 //!
-//! Records are kept in chunks. A chunk is *unflushed* while its records are in memory only. A
-//! checkpoint copies them into segment files; then the chunk is *flushed*, and a few bytes per
-//! record say where each one is. A flushed chunk is *cached* while the bytes of its records are in
-//! memory too; reading a record of any other flushed chunk reads a file.
+//! Records are grouped into chunks. A chunk is *unflushed* while its records exist only in memory.
+//! A checkpoint copies the records into segment files. The chunk is then *flushed* and keeps a few
+//! bytes per record for the file location. A flushed chunk is *cached* if its record bytes are also
+//! in memory; reading from any other flushed chunk requires file I/O.
 //!
-//! Only the last chunk grows. Its slots are filled in place, so a reader with an older view shares
-//! them without a lock and without a copy: each view knows how many of the slots it may read.
-//! Compaction drops records. A chunk that lost many of them is rewritten without them, and small
-//! neighbours are merged, so memory follows the records that are left and not the number of
-//! revisions.
+//! Only the last chunk (the tail) grows. The writer fills its slots in place, and each view stores
+//! how many slots it may read, so readers share the tail without locking or copying. Compaction
+//! drops records. A chunk with many dropped records is rewritten without them, and small adjacent
+//! chunks are merged, so memory use is proportional to the number of remaining records rather than
+//! the number of revisions.
 //!
-//! While etcd's database is imported, the records of all chunks are in that file (see `segment`),
-//! until the first checkpoint copies them into segments.
+//! During the import of an etcd database, all chunks point into that database file (see `segment`)
+//! until the first checkpoint copies the records into segments.
 //!
-//! In reading order: `segment` (a file of records), `segments` (which of them the newest checkpoint
-//! names), `locations` (where the records of a chunk are), `cached` (their bytes in memory),
-//! `chunk`, `gather` (chunks from locations in any order), `view` (what readers see), `read` (many
-//! records at a time), `sweep` (memory of dropped records), `flushed` (installing what a checkpoint
-//! has written).
+//! Submodules, in reading order:
+//! - `segment`: the segment file format.
+//! - `segments`: the segments that the latest checkpoint references.
+//! - `locations`: the file locations of a chunk's records.
+//! - `cached`: the cached bytes of a chunk's records.
+//! - `chunk`: the chunk type.
+//! - `gather`: builds chunks from unordered locations.
+//! - `view`: the immutable view for readers.
+//! - `read`: batched record reads.
+//! - `sweep`: frees the memory of dropped records.
+//! - `flushed`: installs the result of a checkpoint.
 //!
-//! Not here: which record belongs to which key, which records a compaction drops, and when
-//! checkpoints are written.
+//! See `index` for the mapping from keys to records, and `kv` for compaction.
 //!
 //! Invariants:
-//! - Revisions ascend, within a chunk and across chunks.
-//! - A slot of the last chunk never changes once it is filled.
-//! - What a reader sees does not depend on whether a chunk is flushed or cached.
+//! - Revisions ascend within a chunk and across chunks.
+//! - A filled slot of the tail chunk never changes.
+//! - Read results do not depend on whether a chunk is flushed or cached.
 
 use std::sync::{Arc, OnceLock};
 
@@ -58,25 +63,25 @@ pub(crate) use segments::{ListedSegment, SegmentList};
 use sweep::DroppedSlots;
 pub(crate) use view::{HistoryView, Located};
 
-/// Bytes of flushed records that stay in memory unless the store is configured otherwise.
+/// Default size limit, in bytes, of the in-memory cache of flushed records.
 const DEFAULT_CACHE_BUDGET: usize = 32 << 20;
 
-/// The history, owned by its only writer.
+/// The mutable history, owned by the single writer.
 #[derive(Debug)]
 pub(crate) struct History {
     view: HistoryView,
-    /// For each chunk, the records that compaction dropped and that still take up a slot.
+    /// For each chunk, the slots whose records were dropped by compaction but not yet swept.
     dropped: Vec<DroppedSlots>,
-    /// Bytes of all records that were not dropped.
+    /// Total size in bytes of the records that have not been dropped.
     size: usize,
-    /// Bytes of the records that are in no file.
+    /// Total size in bytes of the records not yet written to a segment.
     unflushed_bytes: usize,
-    /// Bytes that were appended to the last chunk.
+    /// Bytes appended to the tail chunk.
     tail_bytes: usize,
-    /// The first revision that the last checkpoint did not see. No chunk has records on both sides.
+    /// The first revision that the last checkpoint does not include. No chunk spans this boundary.
     flush_boundary: Revision,
     segments: SegmentList,
-    /// What a checkpoint has written and is not installed yet.
+    /// The result of a checkpoint, while its incremental installation is in progress.
     installing: Option<FlushedSegments>,
     cache_budget: usize,
 }
@@ -88,7 +93,7 @@ impl Default for History {
 }
 
 impl History {
-    /// A history whose records are all in files.
+    /// Creates a history from chunks whose records are all on disk.
     pub(crate) fn from_segments(chunks: Vec<Chunk>, mut segments: SegmentList) -> Self {
         let mut size = 0;
         for locations in chunks.iter().filter_map(Chunk::locations) {
@@ -113,7 +118,7 @@ impl History {
         }
     }
 
-    /// Appends a record, which is newer than all others.
+    /// Appends a record. `revision` must be greater than all existing revisions.
     pub(crate) fn append(&mut self, revision: Revision, tombstone: bool, bytes: Bytes) {
         debug_assert!(self.view.last().is_none_or(|last| last < revision), "revisions ascend");
         if self.tail_is_finished() {
@@ -123,10 +128,11 @@ impl History {
         self.unflushed_bytes += bytes.len();
         self.tail_bytes += bytes.len();
         let Some(Chunk { records: Records::Unflushed(slots), .. }) = self.view.chunks.last() else {
-            unreachable!("a chunk that takes records is unflushed");
+            unreachable!("the tail chunk is unflushed while it accepts records");
         };
-        // Views share these slots. They cannot see this one: it is beyond the length that each of
-        // them has, and the length of this view changes only after the slot is filled.
+        // Readers share these slots but cannot observe this write: the slot is beyond the
+        // `tail_len` of every existing view, and our own `tail_len` grows only after the slot is
+        // filled.
         let filled = slots[self.view.tail_len].set(Record { revision, tombstone, bytes });
         assert!(filled.is_ok(), "two writers appended to one history");
         self.view.tail_len += 1;
@@ -138,26 +144,27 @@ impl History {
             Records::Unflushed(slots) => slots.len() > self.view.tail_len,
             Records::Flushed { .. } => false,
         };
-        // A checkpoint may be copying the chunks before the boundary right now. If one of them took
-        // another record, installing the copy would lose that record.
+        // A checkpoint may be copying the chunks before the flush boundary concurrently. A record
+        // appended to such a chunk would be lost when the copy is installed.
         !has_room || tail.first < self.flush_boundary || self.tail_bytes >= chunk::CHUNK_BYTES
     }
 
     fn begin_chunk(&mut self, first: Revision) {
         if let Some(sealed) = self.view.chunks.len().checked_sub(1) {
-            // Until now only the view knew the length, so that an append touches no shared chunk.
+            // The tail's length is kept only in the view, so that appends never modify a shared
+            // chunk. Store it in the chunk now that the chunk is complete.
             let len = self.view.tail_len;
             let chunk = &mut Arc::make_mut(&mut self.view.chunks)[sealed];
             chunk.len = len;
-            // A chunk that a checkpoint or large values have ended early gives back its empty
-            // slots.
+            // Free the unused slots of a chunk that was closed early by a checkpoint or by large
+            // values.
             if let Records::Unflushed(slots) = &mut chunk.records
                 && slots.len() >= 2 * len
             {
                 *slots = slots[..len].iter().cloned().collect();
             }
-            // Records that were dropped while this was the last chunk have waited for this: slots
-            // of the last chunk cannot move, as the next record goes behind them.
+            // Sweep the records that were dropped while this chunk was the tail. Slots cannot move
+            // while records are still being appended after them.
             self.sweep(sealed);
         }
         self.make_room_for_unflushed();
@@ -168,22 +175,22 @@ impl History {
         (self.view.tail_len, self.tail_bytes) = (0, 0);
     }
 
-    /// Prepares a checkpoint, which flushes the records up to now: later ones go into another
-    /// chunk. Returns the segments that the newest checkpoint names.
+    /// Sets the flush boundary for a checkpoint: existing records will be flushed, and later
+    /// records go into a new chunk. Returns the segments that the latest checkpoint references.
     pub(crate) fn seal(&mut self) -> SegmentList {
         self.flush_boundary = self.view.next_revision();
         self.make_room_for_unflushed();
         self.segments.clone()
     }
 
-    /// Unflushed records will be cached when they are flushed. They take their part of the budget
-    /// now, or memory would hold a full cache and all of them beside it.
+    /// Evicts cached records to reserve cache budget for the unflushed records, which enter the
+    /// cache once flushed. Otherwise memory would hold a full cache plus all unflushed records.
     fn make_room_for_unflushed(&mut self) {
         self.evict(self.cache_budget.saturating_sub(self.unflushed_bytes));
     }
 
-    /// Drops the record of `revision`, and returns whether there was one. Older views still have
-    /// it.
+    /// Drops the record at `revision` and returns whether it existed. Older views can still read
+    /// the record.
     pub(crate) fn drop_record(&mut self, revision: Revision) -> bool {
         let Some((at, slot)) = self.view.find(revision) else { return false };
         if !self.dropped[at].mark(slot) {
@@ -198,8 +205,9 @@ impl History {
                 self.segments.remove_live(&locations.location(slot));
             }
         }
-        // Rewriting a chunk copies all that is left of it. Once a quarter was dropped, that costs
-        // at most three copies for each dropped record. The last chunk waits until it is finished.
+        // Rewriting a chunk copies all of its remaining records. Waiting until a quarter are
+        // dropped limits the cost to three copies per dropped record. The tail is swept only once
+        // it is complete.
         let is_tail = at + 1 == self.view.chunks.len();
         if self.dropped[at].count() * 4 >= self.view.filled_len(at) && !is_tail {
             self.sweep(at);
@@ -207,27 +215,27 @@ impl History {
         true
     }
 
-    /// What readers see from now on.
+    /// Returns the current view of the history.
     pub(crate) fn view(&self) -> &HistoryView {
         &self.view
     }
 
-    /// Bytes of all records that were not dropped.
+    /// Returns the total size in bytes of the records that have not been dropped.
     pub(crate) fn size(&self) -> usize {
         self.size
     }
 
-    /// Bytes of the records that are in no file.
+    /// Returns the total size in bytes of the records not yet written to a segment.
     pub(crate) fn unflushed_bytes(&self) -> usize {
         self.unflushed_bytes
     }
 
-    /// How many bytes of flushed records may be in memory.
+    /// Returns the size limit, in bytes, of the cache of flushed records.
     pub(crate) fn cache_budget(&self) -> usize {
         self.cache_budget
     }
 
-    /// The segments that the newest checkpoint names.
+    /// Returns the segments that the latest checkpoint references.
     pub(crate) fn segments(&self) -> &SegmentList {
         &self.segments
     }

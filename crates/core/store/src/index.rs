@@ -1,12 +1,11 @@
-//! The key index: for every key its latest change, and its earlier changes while compaction has
-//! not passed them.
+//! The key index: maps each key to its latest change and its uncompacted earlier changes.
 //!
-//! The index answers which revision of a key was current at a given one; the records themselves
-//! are in the history. A deleted key stays, with a tombstone as its latest change, until
-//! compaction passes the deletion.
+//! The index resolves a key and a read revision to the revision of a record; the records themselves
+//! are in the history. A deleted key stays in the index, with a tombstone as its latest change,
+//! until a compaction past the deletion removes it.
 //!
 //! Invariants:
-//! - The changes of a key are in ascending order of revision, the latest one is the last.
+//! - The changes of a key are in ascending revision order.
 //! - A key is live if and only if its latest change is not a tombstone.
 
 use crate::revision::Revision;
@@ -21,32 +20,32 @@ mod tests;
 use past::Past;
 use states::States;
 
-/// The index. Cloning it takes a snapshot.
+/// The key index. Cloning is cheap and yields an immutable point-in-time copy.
 pub(crate) type Index = Tree<KeyState>;
 
-/// One change of a key.
+/// A put or deletion of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) revision: Revision,
     pub(crate) tombstone: bool,
 }
 
-/// What a reader at the newest revision learns of a key.
+/// The metadata of a key at the current revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Latest {
-    /// Revision of the latest change. It is zero only in a state that was never put.
+    /// Revision of the latest change. Zero only if the key has never been written.
     pub(crate) modified: Revision,
     /// Whether the latest change is a deletion.
     pub(crate) tombstone: bool,
-    /// Main revision at which the current generation began.
+    /// Main revision at which the current generation was created (etcd's `create_revision`).
     pub(crate) created: i64,
     /// Number of puts in the current generation.
     pub(crate) version: i64,
-    /// The lease that the key is attached to, or 0.
+    /// ID of the lease that the key is attached to, or 0 for none.
     pub(crate) lease: i64,
 }
 
-/// What the index knows of a key, to be changed. The index keeps it packed.
+/// The unpacked, mutable form of a key's index entry. The index stores entries in packed form.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyState {
     pub(crate) latest: Latest,
@@ -66,8 +65,8 @@ impl Latest {
         !self.tombstone && self.modified.main > 0
     }
 
-    /// What members compare of the key. A deleted one is as good as one that never was: some
-    /// members have forgotten it already.
+    /// Returns the key's input to the state hash that members compare. Returns `None` for a deleted
+    /// key, because some members may already have removed its tombstone.
     pub(crate) fn compared(&self) -> Option<[u64; 5]> {
         let Self { modified, created, version, lease, .. } = *self;
         let numbers = [modified.main, modified.sub.into(), created, version, lease];
@@ -78,10 +77,10 @@ impl Latest {
         Change { revision: self.modified, tombstone: self.tombstone }
     }
 
-    /// What is known of the key after a put.
+    /// Returns the key's metadata after a put at `revision`.
     fn after_put(&self, revision: Revision, lease: i64) -> Self {
-        // A key that was deleted begins again at version 1. That holds within one transaction as
-        // well, where both changes have the same main revision.
+        // A deleted key restarts at version 1, even if the delete and the put are in one
+        // transaction and share a main revision.
         let (created, version) = match self.is_live() {
             true => (self.created, self.version + 1),
             false => (revision.main, 1),
@@ -91,7 +90,7 @@ impl Latest {
 }
 
 impl KeyState {
-    /// Records a put, which begins a new generation if the key is not live.
+    /// Records a put, which starts a new generation if the key is not live.
     pub(crate) fn put(&mut self, revision: Revision, lease: i64) {
         self.push(self.latest.after_put(revision, lease));
     }
@@ -101,24 +100,24 @@ impl KeyState {
         self.push(Latest { modified: revision, tombstone: true, ..Latest::default() });
     }
 
-    /// Records a change that was made before, as a checkpoint has it.
+    /// Appends a change loaded from a checkpoint, with its stored metadata.
     pub(crate) fn restore(&mut self, change: Change, created: i64, version: i64, lease: i64) {
         let Change { revision, tombstone } = change;
         self.push(Latest { modified: revision, tombstone, created, version, lease });
     }
 
-    /// All changes, in ascending order.
+    /// Returns all changes of the key in ascending revision order.
     pub(crate) fn changes(&self) -> Vec<Change> {
         let mut changes = self.past.to_vec();
         changes.extend((self.latest.modified.main > 0).then(|| self.latest.change()));
         changes
     }
 
-    /// Forgets the changes that a compaction at main revision `at` makes unreachable, and tells
-    /// them to `dead`. Returns whether any change is left: the newest one up to `at` stays, unless
-    /// it is a deletion before `at`.
+    /// Removes the changes that a compaction at main revision `at` makes unreachable, calling
+    /// `dead` for each. Keeps the newest change at or before `at`, unless that change is a deletion
+    /// before `at`. Returns whether any change remains.
     pub(crate) fn compact(&mut self, at: i64, mut dead: impl FnMut(Revision)) -> bool {
-        // The latest change is newer than the compaction and stays. Only what it replaced can go.
+        // The latest change is newer than the compaction, so only earlier changes can be removed.
         if self.latest.modified.main > at {
             self.past.compact(at, &mut dead);
             return true;
@@ -126,8 +125,8 @@ impl KeyState {
         for change in self.past.drain() {
             dead(change.revision);
         }
-        // Nothing happened after the compaction, so readers there see the latest change. It goes
-        // only if it is a deletion.
+        // The key has not changed since the compaction revision, so its latest change is still
+        // visible. Remove that change only if it is a deletion.
         let gone = is_spent(self.latest.change(), at);
         if gone {
             dead(self.latest.modified);
@@ -136,8 +135,8 @@ impl KeyState {
     }
 
     fn push(&mut self, latest: Latest) {
-        debug_assert!(latest.modified > self.latest.modified, "changes are ascending");
-        // The state of a new key has no change yet that could be remembered.
+        debug_assert!(latest.modified > self.latest.modified, "changes are in ascending order");
+        // A new key has no previous change to keep.
         if self.latest.modified.main > 0 {
             self.past.push(self.latest.change());
         }
@@ -145,7 +144,7 @@ impl KeyState {
     }
 }
 
-/// An index that was built from what is stored, with the sums over its keys.
+/// An index loaded from storage, with the state hash sums of its keys.
 #[derive(Default)]
 pub(crate) struct Indexed {
     pub(crate) index: Index,
@@ -163,7 +162,7 @@ impl IndexBuilder {
         Self { keys: Builder::new(), sums: KeySums::default() }
     }
 
-    /// Adds a key, which is above all keys added before.
+    /// Adds a key, which must be greater than all keys added so far.
     pub(crate) fn push(&mut self, key: Vec<u8>, state: KeyState) {
         self.sums.restore(state.latest.compared());
         self.keys.push(key, state);
@@ -175,64 +174,67 @@ impl IndexBuilder {
 }
 
 impl Index {
-    /// Records a put, as [`KeyState::put`] does, without unpacking what is known of the key.
-    /// Returns what was known of the key before, and what is known now.
+    /// Records a put like [`KeyState::put`], but directly on the packed entry. Returns the key's
+    /// metadata before and after the put.
     pub(crate) fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> (Latest, Latest) {
         self.edit(key, |states, at| states.put(at, revision, lease))
     }
 }
 
-/// What readers ask of a key, answered where it is stored.
+/// Read-only queries that work directly on a key's packed entry.
 impl Slot<'_, KeyState> {
-    /// What a reader at the newest revision learns of the key.
+    /// Returns the key's metadata at the current revision.
     pub(crate) fn latest(&self) -> Latest {
         let (states, at) = self.column();
         states.latest(at)
     }
 
-    /// The same, after visiting all earlier changes in ascending order.
+    /// Calls `visit` for each earlier change in ascending order, then returns the key's current
+    /// metadata.
     pub(crate) fn visit_earlier(&self, visit: impl FnMut(Change)) -> Latest {
         let (states, at) = self.column();
         states.visit_earlier(at, visit)
     }
 
-    /// The newest change that is not newer than main revision `at`.
+    /// Returns the key's newest change at or before main revision `at`.
     pub(crate) fn newest_at(&self, at: i64) -> Option<Change> {
         let (states, slot) = self.column();
         states.newest_at(slot, at)
     }
 
-    /// The revision that a reader at main revision `at` sees; none if the key did not exist then.
+    /// Returns the revision of the put that is visible at main revision `at`, or `None` if the key
+    /// did not exist then.
     pub(crate) fn visible_at(&self, at: i64) -> Option<Revision> {
         self.newest_at(at).filter(|change| !change.tombstone).map(|change| change.revision)
     }
 
-    /// Whether the key was deleted at main revision `at`, even if it was put again there.
+    /// Returns whether the key was deleted at main revision `at`, even if the same transaction
+    /// recreated it.
     pub(crate) fn was_deleted_at(&self, at: i64) -> bool {
         let is_there = |change: &Change| change.revision.main == at;
-        // The cheap question first. Almost no key changed at exactly this revision, and the others
-        // need not be unpacked.
+        // Do the cheap check first. Very few keys changed at exactly this revision, and only those
+        // need to be unpacked.
         self.newest_at(at).as_ref().is_some_and(is_there)
             && self.value().changes().iter().any(|change| is_there(change) && change.tombstone)
     }
 
-    /// The change up to main revision `at` that a compaction there leaves.
+    /// Returns the revision of the one change at or before `at` that a compaction at `at` keeps, if
+    /// any.
     pub(crate) fn survivor(&self, at: i64) -> Option<Revision> {
         self.newest_at(at).filter(|change| !is_spent(*change, at)).map(|change| change.revision)
     }
 
-    /// Whether a compaction at main revision `at` has nothing to forget.
+    /// Returns whether a compaction at main revision `at` would remove no changes of this key.
     pub(crate) fn is_compact(&self, at: i64) -> bool {
         let (states, slot) = self.column();
-        // Every key is asked this after each compaction, so it has to do without unpacking the
-        // changes.
+        // This runs for every key after each compaction, so it must not unpack the change list.
         let oldest = states.oldest(slot).revision;
         oldest.main > at || self.survivor(at) == Some(oldest)
     }
 }
 
-/// Whether a compaction at `at` drops this change although it is the newest one of its key. A
-/// deletion exactly at `at` stays, because a watch may start there.
+/// Returns whether a compaction at `at` removes `change` even if it is the key's newest change. A
+/// deletion exactly at `at` is kept, because a watch may start at that revision.
 fn is_spent(change: Change, at: i64) -> bool {
     change.tombstone && change.revision.main < at
 }

@@ -1,13 +1,11 @@
-//! The key space: the index and the history together, and the rules by which requests change
-//! them.
+//! The MVCC key space: the index, the history, and the rules by which requests modify them.
 //!
-//! Every request that changes something takes the next main revision; the changes within it take
-//! the sub revisions from 0. A request that changes nothing, or fails, takes none.
+//! Each request that modifies keys gets the next main revision, and its individual changes get sub
+//! revisions starting at 0. A request that fails or changes nothing consumes no revision.
 //!
 //! Invariants:
-//! - Every revision in the index has its record in the history.
-//! - What a reader at any revision from the compacted one on sees does not depend on how much of
-//!   the garbage of a compaction has been collected.
+//! - Every revision in the index has a record in the history.
+//! - Reads at or after the compacted revision do not depend on the progress of garbage collection.
 
 use quoin_api::error::Error;
 
@@ -39,22 +37,22 @@ pub(crate) use reader::{Reader, Span};
 pub(crate) use txn::{plan_readonly, run_txn};
 pub(crate) use write::Write;
 
-/// The revision of a store to which nothing was ever written.
+/// The revision of a new store that has never been written to.
 pub(crate) const FIRST_REVISION: i64 = 1;
-/// The compacted revision of a store that was never compacted.
+/// The compacted revision of a store that has never been compacted.
 pub(crate) const NEVER_COMPACTED: i64 = -1;
 
-/// Records that are read at a time to filter, to sort or to compare.
+/// Maximum number of records read in one batch for filtering, sorting or comparing.
 const BATCH_KEYS: usize = 256;
-/// Bytes of them, unless one is longer.
+/// Size in bytes at which a batch of records is complete. The last record may exceed the limit.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Why a request has no answer.
+/// The reason that a KV request failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// It asks for what cannot be done. Every member says the same.
+    /// The request is invalid. This result is deterministic across members.
     Refused(Error),
-    /// The stored bytes cannot be read or are damaged, on this member.
+    /// This member's stored data is unreadable or corrupt.
     Unreadable(CheckpointError),
 }
 
@@ -71,7 +69,8 @@ impl From<CheckpointError> for Failure {
 }
 
 impl Failure {
-    /// The error that a client gets. Bytes that cannot be trusted are data loss.
+    /// Converts to the error returned to the client. Unreadable data becomes `Error::Corrupt` (data
+    /// loss).
     pub(crate) fn into_error(self) -> Error {
         match self {
             Self::Refused(error) => error,
@@ -80,14 +79,14 @@ impl Failure {
     }
 }
 
-/// The key space, to be changed by one.
+/// The mutable key space, owned by the single writer.
 pub(crate) struct Kv {
     pub(crate) index: Index,
     pub(crate) history: History,
     records: RecordEncoder,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
-    /// Counts since they were last taken.
+    /// Metric counters accumulated since they were last taken.
     pub(crate) tally: Tally,
     garbage: Option<Garbage>,
     pub(crate) sums: KeySums,
@@ -101,7 +100,7 @@ impl Kv {
         Self::restored(index, history, FIRST_REVISION, NEVER_COMPACTED)
     }
 
-    /// The key space as a checkpoint has it.
+    /// Creates the key space from the index and history loaded from a checkpoint.
     pub(crate) fn restored(
         indexed: Indexed,
         history: History,
@@ -113,7 +112,7 @@ impl Kv {
         Self { index, history, records, revision, compacted, tally, garbage: None, sums, work: 0 }
     }
 
-    /// The state after the last request that was finished.
+    /// Returns a reader for the state after the last completed request.
     pub(crate) fn reader(&self) -> Reader<'_> {
         Reader {
             index: &self.index,
@@ -123,13 +122,13 @@ impl Kv {
         }
     }
 
-    /// Whether records that a compaction made unreachable may still be there.
+    /// Returns whether garbage collection after a compaction is still in progress.
     pub(crate) fn has_garbage(&self) -> bool {
         self.garbage.is_some()
     }
 
-    /// Makes the revisions before `revision` unreachable. Their memory is given back by
-    /// [`Self::collect`].
+    /// Compacts the key space, making revisions before `revision` unreadable. [`Self::collect`]
+    /// frees their memory later.
     pub(crate) fn compact(&mut self, revision: i64) -> Result<(), Error> {
         if revision <= self.compacted {
             return Err(Error::Compacted);
@@ -137,8 +136,8 @@ impl Kv {
         if revision > self.revision {
             return Err(Error::FutureRevision);
         }
-        // Readers are refused from this entry on. The records go later and a few at a time, because
-        // one compaction can free millions of them and all writes would wait.
+        // Reads of compacted revisions fail immediately, but records are dropped incrementally: one
+        // compaction can free millions of them, which would stall all writes.
         self.add_garbage(revision);
         self.compacted = revision;
         Ok(())

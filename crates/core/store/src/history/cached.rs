@@ -1,15 +1,14 @@
-//! The bytes of a flushed chunk's records in memory: one buffer, and where each record ends in it.
+//! The in-memory copy of a flushed chunk's records: one buffer plus each record's end offset.
 //!
-//! A reader gets a slice of the buffer, which is not copied. As long as a reader holds such a
-//! slice, the whole buffer stays in memory: at most [`CHUNK_BYTES`](super::chunk::CHUNK_BYTES) and
-//! one record.
+//! Readers get zero-copy slices of the buffer. A slice keeps the whole buffer alive, which is at
+//! most [`CHUNK_BYTES`](super::chunk::CHUNK_BYTES) plus one record.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The bytes of some records, back to back.
+/// The encoded records of one chunk, concatenated in a single buffer.
 #[derive(Debug)]
 pub(crate) struct CachedRecords {
     bytes: Bytes,
@@ -17,12 +16,12 @@ pub(crate) struct CachedRecords {
 }
 
 impl CachedRecords {
-    /// Copies records into one buffer; none if the bytes of one are missing, or if they are 4 GiB
-    /// or more together.
+    /// Copies `records` into one buffer. Returns `None` if any record is `None` or if the total
+    /// size is 4 GiB or more.
     pub(crate) fn of(records: impl Iterator<Item = Option<Bytes>>) -> Option<Arc<Self>> {
         let records: Vec<Bytes> = records.collect::<Option<_>>()?;
-        // Both buffers get the size they need. They live as long as the chunk is cached, and what
-        // they had to spare would not be counted in the budget.
+        // Allocate exact sizes. Both buffers live as long as the chunk is cached, and the cache
+        // budget does not account for spare capacity.
         let length = records.iter().try_fold(0_usize, |sum, bytes| sum.checked_add(bytes.len()))?;
         u32::try_from(length).ok()?;
         let mut joined = Vec::with_capacity(length);
@@ -34,12 +33,12 @@ impl CachedRecords {
         Some(Arc::new(Self { bytes: joined.into(), ends: ends.into() }))
     }
 
-    /// The bytes of a record.
+    /// Returns the bytes of the record in `slot`, without copying.
     pub(crate) fn bytes(&self, slot: usize) -> Bytes {
         self.bytes.slice(self.span(slot))
     }
 
-    /// The same, borrowed.
+    /// Borrows the bytes of the record in `slot`.
     pub(super) fn slice(&self, slot: usize) -> &[u8] {
         &self.bytes[self.span(slot)]
     }
@@ -49,12 +48,12 @@ impl CachedRecords {
         begin as usize..self.ends[slot] as usize
     }
 
-    /// Bytes that this takes in memory.
+    /// Returns the memory usage in bytes.
     pub(crate) fn size(&self) -> usize {
         Self::size_of(self.ends.len(), self.bytes.len())
     }
 
-    /// Bytes that a number of records take in memory, given the bytes of all of them.
+    /// Returns the memory needed to cache `records` records with a total size of `bytes`.
     pub(crate) fn size_of(records: usize, bytes: usize) -> usize {
         size_of::<Self>() + records * size_of::<u32>() + bytes
     }

@@ -1,4 +1,4 @@
-//! A chunk of the history: neighbouring records, in memory, in files or in both.
+//! A history chunk: a run of consecutive records stored in memory, on disk or both.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,49 +10,49 @@ use super::segment::Location;
 use crate::record::Record;
 use crate::revision::Revision;
 
-/// Slots of a chunk.
+/// Maximum number of records in a chunk.
 pub(crate) const CHUNK_SLOTS: usize = 1024;
-/// A chunk with this many bytes takes no more records, so that the cache can let go of a little at
-/// a time.
+/// Size at which a chunk stops accepting records. Keeps cache eviction, which works on whole
+/// chunks, fine-grained.
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
-/// Neighbouring records of the history.
+/// A run of consecutive history records.
 #[derive(Clone, Debug)]
 pub(crate) struct Chunk {
-    /// The first revision, kept here so that a search for a chunk does not touch its records.
+    /// Revision of the first record, duplicated here so that searching for a chunk does not access
+    /// its records.
     pub(crate) first: Revision,
-    /// How many slots are filled. While the chunk is the last one, only its view knows that.
+    /// Number of filled slots. Not valid for the tail chunk, whose length is stored in the view.
     pub(crate) len: usize,
     pub(crate) records: Records,
 }
 
-/// The records of a chunk.
+/// The storage of a chunk's records.
 #[derive(Clone, Debug)]
 pub(crate) enum Records {
-    /// In memory only.
+    /// The records exist only in memory.
     Unflushed(Slots),
-    /// In files, and in memory too as long as the cache has room.
+    /// The records are on disk, and also in `cached` until the chunk is evicted from the cache.
     Flushed { locations: Arc<Locations>, cached: Option<Arc<CachedRecords>> },
 }
 
-/// Slots that are filled in place, in order, by one writer. Those of a finished chunk are all
-/// filled.
+/// Write-once record slots that a single writer fills in order. Only the filled prefix may be read.
 pub(crate) type Slots = Arc<[OnceLock<Record>]>;
 
-/// A record, or where to read it.
+/// The result of looking up a slot: the record if it is in memory, or else its file location.
 pub(crate) enum Found<'a> {
     Record(Record),
     Location(Location<'a>),
 }
 
 impl Chunk {
-    /// A chunk whose records are in files.
+    /// Creates a chunk whose records are on disk.
     pub(crate) fn flushed(locations: Locations, cached: Option<Arc<CachedRecords>>) -> Self {
         let (first, len) = (locations.revision(0), locations.len());
         Self { first, len, records: Records::Flushed { locations: Arc::new(locations), cached } }
     }
 
-    /// Where the records are in files; none if they are in memory only.
+    /// Returns the file locations of the records, or `None` if the chunk is unflushed.
     pub(crate) fn locations(&self) -> Option<&Arc<Locations>> {
         match &self.records {
             Records::Unflushed(_) => None,
@@ -67,9 +67,11 @@ impl Chunk {
         }
     }
 
-    /// Whether both are the same chunk with its records in the same files.
+    /// Returns whether both chunks share the same slots or locations, that is, neither has been
+    /// rewritten or moved to other files.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        // Pointers are enough: a chunk that loses records or moves to other files is built again.
+        // Pointer equality is sufficient: a chunk is rebuilt whenever it loses records or moves to
+        // other files.
         match (&self.records, &other.records) {
             (Records::Unflushed(left), Records::Unflushed(right)) => Arc::ptr_eq(left, right),
             (
@@ -88,7 +90,7 @@ impl Chunk {
         }
     }
 
-    /// Bytes of a record.
+    /// Returns the size in bytes of the record in `slot`.
     pub(super) fn length(&self, slot: usize) -> usize {
         match &self.records {
             Records::Unflushed(slots) => filled(slots, slot).bytes.len(),
@@ -96,7 +98,7 @@ impl Chunk {
         }
     }
 
-    /// The bytes of a record, if they are in memory.
+    /// Returns the bytes of the record in `slot`, or `None` if they are only on disk.
     pub(crate) fn bytes(&self, slot: usize) -> Option<Bytes> {
         match &self.records {
             Records::Unflushed(slots) => Some(filled(slots, slot).bytes.clone()),
@@ -104,7 +106,7 @@ impl Chunk {
         }
     }
 
-    /// The same, borrowed.
+    /// Borrows the bytes of the record in `slot`, or returns `None` if they are only on disk.
     pub(super) fn bytes_in_memory(&self, slot: usize) -> Option<&[u8]> {
         match &self.records {
             Records::Unflushed(slots) => Some(&filled(slots, slot).bytes),
@@ -116,7 +118,8 @@ impl Chunk {
         match &self.records {
             Records::Unflushed(slots) => Found::Record(filled(slots, slot).clone()),
             Records::Flushed { locations, cached } => {
-                // Also of a cached record, the revision and the kind are in the locations only.
+                // The cache holds only the bytes. The revision and tombstone flag always come from
+                // the location.
                 let location = locations.location(slot);
                 match cached {
                     Some(cached) => Found::Record(location.record(cached.bytes(slot))),
@@ -126,8 +129,8 @@ impl Chunk {
         }
     }
 
-    /// Bytes that the records of a flushed chunk take in memory. Those of an unflushed chunk do not
-    /// count: the cache cannot let go of them.
+    /// Returns the cache memory that this chunk uses, in bytes. An unflushed chunk counts as 0
+    /// because it cannot be evicted.
     pub(super) fn cached_bytes(&self) -> usize {
         match &self.records {
             Records::Unflushed(_) | Records::Flushed { cached: None, .. } => 0,
@@ -135,7 +138,8 @@ impl Chunk {
         }
     }
 
-    /// The same after a checkpoint has flushed the chunk, which has `len` records.
+    /// Returns the cache memory that this chunk of `len` records will use after a checkpoint
+    /// flushes it.
     pub(crate) fn cached_bytes_once_flushed(&self, len: usize) -> usize {
         match &self.records {
             Records::Unflushed(_) => {
@@ -146,7 +150,7 @@ impl Chunk {
     }
 }
 
-/// The record in a slot that the caller's view may read.
+/// Returns the record in `slot`, which must be within the length of the caller's view.
 pub(crate) fn filled(slots: &[OnceLock<Record>], slot: usize) -> &Record {
-    slots[slot].get().expect("a view knows a slot only after it was filled")
+    slots[slot].get().expect("a view only exposes filled slots")
 }

@@ -1,8 +1,8 @@
-//! Installing what a checkpoint has written, and evicting records from the cache.
+//! Installs the result of a checkpoint into the history, and evicts records from the cache.
 //!
-//! A checkpoint works on the history as it was when it began. Chunks that are still the same are
-//! replaced by what the checkpoint made of them; a chunk that has lost records since is built again
-//! from the new locations. This is done a few chunks at a time, between log entries.
+//! A checkpoint works on a view taken when it started. Chunks that have not changed since then are
+//! replaced by the checkpoint's flushed versions. Chunks that have lost records are rebuilt from
+//! the new locations. Installation is incremental: a few chunks at a time, between log entries.
 
 use std::mem;
 use std::sync::Arc;
@@ -15,25 +15,25 @@ use super::sweep::DroppedSlots;
 use super::{History, HistoryView};
 use crate::revision::Revision;
 
-/// A chunk whose records a checkpoint has copied, all or some of them.
+/// A chunk whose records a checkpoint copied, fully or partly, into new segments.
 #[derive(Debug)]
 pub(crate) struct MovedChunk {
-    /// The chunk when the checkpoint began.
+    /// The chunk as it was when the checkpoint started.
     pub(crate) before: Chunk,
-    /// The same records where they are now. If they were in memory only, those that stay cached are
-    /// here too.
+    /// The chunk with its new file locations. If `before` was unflushed, this also holds the record
+    /// bytes that stay cached.
     pub(crate) after: Chunk,
 }
 
-/// The segments that a checkpoint has written, and where the records of the history are now.
+/// The result of a checkpoint: the segments that it wrote and the new record locations.
 #[derive(Debug)]
 pub(crate) struct FlushedSegments {
-    /// All records that the checkpoint found worth keeping.
+    /// All records that the checkpoint kept.
     pub(crate) view: HistoryView,
-    /// The chunks that changed, in order, but only those that kept all of their records.
+    /// The relocated chunks that kept all of their records, in revision order.
     pub(crate) moved: Vec<MovedChunk>,
     pub(crate) segments: SegmentList,
-    /// Chunks from this revision on are not installed yet.
+    /// Installation cursor: chunks that start at or after this revision are not yet installed.
     next: Revision,
 }
 
@@ -42,12 +42,13 @@ impl FlushedSegments {
         Self { view, moved, segments, next: Revision::default() }
     }
 
-    /// Whether a chunk that begins at this revision is installed already.
+    /// Returns whether the chunk that starts at revision `first` is already installed.
     pub(super) fn has_passed(&self, first: Revision) -> bool {
         first < self.next
     }
 
-    /// What the checkpoint made of a chunk, if the chunk is still the same.
+    /// Returns the checkpoint's flushed version of `chunk`, provided that `chunk` has not changed
+    /// since the checkpoint started.
     fn replacement(&self, chunk: &Chunk) -> Option<&Chunk> {
         let at = self.moved.partition_point(|moved| moved.before.first < chunk.first);
         let MovedChunk { before, after } = self.moved.get(at)?;
@@ -56,16 +57,17 @@ impl FlushedSegments {
 }
 
 impl History {
-    /// Sets how many bytes of flushed records may be in memory.
+    /// Sets the size limit, in bytes, of the cache of flushed records, and evicts down to it.
     pub(crate) fn set_cache_budget(&mut self, budget: usize) {
         self.cache_budget = budget;
         self.evict(budget);
     }
 
-    /// Begins to install what a checkpoint has written. [`Self::install`] does it.
+    /// Starts installing the result of a checkpoint. Call [`Self::install`] to make progress.
     pub(crate) fn begin_install(&mut self, mut flushed: FlushedSegments) {
-        // Records were dropped while the checkpoint was written, so its counts are old. What stayed
-        // in its segment keeps the present count; what has moved is counted chunk by chunk.
+        // The checkpoint's live byte counts are stale, because records may have been dropped while
+        // it ran. Existing segments keep their current counts. Moved records are counted as each
+        // chunk is installed.
         for (number, listed) in &mut flushed.segments.by_number {
             let present = self.segments.by_number.get(number);
             listed.live_bytes = present.map_or(0, |present| present.live_bytes);
@@ -78,18 +80,19 @@ impl History {
         self.installing.is_some()
     }
 
-    /// Installs up to `limit` chunks of what a checkpoint has written; true if some are left.
+    /// Installs up to `limit` chunks of the pending checkpoint result. Returns `true` if work
+    /// remains.
     pub(crate) fn install(&mut self, limit: usize) -> bool {
         let Some(mut flushed) = self.installing.take() else { return false };
         let last = flushed.view.last();
         for _ in 0..limit {
-            // The position is looked up each time: between two calls, and when a chunk is
-            // installed, neighbours may have been merged.
+            // Look up the position on every iteration: adjacent chunks may have been merged since
+            // the previous one.
             let at = self.view.chunks.partition_point(|chunk| chunk.first < flushed.next);
             let first = self.view.chunks.get(at).map(|chunk| chunk.first);
             let Some(first) = first.filter(|first| last.is_some_and(|last| *first <= last)) else {
-                // The checkpoint chose what to cache by the budget of its time, and newer records
-                // have come since.
+                // The checkpoint chose which chunks to cache when it started. Evict again to
+                // account for the records appended since then.
                 self.make_room_for_unflushed();
                 return false;
             };
@@ -106,31 +109,32 @@ impl History {
             let mut segments = locations.segments().iter();
             segments.all(|segment| self.segments.by_number.contains_key(&segment.number()))
         };
-        // Dropped records were not copied. A chunk that still had their locations would hold the
-        // removed segments open, and their space on the disk with them.
+        // The checkpoint did not copy dropped records. Reject a replacement that still points to
+        // them, because it would keep deleted segments open and their disk space allocated.
         let replacement = flushed.replacement(chunk).map(|after| &after.records);
         if let Some(Records::Flushed { locations, cached }) = replacement
             && is_listed(locations)
         {
-            // The bytes of an unflushed chunk are copied into one buffer by the checkpoint. A chunk
-            // that was in files already may have been evicted since, and stays so.
+            // For an unflushed chunk, use the cache buffer that the checkpoint built. An already
+            // flushed chunk keeps its current cache state, since it may have been evicted
+            // meanwhile.
             let cached = match &chunk.records {
                 Records::Unflushed(_) => cached.clone(),
                 Records::Flushed { cached, .. } => cached.clone(),
             };
             self.count_moved(at, locations);
             let records = Records::Flushed { locations: Arc::clone(locations), cached };
-            // The slots stay as they are, also the dropped ones, so their marks are still right.
+            // Slot numbers do not change, so the chunk's `DroppedSlots` remain valid.
             Arc::make_mut(&mut self.view.chunks)[at].records = records;
             return;
         }
-        // The checkpoint has left most old chunks where they are. All locations of such a chunk are
-        // still right unless one of its segments was rewritten.
+        // The checkpoint leaves most old chunks in place. Their locations remain valid unless one
+        // of their segments was rewritten.
         if chunk.locations().is_some_and(|locations| is_listed(locations)) {
             return;
         }
         let Some((locations, cached)) = self.rebuilt(at, flushed) else { return };
-        // The old marks are needed to count, and mean nothing for the new slots.
+        // Count before resetting the dropped marks, which refer to the old slot numbers.
         self.count_moved(at, &locations);
         self.dropped[at] = DroppedSlots::default();
         if at + 1 == self.view.chunks.len() {
@@ -139,9 +143,9 @@ impl History {
         Arc::make_mut(&mut self.view.chunks)[at] = Chunk::flushed(locations, cached);
     }
 
-    /// A chunk without its dropped records, where the checkpoint has put the others. None if all
-    /// were dropped, or if the checkpoint does not know one of them: then the chunk waits for the
-    /// next checkpoint.
+    /// Rebuilds chunk `at` from the checkpoint's locations, omitting dropped records. Returns
+    /// `None` if all records were dropped or if the checkpoint lacks one of them; the chunk then
+    /// stays unchanged until the next checkpoint.
     fn rebuilt(
         &self,
         at: usize,
@@ -161,15 +165,15 @@ impl History {
         Some((locations, is_cached.then(|| CachedRecords::of(bytes)).flatten()))
     }
 
-    /// Counts the records of a chunk where they are from now on. `locations` has one for each slot,
-    /// or one for each slot that was not dropped.
+    /// Moves the byte accounting of chunk `at` to the new `locations`, which must have either one
+    /// entry per slot or one entry per live slot.
     fn count_moved(&mut self, at: usize, locations: &Locations) {
         let (chunk, dropped) = (&self.view.chunks[at], &self.dropped[at]);
         let len = self.view.filled_len(at);
         let has_all = locations.len() == len;
         let mut locations = locations.iter();
         for slot in 0..len {
-            // What was dropped has been subtracted already, wherever it was.
+            // Dropped records were already subtracted when they were dropped.
             let is_live = !dropped.has(slot);
             let location = if has_all || is_live { locations.next() } else { None };
             let Some(location) = location.filter(|_| is_live) else { continue };
@@ -183,12 +187,12 @@ impl History {
         }
     }
 
-    /// Evicts flushed records from memory until they fit into a budget, the oldest first: clients
-    /// read and watch what was written lately.
+    /// Evicts cached chunks until the cache fits in `budget` bytes. Evicts the oldest first,
+    /// because clients mostly read and watch recent writes.
     pub(super) fn evict(&mut self, budget: usize) {
         let kept = self.view.newest_within(budget, |chunk, _| chunk.cached_bytes());
-        // Changing the list copies it if a reader has a view, so that is left out if nothing
-        // changes.
+        // Return early if there is nothing to evict, because `Arc::make_mut` copies the chunk list
+        // when a reader shares it.
         if self.view.chunks[..kept].iter().all(|chunk| chunk.cached_bytes() == 0) {
             return;
         }

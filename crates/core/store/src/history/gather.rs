@@ -1,9 +1,8 @@
-//! Gathering the locations of a whole history that come in any order, into chunks that are in
-//! order.
+//! Builds the ordered chunks of a history from record locations that arrive in any order.
 //!
-//! A checkpoint has them in the order of the keys. They go into the right chunk as they come, so
-//! that no second copy has to be sorted: a record takes 16 bytes, and the columns have some to
-//! spare, until its chunk is finished and shrinks to what [`super::locations`] describes.
+//! A checkpoint stores locations in key order. Each location is inserted directly into its chunk,
+//! which avoids sorting a second copy of the whole history. A record takes 16 bytes plus spare
+//! column capacity until its chunk is finished and shrunk to the layout in [`super::locations`].
 
 use std::collections::BTreeMap;
 
@@ -15,12 +14,12 @@ use crate::revision::Revision;
 #[cfg(test)]
 mod tests;
 
-/// Chunks under construction, each by the first revision that belongs to it. Within a chunk there
-/// is no order.
+/// Chunks under construction, keyed by the lower bound of their revision range. Locations within a
+/// chunk are unsorted.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered {
     chunks: BTreeMap<Revision, LocationsBuilder>,
-    /// Whether two records of one revision were seen.
+    /// Whether two records with the same revision were found.
     has_duplicates: bool,
 }
 
@@ -35,14 +34,15 @@ impl Gathered {
         chunk.push(location);
     }
 
-    /// Makes room in a full chunk, and returns the one that takes the next revision.
+    /// Splits the full chunk keyed by `first`, and returns the chunk in which revision `next`
+    /// belongs.
     fn split(&mut self, first: Revision, next: Revision) -> &mut LocationsBuilder {
         let full = self.chunks.remove(&first).unwrap_or_default().sorted();
-        // Equal revisions are neighbours only now. After the split they may be in two chunks.
+        // Check for duplicates now: after the split, equal revisions may be in different chunks.
         self.has_duplicates |= full.has_duplicates();
         let last = full.revision(full.len() - 1);
         let (lower, begin, upper) = if last < next {
-            // Revisions that come in order leave full chunks behind, not half of each.
+            // For ascending input, start a new chunk so that chunks stay full instead of half full.
             (full, next, LocationsBuilder::default())
         } else {
             let (lower, upper) = full.halves();
@@ -50,11 +50,12 @@ impl Gathered {
         };
         self.chunks.insert(first, lower);
         self.chunks.insert(begin, upper);
-        let (_, chunk) = self.chunks.range_mut(..=next).next_back().expect("one begins at `first`");
+        let (_, chunk) =
+            self.chunks.range_mut(..=next).next_back().expect("a chunk starts at `first`");
         chunk
     }
 
-    /// The history in order; none if two records are of one revision.
+    /// Returns the chunks in revision order, or `None` if two records have the same revision.
     pub(crate) fn finish(self) -> Option<Vec<Chunk>> {
         let mut chunks = Vec::with_capacity(self.chunks.len());
         let mut has_duplicates = self.has_duplicates;

@@ -1,16 +1,16 @@
-//! Where the records of a flushed chunk are: columns with a few bytes for each record.
+//! The file locations of a flushed chunk's records, stored as compact columns.
 //!
-//! | bytes of a record | column |
+//! | bytes per record | column |
 //! |---|---|
-//! | 0, 4 or 8 | main revision: one more than that before, or what it is above the first, or whole |
-//! | 0 or 4 | sub revision; none while all are 0 |
+//! | 0, 4 or 8 | main revision: implicit if consecutive, else a delta from the first, else in full |
+//! | 0 or 4 | sub revision; omitted if all are 0 |
 //! | 4 | offset in the segment |
-//! | 4 | length, and whether it is a deletion |
-//! | 0 or 2 | which segment; none while all records are in the first |
+//! | 4 | length and tombstone flag |
+//! | 0 or 2 | segment index; omitted if all records are in the first segment |
 //!
-//! So a record takes 8 bytes where requests changed one key each and nothing was compacted away,
-//! and 12 where compaction left gaps; a request that changed several keys adds 4 for each record
-//! of its chunk. The columns of a chunk have heads of 200 bytes together.
+//! A record therefore takes 8 bytes if each request changed one key and nothing was compacted, and
+//! 12 bytes if compaction left gaps. A request that changed several keys adds 4 bytes per record of
+//! its chunk. The fixed overhead is 200 bytes per chunk.
 
 use std::sync::Arc;
 
@@ -20,10 +20,11 @@ use crate::revision::Revision;
 #[cfg(test)]
 pub(super) mod tests;
 
-/// Marks the length of a deletion. Lengths are below this; see [`Location::is_length`].
+/// The bit of a stored length that marks a tombstone. Real lengths are smaller; see
+/// [`Location::is_length`].
 const TOMBSTONE: u32 = 1 << 31;
 
-/// The locations of the records of a chunk, of which there is at least one.
+/// The file locations of a chunk's records. Never empty.
 #[derive(Debug)]
 pub(crate) struct Locations {
     mains: Mains,
@@ -31,42 +32,42 @@ pub(crate) struct Locations {
     bytes: usize,
 }
 
-/// The main revisions of a chunk.
+/// The column of main revisions, in its most compact encoding.
 #[derive(Debug)]
 enum Mains {
-    /// One after the other, from this one on.
+    /// Consecutive revisions, starting at this value.
     Dense(i64),
-    /// Each is the first one and what is in `above`.
+    /// Each revision is `first` plus its 32-bit delta in `above`.
     Near { first: i64, above: Box<[u32]> },
-    /// Too far apart for that.
+    /// Full revisions, used when a delta does not fit in 32 bits.
     Far(Box<[i64]>),
 }
 
-/// All columns but that of the main revisions.
+/// All columns except the main revisions.
 #[derive(Debug, Default)]
 struct Columns {
-    /// Sub revisions. Zeros at the end of the column are left out.
+    /// Sub revisions. Trailing zeros are omitted.
     subs: Vec<u32>,
     offsets: Vec<u32>,
-    /// With [`TOMBSTONE`].
+    /// Record lengths, with the [`TOMBSTONE`] bit set for deletions.
     lengths: Vec<u32>,
-    /// Positions in `segments`. Zeros at the end of the column are left out.
+    /// Each record's index into `segments`. Trailing zeros are omitted.
     owners: Vec<u16>,
     segments: Vec<Arc<Segment>>,
 }
 
 impl Locations {
-    /// How many records there are.
+    /// Returns the number of records.
     pub(crate) fn len(&self) -> usize {
         self.columns.offsets.len()
     }
 
-    /// Bytes of the records.
+    /// Returns the total size of the records in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The segments that hold records of this chunk.
+    /// Returns the segments that contain records of this chunk.
     pub(crate) fn segments(&self) -> &[Arc<Segment>] {
         &self.columns.segments
     }
@@ -75,7 +76,7 @@ impl Locations {
         Revision { main: self.mains.at(slot), sub: at(&self.columns.subs, slot) }
     }
 
-    /// Bytes of a record.
+    /// Returns the size in bytes of the record in `slot`.
     pub(crate) fn length(&self, slot: usize) -> usize {
         (self.columns.lengths[slot] & !TOMBSTONE) as usize
     }
@@ -90,7 +91,7 @@ impl Locations {
 }
 
 impl Mains {
-    /// Packs main revisions, which ascend.
+    /// Chooses the most compact encoding for `mains`, which must be in ascending order.
     fn of(mains: &[i64]) -> Self {
         let first = mains.first().copied().unwrap_or_default();
         let above =
@@ -98,8 +99,8 @@ impl Mains {
         let Some(above): Option<Box<[u32]>> = mains.iter().map(above).collect() else {
             return Self::Far(mains.into());
         };
-        // Without compaction and transactions, revisions have no gaps, and the whole column is one
-        // number.
+        // Without compaction or multi-key writes, revisions are consecutive and the column reduces
+        // to one number.
         let is_dense = above.iter().zip(0_u32..).all(|(above, slot)| *above == slot);
         if is_dense { Self::Dense(first) } else { Self::Near { first, above } }
     }
@@ -116,13 +117,13 @@ impl Mains {
 impl Columns {
     fn push(&mut self, location: &Location<'_>) {
         let slot = self.offsets.len();
-        // Neighbours are mostly in the segment that was seen last, so the search begins there.
+        // Search backward: adjacent records are usually in the most recently added segment.
         let known = self.segments.iter().rposition(|known| Arc::ptr_eq(known, location.segment));
         let owner = known.unwrap_or_else(|| {
             self.segments.push(Arc::clone(location.segment));
             self.segments.len() - 1
         });
-        let owner = u16::try_from(owner).expect("a chunk has fewer records than that");
+        let owner = u16::try_from(owner).expect("a chunk has fewer than 2^16 records");
         put(&mut self.subs, slot, location.revision.sub);
         put(&mut self.owners, slot, owner);
         self.offsets.push(location.offset);
@@ -149,7 +150,7 @@ impl Columns {
     }
 }
 
-/// Sets the last value of a column that leaves out the zeros at its end.
+/// Appends `value` at `slot` to a column that omits trailing zeros.
 fn put<T: Copy + Default + PartialEq>(column: &mut Vec<T>, slot: usize, value: T) {
     if value != T::default() {
         column.resize(slot, T::default());
@@ -157,12 +158,13 @@ fn put<T: Copy + Default + PartialEq>(column: &mut Vec<T>, slot: usize, value: T
     }
 }
 
-/// A value of a column that leaves out the zeros at its end.
+/// Returns the value at `slot` of a column that omits trailing zeros.
 fn at<T: Copy + Default>(column: &[T], slot: usize) -> T {
     column.get(slot).copied().unwrap_or_default()
 }
 
-/// Collects the locations of a chunk, in the order of the records, or to be [sorted](Self::sorted).
+/// Collects the locations of a chunk. Push them in revision order, or call [`Self::sorted`] before
+/// finishing.
 #[derive(Debug, Default)]
 pub(crate) struct LocationsBuilder {
     mains: Vec<i64>,
@@ -183,9 +185,9 @@ impl LocationsBuilder {
         Revision { main: self.mains[slot], sub: at(&self.columns.subs, slot) }
     }
 
-    /// The same locations in the order of the records.
+    /// Returns the locations sorted by revision.
     pub(super) fn sorted(self) -> Self {
-        // Keys that were written once, one after another, come in order: nothing is copied then.
+        // Avoid the copy if already sorted, as when keys were each written once, in key order.
         if (0..self.len()).is_sorted_by_key(|slot| self.revision(slot)) {
             return self;
         }
@@ -194,12 +196,12 @@ impl LocationsBuilder {
         self.part(order.into_iter())
     }
 
-    /// Whether two neighbours are of one revision.
+    /// Returns whether two adjacent locations have the same revision.
     pub(super) fn has_duplicates(&self) -> bool {
         (1..self.len()).any(|slot| self.revision(slot - 1) == self.revision(slot))
     }
 
-    /// The first half of the locations, and the second.
+    /// Splits the locations into two halves.
     pub(super) fn halves(&self) -> (Self, Self) {
         let middle = self.len() / 2;
         (self.part(0..middle), self.part(middle..self.len()))
@@ -211,16 +213,16 @@ impl LocationsBuilder {
         part
     }
 
-    /// The locations; none if nothing was pushed.
+    /// Builds the compact columns. Returns `None` if no location was pushed.
     pub(crate) fn finish(self) -> Option<Locations> {
         let Self { mains, mut columns } = self;
-        debug_assert!(mains.is_sorted(), "locations in the order of the records");
+        debug_assert!(mains.is_sorted(), "locations are in revision order");
         if mains.is_empty() {
             return None;
         }
         let bytes = columns.lengths.iter().map(|length| (length & !TOMBSTONE) as usize).sum();
-        // These columns exist for every record of the store, also for those that are only in files:
-        // spare capacity here would be the larger part of an idle member's memory.
+        // These columns cover every record in the store, including uncached ones, so spare capacity
+        // would dominate an idle member's memory usage.
         columns.shrink();
         Some(Locations { mains: Mains::of(&mains), columns, bytes })
     }

@@ -1,4 +1,4 @@
-//! Reading records, wherever they are. Those in files are read many at a time.
+//! Reads history records from memory or disk, batching the disk reads.
 
 use std::sync::Arc;
 use std::vec;
@@ -12,20 +12,21 @@ use crate::file_error::CheckpointError;
 use crate::record::Record;
 use crate::revision::Revision;
 
-/// The most that is read from a file at once, unless one record is longer.
+/// Maximum size of one file read, unless a single record is larger.
 const RUN_BYTES: u64 = 256 * 1024;
-/// Up to this many bytes between two wanted records, one read of both is cheaper than two reads.
+/// Maximum gap, in bytes, between two records that are fetched with one read. Up to this gap, one
+/// read is cheaper than two.
 const GAP_BYTES: u64 = 2048;
-/// Records in the first batch of a walk. Each batch is twice as large as the one before, because a
-/// reader that has come far will go on.
+/// Number of records in an iterator's first batch. The batch size then doubles, because a long scan
+/// is likely to continue.
 const FIRST_BATCH: usize = 8;
-/// Bytes of records that are read from files at once to be shown, unless one is longer.
+/// Maximum bytes that `show` reads from disk in one batch, unless a single record is larger.
 const SHOWN_BYTES: usize = 4 << 20;
-/// Bytes of records in a batch of a walk, unless its last one is longer.
+/// Size in bytes at which an iterator's batch is complete. The last record may exceed the limit.
 const WALK_BYTES: usize = 256 * 1024;
 
 impl HistoryView {
-    /// The record of `revision`.
+    /// Reads the record at `revision`, or returns `None` if there is no such record.
     pub(crate) fn record(&self, revision: Revision) -> Result<Option<Record>, CheckpointError> {
         if self.find(revision).is_none() {
             return Ok(None);
@@ -33,7 +34,7 @@ impl HistoryView {
         self.read(&[self.locate(revision)]).map(|mut records| records.pop())
     }
 
-    /// The records at some positions, in the order in which they are asked for.
+    /// Reads the records at the given positions, preserving their order.
     pub(crate) fn read(&self, located: &[Located]) -> Result<Vec<Record>, CheckpointError> {
         let mut wanted = Wanted::with_capacity(located.len());
         for &Located { chunk, slot, .. } in located {
@@ -42,8 +43,8 @@ impl HistoryView {
         wanted.read()
     }
 
-    /// Shows the bytes of the records at some positions, in the order in which they are asked for.
-    /// Those in memory are not copied, and those in files are read a batch at a time.
+    /// Calls `show` with the bytes of each record in `located`, in order. In-memory records are not
+    /// copied; on-disk records are read in batches.
     pub(crate) fn show(
         &self,
         located: &[Located],
@@ -69,11 +70,12 @@ impl HistoryView {
         Ok(())
     }
 
-    /// The records from `revision` on. Records that a compaction made unreachable may be among them
-    /// or not; the index knows which ones are needed. The walk ends at an error.
+    /// Returns an iterator over the records at or after `revision`, which stops after the first
+    /// error. It may also yield compacted records that have not been swept; use the index to
+    /// identify those.
     pub(crate) fn iter_from(&self, revision: Revision) -> Walk<'_> {
-        // The revision may have no record. Then the walk begins at the next one, which can be in
-        // the chunk that has older ones, or the first of the chunk after it.
+        // If `revision` has no record, start at the next record, which is either in the same chunk
+        // or first in the following chunk.
         let chunk = self.chunks.partition_point(|chunk| chunk.first <= revision).saturating_sub(1);
         let slot = match self.chunks.get(chunk) {
             Some(_) => self.search(chunk, revision).unwrap_or_else(|slot| slot),
@@ -84,12 +86,12 @@ impl HistoryView {
     }
 }
 
-/// Records, of which some are still to be read.
+/// A batch of records, some of which must still be read from disk.
 struct Wanted<'a> {
-    /// Those that are to be read have no bytes.
+    /// The records in request order. Those not yet read have empty bytes.
     records: Vec<Record>,
     missing: Vec<usize>,
-    /// Where the missing ones are.
+    /// The file locations of the records listed in `missing`.
     locations: Vec<Location<'a>>,
 }
 
@@ -117,24 +119,25 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// A walk over records in order.
+/// An iterator over history records in revision order.
 pub(crate) struct Walk<'a> {
     view: &'a HistoryView,
-    /// The chunk of the next record that is not in `ready`.
+    /// Chunk index of the next record to fetch into `ready`.
     chunk: usize,
-    /// The slot of that record.
+    /// Slot of the next record to fetch into `ready`.
     slot: usize,
-    /// How many records the next batch has at most.
+    /// Maximum number of records in the next batch.
     batch: usize,
     ready: vec::IntoIter<Record>,
-    /// How many records of a failed batch are still to be read one at a time.
+    /// Number of records from a failed batch that remain to be retried individually.
     singles: usize,
-    /// The revision of the record that could not be read.
+    /// Revision of the record whose read failed.
     failed: Option<Revision>,
 }
 
 impl Walk<'_> {
-    /// Skips unreadable records that are not needed, instead of ending at them.
+    /// Adapts the iterator to skip, instead of failing on, unreadable records for which `is_needed`
+    /// returns `false`.
     pub(crate) fn needing(
         mut self,
         mut is_needed: impl FnMut(Revision) -> bool,
@@ -150,7 +153,7 @@ impl Walk<'_> {
         })
     }
 
-    /// Takes the next records of one chunk.
+    /// Reads the next batch of records, all from one chunk, into `ready`.
     fn fill(&mut self) -> Result<(), CheckpointError> {
         let filled = self.view.filled_len(self.chunk);
         let chunk = &self.view.chunks[self.chunk];
@@ -165,7 +168,7 @@ impl Walk<'_> {
         let (count, read) = (self.slot - first, wanted.read());
         if read.is_err() {
             if count > 1 {
-                // One bad record must not hide the others of its batch.
+                // Retry individually, so that one corrupt record does not fail the whole batch.
                 (self.slot, self.singles) = (first, count);
                 return Ok(());
             }
@@ -185,12 +188,12 @@ impl Iterator for Walk<'_> {
     type Item = Result<Record, CheckpointError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        // A batch is empty if the walk begins after the last record of a chunk.
+        // Loop because a batch can be empty, as when iteration starts after a chunk's last record.
         loop {
             if let Some(record) = self.ready.next() {
                 return Some(Ok(record));
             }
-            // A caller that continued after an error would miss a record.
+            // Stop after an error. A caller that continued would silently miss a record.
             if self.failed.is_some() || self.chunk >= self.view.chunks.len() {
                 return None;
             }
@@ -201,8 +204,8 @@ impl Iterator for Walk<'_> {
     }
 }
 
-/// Reads and checks the records at some locations, in any order. Neighbours in a file are read
-/// together.
+/// Reads and verifies the records at `locations`, which may be in any order. Records that are close
+/// together in a file are fetched with one read.
 pub(crate) fn read_locations(locations: &[Location<'_>]) -> Result<Vec<Bytes>, CheckpointError> {
     let mut order: Vec<usize> = (0..locations.len()).collect();
     order.sort_unstable_by_key(|&at| (locations[at].segment.number(), locations[at].span()));
@@ -213,7 +216,7 @@ pub(crate) fn read_locations(locations: &[Location<'_>]) -> Result<Vec<Bytes>, C
         let mut count = 1;
         for &next in &rest[1..] {
             let (next_begin, next_end) = locations[next].span();
-            // The locations come from a file. Nothing here relies on records that do not overlap.
+            // The locations were loaded from a file, so do not assume that records never overlap.
             let next_end = next_end.max(end);
             let joins = Arc::ptr_eq(locations[next].segment, locations[first].segment)
                 && next_begin <= end + GAP_BYTES
@@ -225,8 +228,9 @@ pub(crate) fn read_locations(locations: &[Location<'_>]) -> Result<Vec<Bytes>, C
         }
         let (run, later) = rest.split_at(count);
         let bytes = locations[first].segment.read(begin, end)?;
-        // A slice keeps the whole run in memory until a client has taken its answer, and the bounds
-        // on answers count records only. So records with much between them are copied out.
+        // A slice keeps the whole read buffer alive until the client receives its response, but the
+        // response budget counts only record bytes. Copy the records out if they fill less than
+        // half of the buffer.
         let stored_len = |&at: &usize| {
             let (start, stop) = locations[at].span();
             stop - start
@@ -234,10 +238,11 @@ pub(crate) fn read_locations(locations: &[Location<'_>]) -> Result<Vec<Bytes>, C
         let wanted: u64 = run.iter().map(stored_len).sum();
         let is_sparse = wanted * 2 < end - begin;
         for &at in run {
-            let within =
-                |at: u64| usize::try_from(at - begin).expect("a run is short or one record");
+            let within = |at: u64| {
+                usize::try_from(at - begin).expect("a run is at most RUN_BYTES or one record")
+            };
             let (start, stop) = locations[at].span();
-            // Every record is checked each time it is read: what a disk returns can change.
+            // Verify the record on every read, because data on disk can become corrupt at any time.
             let stored = bytes.slice(within(start)..within(stop));
             let record = check_record(&locations[at], &stored)?;
             found[at] = if is_sparse { Bytes::copy_from_slice(&record) } else { record };

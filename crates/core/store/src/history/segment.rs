@@ -1,9 +1,9 @@
-//! A segment: a file of records that is written once and then only read.
+//! Segments: immutable files of history records.
 //!
-//! A segment counts only if a checkpoint names it, and a checkpoint is written after all its
-//! segments were synced; so what a crash leaves of an unfinished segment is never read. Every
-//! record has a checksum that covers its position, and it is checked each time the record is read.
-//! The file as a whole has another one, for a scrub that looks for damage before a client needs the
+//! A segment is valid only if a checkpoint references it, and a checkpoint is written only after
+//! all of its segments are synced. A partial segment left by a crash is therefore never read. Each
+//! record has a checksum that also covers its position and is verified on every read. A second
+//! checksum covers the whole file, so that a scrub can detect corruption before a client needs the
 //! record.
 //!
 //! All integers are little endian.
@@ -11,29 +11,27 @@
 //! | bytes | segment |
 //! |---|---|
 //! | 8 | `QUOINSEG` |
-//! | 4 | version of the format, 1 |
-//! | 8 | number of the segment |
-//! | 4 | CRC-32C of the 20 bytes before |
+//! | 4 | format version, 1 |
+//! | 8 | segment number |
+//! | 4 | CRC-32C of the preceding 20 bytes |
 //! | n x (20 + ..) | records |
-//! | 8 | number of records |
-//! | 8 | length of the file |
-//! | 4 | CRC-32C of everything before these 24 bytes |
-//! | 4 | CRC-32C of the 20 bytes before |
+//! | 8 | record count |
+//! | 8 | file length |
+//! | 4 | CRC-32C of everything before this 24-byte footer |
+//! | 4 | CRC-32C of the preceding 20 bytes |
 //!
 //! | bytes | record |
 //! |---|---|
-//! | 4 | length n; the highest bit says that it is a deletion |
-//! | 4 | CRC-32C over the number of the segment (8), the offset of the record (8) and all of the record but this field |
+//! | 4 | length n; the highest bit marks a tombstone |
+//! | 4 | CRC-32C of the segment number (8), record offset (8) and the record without this field |
 //! | 8 | main revision |
 //! | 4 | sub revision |
-//! | n | bytes; see [`crate::record`] |
+//! | n | payload; see [`crate::record`] |
 //!
-//! While etcd's database is imported, parts of that file stand in for segments, until a checkpoint
-//! has copied the records. There the bytes of a record are alone: instead of a checksum, they must
-//! still be a canonical record of the revision that the import has found there. No checkpoint names
-//! such a part.
-//!
-//! Not here: which records are needed, and when they are written.
+//! During the import of an etcd database, regions of that file act as segments until a checkpoint
+//! copies the records. Those records have no header or checksum. Instead, a read verifies that the
+//! payload is still a canonical record of the revision found during the import. Checkpoints never
+//! reference these regions.
 
 use std::fmt;
 use std::io;
@@ -58,36 +56,38 @@ const MAGIC: &[u8; 8] = b"QUOINSEG";
 const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 24;
 const FOOT_BYTES: usize = 24;
-/// Bytes before those of a record.
+/// Size in bytes of the header that precedes each record's payload.
 pub(crate) const RECORD_HEAD_BYTES: usize = 20;
-/// Marks the length of a deletion.
+/// The bit of a record's length field that marks a tombstone.
 const TOMBSTONE: u32 = 1 << 31;
-/// The number of all parts of a database. No segment has it, because there would be no next number.
+/// The segment number shared by all regions of an imported database. A real segment never has this
+/// number, because it has no successor.
 const DATABASE: u64 = u64::MAX;
 
-/// An open segment. It can be read as long as a reader holds it, also after its file was removed.
+/// An open segment file. Remains readable while a reference exists, even after the file is deleted.
 pub(crate) struct Segment {
     number: u64,
     path: PathBuf,
     file: Arc<dyn File>,
     form: Form,
-    /// What was wrong when it was last read, if anything ever was.
+    /// The message of the first read error, if one occurred.
     damage: OnceLock<String>,
-    /// Bytes of live records that the last rewrite could not read, and so left here.
+    /// Bytes of live records that the last rewrite could not read and therefore left in this
+    /// segment.
     stranded_bytes: AtomicU64,
 }
 
-/// What a checkpoint says about a segment that it names.
+/// The metadata that a checkpoint stores for each segment that it references.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SegmentEntry {
     pub(crate) number: u64,
-    /// Bytes of the file.
+    /// File size in bytes.
     pub(crate) length: u64,
-    /// CRC-32C of the file without its foot.
+    /// CRC-32C of the file, excluding the footer.
     pub(crate) checksum: u32,
 }
 
-/// Where a record is, and which one it must be.
+/// The position of a record in a segment, with the revision, kind and length expected there.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Location<'a> {
     pub(crate) segment: &'a Arc<Segment>,
@@ -97,12 +97,12 @@ pub(crate) struct Location<'a> {
     pub(crate) length: u32,
 }
 
-/// What the file is.
+/// The format of the file that backs a segment.
 #[derive(Clone, Copy)]
 enum Form {
-    /// A segment as this module describes it.
+    /// A segment file in the format that this module describes.
     Own,
-    /// A database in bbolt's format, in which offsets count from here.
+    /// A region of a bbolt database. Record offsets are relative to `start`.
     Database { start: u64 },
 }
 
@@ -112,16 +112,17 @@ impl fmt::Debug for Segment {
     }
 }
 
-/// Where a segment is in a directory.
+/// Returns the path of segment `number` in `dir`.
 pub(crate) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("segment-{number:016x}"))
 }
 
-/// The number of the segment that a file of this name is.
+/// Parses the segment number from a file name. Returns `None` if the name is not a segment's.
 pub(crate) fn parse(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("segment-").filter(|digits| digits.len() == 16)?;
     let number = u64::from_str_radix(digits, 16).ok()?;
-    // A file with another spelling is not ours, and what is not ours is never removed.
+    // Accept only the exact canonical spelling, so that cleanup never deletes a file that quoin did
+    // not create.
     (format!("{number:016x}") == digits).then_some(number)
 }
 
@@ -134,13 +135,14 @@ impl Segment {
         Self { number, path, file, form, damage: OnceLock::new(), stranded_bytes: 0.into() }
     }
 
-    /// The part of a database file from an offset on.
+    /// Creates a segment backed by the region of a bbolt database file that starts at offset
+    /// `start`.
     pub(crate) fn of_database(path: &Path, file: Arc<dyn File>, start: u64) -> Self {
         Self::new(DATABASE, path.to_owned(), file, Form::Database { start })
     }
 
-    /// Opens a segment, which must be the one that its checkpoint describes. Its records are not
-    /// read.
+    /// Opens a segment and verifies its length, header and footer against the checkpoint's `entry`.
+    /// Does not read any records.
     pub(crate) fn open(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -153,19 +155,22 @@ impl Segment {
         let found = file.len().map_err(io)?;
         let segment = Self::own(number, path.clone(), file);
         if found != length || length < (HEAD_BYTES + FOOT_BYTES) as u64 {
-            return Err(segment.damaged(found, "the file has another length than it should"));
+            return Err(segment.damaged(found, "the file length does not match the checkpoint"));
         }
-        // Head and foot tell a file that was copied or swapped from the right one, in two small
-        // reads. Reading all of it would make a start take as long as the data is large.
+        // Checking the header and footer detects a misplaced or swapped file with two small reads.
+        // Verifying the whole file would make startup time proportional to the data size.
         if segment.read(0, HEAD_BYTES as u64)? != head(number)[..] {
-            return Err(segment.damaged(0, "the head of another segment, or of none"));
+            return Err(segment.damaged(0, "the header is invalid or belongs to another segment"));
         }
         let foot_at = length - FOOT_BYTES as u64;
         let foot = segment.read(foot_at, length)?;
-        // The checkpoint does not have the number of records. It is covered by the checksum.
+        // The checkpoint does not store the record count, so take it from the footer, whose
+        // checksum covers it.
         let count = foot.first_chunk().map_or(0, |count| u64::from_le_bytes(*count));
         if foot != foot_of(count, length, checksum)[..] {
-            return Err(segment.damaged(foot_at, "the foot of another segment, or of none"));
+            return Err(
+                segment.damaged(foot_at, "the footer is invalid or belongs to another segment")
+            );
         }
         Ok(segment)
     }
@@ -174,7 +179,7 @@ impl Segment {
         self.number
     }
 
-    /// Where in the file a record of some length begins and ends, with what is before its bytes.
+    /// Returns the start and end file offsets of a record, including its header.
     pub(crate) fn span(&self, offset: u32, length: u32) -> (u64, u64) {
         let (begin, head) = match self.form {
             Form::Own => (u64::from(offset), RECORD_HEAD_BYTES as u64),
@@ -183,14 +188,14 @@ impl Segment {
         (begin, begin.saturating_add(head).saturating_add(length.into()))
     }
 
-    /// Reads from one offset of the file to another.
+    /// Reads the byte range `begin..end` of the file.
     pub(crate) fn read(&self, begin: u64, end: u64) -> Result<Bytes, CheckpointError> {
         let length = usize::try_from(end.saturating_sub(begin)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; length];
         match self.file.read_exact_at(&mut bytes, begin) {
             Ok(()) => Ok(bytes.into()),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.damaged(begin, "the file ends too early"))
+                Err(self.damaged(begin, "unexpected end of file"))
             }
             Err(source) => Err(self.noted(CheckpointError::Io { path: self.path.clone(), source })),
         }
@@ -200,7 +205,8 @@ impl Segment {
         self.noted(CheckpointError::Damaged { path: self.path.clone(), offset, what })
     }
 
-    /// Returns the first error of a read, which a client was told nothing of but that there is one.
+    /// Returns the message of the first read error, if any. Clients receive only a generic error,
+    /// without these details.
     pub(crate) fn damage(&self) -> Option<&str> {
         self.damage.get().map(String::as_str)
     }
@@ -220,17 +226,18 @@ impl Segment {
 }
 
 impl Location<'_> {
-    /// Whether a record can have this length. The highest bit marks deletions, here and in files.
+    /// Returns whether `length` is a valid record length. The highest bit is reserved for the
+    /// tombstone flag, both in memory and on disk.
     pub(crate) fn is_length(length: u32) -> bool {
         length & TOMBSTONE == 0
     }
 
-    /// The record with these bytes.
+    /// Builds the record for this location from its payload `bytes`.
     pub(crate) fn record(&self, bytes: Bytes) -> Record {
         Record { revision: self.revision, tombstone: self.tombstone, bytes }
     }
 
-    /// Whether the stored checksum is the one that a record with these bytes has here.
+    /// Returns whether the checksum stored at this location matches a record with payload `bytes`.
     pub(crate) fn has_checksum_of(&self, bytes: &[u8]) -> bool {
         let (begin, _) = self.span();
         let is_stored = |head: Bytes| head[4..8] == record_head(self, bytes)[4..8];
@@ -239,24 +246,26 @@ impl Location<'_> {
             && self.segment.read(begin, begin + RECORD_HEAD_BYTES as u64).is_ok_and(is_stored)
     }
 
-    /// Where in its file the record begins and ends.
+    /// Returns the start and end file offsets of the record, including its header.
     pub(crate) fn span(&self) -> (u64, u64) {
         self.segment.span(self.offset, self.length)
     }
 
-    /// Bytes that the record takes in its segment.
+    /// Returns the size of the record on disk, including its header.
     pub(crate) fn stored_bytes(&self) -> u64 {
         u64::from(self.length) + RECORD_HEAD_BYTES as u64
     }
 }
 
-/// Whether a record of some length can be at an offset of a segment.
+/// Returns whether a record of `length` bytes at `offset` lies between the header and the footer of
+/// a segment of `segment_length` bytes.
 pub(crate) fn has_room(segment_length: u64, offset: u32, length: u32) -> bool {
     let end = u64::from(offset) + RECORD_HEAD_BYTES as u64 + u64::from(length);
     offset as usize >= HEAD_BYTES && end <= segment_length.saturating_sub(FOOT_BYTES as u64)
 }
 
-/// Checks what was read from a location, and returns the bytes of the record as a slice of it.
+/// Verifies the bytes read from `location`, and returns the record's payload as a slice of
+/// `stored`.
 pub(crate) fn check_record(
     location: &Location<'_>,
     stored: &Bytes,
@@ -265,10 +274,10 @@ pub(crate) fn check_record(
     let (bytes, fits) = match segment.form {
         Form::Own => {
             let head: [u8; RECORD_HEAD_BYTES] =
-                *stored.first_chunk().expect("as much was read as the record takes");
+                *stored.first_chunk().expect("the caller read the whole record");
             let bytes = stored.slice(RECORD_HEAD_BYTES..);
-            // The checksum says that the bytes are those that were written. That they are a record
-            // is checked too, so that no caller has to handle one that does not decode.
+            // The checksum proves only that the bytes are unchanged. Also check that they decode,
+            // so that callers never have to handle a decoding failure.
             let fits = head == record_head(location, &bytes) && record::decode(&bytes).is_some();
             (bytes, fits)
         }
@@ -301,13 +310,13 @@ fn foot_of(count: u64, length: u64, checksum: u32) -> [u8; FOOT_BYTES] {
     foot
 }
 
-/// What is before the bytes of a record in its segment.
+/// Builds the on-disk header for a record with payload `bytes` at `location`.
 fn record_head(location: &Location<'_>, bytes: &[u8]) -> [u8; RECORD_HEAD_BYTES] {
     let Location { segment, offset, revision, tombstone, .. } = *location;
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     let length = if tombstone { length | TOMBSTONE } else { length };
-    // Segment and offset are not stored, but covered: a sound record that a disk returns for
-    // another position, or that is left of an older file, does not pass.
+    // The checksum covers the segment number and offset without storing them. This rejects an
+    // otherwise valid record that comes from a misdirected read or from an older file.
     let mut covered = [0; 32];
     covered[..8].copy_from_slice(&segment.number.to_le_bytes());
     covered[8..16].copy_from_slice(&u64::from(offset).to_le_bytes());

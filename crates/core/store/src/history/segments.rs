@@ -1,40 +1,42 @@
-//! The segments that the newest checkpoint names, and how much of each is still needed.
+//! Tracks the segments that the latest checkpoint references and their live bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::segment::{Location, Segment};
 
-/// A segment is rewritten when a smaller part of it than this is still needed.
+/// A segment is rewritten when its live fraction falls below `LIVE_PART` / `LIVE_WHOLE`.
 const LIVE_PART: u64 = 4;
 const LIVE_WHOLE: u64 = 5;
 
-/// A segment that a checkpoint names.
+/// A segment that a checkpoint references.
 #[derive(Clone, Debug)]
 pub(crate) struct ListedSegment {
     pub(crate) segment: Arc<Segment>,
-    /// Bytes of the file.
+    /// File size in bytes.
     pub(crate) length: u64,
-    /// CRC-32C of the file without its foot.
+    /// CRC-32C of the file, excluding the footer.
     pub(crate) checksum: u32,
-    /// Bytes that the records which were not dropped take in the file.
+    /// On-disk size in bytes of the records that have not been dropped.
     pub(crate) live_bytes: u64,
 }
 
-/// The segments that the newest checkpoint names. Records that were dropped may be in others.
+/// The segments that the latest checkpoint references. Dropped records may still point into
+/// segments that are not listed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SegmentList {
     pub(crate) by_number: BTreeMap<u64, ListedSegment>,
-    /// The number of the next segment. While a reader may have a segment open, no other one gets
-    /// its number: records of the old one would be counted as records of the new one.
+    /// The number to assign to the next segment. A number is not reused while a reader may still
+    /// have its segment open, or the old segment's records would be counted against the new one.
     pub(crate) next_number: u64,
 }
 
 impl ListedSegment {
-    /// Whether so little of the segment is needed that a checkpoint copies that and removes the
-    /// file.
+    /// Returns whether the live fraction is low enough that the next checkpoint should copy the
+    /// live records and delete the file.
     pub(crate) fn is_mostly_dead(&self) -> bool {
-        // Rewriting a segment that has only unreadable records left would free nothing, forever.
+        // If only unreadable records remain, every checkpoint would retry the rewrite and free
+        // nothing.
         let is_stranded = self.live_bytes > 0 && self.live_bytes == self.segment.stranded_bytes();
         !is_stranded
             && self.live_bytes.saturating_mul(LIVE_WHOLE) < self.length.saturating_mul(LIVE_PART)
@@ -42,18 +44,18 @@ impl ListedSegment {
 }
 
 impl SegmentList {
-    /// Counts a record as needed.
+    /// Adds a record to its segment's live bytes.
     pub(super) fn add_live(&mut self, location: &Location<'_>) {
         if let Some(listed) = self.by_number.get_mut(&location.segment.number()) {
             listed.live_bytes += location.stored_bytes();
         }
     }
 
-    /// Counts a record as no longer needed.
+    /// Subtracts a record from its segment's live bytes.
     pub(super) fn remove_live(&mut self, location: &Location<'_>) {
         if let Some(listed) = self.by_number.get_mut(&location.segment.number()) {
-            // The count decides when a segment is rewritten and nothing else. If it were ever
-            // wrong, that would be no reason to stop a member.
+            // Saturate instead of panicking: the count only decides when to rewrite the segment, so
+            // an accounting error must not stop the member.
             listed.live_bytes = listed.live_bytes.saturating_sub(location.stored_bytes());
         }
     }

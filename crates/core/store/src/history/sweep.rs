@@ -1,4 +1,4 @@
-//! Giving back the memory of dropped records: chunks are rewritten without them.
+//! Sweeping: frees the memory of dropped records by rewriting their chunks.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
@@ -9,7 +9,7 @@ use super::chunk::{CHUNK_BYTES, CHUNK_SLOTS, Chunk, Records, Slots, filled};
 use super::locations::LocationsBuilder;
 use crate::record;
 
-/// Which slots of a chunk have dropped records.
+/// A bitmap of the slots in a chunk whose records were dropped.
 #[derive(Debug, Default)]
 pub(super) struct DroppedSlots {
     bits: Vec<u64>,
@@ -17,7 +17,7 @@ pub(super) struct DroppedSlots {
 }
 
 impl DroppedSlots {
-    /// Marks a slot; false if it was marked before.
+    /// Marks `slot` as dropped. Returns `false` if it was already marked.
     pub(super) fn mark(&mut self, slot: usize) -> bool {
         if self.bits.len() <= slot / 64 {
             self.bits.resize(slot / 64 + 1, 0);
@@ -39,21 +39,20 @@ impl DroppedSlots {
 }
 
 impl History {
-    /// Rewrites a finished chunk if it has dropped records, and merges it with the chunk before it
-    /// if both fit into one.
+    /// Rewrites the completed chunk `at` without its dropped records, if it has any. Merges the
+    /// result with the previous chunk if both fit into one.
     pub(super) fn sweep(&mut self, at: usize) {
         if self.dropped[at].count == 0 {
             return;
         }
-        // Only a chunk that loses records looks for a neighbour, and only before it: compactions
-        // drop records from old to new, so the chunk after it is about to lose some too and will
-        // look back.
+        // Try to merge only with the previous chunk. Compaction drops records from oldest to
+        // newest, so the next chunk will soon be swept and try to merge with this one.
         let before = at.checked_sub(1).filter(|before| self.can_merge(*before, at));
         let first = before.unwrap_or(at);
         let replacement = self.without_dropped(first..=at);
         let is_tail = at + 1 == self.view.chunks.len();
         self.dropped.splice(first..=at, replacement.iter().map(|_| DroppedSlots::default()));
-        // Readers that hold the old list keep the old chunks, with the dropped records.
+        // Existing views keep the old chunks, including the dropped records.
         let chunks = Arc::make_mut(&mut self.view.chunks);
         chunks.splice(first..=at, replacement);
         if is_tail {
@@ -61,17 +60,16 @@ impl History {
         }
     }
 
-    /// Sweeps all chunks.
     pub(crate) fn sweep_all(&mut self) {
-        // From the end, because sweeping a chunk can remove it or the one before it.
+        // Iterate backward, because a sweep can remove the chunk or its predecessor.
         (0..self.view.chunks.len()).rev().for_each(|at| self.sweep(at));
     }
 
-    /// Whether what is left of two neighbours becomes one chunk.
+    /// Returns whether the live records of two adjacent chunks should be merged into one chunk.
     fn can_merge(&self, before: usize, at: usize) -> bool {
         let count = |at: usize| self.view.filled_len(at) - self.dropped[at].count;
-        // Two full chunks come down to half of one only after three quarters of their records were
-        // dropped, so merging copies few records for each one that went.
+        // Two full chunks shrink to half a chunk only after three quarters of their records are
+        // dropped, which keeps the copying cost per dropped record low.
         if count(before) + count(at) > CHUNK_SLOTS / 2 || !self.is_alike(before, at) {
             return false;
         }
@@ -81,17 +79,17 @@ impl History {
         !self.view.chunks[at].is_in_memory() || bytes <= CHUNK_BYTES
     }
 
-    /// The slots of a chunk whose records were not dropped.
+    /// Returns the slots of chunk `at` whose records have not been dropped.
     pub(super) fn live_slots(&self, at: usize) -> impl Iterator<Item = usize> + Clone + '_ {
         (0..self.view.filled_len(at)).filter(move |slot| !self.dropped[at].has(*slot))
     }
 
-    /// Whether the records of two chunks are in the same kind of place, and on the same side of the
-    /// last checkpoint and of its installation.
+    /// Returns whether two chunks are compatible for merging: they have the same storage state and
+    /// are on the same side of both the flush boundary and the installation cursor.
     fn is_alike(&self, before: usize, at: usize) -> bool {
         let (left, right) = (&self.view.chunks[before], &self.view.chunks[at]);
-        // An installation does not come back to where it has been. One half of a chunk that it has
-        // passed would stay in segments that are given up, and no checkpoint could name it.
+        // Installation never revisits a chunk. Merging across its cursor would leave some records
+        // in obsolete segments, which no checkpoint can reference.
         let has_passed = |chunk: &Chunk| {
             self.installing.as_ref().is_some_and(|flushed| flushed.has_passed(chunk.first))
         };
@@ -103,7 +101,8 @@ impl History {
             && (left.first < self.flush_boundary) == (right.first < self.flush_boundary)
     }
 
-    /// One chunk with what is left of some that are alike; none if nothing is left.
+    /// Builds one chunk from the live records of the compatible chunks in `range`. Returns `None`
+    /// if no records are live.
     fn without_dropped(&self, range: RangeInclusive<usize>) -> Option<Chunk> {
         let chunks = &self.view.chunks;
         let records = &chunks[*range.start()].records;
@@ -116,12 +115,13 @@ impl History {
                     Records::Unflushed(slots) => Some(filled(slots, slot)),
                     Records::Flushed { .. } => None,
                 });
-                // A few that are left would keep the blocks of all others in memory.
+                // Copy the bytes, or a few live records would keep their large shared blocks
+                // allocated.
                 let slots: Slots = record::copied(records).map(OnceLock::from).collect();
                 Chunk { first, len: slots.len(), records: Records::Unflushed(slots) }
             }
             Records::Flushed { .. } => {
-                // The same holds for what is cached.
+                // Copy the cached bytes too, so that the old cache buffers can be freed.
                 let cached = CachedRecords::of(live.clone().map(|(chunk, slot)| chunk.bytes(slot)));
                 let mut builder = LocationsBuilder::default();
                 for (chunk, slot) in live {

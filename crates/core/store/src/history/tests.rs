@@ -19,16 +19,17 @@ fn bytes_of(revision: Revision) -> Bytes {
     Bytes::from(format!("{}.{}", revision.main, revision.sub))
 }
 
-/// Everything in the model is in the history and in its place; the history may have more.
+/// Asserts that `view` contains every record of `model`, in order. The view may contain additional
+/// records.
 fn check(view: &HistoryView, model: &Model) {
     let from_start: Vec<_> = view.iter_from(Revision::default()).map(Result::unwrap).collect();
     assert!(from_start.windows(2).all(|pair| pair[0].revision < pair[1].revision));
     for (&revision, bytes) in model {
-        let record = view.record(revision).unwrap().expect("the record is there");
+        let record = view.record(revision).unwrap().expect("the record exists");
         assert_eq!((record.revision, &record.bytes), (revision, bytes));
         assert!(from_start.iter().any(|record| record.revision == revision));
         let first =
-            view.iter_from(revision).next().expect("the walk begins at the record").unwrap();
+            view.iter_from(revision).next().expect("iteration starts at the record").unwrap();
         assert_eq!(first.revision, revision);
     }
 }
@@ -79,7 +80,7 @@ proptest! {
 }
 
 #[test]
-fn memory_follows_what_is_left() {
+fn sweeping_frees_the_slots_of_dropped_records() {
     let mut history = History::default();
     let last = 200 * i64::try_from(CHUNK_SLOTS).unwrap();
     for main in 1..=last {
@@ -90,7 +91,7 @@ fn memory_follows_what_is_left() {
     }
     let slots = |chunk: &Chunk| match &chunk.records {
         Records::Unflushed(slots) => slots.len(),
-        Records::Flushed { .. } => panic!("no job has placed anything"),
+        Records::Flushed { .. } => panic!("no checkpoint has flushed any chunk"),
     };
     let slots: usize = history.view.chunks.iter().map(slots).sum();
     let left = usize::try_from(last / 512).unwrap();
@@ -102,16 +103,16 @@ fn memory_follows_what_is_left() {
 }
 
 #[test]
-fn an_empty_history_has_nothing() {
+fn empty_history_has_no_records() {
     let mut history = History::default();
     assert_eq!(history.view().record(Revision::first_of(2)).unwrap(), None);
     assert_eq!(history.view().iter_from(Revision::default()).count(), 0);
     history.drop_record(Revision::first_of(2));
 }
 
-/// A view is taken while a chunk is half full; what is appended later is in the same chunk.
+/// Takes a view while the tail chunk is partly filled, then appends more records to that chunk.
 #[test]
-fn a_view_does_not_see_later_records() {
+fn view_does_not_see_later_records() {
     let mut history = History::default();
     for main in 2..12 {
         history.append(Revision::first_of(main), false, Bytes::new());
@@ -125,10 +126,10 @@ fn a_view_does_not_see_later_records() {
     assert!(view.record(Revision::first_of(11)).unwrap().is_some());
 }
 
-/// A range over a few small keys that were written among many others held all that lay between them
-/// in memory, up to fifty times the bytes that the bound on answers had counted.
+/// A range over a few small, scattered records must not keep the bytes between them in memory,
+/// which could be fifty times the size charged to the response budget.
 #[test]
-fn sparse_records_do_not_keep_what_lies_between_them() {
+fn sparse_records_do_not_pin_the_read_buffer() {
     let (fs, dir) = (MemFs::new(), Path::new("/store"));
     fs.create_dir_all(dir).unwrap();
     let mut writer = SegmentWriter::begin(&fs, dir, 0).unwrap();
@@ -160,6 +161,6 @@ fn sparse_records_do_not_keep_what_lies_between_them() {
         assert!(found.iter().eq(wanted.map(|(_, record)| &record.bytes)));
         found
     };
-    assert!(read(10).iter().all(Bytes::is_unique), "each has a buffer of its own");
-    assert!(!read(1).iter().any(Bytes::is_unique), "neighbours share one");
+    assert!(read(10).iter().all(Bytes::is_unique), "each record has its own buffer");
+    assert!(!read(1).iter().any(Bytes::is_unique), "adjacent records share a buffer");
 }

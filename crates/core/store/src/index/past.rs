@@ -1,29 +1,29 @@
-//! The earlier changes of one key: a list that grows at the end and is trimmed at the front.
+//! The earlier changes of one key: a list that is appended at the end and trimmed at the front.
 //!
-//! The newest few are a plain list, which the index packs beside the key. When that is full, all of
-//! it moves to the older ones: a tree of `Arc` nodes with all leaves at one depth, so that a key
-//! with very many changes costs a writer a few small copies now and then while a reader holds an
-//! older list, and a lookup by revision is a descent.
+//! The most recent changes are in a short list, which the index packs inline with the key. When
+//! that list is full, its contents move to a balanced copy-on-write tree of `Arc` nodes. For a key
+//! with many changes, the writer then copies only a few small nodes while readers hold an older
+//! version, and a lookup by revision takes logarithmic time.
 
 use std::sync::Arc;
 
 use super::{Change, is_spent};
 
-/// How many changes are kept beside the key at most.
+/// Maximum number of earlier changes stored inline with the key.
 pub(super) const RECENT_MAX: usize = 8;
-/// How many changes or children a node has.
+/// Maximum number of changes in a leaf, or of children in an inner node.
 const WIDTH: usize = 32;
 
-/// The earlier changes of one key.
+/// All changes of one key except the latest.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Past {
-    /// All but the newest few, if there are more.
+    /// The changes older than those in `recent`, if any.
     pub(super) older: Option<Many>,
-    /// The newest few, in ascending order.
+    /// The most recent changes, in ascending order.
     pub(super) recent: Vec<Change>,
 }
 
-/// A long list.
+/// A long, append-only list of changes, stored as a copy-on-write tree.
 #[derive(Clone, Debug)]
 pub(super) struct Many {
     root: Arc<Node>,
@@ -38,17 +38,19 @@ enum Node {
 impl Past {
     pub(super) fn push(&mut self, change: Change) {
         if self.recent.len() == RECENT_MAX {
-            // All at once, because a view may share the tree: then one copy does for all of them.
+            // Move all recent changes at once. If a view shares the tree, they then need only one
+            // copy of the path.
             let older = self.older.get_or_insert_default();
             self.recent.drain(..).for_each(|change| older.push(change));
         }
         self.recent.push(change);
     }
 
-    /// Removes what a compaction at main revision `at` makes unreachable.
+    /// Removes the changes that a compaction at main revision `at` makes unreachable, calling
+    /// `dead` for each.
     pub(super) fn compact(&mut self, at: i64, dead: &mut impl FnMut(crate::Revision)) {
-        // Built again rather than cut at the front: views may share the nodes, and those that are
-        // no longer full would stay so for good.
+        // Rebuild the list instead of trimming it in place: views may share the nodes, and trimmed
+        // nodes would stay underfull forever.
         let changes = self.to_vec();
         let newer = changes.partition_point(|change| change.revision.main <= at);
         let Some(newest) = newer.checked_sub(1) else { return };
@@ -64,7 +66,7 @@ impl Past {
         all
     }
 
-    /// All changes, in ascending order.
+    /// Returns all changes in ascending order.
     pub(super) fn to_vec(&self) -> Vec<Change> {
         let older = self.older.iter().flat_map(Many::iter);
         older.chain(self.recent.iter().copied()).collect()
@@ -88,12 +90,12 @@ impl Default for Many {
 impl Many {
     fn push(&mut self, change: Change) {
         if let Some(next) = Arc::make_mut(&mut self.root).push(change) {
-            // The root is full. A new one above it keeps all leaves at one depth.
+            // The root is full. Add a new root above it, which keeps all leaves at the same depth.
             self.root = Arc::new(Node::Inner(vec![self.root.clone(), next]));
         }
     }
 
-    /// The newest change that is not newer than main revision `at`.
+    /// Returns the newest change at or before main revision `at`.
     pub(super) fn newest_at(&self, at: i64) -> Option<Change> {
         let mut node = &*self.root;
         loop {
@@ -110,7 +112,6 @@ impl Many {
         }
     }
 
-    /// The first of the changes.
     pub(super) fn oldest(&self) -> Change {
         self.root.first()
     }
@@ -126,7 +127,7 @@ impl Many {
                 match open.pop()? {
                     Node::Leaf(changes) => leaf = changes.iter(),
                     Node::Inner(children) => {
-                        // The last one pushed is visited next, so the first child goes on top.
+                        // `open` is a stack, so push the children in reverse order.
                         open.extend(children.iter().rev().map(|child| &**child));
                     }
                 }
@@ -136,20 +137,20 @@ impl Many {
 }
 
 impl Node {
-    /// Appends a change; returns a new right neighbour that holds it if this node is full.
+    /// Appends a change. If this node is full, returns a new right sibling that holds the change.
     fn push(&mut self, change: Change) -> Option<Arc<Self>> {
         match self {
             Self::Leaf(changes) if changes.len() < WIDTH => {
-                // A vector that grows by itself would end with room for more changes than a leaf
-                // ever has.
+                // Grow manually, because `Vec`'s own growth could allocate more than `WIDTH`
+                // entries.
                 if changes.len() == changes.capacity() {
                     changes.reserve_exact(changes.len().clamp(1, WIDTH - changes.len()));
                 }
                 changes.push(change);
                 None
             }
-            // Changes are only appended, so a full leaf is never touched again and splitting it
-            // would waste half of it.
+            // Start a new leaf instead of splitting. The list is append-only, so the left half of a
+            // split would stay half empty.
             Self::Leaf(_) => Some(Arc::new(Self::Leaf(vec![change]))),
             Self::Inner(children) => {
                 let last = children.last_mut().expect("an inner node has children");

@@ -1,22 +1,23 @@
-//! What the index knows of the keys of one leaf, packed: most keys take less than a dozen bytes.
+//! The packed index entries of one tree leaf. Most keys take fewer than 12 bytes.
 //!
-//! One buffer holds how many bytes each state has, then the states. A state is a byte of flags, its
-//! latest main revision, and then only what its flags announce, in this order:
+//! A single buffer holds one length byte per key, followed by the packed states. A state consists
+//! of a flags byte, the latest main revision, and then the optional fields whose flags are set, in
+//! this order:
 //!
-//! | flag | announces | without it |
+//! | flag | field | default if the flag is clear |
 //! |---|---|---|
-//! | 1 | - (the latest change is a deletion) | it is a put |
+//! | 1 | - (the latest change is a deletion) | the latest change is a put |
 //! | 2 | sub revision, varint | 0 |
-//! | 4 | latest main revision less the one of creation, varint | created by the latest change |
+//! | 4 | latest main revision minus create revision, varint | created by the latest change |
 //! | 8 | version, varint | 1 |
-//! | 16 | lease, 8 bytes | none |
-//! | 32 | recent earlier changes: how many, 1 byte; then each, the newest first | there are none |
-//! | 64 | - (the changes before those are in `older`) | there are none |
+//! | 16 | lease ID, 8 bytes | no lease |
+//! | 32 | recent earlier changes: a count byte, then the changes, newest first | none |
+//! | 64 | - (still earlier changes are in `older`) | none |
 //!
-//! An earlier change is the main revision of the one after it less its own, varint, and its sub
-//! revision twice, plus 1 if it is a deletion, varint. So a put writes the change that it replaces
-//! before the others, whose bytes stay as they are. Of a deleted key, no creation and no version
-//! means 0. Varints are those of protobuf.
+//! An earlier change is two varints: the next newer change's main revision minus its own, and its
+//! sub revision times 2, plus 1 for a deletion. A put can therefore prepend the change that it
+//! supersedes without re-encoding the others. For a deleted key, the create revision and version
+//! default to 0. Varints use the protobuf encoding.
 
 use std::convert::Infallible;
 use std::ops::Range;
@@ -37,25 +38,26 @@ const LEASE: u8 = 16;
 const RECENT: u8 = 32;
 const OLDER: u8 = 64;
 
-/// The longest state: flags, main and sub revision, creation, version, lease, earlier changes.
+/// Maximum size of a packed state: flags, main revision, sub revision, create revision, version,
+/// lease and recent changes.
 const STATE_MAX: usize = 1 + 10 + 5 + 10 + 10 + 8 + 1 + RECENT_MAX * (10 + 5);
-/// Bytes reserved at a time, so that a leaf that grows does not double what it holds.
+/// Growth step of a leaf's buffer, in bytes. Wastes less memory than doubling.
 const GROW: usize = 64;
 
-/// The states of the keys of a leaf, in the order of the keys.
+/// The packed states of a leaf's keys, in key order.
 #[derive(Debug, Default)]
 pub(crate) struct States {
     bytes: Vec<u8>,
     count: usize,
-    /// The older changes of the keys that have many, by position. Shared, because they change
-    /// seldom and a leaf is copied for most puts.
+    /// The overflow change lists of keys with many changes, sorted by key position. Behind an `Arc`
+    /// because the lists rarely change, while most puts copy the leaf.
     older: Option<Arc<Vec<(u8, Many)>>>,
 }
 
 impl Clone for States {
     fn clone(&self) -> Self {
-        // A leaf is copied to be changed, and mostly grows by a few bytes then. Without room for
-        // them it would be copied twice.
+        // A leaf is cloned in order to be modified, and usually grows by a few bytes. Reserve spare
+        // capacity to avoid a second copy.
         let mut bytes = Vec::with_capacity(self.bytes.len() + GROW);
         bytes.extend_from_slice(&self.bytes);
         Self { bytes, count: self.count, older: self.older.clone() }
@@ -64,8 +66,8 @@ impl Clone for States {
 
 impl States {
     fn range(&self, at: usize) -> Range<usize> {
-        // A leaf has less than 256 keys, so 16 bits are enough. The compiler adds many at once in
-        // them, unless it has to look for an overflow after each.
+        // A leaf has fewer than 256 keys, so the sum fits in 16 bits. Wrapping addition has no
+        // overflow check, which lets the compiler vectorize the loop.
         let add = |sum: u16, length: &u8| sum.wrapping_add(u16::from(*length));
         let start = self.count + usize::from(self.bytes[..at].iter().fold(0, add));
         start..start + usize::from(self.bytes[at])
@@ -75,23 +77,24 @@ impl States {
         self.older.as_deref().map_or(&[], Vec::as_slice)
     }
 
-    /// Where the older changes of the key at a position are, or belong.
+    /// Searches `older` for the key at position `at`. Returns `Ok` with its index, or `Err` with
+    /// the insertion point.
     fn find_older(&self, at: usize) -> Result<usize, usize> {
         self.all_older().binary_search_by_key(&at, |(position, _)| usize::from(*position))
     }
 
-    /// Moves the older changes of all keys from a position on.
+    /// Remaps, with `by`, the key positions in `older` that are at or after `from`.
     fn shift_older(&mut self, from: usize, by: impl Fn(u8) -> u8) {
         let first = self.all_older().partition_point(|(position, _)| usize::from(*position) < from);
-        // A list that stays as it is stays shared.
+        // Skip `Arc::make_mut` if no position changes, so that the list stays shared.
         let Some(older) = self.older.as_mut().filter(|older| first < older.len()) else { return };
         Arc::make_mut(older)[first..]
             .iter_mut()
             .for_each(|(position, _)| *position = by(*position));
     }
 
-    /// Records a put of the key at a position. Returns what was known of the key before, and what
-    /// is known now.
+    /// Records a put of the key at position `at`. Returns the key's metadata before and after the
+    /// put.
     pub(super) fn put(&mut self, at: usize, revision: Revision, lease: i64) -> (Latest, Latest) {
         let range = self.range(at);
         let before = unpack(&self.bytes[range.clone()]);
@@ -103,7 +106,7 @@ impl States {
                 (old, state.latest)
             });
         }
-        // The state of a new key has no change yet that could be remembered.
+        // A new key has no previous change to keep.
         let is_new = old.modified.main == 0;
         let mut packed =
             Packed::latest(&latest, before.flags & OLDER | if is_new { 0 } else { RECENT });
@@ -116,11 +119,11 @@ impl States {
         (old, latest)
     }
 
-    /// Puts another state in the place of the one at a position, which takes this range.
+    /// Replaces the state at position `at`, which occupies `range` of the buffer, with `packed`.
     fn replace(&mut self, at: usize, range: Range<usize>, packed: &Packed) {
         let (new, end) = (range.start + packed.length, self.bytes.len());
-        // The space of the old state is reused. Only what is missing is reserved, since there are
-        // millions of these buffers.
+        // Overwrite in place and reserve only the extra bytes, because there can be millions of
+        // these buffers.
         if new > range.end {
             let missing = new - range.end;
             self.reserve(missing);
@@ -138,15 +141,16 @@ impl States {
         unpack(&self.bytes[self.range(at)])
     }
 
-    /// What a reader at the newest revision learns of the key at a position.
+    /// Returns the current metadata of the key at position `at`.
     pub(super) fn latest(&self, at: usize) -> Latest {
         self.state(at).latest
     }
 
-    /// The newest change of the key at a position that is not newer than main revision `revision`.
+    /// Returns the newest change, at or before main revision `revision`, of the key at position
+    /// `at`.
     pub(super) fn newest_at(&self, at: usize, revision: i64) -> Option<Change> {
         let state = self.state(at);
-        // Nearly all readers want the newest revision, which is the first field.
+        // Fast path: nearly all reads want the latest change, which is the first field.
         if state.latest.modified.main <= revision {
             return Some(state.latest.change());
         }
@@ -154,14 +158,15 @@ impl States {
         recent.or_else(|| self.older(&state, at)?.newest_at(revision))
     }
 
-    /// Visits the earlier changes of the key at a position, and returns its latest one.
+    /// Calls `visit` for each earlier change of the key at position `at`, in ascending order.
+    /// Returns the key's current metadata.
     pub(super) fn visit_earlier(&self, at: usize, mut visit: impl FnMut(Change)) -> Latest {
         let state = self.state(at);
         if let Some(older) = self.older(&state, at) {
             older.iter().for_each(&mut visit);
         }
         if state.flags & RECENT != 0 {
-            // They can only be read from the newest one back.
+            // Recent changes can only be decoded newest first, so buffer and reverse them.
             let mut recent = [None; RECENT_MAX];
             recent.iter_mut().zip(state.recent()).for_each(|(to, change)| *to = Some(change));
             recent.into_iter().rev().flatten().for_each(visit);
@@ -169,37 +174,38 @@ impl States {
         state.latest
     }
 
-    /// The first of the changes of the key at a position.
+    /// Returns the oldest change of the key at position `at`.
     pub(super) fn oldest(&self, at: usize) -> Change {
         let state = self.state(at);
         let older = self.older(&state, at).map(Many::oldest);
         older.or_else(|| state.recent().last()).unwrap_or(state.latest.change())
     }
 
-    /// The older changes of the key at a position, which has this state.
+    /// Returns the overflow change list of the key at position `at`, whose unpacked state is
+    /// `state`.
     fn older(&self, state: &Unpacked<'_>, at: usize) -> Option<&Many> {
-        // Most keys have none, and need not be searched for.
+        // Most keys have no overflow list, and the flag avoids the search.
         let found = if state.flags & OLDER == 0 { None } else { self.find_older(at).ok() };
         found.map(|index| &self.all_older()[index].1)
     }
 
-    /// The state at a position, with its older changes taken away from here.
+    /// Unpacks the state at position `at`, moving its overflow change list out of `older`.
     fn take(&mut self, at: usize) -> KeyState {
         let state = self.state(at);
         let mut state = state.to_key_state(None);
-        // A long list moves out of here and back in `keep_older`. Cloning it would make its owner
-        // copy nodes with every change of a busy key.
+        // Move the list out; `keep_older` puts it back. A clone would share the nodes and force a
+        // copy on every write to a hot key.
         if let (Ok(index), Some(older)) = (self.find_older(at), &mut self.older) {
             state.past.older = Some(Arc::make_mut(older).remove(index).1);
         }
         state
     }
 
-    /// Keeps the older changes of the key at a position if it has some.
+    /// Stores the overflow change list, if any, of the key at position `at`.
     fn keep_older(&mut self, at: usize, older: Option<Many>) {
         let Some(many) = older else { return };
         if let Err(index) = self.find_older(at) {
-            let position = u8::try_from(at).expect("a leaf has less than 256 keys");
+            let position = u8::try_from(at).expect("a leaf has fewer than 256 keys");
             let all = Arc::make_mut(self.older.get_or_insert_default());
             if all.len() == all.capacity() {
                 all.reserve_exact(4);
@@ -230,8 +236,8 @@ impl Column<KeyState> for States {
     }
 
     fn insert(&mut self, at: usize, value: KeyState) {
-        // The state goes in before its length does: where it belongs follows from the lengths as
-        // they are now.
+        // Insert the state before its length byte, because `start` is computed from the current
+        // lengths.
         let packed = Packed::new(&value);
         self.reserve(packed.length + 1);
         let start = if at == self.count { self.bytes.len() } else { self.range(at).start };
@@ -253,7 +259,7 @@ impl Column<KeyState> for States {
     fn remove(&mut self, at: usize) -> KeyState {
         let state = self.take(at);
         let range = self.range(at);
-        // The state before its length, which says where the state is.
+        // Remove the state first: removing its length byte would shift `range`.
         self.bytes.drain(range);
         self.bytes.remove(at);
         self.count -= 1;
@@ -276,17 +282,17 @@ impl Column<KeyState> for States {
             Arc::new(right)
         });
         let mut right = Self { bytes: right, count: self.count - at, older };
-        let moved = u8::try_from(at).expect("a leaf has less than 256 keys");
+        let moved = u8::try_from(at).expect("a leaf has fewer than 256 keys");
         right.shift_older(0, |position| position - moved);
         (self.bytes, self.count) = (left, at);
         right
     }
 
     fn append(&mut self, mut right: Self) {
-        let moved = u8::try_from(self.count).expect("a leaf has less than 256 keys");
+        let moved = u8::try_from(self.count).expect("a leaf has fewer than 256 keys");
         right.shift_older(0, |position| position + moved);
-        // All lengths come before all states, so two buffers cannot simply be put one behind the
-        // other.
+        // All length bytes precede all states, so the two buffers must be interleaved rather than
+        // concatenated.
         self.bytes = [
             &self.bytes[..self.count],
             &right.bytes[..right.count],
@@ -309,8 +315,7 @@ impl Column<KeyState> for States {
     }
 
     fn live_before(&self, at: usize) -> usize {
-        // One pass over the lengths. Asking for the range of each state would add them up again and
-        // again.
+        // Make a single pass over the lengths. Calling `range` for each state would be quadratic.
         let mut start = self.count;
         let mut live = 0;
         for length in &self.bytes[..at] {
@@ -322,12 +327,13 @@ impl Column<KeyState> for States {
     }
 }
 
-/// Whether a packed state is live. A main revision above 0 does not begin with the byte 0.
+/// Returns whether a packed state belongs to a live key. The second byte is 0 only if the main
+/// revision is 0, meaning that the key was never written.
 fn is_live(packed: &[u8]) -> bool {
     packed[0] & DELETED == 0 && packed[1] != 0
 }
 
-/// One packed state.
+/// A stack buffer for encoding one key state.
 struct Packed {
     room: [u8; STATE_MAX],
     length: usize,
@@ -340,9 +346,11 @@ impl Packed {
         let past = flag(RECENT, !recent.is_empty()) | flag(OLDER, older.is_some());
         let mut packed = Self::latest(&state.latest, past);
         if !recent.is_empty() {
-            packed.push(&[u8::try_from(recent.len()).expect("a short list is short")]);
-            // The newest comes first, because readers search from there. So each can be stored as
-            // its distance from the one after it, which is mostly a single byte.
+            packed
+                .push(&[u8::try_from(recent.len())
+                    .expect("there are at most RECENT_MAX recent changes")]);
+            // Encode newest first, the order in which readers search. Each revision is a delta from
+            // the next newer one, which usually takes one byte.
             let mut after = state.latest.modified.main;
             for change in recent.iter().rev() {
                 packed.change(after, *change);
@@ -352,11 +360,12 @@ impl Packed {
         packed
     }
 
-    /// What comes before earlier changes. The flags of those are given.
+    /// Encodes the flags and the latest change. `past` holds the flag bits for the earlier changes,
+    /// which the caller appends.
     fn latest(latest: &Latest, past: u8) -> Self {
         let mut packed = Self { room: [0; STATE_MAX], length: 0 };
         let main = latest.modified.main;
-        // What follows from the latest change is left out, as most keys are put once and then read.
+        // Omit fields that have their default values, since most keys are written only once.
         let (created, version) = implied(latest.tombstone, main);
         let flag = |bit, set| if set { bit } else { 0 };
         let flags = flag(DELETED, latest.tombstone)
@@ -371,8 +380,8 @@ impl Packed {
             packed.varint(latest.modified.sub.into());
         }
         if flags & CREATED != 0 {
-            // Wrapping, here and where it is read back: a file from elsewhere may have any numbers,
-            // and they have to come back as they were.
+            // Use wrapping arithmetic here and in `unpack`: an imported file may contain arbitrary
+            // values, and they must round-trip.
             packed.varint(main.wrapping_sub(latest.created) as u64);
         }
         if flags & VERSION != 0 {
@@ -384,7 +393,8 @@ impl Packed {
         packed
     }
 
-    /// An earlier change, and the main revision of the one after it.
+    /// Encodes an earlier change as a delta from `after`, the main revision of the next newer
+    /// change.
     fn change(&mut self, after: i64, change: Change) {
         self.varint(after.wrapping_sub(change.revision.main) as u64);
         self.varint((u64::from(change.revision.sub) << 1) | u64::from(change.tombstone));
@@ -408,13 +418,13 @@ impl Packed {
     }
 }
 
-/// When a key with this latest change was created and how often it was put, if nothing else is
-/// said.
+/// Returns the default (create revision, version) that applies when a packed state omits those
+/// fields.
 fn implied(tombstone: bool, main: i64) -> (i64, i64) {
     if tombstone { (0, 0) } else { (main, 1) }
 }
 
-/// A state that was unpacked, and what it says of earlier changes.
+/// A partly decoded state: the latest change, and a reader positioned at the earlier changes.
 struct Unpacked<'a> {
     flags: u8,
     latest: Latest,
@@ -437,7 +447,7 @@ fn unpack(packed: &[u8]) -> Unpacked<'_> {
 }
 
 impl<'a> Unpacked<'a> {
-    /// How many recent earlier changes there are, and their bytes.
+    /// Returns the number of recent earlier changes and their encoded bytes.
     fn recent_bytes(&self) -> (u8, &'a [u8]) {
         if self.flags & RECENT == 0 {
             return (0, &[]);
@@ -446,7 +456,7 @@ impl<'a> Unpacked<'a> {
         (reader.byte(), reader.rest)
     }
 
-    /// The recent earlier changes, the newest first.
+    /// Decodes the recent earlier changes, newest first.
     fn recent(&self) -> impl Iterator<Item = Change> + use<'a> {
         let (count, rest) = self.recent_bytes();
         let mut reader = Reader { rest };
@@ -459,7 +469,7 @@ impl<'a> Unpacked<'a> {
         })
     }
 
-    /// The state of a key with these older changes.
+    /// Converts to a `KeyState`, using `older` as its overflow change list.
     fn to_key_state(&self, older: Option<Many>) -> KeyState {
         let mut recent: Vec<_> = self.recent().collect();
         recent.reverse();
@@ -467,14 +477,14 @@ impl<'a> Unpacked<'a> {
     }
 }
 
-/// Reads what [`Packed`] wrote.
+/// Decodes the fields that [`Packed`] encodes.
 struct Reader<'a> {
     rest: &'a [u8],
 }
 
 impl Reader<'_> {
     fn byte(&mut self) -> u8 {
-        let (byte, rest) = self.rest.split_first().expect("what flags announce is there");
+        let (byte, rest) = self.rest.split_first().expect("every flagged field is present");
         self.rest = rest;
         *byte
     }
@@ -486,7 +496,7 @@ impl Reader<'_> {
     }
 
     fn fixed(&mut self) -> i64 {
-        let (bytes, rest) = self.rest.split_first_chunk().expect("a lease has eight bytes");
+        let (bytes, rest) = self.rest.split_first_chunk().expect("a lease ID has eight bytes");
         self.rest = rest;
         i64::from_le_bytes(*bytes)
     }

@@ -6,7 +6,7 @@ use super::{Change, Index, KeyState, Latest};
 use crate::revision::Revision;
 use crate::tree::{Column, Entry};
 
-/// The changes of a key as a plain list, with the rules written down a second time.
+/// A reference model that stores a key's changes in a plain list.
 #[derive(Clone, Default)]
 struct Model {
     changes: Vec<Change>,
@@ -30,7 +30,7 @@ impl Model {
     }
 }
 
-/// An index with one key.
+/// Builds an index that contains one key with the given state.
 fn index_of(state: &KeyState) -> Index {
     let mut index = Index::default();
     index.upsert(b"key", |slot| *slot = state.clone());
@@ -58,7 +58,7 @@ proptest! {
         ..ProptestConfig::with_cases(48)
     })]
 
-    /// Each step is a put or a deletion some revisions later; now and then the key is compacted.
+    /// Each step is a put or deletion at a later revision, occasionally followed by a compaction.
     #[test]
     fn behaves_like_a_list(
         steps in vec((0_i64..3, 0_u32..2, any::<bool>(), 0_i64..40), 1..200),
@@ -112,7 +112,7 @@ fn generations_and_versions() {
 }
 
 #[test]
-fn a_key_with_very_many_changes_is_trimmed_and_searched() {
+fn key_with_many_changes_supports_lookup_and_compaction() {
     let mut state = KeyState::default();
     for main in 1..=40_000 {
         state.put(Revision::first_of(main), 0);
@@ -130,7 +130,7 @@ fn a_key_with_very_many_changes_is_trimmed_and_searched() {
     assert_eq!((state.latest.created, state.latest.version), (1, 40_000));
 }
 
-/// A state that a key can have, and some that none has: packing loses nothing of either.
+/// Generates both valid and impossible key states. Packing must be lossless for both.
 fn state() -> impl Strategy<Value = KeyState> {
     let number = || prop_oneof![0_i64..200, Just(i64::MAX), any::<i64>()];
     let main = prop_oneof![3 => 0_i64..200, 1 => 0_i64..i64::MAX];
@@ -186,7 +186,7 @@ enum Step {
     Split(usize),
 }
 
-/// Puts a key in both, unless its numbers have come to an end.
+/// Applies the same put to `states` and `model`, unless the version or revision would overflow.
 fn put_in_both(states: &mut States, model: &mut KeyState, at: usize, sub: u32, lease: i64) {
     let before = model.latest;
     if before.version == i64::MAX || before.modified.main == i64::MAX {
@@ -197,9 +197,10 @@ fn put_in_both(states: &mut States, model: &mut KeyState, at: usize, sub: u32, l
     assert_eq!(states.put(at, revision, lease), (before, model.latest));
 }
 
-/// A key is put far more often than its state has room for, while a view holds each state.
+/// Writes each key many more times than `RECENT_MAX`, while keeping a clone of every intermediate
+/// state.
 #[test]
-fn states_that_are_shared_stay_as_they_are() {
+fn cloned_states_are_unaffected_by_later_puts() {
     let (mut states, mut model) = (States::default(), vec![KeyState::default(); 3]);
     (0..3).for_each(|at| states.insert(at, KeyState::default()));
     let mut views = Vec::new();

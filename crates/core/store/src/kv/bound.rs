@@ -1,43 +1,43 @@
-//! What a read may look at and take before it has to go where it may take longer.
+//! Key and byte budget of an inline read. Larger reads move to a worker thread.
 //!
-//! A read is first tried on a thread that others wait for. Every key that it looks at and every
-//! byte that it reads counts, also what does not get into the answer; at the bound it ends without
-//! one.
+//! A read is first attempted on a thread that also serves other requests. Every key scanned and
+//! every byte read is charged, even if it does not appear in the response. The read aborts when the
+//! budget is exhausted.
 
 use quoin_api::error::Error;
 
 use super::Failure;
 use crate::file_error::CheckpointError;
 
-/// How much is left of what a request may look at. All parts of a request share one.
+/// The remaining key and byte budget of a read. All operations of a request share one budget.
 #[derive(Clone, Copy, Debug)]
 pub struct Bound {
-    /// Keys to look at.
+    /// Number of keys that the read may still scan.
     pub keys: usize,
-    /// Bytes of records and answers.
+    /// Bytes that the read may still load or return.
     pub bytes: usize,
 }
 
-/// Why a read ended without an answer.
+/// The reason that a budgeted read produced no response.
 #[derive(Debug)]
 pub(crate) enum Halt {
-    /// There is none.
+    /// The read failed.
     Failed(Failure),
-    /// It would be over the bound.
+    /// The read would exceed its budget.
     OverBound,
 }
 
 impl Bound {
-    /// More than any read needs.
+    /// An unlimited budget.
     pub const NONE: Self = Self { keys: usize::MAX, bytes: usize::MAX };
 
-    /// Charges for keys that are looked at.
+    /// Charges `keys` scanned keys to the budget.
     pub(super) fn look(&mut self, keys: usize) -> Result<(), Halt> {
         self.keys = self.keys.checked_sub(keys).ok_or(Halt::OverBound)?;
         Ok(())
     }
 
-    /// Charges for bytes that are taken.
+    /// Charges `bytes` bytes to the budget.
     pub(super) fn take(&mut self, bytes: usize) -> Result<(), Halt> {
         self.bytes = self.bytes.checked_sub(bytes).ok_or(Halt::OverBound)?;
         Ok(())
@@ -45,11 +45,11 @@ impl Bound {
 }
 
 impl Halt {
-    /// Why a read without a bound has no answer.
+    /// Unwraps the failure of a read with an unlimited budget, which cannot have been exceeded.
     pub(super) fn unbounded(self) -> Failure {
         match self {
             Self::Failed(failure) => failure,
-            Self::OverBound => unreachable!("no store has as many keys or bytes as are no bound"),
+            Self::OverBound => unreachable!("an unlimited budget cannot be exceeded"),
         }
     }
 }

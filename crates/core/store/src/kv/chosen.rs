@@ -1,8 +1,8 @@
-//! Ranges whose keys are chosen and whose values are not read yet.
+//! Range results whose keys are selected but whose values have not been read.
 //!
-//! Choosing takes a look at each key, on the thread that serves connections. Where the values are
-//! too many for that thread, the choice is kept, and the pairs go from where they are stored into
-//! the response: a record is the encoding of its pair.
+//! Key selection runs on the network thread. If the values exceed that thread's budget, the
+//! selection is kept and the records are later copied straight into the response. No decoding is
+//! needed, because a record is an encoded `KeyValue`.
 
 use bytes::Bytes;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -13,24 +13,26 @@ use super::Failure;
 use super::pick::pair_bytes;
 use crate::history::{HistoryView, Located};
 
-/// Field `kvs` of a `RangeResponse`.
+/// Protobuf field number of `RangeResponse.kvs`.
 const PAIRS: u32 = 2;
-/// Bytes of a piece of pairs. Pieces of one size are memory that is
-/// used again, which a buffer for all of them would not be.
+/// Size in bytes of each output buffer. The allocator can reuse fixed-size buffers, unlike one
+/// large buffer per response.
 const PIECE_BYTES: usize = 64 << 10;
-/// A longer pair has a piece of its own.
+/// Maximum size in bytes of a key-value pair that starts a shared buffer. A larger pair that does
+/// not fit gets its own buffer.
 const SHARED_MAX: usize = PIECE_BYTES / 8;
 
-/// What came of a range.
+/// The result of a budgeted range read.
 #[derive(Debug)]
 pub enum RangeRead {
-    /// The response.
+    /// The complete response.
     Response(RangeResponse),
-    /// The keys; they are many, or their values are more than the bound had left.
+    /// Only the selected keys, because they are too many or their values exceed the byte budget.
     Chosen(ChosenRange),
 }
 
-/// A range whose keys are chosen. It stays what it was found to be, whatever changes meanwhile.
+/// The selected keys of a range, with values not yet read. Unaffected by later writes and
+/// compactions.
 #[derive(Debug)]
 pub struct ChosenRange {
     pub(super) history: HistoryView,
@@ -40,27 +42,28 @@ pub struct ChosenRange {
 }
 
 impl ChosenRange {
-    /// Bytes of the encoded pairs.
+    /// Returns the encoded size of the key-value pairs in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// How many pairs there are.
+    /// Returns the number of key-value pairs.
     pub fn pairs(&self) -> usize {
         self.located.len()
     }
 
-    /// The response without its pairs. Of the header only the revision is filled.
+    /// Returns the response without `kvs`. Only the revision is set in its header.
     pub fn response(&self) -> &RangeResponse {
         &self.response
     }
 
-    /// Reads the pairs, and returns them as the field `kvs` of an encoded response, in pieces.
+    /// Reads the key-value pairs and returns the encoded `kvs` field of the response, split into
+    /// several buffers.
     pub fn encoded_pairs(&self) -> Result<Vec<Bytes>, Error> {
         let mut pieces = Vec::with_capacity(self.bytes / PIECE_BYTES + 1);
         let mut piece = Vec::new();
         let mut end = |mut piece: Vec<u8>| {
-            // Memory behind the bytes would not be counted.
+            // Release large spare capacity, which the response budget does not account for.
             if piece.capacity() - piece.len() > SHARED_MAX {
                 piece.shrink_to_fit();
             }
@@ -69,7 +72,7 @@ impl ChosenRange {
         let shown = self.history.show(&self.located, |record| {
             let length = pair_bytes(record.len());
             if piece.capacity() - piece.len() < length {
-                // A long one gets what it needs, so that it is not copied again.
+                // Allocate the exact size for a large pair, so that it is not copied again.
                 let next = if length > SHARED_MAX { length } else { PIECE_BYTES };
                 end(std::mem::replace(&mut piece, Vec::with_capacity(next)));
             }

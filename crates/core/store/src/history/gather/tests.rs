@@ -4,7 +4,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::history::locations::tests::segments;
 
-/// Gathers records of these revisions, and checks that what comes out is in order and complete.
+/// Builds chunks from records with these revisions, and asserts that the result is sorted and
+/// complete.
 fn check(revisions: &[(i64, u32)]) -> Vec<Chunk> {
     let segments = segments(3);
     let location = |(nth, &(main, sub)): (usize, &(i64, u32))| {
@@ -14,7 +15,7 @@ fn check(revisions: &[(i64, u32)]) -> Vec<Chunk> {
     };
     let mut gathered = Gathered::default();
     revisions.iter().enumerate().for_each(|row| gathered.push(&location(row)));
-    let chunks = gathered.finish().expect("no revision is there twice");
+    let chunks = gathered.finish().expect("the revisions are unique");
     let mut expected: Vec<_> = revisions.iter().enumerate().map(location).collect();
     expected.sort_by_key(|location| location.revision);
     let found = chunks.iter().flat_map(|chunk| chunk.locations().unwrap().iter());
@@ -32,7 +33,7 @@ fn check(revisions: &[(i64, u32)]) -> Vec<Chunk> {
 }
 
 #[test]
-fn in_order_chunks_are_full() {
+fn ascending_input_fills_chunks() {
     let revisions: Vec<_> = (1..=5000).map(|main| (main, 0)).collect();
     let lengths: Vec<_> = check(&revisions).iter().map(|chunk| chunk.len).collect();
     assert_eq!(lengths, [1024, 1024, 1024, 1024, 904]);
@@ -40,7 +41,7 @@ fn in_order_chunks_are_full() {
 }
 
 #[test]
-fn in_other_orders_they_are_half_full_at_least() {
+fn unordered_input_leaves_chunks_at_least_half_full() {
     let (count, stride) = (20_000_i64, 7919);
     let scattered: Vec<_> = (0..count).map(|n| (1 + n * stride % count, 0)).collect();
     let backward: Vec<_> = (1..=count).rev().map(|main| (main, 0)).collect();
@@ -50,9 +51,9 @@ fn in_other_orders_they_are_half_full_at_least() {
     }
 }
 
-/// With twins where a chunk is split, and with nothing but twins.
+/// Covers duplicates at the split point of a chunk, and input that consists only of duplicates.
 #[test]
-fn a_revision_that_is_there_twice_is_seen() {
+fn duplicate_revision_is_detected() {
     let segments = segments(1);
     let location = |main, sub| {
         let revision = Revision { main, sub };
@@ -80,7 +81,7 @@ proptest! {
     })]
 
     #[test]
-    fn any_order_becomes_order(
+    fn input_in_any_order_is_sorted(
         runs in vec((1_i64..1_000_000, 1_i64..5, 1_i64..2000, any::<bool>()), 1..8),
         far in proptest::option::of(1_i64 << 40..i64::MAX - 10_000),
     ) {

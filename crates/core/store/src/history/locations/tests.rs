@@ -5,7 +5,7 @@ use quoin_vfs::{FileSystem, MemFs};
 use super::*;
 use crate::history::segment::SegmentWriter;
 
-/// Segments to point into; nothing is read from them.
+/// Creates `count` empty segments for test locations to reference.
 pub(crate) fn segments(count: u64) -> Vec<Arc<Segment>> {
     let fs = MemFs::new();
     fs.create_dir_all(Path::new("/store")).unwrap();
@@ -14,7 +14,7 @@ pub(crate) fn segments(count: u64) -> Vec<Arc<Segment>> {
     (0..count).map(begin).map(finish).collect()
 }
 
-/// (main, sub, which segment, offset, length, deletion)
+/// (main, sub, segment index, offset, length, tombstone)
 type Row = (i64, u32, usize, u32, u32, bool);
 
 fn location<'a>(segments: &'a [Arc<Segment>], row: &Row) -> Location<'a> {
@@ -23,7 +23,7 @@ fn location<'a>(segments: &'a [Arc<Segment>], row: &Row) -> Location<'a> {
     Location { segment: &segments[segment], offset, revision, tombstone, length }
 }
 
-/// What was put in comes out; returns how many bytes the columns take.
+/// Asserts that `rows` round-trip through `Locations`. Returns the size of the columns in bytes.
 fn check(segments: &[Arc<Segment>], rows: &[Row]) -> usize {
     let mut builder = LocationsBuilder::default();
     rows.iter().for_each(|row| builder.push(&location(segments, row)));
@@ -61,25 +61,26 @@ fn single_puts_take_eight_bytes() {
 }
 
 #[test]
-fn gaps_take_four_bytes_more() {
+fn revision_gaps_add_four_bytes() {
     let rows: Vec<Row> =
         (0..1000).map(|n: u32| (5 + 3 * i64::from(n), 0, 0, n, n, false)).collect();
     assert_eq!(check(&segments(1), &rows), 12 * rows.len());
 }
 
 #[test]
-fn requests_of_several_changes() {
+fn multi_key_requests_store_sub_revisions() {
     let rows: Vec<Row> =
         (0..900).map(|n: u32| (2 + i64::from(n / 3), n % 3, 0, n, 7, n % 2 == 1)).collect();
     assert_eq!(check(&segments(1), &rows), 16 * rows.len());
-    // Only from where there is one on.
+    // The sub revision column omits trailing zeros, but not leading ones.
     check(&segments(1), &[(2, 0, 0, 1, 1, false), (3, 0, 0, 2, 2, false), (3, 1, 0, 3, 3, true)]);
     check(&segments(1), &[(2, 1, 0, 1, 1, false), (3, 0, 0, 2, 2, false), (4, 0, 0, 3, 3, true)]);
 }
 
-/// The first revision of a chunk may have a sub revision, and is then not where others count from.
+/// A chunk's first record may have a nonzero sub revision, which must not act as a base for the
+/// other records.
 #[test]
-fn a_chunk_that_begins_within_a_request() {
+fn chunk_can_start_within_a_request() {
     check(
         &segments(1),
         &[(7, 4, 0, 30, 1, false), (7, 5, 0, 60, 1, false), (8, 0, 0, 90, 1, true)],
@@ -87,27 +88,27 @@ fn a_chunk_that_begins_within_a_request() {
 }
 
 #[test]
-fn several_segments() {
+fn chunk_can_span_several_segments() {
     let rows: Vec<Row> =
         (0..998).map(|n: u32| (1 + i64::from(n), 0, (n % 3) as usize, n, n, false)).collect();
     assert_eq!(check(&segments(3), &rows), 10 * rows.len());
     let mut rows = rows;
     rows.iter_mut().take(500).for_each(|row| row.2 = 2);
     check(&segments(4), &rows);
-    // As many as there can be.
+    // The maximum: a different segment for every slot.
     let rows: Vec<Row> =
         (0..1024).map(|n: u32| (1 + i64::from(n), 0, n as usize, n, n, true)).collect();
     check(&segments(1024), &rows);
 }
 
 #[test]
-fn the_ends_of_the_columns() {
+fn extreme_column_values_round_trip() {
     let last = TOMBSTONE - 1;
     let near = i64::from(u32::MAX);
     let segments = segments(2);
     let rows = [(1, 0, 0, u32::MAX, last, true), (1 + near, u32::MAX, 1, 0, 0, true)];
     assert_eq!(check(&segments, &rows), 2 * 12 + 2 * 4 + 2 * 2);
-    // One more, and the mains are kept whole.
+    // The delta exceeds 32 bits, so the main revisions are stored in full.
     let rows = [(1, 0, 0, 0, last, false), (2 + near, 0, 0, u32::MAX, 0, false)];
     assert_eq!(check(&segments, &rows), 2 * 16);
     check(&segments, &[(i64::MIN, 0, 0, 0, 0, false), (i64::MAX, 0, 0, 0, 0, false)]);
@@ -116,6 +117,6 @@ fn the_ends_of_the_columns() {
 }
 
 #[test]
-fn heads_are_small() {
+fn fixed_overhead_is_small() {
     assert!(size_of::<Locations>() <= 200, "{} bytes", size_of::<Locations>());
 }

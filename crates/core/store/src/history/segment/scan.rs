@@ -1,4 +1,4 @@
-//! Reading segments that are corrupt, or that no intact checkpoint describes.
+//! Salvage reads of segments that are corrupt or have no intact checkpoint.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::file_error::CheckpointError;
 use crate::record;
 use crate::revision::Revision;
 
-/// The unit in which a disk fails to read.
+/// Disk sector size: the granularity of read errors.
 const SECTOR: usize = 512;
 
 impl Segment {
-    /// Opens a segment without checking its head and foot. One that is missing or cannot be opened
-    /// for corruption reads as an empty file. Every record is still checked when it is read.
+    /// Opens a segment without verifying its header or footer. A file that is missing, or too
+    /// corrupt to open, reads as empty. Records are still verified when read.
     pub(crate) fn open_unchecked(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -34,7 +34,7 @@ impl Segment {
         Ok(Self::own(number, path.clone(), file?))
     }
 
-    /// Visits every intact record. Returns whether the file has nothing else.
+    /// Calls `visit` for every intact record. Returns `true` if no corrupt bytes had to be skipped.
     pub(crate) fn scan(self: &Arc<Self>, mut visit: impl FnMut(Location<'_>, KeyValue)) -> bool {
         let bytes = self.read_sectors();
         let (mut at, mut skipped) = (HEAD_BYTES, 0);
@@ -44,16 +44,16 @@ impl Segment {
                     at += RECORD_HEAD_BYTES + location.length as usize;
                     visit(location, pair);
                 }
-                // The length may be what is corrupt, so the next record can begin anywhere.
+                // The length field may be corrupt, so try every following byte offset.
                 None => (at, skipped) = (at + 1, skipped + 1),
             }
         }
         skipped == FOOT_BYTES
     }
 
-    /// The whole file, with zeros for the sectors that cannot be read.
+    /// Reads the whole file, substituting zeros for unreadable sectors.
     fn read_sectors(&self) -> Bytes {
-        // Offsets of records have 32 bits.
+        // Record offsets are 32 bits, so ignore anything past 4 GiB.
         let mut bytes = vec![0; self.file.len().unwrap_or(0).min(u32::MAX.into()) as usize];
         if self.file.read_exact_at(&mut bytes, 0).is_err() {
             for (offset, sector) in (0..).step_by(SECTOR).zip(bytes.chunks_mut(SECTOR)) {
@@ -71,7 +71,7 @@ impl Segment {
         let (length, tombstone) = (word & !TOMBSTONE, word & TOMBSTONE != 0);
         let begin = at + RECORD_HEAD_BYTES;
         let body = bytes.slice_ref(bytes[begin..].get(..length as usize)?);
-        // Decoding rejects almost every wrong offset, and costs less than a checksum.
+        // Decode first: that rejects almost every wrong offset and is cheaper than the checksum.
         let pair = record::decode(&body).filter(|it| record::is_of(&body, it, main, tombstone))?;
         let location = Location { segment: self, offset: at as u32, revision, tombstone, length };
         (*head == record_head(&location, &body)).then_some((location, pair))

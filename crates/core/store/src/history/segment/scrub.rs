@@ -1,16 +1,16 @@
-//! Looking for damage in a whole segment.
+//! Scrubbing: verifies a whole segment to detect corruption early.
 
 use super::{FOOT_BYTES, HEAD_BYTES, Location, RECORD_HEAD_BYTES, TOMBSTONE, record_head};
 use crate::file_error::CheckpointError;
 use crate::history::segments::ListedSegment;
 use crate::revision::Revision;
 
-/// Bytes that are read at once.
+/// Size in bytes of each read during a scrub.
 const PIECE_BYTES: u64 = 256 * 1024;
 
 impl ListedSegment {
-    /// Reads the segment from end to end. Its head and its foot were checked when it was opened.
-    /// `pace` is called with the bytes that were just read, and may wait.
+    /// Reads the whole segment and verifies the file checksum. The header and footer were verified
+    /// on open. Calls `pace` with the size of each read; `pace` may block to throttle the scrub.
     pub(crate) fn scrub(&self, pace: &mut dyn FnMut(usize)) -> Result<(), CheckpointError> {
         let end = self.length.saturating_sub(FOOT_BYTES as u64);
         let (mut at, mut found) = (0, 0);
@@ -22,15 +22,16 @@ impl ListedSegment {
             at = next;
         }
         if found != self.checksum {
-            // The sum says only that something is wrong. An operator wants to know where, and the
-            // records tell: this second pass costs nothing as long as disks are sound.
+            // The file checksum does not locate the corruption, so make a second pass over the
+            // record checksums to report an offset to the operator. Healthy segments never pay this
+            // cost.
             let first = self.first_damaged(end)?;
-            return Err(self.segment.damaged(first, "a wrong checksum"));
+            return Err(self.segment.damaged(first, "checksum mismatch"));
         }
         Ok(())
     }
 
-    /// Finds the first damaged record.
+    /// Returns the file offset of the first corrupt record.
     fn first_damaged(&self, end: u64) -> Result<u64, CheckpointError> {
         let segment = &self.segment;
         let mut at = HEAD_BYTES as u64;
@@ -39,7 +40,7 @@ impl ListedSegment {
             let word = head.first_chunk().map_or(0, |word| u32::from_le_bytes(*word));
             let length = word & !TOMBSTONE;
             let next = at + RECORD_HEAD_BYTES as u64 + u64::from(length);
-            // The length itself may be what is damaged.
+            // The length field itself may be corrupt.
             let Some(offset) = u32::try_from(at).ok().filter(|_| next <= end) else { break };
             let stored = segment.read(at, next)?;
             let main = stored[8..].first_chunk().map_or(0, |main| i64::from_le_bytes(*main));

@@ -1,4 +1,4 @@
-//! Writing a segment, a block at a time.
+//! Buffered writing of segment files.
 
 use std::io;
 use std::path::Path;
@@ -13,29 +13,30 @@ use crate::file_error::CheckpointError;
 use crate::history::segments::ListedSegment;
 use crate::record::Record;
 
-/// Bytes that are written at once.
+/// Buffer size, in bytes, that triggers a write to the file.
 const BLOCK_BYTES: usize = 128 * 1024;
-/// Bytes after which the file is synced, so that no sync keeps the disk busy for long while the log
-/// waits for it: 2 ms on a disk that writes 500 MB a second.
+/// Bytes written between syncs. Keeps each sync short, so that it does not delay WAL syncs on the
+/// same disk: 2 ms at 500 MB/s.
 const SYNC_BYTES: u64 = 1 << 20;
 
-/// A segment that is being written.
+/// Writes a new segment file.
 pub(crate) struct SegmentWriter {
     segment: Arc<Segment>,
-    /// What is not in the file yet.
+    /// Data not yet written to the file.
     buffer: Vec<u8>,
-    /// Bytes in the file, which is where the buffer belongs.
+    /// Bytes written to the file so far, which is also the file offset of `buffer`.
     written: u64,
-    /// Bytes that were written since the last sync.
+    /// Bytes written since the last sync.
     unsynced: u64,
-    /// CRC-32C of what is in the file.
+    /// Running CRC-32C of the bytes written to the file.
     checksum: u32,
-    /// How many records were appended.
+    /// Number of records appended.
     count: u64,
 }
 
 impl SegmentWriter {
-    /// Begins a segment. An existing file of that name is replaced; no checkpoint names it.
+    /// Creates segment `number` in `dir`. Overwrites any existing file with that name, which is
+    /// safe because no checkpoint references it.
     pub(crate) fn begin(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -49,7 +50,7 @@ impl SegmentWriter {
         Ok(Self { segment, buffer, written: 0, unsynced: 0, checksum: 0, count: 0 })
     }
 
-    /// Bytes that the file would have if it were finished now.
+    /// Returns the size in bytes that the file would have if it were finished now.
     pub(crate) fn len(&self) -> u64 {
         self.written + (self.buffer.len() + FOOT_BYTES) as u64
     }
@@ -58,7 +59,7 @@ impl SegmentWriter {
         self.count == 0
     }
 
-    /// Appends a record, and returns where it is.
+    /// Appends a record and returns its location.
     pub(crate) fn append(
         &mut self,
         record: &Record,
@@ -82,7 +83,8 @@ impl SegmentWriter {
         Ok(Location { segment: &self.segment, offset, revision, tombstone, length })
     }
 
-    /// Ends the segment. When this returns, its content is durable; its name is not.
+    /// Writes the footer and syncs the file. Does not sync the directory, so the file name is not
+    /// yet durable.
     pub(crate) fn finish(
         mut self,
         pace: &mut dyn FnMut(usize),
@@ -92,9 +94,9 @@ impl SegmentWriter {
         let checksum = crc32c::crc32c_append(self.checksum, &self.buffer);
         self.buffer.extend_from_slice(&foot_of(self.count, length, checksum));
         self.flush(pace)?;
-        // A checkpoint that names this segment must find all of it after a power cut.
+        // The segment must survive a power failure before any checkpoint references it.
         self.segment.file.sync_all().map_err(|source| self.failed(source))?;
-        // Its records count as live one by one, when the history takes them over.
+        // `live_bytes` starts at 0. The history adds each record when it installs the chunk.
         Ok(ListedSegment { segment: self.segment, length, checksum, live_bytes: 0 })
     }
 
