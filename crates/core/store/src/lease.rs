@@ -1,29 +1,29 @@
-//! The leases: which exist, for how long each was granted, and which keys end with them.
+//! The replicated lease table: each lease's granted TTL and attached keys.
 //!
-//! Not here: when a lease expires. The time to live of a lease and what was left of it at the last
-//! checkpoint of the leader are replicated facts; clocks are not.
+//! The TTL and the remaining TTL from the leader's last lease checkpoint are replicated. Deadlines
+//! depend on a clock and are not; see `node::lessor` for expiry.
 //!
 //! Invariants:
-//! - A key is attached to at most one lease, the one that its latest change names.
-//! - The keys of a lease are live.
+//! - A key is attached to at most one lease: the one in its latest change.
+//! - Every key attached to a lease is live.
 
 use quoin_api::error::Error;
 
 use crate::state_hash::lease_number;
 use crate::tree::{Entry, Tree};
 
-/// The longest time to live that a lease may ask for, in seconds.
+/// Maximum TTL of a lease, in seconds.
 pub const MAX_LEASE_TTL_S: i64 = 9_000_000_000;
 
-/// All leases. Cloning them takes a snapshot.
+/// All leases by ID. Cloning is cheap and yields an immutable point-in-time copy.
 #[derive(Clone, Default)]
 pub(crate) struct Leases {
     by_id: Tree<Row>,
-    /// The sum of the numbers by which members compare their leases.
+    /// Wrapping sum of the hashes of all lease IDs, used in the state hash.
     sum: u64,
 }
 
-/// A lease without its ID.
+/// The stored fields of a lease. The ID is the tree key.
 #[derive(Clone, Default)]
 struct Row {
     ttl_s: i64,
@@ -39,52 +39,52 @@ impl Entry for Row {
     }
 }
 
-/// A lease as a view shows it.
+/// A point-in-time copy of a lease and its attached keys.
 #[derive(Clone)]
 pub struct Lease {
-    /// The ID that the request chose.
+    /// The lease ID from the grant request.
     pub id: i64,
-    /// The time to live that was granted, in seconds.
+    /// The granted TTL in seconds.
     pub ttl_s: i64,
-    /// What was left at the leader's last checkpoint of the lease, in seconds; 0 if it made none.
+    /// The remaining TTL in seconds at the leader's last lease checkpoint, or 0 if there was none.
     pub remaining_ttl_s: i64,
     keys: Tree<()>,
 }
 
-/// What an entry did to leases.
+/// A change to the lease table caused by applying a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     /// A lease was granted.
     Granted {
-        /// Its ID.
+        /// The lease ID.
         id: i64,
-        /// Its time to live, in seconds.
+        /// The granted TTL in seconds.
         ttl_s: i64,
     },
-    /// The lease with this ID is gone.
+    /// The lease with this ID was revoked.
     Revoked(i64),
-    /// The leader said what is left of leases: their IDs and the seconds, where 0 means all of
-    /// the time to live.
+    /// The leader checkpointed leases. Each pair is (lease ID, remaining TTL in seconds), where 0
+    /// means the full TTL.
     Checkpointed(Vec<(i64, i64)>),
 }
 
 impl Lease {
-    /// How many keys end with the lease.
+    /// Returns the number of keys attached to the lease.
     pub fn key_count(&self) -> usize {
         self.keys.count().total
     }
 
-    /// The keys that end with the lease, in order.
+    /// Returns the keys attached to the lease, in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.keys.iter().map(|slot| slot.key())
     }
 }
 
 impl Leases {
-    /// Adds a lease.
+    /// Validates a grant request and adds the lease.
     pub(crate) fn grant(&mut self, id: i64, ttl_s: i64) -> Result<(), Error> {
-        // 0 stands for no lease in every put, so nothing could ever be attached to this one. The
-        // order of the checks is that of etcd and decides the error.
+        // ID 0 means "no lease" in a put, so no key could be attached to such a lease. The checks
+        // are in etcd's order, which determines the error.
         if id == 0 {
             return Err(Error::LeaseNotFound);
         }
@@ -98,26 +98,26 @@ impl Leases {
         Ok(())
     }
 
-    /// Adds a lease that was granted before.
+    /// Adds a lease without validation, as when loading stored state.
     pub(crate) fn restore(&mut self, id: i64, ttl_s: i64, remaining_ttl_s: i64) {
         let row = Row { ttl_s, remaining_ttl_s, keys: Tree::default() };
         self.by_id.upsert(&ordered(id), |slot| *slot = row);
         self.sum = self.sum.wrapping_add(lease_number(id));
     }
 
-    /// Removes a lease and returns the keys that were attached to it, in order.
+    /// Removes a lease and returns its attached keys in ascending order.
     pub(crate) fn revoke(&mut self, id: i64) -> Result<Vec<Vec<u8>>, Error> {
         let row = self.by_id.remove(&ordered(id)).ok_or(Error::LeaseNotFound)?;
         self.sum = self.sum.wrapping_sub(lease_number(id));
-        // In ascending order: it decides the sub revisions of the deletions, which all members must
-        // agree on.
+        // The order determines the sub revisions of the deletions, so it must be the same on all
+        // members.
         Ok(row.keys.iter().map(|slot| slot.key()).collect())
     }
 
-    /// Remembers what the leader says is left of a lease. A lease that is gone is passed over.
+    /// Stores the remaining TTL from a lease checkpoint. Ignores unknown leases.
     pub(crate) fn checkpoint(&mut self, id: i64, remaining_ttl_s: i64) {
-        // A checkpoint can be committed after the revocation of its lease, and `upsert` would bring
-        // the lease back.
+        // A lease checkpoint can commit after the lease's revocation, and `upsert` would recreate
+        // the lease.
         if self.contains(id) {
             self.by_id.upsert(&ordered(id), |row| row.remaining_ttl_s = remaining_ttl_s);
         }
@@ -127,16 +127,16 @@ impl Leases {
         self.by_id.get(&ordered(id)).is_some()
     }
 
-    /// Attaches a key to a lease, which exists.
+    /// Attaches `key` to lease `id`. Does nothing if the lease does not exist.
     pub(crate) fn attach(&mut self, id: i64, key: &[u8]) {
-        // A put was checked to name a lease that exists, but a database that is imported may name
-        // one that does not.
+        // Puts are validated against the lease table, but a key in an imported database may
+        // reference a missing lease.
         if self.contains(id) {
             self.by_id.upsert(&ordered(id), |row| row.keys.upsert(key, |()| ()));
         }
     }
 
-    /// Detaches a key from its lease, if that still exists.
+    /// Detaches `key` from lease `id`, if the lease still exists.
     pub(crate) fn detach(&mut self, id: i64, key: &[u8]) {
         if self.contains(id) {
             self.by_id.upsert(&ordered(id), |row| row.keys.remove(key));
@@ -147,7 +147,7 @@ impl Leases {
         self.by_id.get(&ordered(id)).map(|row| row.with_id(id))
     }
 
-    /// The leases from an ID on, by ID.
+    /// Returns the leases with an ID of at least `id`, in ascending ID order.
     pub(crate) fn iter_from(&self, id: i64) -> impl Iterator<Item = Lease> + '_ {
         let slots = self.by_id.range(&ordered(id), None);
         slots.map(|slot| slot.value().with_id(id_of(&slot.key())))
@@ -157,7 +157,7 @@ impl Leases {
         self.by_id.count().total
     }
 
-    /// The sum over the IDs of all leases; see `state_hash`.
+    /// Returns the sum of the hashes of all lease IDs; see `state_hash`.
     pub(crate) fn sum(&self) -> u64 {
         self.sum
     }
@@ -170,12 +170,12 @@ impl Row {
     }
 }
 
-/// The ID as bytes that sort as the number does.
+/// Encodes a lease ID as bytes whose lexicographic order matches the signed numeric order.
 fn ordered(id: i64) -> [u8; 8] {
     ((id as u64) ^ (1 << 63)).to_be_bytes()
 }
 
 fn id_of(key: &[u8]) -> i64 {
-    let bytes = key.try_into().expect("leases are kept under keys of eight bytes");
+    let bytes = key.try_into().expect("lease table keys have eight bytes");
     (u64::from_be_bytes(bytes) ^ (1 << 63)) as i64
 }

@@ -1,21 +1,31 @@
-//! The replicated state machine: keys, revisions, leases, alarms, membership, checkpoint.
+//! The replicated state machine: keys, revisions, leases, alarms, membership and checkpoints.
 //!
-//! [`Store`] applies log entries in order and is a pure function of them: no clock, no
-//! randomness, no threads, no local settings. Every member that applies the same entries has the
-//! same state and gives the same answers. [`View`] is the state after some entry, immutable and
-//! shared without locks. Only three parts touch files: [`Checkpoint`] writes a state and reads it
-//! back, `history::segment` holds the records, and `bbolt` is the state as etcd's database.
+//! [`Store`] applies log entries in order and is a pure function of them: it uses no clock,
+//! randomness, threads or local configuration. Members that apply the same entries have the same
+//! state and return the same responses. A [`View`] is the immutable state after some entry, shared
+//! without locks. File I/O is confined to [`Checkpoint`], which saves and loads the state,
+//! `history::segment`, which stores the records, and `bbolt`, which handles etcd's database format.
 //!
-//! The modules, from the bottom up: `tree` (an ordered map that is shared while it changes),
-//! `index` (the changes of each key), `record` and `history` (the changes in their order), `kv`
-//! (the rules of etcd's key space), `lease`, `alarm`, `auth` (users, roles and who may do what),
-//! `membership`, `v2` (the store of the v2 API), `cluster` (the members as both of these show
-//! them), `check` (what a request may not ask), `view`, `store`, `state_hash` (by which members
-//! compare their states), `tally` (what it counts), `watch` (which client gets which changes),
-//! `checkpoint`, `bbolt` (the state as etcd's database file, both ways), `file_error` (why a file
-//! cannot be used), `salvage` (recovering keys from corrupt files).
+//! Modules, from the bottom up:
+//! - `tree`: a copy-on-write ordered map.
+//! - `index`: the changes of each key.
+//! - `record`, `history`: all changes in revision order.
+//! - `kv`: etcd's key-value semantics.
+//! - `lease`, `alarm`, `membership`: the lease, alarm and member tables.
+//! - `auth`: users, roles and permissions.
+//! - `v2`: the store of the v2 API.
+//! - `cluster`: keeps the v2 and v3 membership data consistent.
+//! - `check`: request validation.
+//! - `view`, `store`: the reader's and the writer's interface.
+//! - `state_hash`: the hash by which members compare their states.
+//! - `tally`: metric counters.
+//! - `watch`: event delivery to watchers.
+//! - `checkpoint`: saves and loads the state.
+//! - `bbolt`: imports and exports etcd's database file.
+//! - `file_error`: errors for unusable files.
+//! - `salvage`: recovers keys from corrupt files.
 //!
-//! Not here: Raft, the WAL, when a lease expires, who a client is.
+//! Raft, the WAL, lease expiry and client authentication are in other crates.
 
 mod alarm;
 mod apply;

@@ -1,66 +1,64 @@
-//! Collecting the garbage of a compaction, a little at a time.
+//! Incremental garbage collection after a compaction.
 //!
-//! The index knows all changes of each key, so the walk goes over it and reads no record: it needs
-//! no files, and damage to what is dead is nobody's harm. What keys let go of is gathered and
-//! dropped in the order of the history, so that chunks are swept one after another and not many at
-//! once.
+//! The index lists every change of every key, so the collector scans only the index. It needs no
+//! file I/O and is unaffected by corrupt dead records. Dead revisions are buffered and then dropped
+//! in revision order, so that history chunks are swept one after another.
 //!
 //! Invariants:
-//! - When the walk is at its end, no record is left that no reader from the compacted revision on
-//!   sees.
-//! - What is gathered is at most [`GATHERED_MAX`] and the changes of one key.
+//! - When collection completes, every remaining record is visible at or after the compacted
+//!   revision.
+//! - The buffer holds at most [`GATHERED_MAX`] revisions plus the changes of one key.
 
 use super::Kv;
 use crate::index::KeyState;
 use crate::revision::Revision;
 
-/// Changes that are gathered before they are dropped: 4 MB of them.
+/// Number of dead revisions (4 MB) to buffer before dropping their records.
 const GATHERED_MAX: usize = 256 << 10;
 
-/// A walk that is not at its end.
+/// The state of an in-progress garbage collection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Garbage {
-    /// The main revision that keys are trimmed to.
+    /// The compaction revision to which keys are trimmed.
     target: i64,
-    /// What is left to look at.
+    /// The keys that remain to be scanned, or `None` if the scan is complete.
     round: Option<Round>,
-    /// What was gathered; while it is dropped, the newest first.
+    /// Revisions whose records must be dropped. Sorted newest first while `is_dropping` is set.
     dead: Vec<Revision>,
     is_dropping: bool,
 }
 
-/// A round over keys.
+/// One pass of the collector over a range of index keys.
 #[derive(Clone, Debug, Default)]
 struct Round {
-    /// The first key that was not looked at.
+    /// The first key not yet scanned.
     next: Vec<u8>,
-    /// Where the round ends, if not after the last key.
+    /// Exclusive end of this pass, or `None` to scan through the last key.
     end: Option<Vec<u8>>,
-    /// Where the round after this one ends, if there is one. It begins at the first key.
+    /// Exclusive end of a follow-up pass that starts at the first key, if one is needed.
     again: Option<Vec<u8>>,
 }
 
 impl Kv {
-    /// Notes a compaction. A walk that is under way continues from where it is, and then again over
-    /// what it had passed.
+    /// Schedules garbage collection for a compaction at `target`. A scan in progress continues from
+    /// its position, then wraps around to the keys that it had already passed.
     pub(super) fn add_garbage(&mut self, target: i64) {
         let garbage = self.garbage.get_or_insert_default();
         garbage.target = target;
-        // Keys before this one were trimmed for the old revision only, so a second round has to
-        // come back to them. Starting over instead would never reach the last keys of a store that
-        // is compacted all the time.
+        // Keys before `next` were trimmed only to the previous target, so they need a second pass.
+        // Restarting instead would never reach the last keys if compactions are frequent.
         let next = garbage.round.take().map_or_else(Vec::new, |round| round.next);
         let again = Some(next.clone()).filter(|next| !next.is_empty());
         garbage.round = Some(Round { next, end: None, again });
     }
 
-    /// Looks at keys and drops records, up to `limit` together; true if some are left. No reader
-    /// can tell how often this was called.
+    /// Runs one step of garbage collection, scanning keys and dropping records up to a combined
+    /// `limit`. Returns `true` if work remains. Has no effect on read results.
     pub(crate) fn collect(&mut self, limit: usize) -> bool {
         let Some(mut garbage) = self.garbage.take() else { return false };
         let mut left = limit;
         while left > 0 {
-            // What was gathered is dropped before more is gathered, which bounds the list.
+            // Drain the buffer before scanning further, which bounds its size.
             if garbage.is_dropping {
                 if let Some(revision) = garbage.dead.pop() {
                     self.drop_record(revision);
@@ -76,8 +74,8 @@ impl Kv {
             left -= looked;
             garbage.round = round;
             if garbage.round.is_none() || garbage.dead.len() >= GATHERED_MAX {
-                // They are taken from the end, so the oldest has to be last. Neighbours in the
-                // history then go together, and each chunk is rewritten once.
+                // Sort newest first, because `pop` takes from the end. Dropping in revision order
+                // means that each chunk is rewritten only once.
                 garbage.dead.sort_unstable_by(|left, right| right.cmp(left));
                 garbage.is_dropping = true;
             }
@@ -87,8 +85,8 @@ impl Kv {
         is_left
     }
 
-    /// Trims up to `limit` keys, and gathers what they let go of. Returns how many were looked at,
-    /// and what is left of the rounds.
+    /// Scans and trims up to `limit` keys, appending their dead revisions to `dead`. Returns the
+    /// number of keys scanned and the remaining pass, if any.
     fn look_at_keys(
         &mut self,
         mut round: Round,
@@ -97,7 +95,7 @@ impl Kv {
         dead: &mut Vec<Revision>,
     ) -> (usize, Option<Round>) {
         let (mut looked, mut last, mut trimmed) = (0, None, Vec::new());
-        // The walk borrows the index, so keys are only noted here and trimmed after it.
+        // The iterator borrows the index, so collect the keys first and trim them afterward.
         for slot in self.index.range(&round.next, round.end.as_deref()).take(limit) {
             looked += 1;
             if !slot.is_compact(target) {
@@ -105,11 +103,11 @@ impl Kv {
             }
             last = Some(slot);
         }
-        // The next slice begins right after the last key of this one, which may be gone by then.
+        // Resume at the successor of the last scanned key, since that key may be removed below.
         let next = last.map(|last| [last.key().as_slice(), &[0]].concat());
         for key in trimmed {
             let trim = |state: &mut KeyState| state.compact(target, |change| dead.push(change));
-            // A deletion that compaction has passed was the last thing known of the key.
+            // Remove the key entirely if its last change was a compacted tombstone.
             if !self.index.upsert(&key, trim) {
                 self.index.remove(&key);
             }

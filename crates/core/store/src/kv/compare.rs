@@ -1,11 +1,11 @@
-//! The comparisons of a transaction: whether all of them hold.
+//! Evaluates the comparisons of a transaction.
 //!
-//! Every member compares on the thread that applies all writes, and a request may name large values
-//! and long ranges. So the index decides first what it can: numbers, and values whose lengths say
-//! enough. Values are read only if nothing has failed by then, each once for all comparisons with
-//! its key.
+//! Comparisons run during apply on every member, and may cover large values and long ranges. The
+//! first phase therefore uses only the index, for numeric targets and for values whose length
+//! decides the result. The second phase runs only if nothing has failed, and reads each value once
+//! for all comparisons on the same key range.
 //!
-//! Comparisons change nothing: their order decides what they cost and not what they find.
+//! Comparisons have no side effects, so reordering them affects only the cost, not the result.
 
 use std::cmp::Ordering;
 
@@ -22,26 +22,26 @@ use crate::record::{self, RecordEncoder};
 use crate::revision::Revision;
 use crate::tree::Slot;
 
-/// What became of the comparisons of a transaction.
+/// The result of evaluating a transaction's comparisons.
 pub(super) struct Compared {
     pub(super) hold: bool,
-    /// How many etcd would have looked at, which ends at the first that fails.
+    /// Number of comparisons that etcd would have evaluated; etcd stops at the first failure.
     pub(super) looked_at: usize,
 }
 
-/// A comparison, and how many come before it.
+/// A comparison with its index in the request.
 type Numbered<'a> = (usize, &'a Compare);
 
-/// What the index says of some comparisons.
+/// The result of evaluating a group of comparisons from the index alone.
 enum Verdict {
     Holds,
-    /// The one at this position fails.
+    /// The comparison at this index in the request fails.
     Fails(usize),
-    /// Some values have to be read.
+    /// The result depends on stored values, which must be read.
     Open,
 }
 
-/// Compares, unless that takes more than is left of the bound.
+/// Evaluates all comparisons. Fails with `Halt::OverBound` if that would exceed `bound`.
 pub(super) fn compare_all(
     reader: Reader<'_>,
     compares: &[Compare],
@@ -49,7 +49,7 @@ pub(super) fn compare_all(
 ) -> Result<Compared, Halt> {
     let fails = |position: usize| Ok(Compared { hold: false, looked_at: position + 1 });
     let mut numbered: Vec<Numbered<'_>> = compares.iter().enumerate().collect();
-    // Those of the same keys come together, so that each key is looked up and read for all of them.
+    // Group comparisons by key range, so that each key is looked up and read once per group.
     numbered.sort_by_key(|&(_, compare)| (&compare.key, &compare.range_end));
     let mut open = Vec::new();
     for group in numbered.chunk_by(|(_, left), (_, right)| has_same_keys(left, right)) {
@@ -59,7 +59,7 @@ pub(super) fn compare_all(
             Verdict::Open => open.push(group),
         }
     }
-    // Reading comes last. A comparison that fails by a number makes it unnecessary.
+    // Read values last, because a failed index-only comparison makes the reads unnecessary.
     for group in open {
         if let Some(position) = by_value(reader, group, bound)? {
             return fails(position);
@@ -77,7 +77,7 @@ fn span_of<'a>(group: &[Numbered<'a>]) -> Span<'a> {
     Span::new(&first.key, &first.range_end)
 }
 
-/// Compares with the index alone.
+/// Evaluates a group of comparisons using only the index.
 fn by_index(
     reader: Reader<'_>,
     group: &[Numbered<'_>],
@@ -85,8 +85,8 @@ fn by_index(
 ) -> Result<Verdict, Halt> {
     let mut keys = reader.live(span_of(group)).peekable();
     if keys.peek().is_none() {
-        // In etcd the numbers of a key that does not exist are 0, but no comparison with its value
-        // holds.
+        // As in etcd, the numeric fields of a missing key compare as 0, and every value comparison
+        // on a missing key fails.
         let none = Latest::default();
         let fails =
             |compare: &Compare| is_by_value(compare) || !holds(compare, order_of(compare, &none));
@@ -114,13 +114,14 @@ fn by_index(
     Ok(verdict)
 }
 
-/// Compares the values that the index does not decide on. Returns the position of one that fails.
+/// Evaluates the value comparisons that the index could not decide. Returns the request index of a
+/// failing comparison, if any.
 fn by_value(
     reader: Reader<'_>,
     group: &[Numbered<'_>],
     bound: &mut Bound,
 ) -> Result<Option<usize>, Halt> {
-    // The keys are walked over a second time rather than kept from the first: there may be
+    // Scan the keys again instead of keeping them from the first phase, because there may be
     // millions.
     let mut keys = reader.live(span_of(group)).peekable();
     while keys.peek().is_some() {
@@ -144,7 +145,8 @@ fn by_value(
     Ok(None)
 }
 
-/// Reads every value that the comparisons may need, whichever of them fails first.
+/// Checks that every value that the comparisons may need is readable, regardless of which
+/// comparison would fail first.
 pub(super) fn check_compared(
     reader: Reader<'_>,
     compares: &[Compare],
@@ -157,14 +159,14 @@ pub(super) fn check_compared(
         let mut keys = reader.live(span_of(group)).peekable();
         while keys.peek().is_some() {
             let batch = next_batch(reader, group, &mut keys, &mut bound);
-            reader.pairs(&revisions(&batch.expect("there is no bound")))?;
+            reader.pairs(&revisions(&batch.expect("the budget is unlimited")))?;
         }
     }
     Ok(())
 }
 
-/// Takes the next keys whose values must be read. Neighboring records are read at once, but a batch
-/// stays small for any range.
+/// Returns the next batch of keys whose values must be read. Batching coalesces reads of adjacent
+/// records while bounding memory for any range size.
 fn next_batch<'a>(
     reader: Reader<'_>,
     group: &[Numbered<'_>],
@@ -190,9 +192,10 @@ fn revisions(keys: &[Slot<'_, KeyState>]) -> Vec<Revision> {
     keys.iter().map(|key| key.latest().modified).collect()
 }
 
-/// The value of a key. If its record is corrupt but the stored checksum is that of a record with
-/// one of the operands, that operand was the value, with the same confidence as for any read. So a
-/// successful compare-and-swap can be replayed after the value that it replaced became corrupt.
+/// Returns the value of `key`. If the record is corrupt but its stored checksum matches a record
+/// built from one of the comparison operands, returns that operand, which is as trustworthy as a
+/// normal read. This allows replaying a successful compare-and-swap after the value that it
+/// replaced became corrupt.
 fn stored_or_proven(
     reader: Reader<'_>,
     group: &[Numbered<'_>],
@@ -215,13 +218,14 @@ fn is_by_value(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32
 }
 
-/// The value to compare with. A target without an operand compares with 0 or with the empty value,
-/// and so does an operand of another kind than the target.
+/// Returns the operand of a value comparison. An operand that is missing, or whose type does not
+/// match the target, counts as the empty value.
 fn value_of(compare: &Compare) -> &[u8] {
     if let Some(TargetUnion::Value(value)) = &compare.target_union { value } else { &[] }
 }
 
-/// What is known of a value without reading it: the length of its record, and of all else in there.
+/// The index data from which a value's length follows without I/O: the record length, the key
+/// length and the numeric fields.
 struct Lengths {
     record: usize,
     key: usize,
@@ -235,24 +239,27 @@ impl Lengths {
         Self { record, key: key.key_len(), numbers: [created, modified.main, version, lease] }
     }
 
-    /// Whether a comparison with the value holds, if the lengths decide that.
+    /// Returns the result of a value comparison if lengths alone determine it, or `None` if the
+    /// value must be read.
     fn decide(&self, compare: &Compare) -> Option<bool> {
         let operand = value_of(compare);
-        // A longer value makes a longer record, so the lengths of the records compare as theirs do.
+        // Record length grows monotonically with value length, so comparing record lengths is
+        // equivalent to comparing value lengths.
         let with_value = |bytes| record::length(self.key, self.numbers, bytes);
         let order = self.record.cmp(&with_value(operand.len()));
         let wants_order = match CompareResult::try_from(compare.result) {
             Ok(CompareResult::Greater | CompareResult::Less) => true,
             Ok(CompareResult::Equal | CompareResult::NotEqual) | Err(_) => false,
         };
-        // The empty value comes before all others, and values of different lengths are not equal.
+        // The empty value sorts before all others, and values of different lengths are unequal.
         let has_empty = operand.is_empty() || self.record == with_value(0);
         let is_decided = has_empty || (order.is_ne() && !wants_order);
         is_decided.then(|| holds(compare, order))
     }
 }
 
-/// How a number of a key compares. An unknown target is equal to everything.
+/// Compares a numeric field of `key` with the operand, which defaults to 0. An unknown target
+/// compares as equal.
 fn order_of(compare: &Compare, key: &Latest) -> Ordering {
     let operand = compare.target_union.as_ref();
     let number = |pick: fn(&TargetUnion) -> Option<i64>| operand.and_then(pick).unwrap_or(0);
@@ -265,7 +272,7 @@ fn order_of(compare: &Compare, key: &Latest) -> Ordering {
     }
 }
 
-/// Whether a comparison holds for a key that compares like this. An unknown one holds.
+/// Returns whether `order` satisfies the comparison's operator. An unknown operator always holds.
 fn holds(compare: &Compare, order: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),

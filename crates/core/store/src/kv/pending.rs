@@ -1,13 +1,13 @@
-//! Replies that are not made yet.
+//! Deferred responses to KV operations.
 //!
-//! Apply makes effects. Where a client waits for the reply it keeps what cannot be found out later:
-//! the revision, how many keys were deleted, and the index as the operation found it, which costs a
-//! pointer. What is stored is read when the reply is made, on another thread.
+//! Apply does not build responses. If a client is waiting, apply saves only what cannot be
+//! reconstructed later: the revision, the number of deleted keys, and the index as the operation
+//! saw it, which is a pointer copy. Another thread then reads the records and builds the response.
 //!
 //! Invariants:
-//! - A reply says what its operation found, however much happens until it is made: what compaction
-//!   takes from the store stays in the index and the history that are kept here.
-//! - Making it again says the same.
+//! - A response reflects the state that its operation saw. Later writes and compactions do not
+//!   affect the saved index and history.
+//! - Building a response again gives the same result.
 
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{
@@ -23,18 +23,19 @@ use crate::history::HistoryView;
 use crate::index::Index;
 use crate::revision::Revision;
 
-/// What an operation has found, as far as its reply needs it.
+/// The state saved from one operation in order to build its response later.
 #[derive(Clone)]
 pub(crate) enum Pending {
-    /// Nobody waits for it, or it was none.
+    /// No response: no client is waiting, or the operation was empty.
     Nothing,
-    /// A range, to be read in the state after the changes before it.
+    /// A range, evaluated against the state after the preceding operations.
     Range(Box<PendingRange>),
-    /// A put, and the change before it if that is wanted and there is one.
+    /// A put. `previous` is the revision of the replaced value, if one exists and `prev_kv` was
+    /// requested.
     Put { revision: i64, previous: Option<Revision> },
-    /// A deletion.
+    /// A delete.
     Delete(Box<PendingDelete>),
-    /// A transaction; only the outermost one has a revision.
+    /// A transaction. `revision` is 0 for nested transactions.
     Txn { revision: i64, succeeded: bool, operations: Vec<Self> },
 }
 
@@ -49,11 +50,11 @@ pub(crate) struct PendingRange {
 pub(crate) struct PendingDelete {
     pub(crate) revision: i64,
     pub(crate) deleted: i64,
-    /// The index before the deletion, if what was deleted is wanted.
+    /// The index before the delete, and the request. Set only if `prev_kv` was requested.
     pub(crate) before: Option<(Index, DeleteRangeRequest)>,
 }
 
-/// Where what was found is stored.
+/// The history view and compacted revision from which deferred responses read their records.
 #[derive(Clone)]
 pub(crate) struct Stored {
     pub(crate) history: HistoryView,
@@ -67,8 +68,8 @@ impl Stored {
 }
 
 impl Pending {
-    /// Makes the response, unless that takes more than is left of the bound. There is none for what
-    /// was no operation.
+    /// Builds the response, or returns `None` for `Pending::Nothing`. Fails with `Halt::OverBound`
+    /// if that would exceed `bound`.
     pub(crate) fn response(
         &self,
         stored: &Stored,
@@ -92,8 +93,8 @@ impl Pending {
             }
             Self::Txn { revision, succeeded, operations } => {
                 let mut responses = Vec::with_capacity(operations.len());
-                // All operations draw on one bound. Otherwise a client could hide a large read in
-                // many small ones.
+                // All operations share one budget. Otherwise a client could evade the limit by
+                // splitting a large read into many small ones.
                 for operation in operations {
                     let response = operation.response(stored, bound)?;
                     responses.push(ResponseOp { response });
@@ -104,7 +105,8 @@ impl Pending {
         }))
     }
 
-    /// Bytes that the response takes while it is made, from the lengths of what is stored.
+    /// Estimates the memory, in bytes, needed to build the response, from the stored record
+    /// lengths.
     pub(crate) fn bytes(&self, stored: &Stored) -> Result<usize, Failure> {
         let bytes_of = |revision| held_bytes(stored, revision);
         Ok(match self {
@@ -128,19 +130,20 @@ impl Pending {
 }
 
 impl PendingDelete {
-    /// The changes that were current before the deletion, if they are wanted.
+    /// Returns the revisions of the deleted values if `prev_kv` was requested, and nothing
+    /// otherwise.
     fn previous<'a>(&'a self, stored: &'a Stored) -> impl Iterator<Item = Revision> + 'a {
         let before = self.before.iter();
         before.flat_map(|(index, request)| {
-            // The index from before the deletion still has the keys, and the history that was kept
-            // with it has their records, whatever was compacted since.
+            // The saved index still has the keys, and the saved history still has their records,
+            // even after a later compaction.
             let span = Span::new(&request.key, &request.range_end);
             stored.reader(index, self.revision).live(span).map(|slot| slot.latest().modified)
         })
     }
 }
 
-/// Reads what some changes stored.
+/// Reads the key-value pairs stored at `revisions`, charging them to `bound`.
 fn pairs(
     stored: &Stored,
     revisions: impl Iterator<Item = Revision>,
@@ -148,14 +151,14 @@ fn pairs(
 ) -> Result<Vec<KeyValue>, Halt> {
     let mut located = Vec::new();
     for revision in revisions {
-        // Lengths are known without reading, so a reply that is too large is refused before it
-        // costs anything.
+        // Record lengths are known without I/O, so an oversized response is rejected before any
+        // read.
         bound.look(1)?;
         let at = stored.history.locate(revision);
         bound.take(pair_bytes(at.bytes))?;
         located.push(at);
     }
-    // The places say where the records are, for which no index is needed.
+    // The records are already located, so an empty index is sufficient.
     let index = Index::default();
     Ok(stored.reader(&index, 0).located_pairs(&located)?)
 }
@@ -164,7 +167,7 @@ fn held_bytes(stored: &Stored, revision: Revision) -> usize {
     pair_bytes(stored.history.locate(revision).bytes) + size_of::<KeyValue>()
 }
 
-/// A transaction inside another has no revision.
+/// Returns a response header with only the revision set. Nested transactions pass 0.
 pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }

@@ -1,13 +1,12 @@
-//! Choosing the keys of an answer: filters, order, limit.
+//! Selects the keys of a range response: filtering, sorting and limiting.
 //!
-//! The index knows the revisions, the version and the lease of a key as long as it did not change
-//! after what the reader sees. Of other keys, and to sort by value, the records are read, a batch
-//! at a time.
+//! The index has the revisions, version and lease of every key that has not changed since the read
+//! revision. For other keys, and to sort by value, records are read in batches.
 //!
 //! Invariants:
-//! - No value is read of a key that is not in the answer, except to sort by value, and to learn the
-//!   version or the creation of a key that changed later.
-//! - No more keys are kept than twice the limit and [`PRUNE_SLACK`].
+//! - A key that is not in the response has its record read only to sort by value, or to get its
+//!   version or create revision if the key changed after the read revision.
+//! - At most twice the limit plus [`PRUNE_SLACK`] keys are held at once.
 
 use std::cmp::Ordering;
 
@@ -24,12 +23,13 @@ use super::{BATCH_BYTES, BATCH_KEYS};
 use crate::history::Located;
 use crate::revision::Revision;
 
-/// Keys that are kept beyond twice the limit before those that are cut are let go of.
+/// Number of candidates, in addition to twice the limit, to accumulate before sorting and
+/// truncating to the limit.
 const PRUNE_SLACK: usize = 64;
-/// Bytes that the numbers of a key take in an answer without values, at most.
+/// Upper bound on the encoded size of a key's numeric fields in a keys-only response.
 const NUMBERS_BYTES: usize = 48;
 
-/// How an answer is sorted.
+/// The sort target and direction of a range request.
 #[derive(Clone, Copy)]
 pub(super) struct Order {
     target: SortTarget,
@@ -37,7 +37,8 @@ pub(super) struct Order {
 }
 
 impl Order {
-    /// A target without an order means ascending.
+    /// Parses the request's sort options. A target other than the key sorts ascending if no order
+    /// is given.
     pub(super) fn of(request: &RangeRequest) -> Result<Self, Error> {
         let order = SortOrder::try_from(request.sort_order);
         let target = SortTarget::try_from(request.sort_target);
@@ -62,7 +63,7 @@ impl Order {
         self.target == SortTarget::Value
     }
 
-    /// Equal ones stay in key order; etcd promises no order for them.
+    /// Compares two candidates. Ties keep key order; etcd guarantees no order for them.
     fn compare(self, left: &Pick<'_>, right: &Pick<'_>) -> Ordering {
         let by_target = match self.target {
             SortTarget::Key => left.position.cmp(&right.position),
@@ -79,14 +80,14 @@ impl Order {
     }
 }
 
-/// A key that may be in the answer.
+/// A candidate key for the response.
 struct Pick<'a> {
     found: Found<'a>,
-    /// How many keys were offered before.
+    /// The key's position in the scan, which is in ascending key order.
     position: usize,
-    /// The number that the answer is sorted by, if it is.
+    /// The sort key when sorting by version, create revision or mod revision; otherwise 0.
     number: i64,
-    /// The pair, if the answer is sorted by value.
+    /// The key-value pair. Set only when sorting by value.
     pair: Option<KeyValue>,
 }
 
@@ -96,33 +97,35 @@ impl Pick<'_> {
     }
 }
 
-/// What was chosen.
+/// The keys selected for a response.
 pub(super) enum Picked {
-    /// The pairs.
+    /// Decoded key-value pairs.
     Pairs(Vec<KeyValue>),
-    /// Where they are stored as they go out. Their bytes are not charged yet.
+    /// Positions of records to return unmodified. Their bytes have not yet been charged to the
+    /// budget.
     Located(Vec<Located>),
 }
 
-/// The choice in progress.
+/// Filters, sorts and limits the keys of a range as they are scanned.
 pub(super) struct Picks<'a, 'b> {
     reader: Reader<'a>,
     request: &'a RangeRequest,
     order: Order,
     limit: Option<usize>,
     bound: &'b mut Bound,
-    /// Whether records may have to be read to filter and to sort.
+    /// Whether filtering or sorting may require reading records.
     reads: bool,
-    /// Keys that wait for that, in the order in which they came.
+    /// Keys waiting for the next batched record read, in scan order.
     batch: Vec<Found<'a>>,
     batch_bytes: usize,
-    /// Keys that were filtered, and those of them that passed.
+    /// Number of keys checked against the filters; `passed` counts those that matched.
     seen: usize,
     passed: usize,
     kept: Vec<Pick<'a>>,
-    /// Instead of `kept`, where whole pairs go out in the order in which they are offered.
+    /// Used instead of `kept` when the response has full key-value pairs in ascending key order.
     in_order: Vec<Revision>,
-    /// Bytes of keys in the answer that are not kept, if no more is wanted than its bytes.
+    /// `Some` if only the response size is being estimated. Holds the size of the selected keys
+    /// that are not in `kept`.
     measured: Option<usize>,
 }
 
@@ -133,8 +136,8 @@ impl<'a, 'b> Picks<'a, 'b> {
         order: Order,
         bound: &'b mut Bound,
     ) -> Self {
-        // For a key that changed after the revision that is read, the index knows which change was
-        // current but not the creation or the version then. Those are only in its record.
+        // If a key changed after the read revision, the index has the revision of its visible
+        // change but not its create revision or version. Those must be read from the record.
         let filters_by_creation =
             request.min_create_revision != 0 || request.max_create_revision != 0;
         let reads = filters_by_creation
@@ -159,7 +162,7 @@ impl<'a, 'b> Picks<'a, 'b> {
         }
     }
 
-    /// A choice that is only asked for its bytes.
+    /// Creates a selector that only estimates the response size.
     pub(super) fn measuring(
         reader: Reader<'a>,
         request: &'a RangeRequest,
@@ -173,21 +176,22 @@ impl<'a, 'b> Picks<'a, 'b> {
         self.order
     }
 
-    /// Notes a key that is only counted.
+    /// Charges the budget for a key that is counted but not returned.
     pub(super) fn pass_over(&mut self) -> Result<(), Halt> {
         self.bound.look(1)
     }
 
-    /// Takes the next key into the choice; none if the reader does not see that key.
+    /// Adds the next scanned key as a candidate. `found` is `None` if the key is not visible at the
+    /// read revision.
     pub(super) fn offer(&mut self, found: Option<Found<'a>>) -> Result<(), Halt> {
-        // A key that the reader does not see costs as much to look at as one that it does.
+        // Charge invisible keys too, since they cost as much to scan.
         self.bound.look(1)?;
         let Some(found) = found else { return Ok(()) };
         if !self.reads {
             self.settle(found, None);
             return Ok(());
         }
-        // Keys whose record is not needed wait with the others, so that they stay in order.
+        // Keys that need no record read also go through the batch, to preserve scan order.
         if self.needs_record(&found) {
             let bytes = self.reader.history.locate(found.revision).bytes;
             self.bound.take(pair_bytes(bytes))?;
@@ -218,7 +222,7 @@ impl<'a, 'b> Picks<'a, 'b> {
         Ok(())
     }
 
-    /// Filters a key, and keeps it if it may be in the answer.
+    /// Applies the request's filters to a key, and keeps the key if it may appear in the response.
     fn settle(&mut self, found: Found<'a>, pair: Option<KeyValue>) {
         let position = self.seen;
         self.seen += 1;
@@ -226,24 +230,25 @@ impl<'a, 'b> Picks<'a, 'b> {
         let (created, version) = match (&pair, found.latest()) {
             (Some(pair), _) => (pair.create_revision, pair.version),
             (None, Some(latest)) => (latest.created, latest.version),
-            // Nothing in the request is about these numbers.
+            // The request neither filters nor sorts by these fields.
             (None, None) => (0, 0),
         };
         if !passes(self.request, modified, created) {
             return;
         }
-        // Counted before the limit cuts, because `more` says whether it cut any.
+        // Count before applying the limit, because `more` reports whether the limit excluded any
+        // key.
         self.passed += 1;
         let is_in_order = self.order.is_ascending_by_key();
-        // Keys are offered in the order of the response, so none of the later ones can replace one
-        // that is kept.
+        // Keys arrive in response order, so no key past the limit can displace an earlier one.
         if is_in_order && self.limit.is_some_and(|limit| self.passed > limit) {
             return;
         }
         if is_in_order && !self.request.keys_only && self.measured.is_none() {
             return self.in_order.push(found.revision);
         }
-        // All values are held to sort by them, so all are measured.
+        // Without a limit, or when sorting by value, every matching key is held in memory and must
+        // be counted.
         if let Some(measured) = self.measured
             && (self.limit.is_none() || self.order.is_by_value())
         {
@@ -258,8 +263,8 @@ impl<'a, 'b> Picks<'a, 'b> {
         };
         let pair = pair.filter(|_| self.order.is_by_value());
         self.kept.push(Pick { found, position, number, pair });
-        // Sorting only now and then costs little for each key, and still holds memory to a multiple
-        // of the limit, however long the range is.
+        // Pruning periodically keeps the amortized sort cost low and memory proportional to the
+        // limit, regardless of the range size.
         if let Some(limit) = self.limit
             && self.kept.len() >= limit.saturating_mul(2).saturating_add(PRUNE_SLACK)
         {
@@ -267,11 +272,11 @@ impl<'a, 'b> Picks<'a, 'b> {
         }
     }
 
-    /// Sorts what is kept, and lets go of what the limit cuts.
+    /// Sorts the candidates and truncates them to the limit.
     fn cut(&mut self) {
         let order = self.order;
         if !order.is_ascending_by_key() {
-            // An unstable sort will do: positions decide last, so no two are equal.
+            // An unstable sort is sufficient, because `position` breaks all ties.
             self.kept.sort_unstable_by(|left, right| order.compare(left, right));
         }
         if let Some(limit) = self.limit {
@@ -279,7 +284,7 @@ impl<'a, 'b> Picks<'a, 'b> {
         }
     }
 
-    /// The bytes that the answer takes while it is made.
+    /// Returns the estimated memory, in bytes, needed to build the response.
     pub(super) fn measured(mut self) -> Result<usize, Halt> {
         self.settle_batch()?;
         self.cut();
@@ -287,7 +292,7 @@ impl<'a, 'b> Picks<'a, 'b> {
         Ok(kept.fold(self.measured.unwrap_or(0), usize::saturating_add))
     }
 
-    /// What a key adds to an answer while that is made.
+    /// Returns the memory, in bytes, that one key adds while the response is built.
     pub(super) fn bytes_of(&self, found: &Found<'a>) -> usize {
         let bytes = if self.request.keys_only && !self.order.is_by_value() {
             found.key_bytes() + NUMBERS_BYTES
@@ -297,7 +302,7 @@ impl<'a, 'b> Picks<'a, 'b> {
         pair_bytes(bytes) + size_of::<KeyValue>()
     }
 
-    /// What is in the answer, in order, and whether the limit cut some.
+    /// Returns the selected keys in response order, and whether the limit excluded any.
     pub(super) fn finish(mut self) -> Result<(Picked, bool), Halt> {
         self.settle_batch()?;
         self.cut();
@@ -310,22 +315,23 @@ impl<'a, 'b> Picks<'a, 'b> {
         } else if self.request.keys_only {
             Picked::Pairs(self.bare_pairs(&kept)?)
         } else {
-            // A range can have millions of keys. Their picks go before their records come.
+            // A range can have millions of keys, so free the candidates before the records are
+            // read.
             let revisions = kept.into_iter().map(|pick| pick.found.revision).chain(self.in_order);
             Picked::Located(self.reader.history.locate_all(revisions))
         };
         Ok((picked, more))
     }
 
-    /// The keys of an answer without values. As in etcd 3.7, whose index has no leases, they have
-    /// none.
+    /// Builds the pairs of a keys-only response. The lease is always 0, as in etcd 3.7, whose index
+    /// does not store leases.
     fn bare_pairs(&mut self, picks: &[Pick<'a>]) -> Result<Vec<KeyValue>, Halt> {
         let mut pairs = Vec::with_capacity(picks.len());
         let (mut missing, mut bytes) = (Vec::new(), 0);
         for (at, pick) in picks.iter().enumerate() {
             self.bound.take(pick.found.key_bytes() + NUMBERS_BYTES)?;
-            // The index has the current numbers of a key. Older ones have to be read, and then the
-            // value is read along.
+            // The index has only a key's current metadata. For an older revision, the whole record
+            // must be read, including its value.
             if pick.found.latest().is_none() {
                 let located = self.reader.history.locate(pick.found.revision);
                 self.bound.take(located.bytes)?;
@@ -348,16 +354,16 @@ impl<'a, 'b> Picks<'a, 'b> {
     }
 }
 
-/// The limit that a request sets, if it sets one.
+/// Returns the request's limit, or `None` if it is unlimited.
 pub(super) fn limit_of(request: &RangeRequest) -> Option<usize> {
-    // A negative limit is none in etcd, as 0 is.
+    // etcd treats a negative limit, like 0, as unlimited.
     let limit = usize::try_from(request.limit).ok()?;
     (limit > 0).then_some(limit)
 }
 
-/// Whether a key passes all filters that the request sets.
+/// Returns whether a key matches the request's mod revision and create revision filters.
 fn passes(request: &RangeRequest, modified: i64, created: i64) -> bool {
-    // 0 stands for no bound, because a client cannot leave a number out.
+    // 0 means no bound, because protobuf does not distinguish 0 from an unset field.
     let passes = |min: i64, number: i64, max: i64| {
         (max == 0 || number <= max) && (min == 0 || number >= min)
     };
@@ -365,13 +371,15 @@ fn passes(request: &RangeRequest, modified: i64, created: i64) -> bool {
         && passes(request.min_create_revision, created, request.max_create_revision)
 }
 
-/// A pair without its value. The key is copied, because a part of the record would keep all of it.
+/// Returns `pair` without its value. Copies the key, because a slice would keep the whole record in
+/// memory.
 fn bare(pair: &KeyValue) -> KeyValue {
     let key = Bytes::copy_from_slice(&pair.key);
     KeyValue { key, value: Bytes::new(), ..*pair }
 }
 
-/// What a record of this length takes in a response, which has it as it is.
+/// Returns the encoded size of a record in a response: field tag, length prefix and the record
+/// itself.
 pub(super) fn pair_bytes(record_bytes: usize) -> usize {
     1 + encoded_len_varint(record_bytes as u64) + record_bytes
 }

@@ -1,10 +1,10 @@
-//! Range requests: which keys to look at, in etcd's order.
+//! Executes range requests with etcd's semantics.
 //!
-//! A limit cuts what is left after filtering and sorting, with one exception that clients of etcd
-//! may know: with a sort target but no sort order, the keys up to the limit are taken in key order
-//! first, and one more, and only they are sorted, ascending.
+//! The limit applies after filtering and sorting, with one exception kept for etcd compatibility:
+//! if the request has a sort target but no sort order, only the first `limit + 1` keys in key order
+//! are fetched, and those are sorted ascending.
 //!
-//! Not here: filtering, sorting and cutting what was found (`pick`).
+//! See `pick` for filtering, sorting and limiting.
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
@@ -19,13 +19,13 @@ use crate::check::{has_key_order, has_revision_filters};
 use crate::history::Located;
 
 impl<'a> Reader<'a> {
-    /// Answers a range. Of the header only the revision is filled.
+    /// Executes a range request. Only the revision is set in the response header.
     pub(crate) fn range(&self, request: &'a RangeRequest) -> Result<RangeResponse, Failure> {
         let mut bound = Bound::NONE;
         self.range_within(request, &mut bound).map_err(Halt::unbounded)
     }
 
-    /// The same, unless that takes more than is left of the bound.
+    /// Executes a range request. Fails with `Halt::OverBound` if that would exceed `bound`.
     pub(crate) fn range_within(
         &self,
         request: &'a RangeRequest,
@@ -37,8 +37,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The same; but if the bound has enough keys and not enough bytes, or there are more than
-    /// `decoded_max` pairs, the range stays as it was found, to be read as it is stored.
+    /// Executes a range request within `bound`. Returns only the selected keys, with values unread,
+    /// if the values exceed the byte budget or there are more than `decoded_max` pairs.
     pub(crate) fn range_or_chosen(
         &self,
         request: &'a RangeRequest,
@@ -76,8 +76,8 @@ impl<'a> Reader<'a> {
         Ok(RangeRead::Response(response))
     }
 
-    /// The first keys of a range that is neither sorted nor filtered: as many as take up to
-    /// `bytes_max` bytes, one at least. Later keys are not counted.
+    /// Returns the first page of an unsorted, unfiltered range: as many keys as fit in `bytes_max`
+    /// bytes, but at least one. Does not set `count`.
     pub(crate) fn page_within(
         &self,
         request: &'a RangeRequest,
@@ -91,7 +91,8 @@ impl<'a> Reader<'a> {
         for looked in self.looked(Span::new(&request.key, &request.range_end), at) {
             if let Some(found) = &looked {
                 bytes = bytes.saturating_add(picks.bytes_of(found));
-                // One key goes out however long it is, or a client could never get past it.
+                // Always return the first key, however large, or the client could never advance
+                // past it.
                 more = keys >= limit || (bytes > bytes_max && keys > 0);
                 keys += 1;
             }
@@ -110,8 +111,8 @@ impl<'a> Reader<'a> {
         Ok(RangeResponse { header: header(self.revision), kvs, more, count: 0 })
     }
 
-    /// Bytes that the answer to a range takes while it is made, from the lengths of what is stored:
-    /// its own, and those of everything that is held to sort it.
+    /// Estimates the memory, in bytes, needed to build a range response, including values held only
+    /// for sorting. Uses the stored record lengths.
     pub(crate) fn range_bytes(&self, request: &'a RangeRequest) -> Result<usize, Failure> {
         let at = self.resolve(request.revision)?;
         if request.count_only {
@@ -123,7 +124,7 @@ impl<'a> Reader<'a> {
         picks.measured().map_err(Halt::unbounded)
     }
 
-    /// Refuses a range that [`Self::range`] refuses, without looking at keys.
+    /// Returns the validation error that [`Self::range`] would return, without scanning any keys.
     pub(crate) fn check_range(&self, request: &RangeRequest) -> Result<(), Error> {
         self.resolve(request.revision)?;
         if !request.count_only {
@@ -132,14 +133,15 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// A range that was checked, to be answered later as it would be now.
+    /// Captures the current index so that an already validated range can be executed later against
+    /// this state.
     pub(crate) fn pending_range(&self, request: &RangeRequest) -> Pending {
         let (index, revision, request) = (self.index.clone(), self.revision, request.clone());
         Pending::Range(Box::new(PendingRange { index, revision, request }))
     }
 
-    /// Offers the keys that may be in the answer, in ascending order. Returns how many the span has
-    /// in all.
+    /// Feeds the candidate keys to `picks` in ascending order. Returns the total number of keys in
+    /// the range.
     fn offer(
         &self,
         request: &'a RangeRequest,
@@ -147,14 +149,15 @@ impl<'a> Reader<'a> {
         picks: &mut Picks<'a, '_>,
     ) -> Result<usize, Halt> {
         let span = Span::new(&request.key, &request.range_end);
-        // One more than the limit, because the response says whether there are more.
+        // Fetch one key past the limit in order to compute `more`.
         let first = limit_of(request).map(|limit| limit.saturating_add(1));
         let cut = first.filter(|_| !has_revision_filters(request));
         if let (Some(cut), Span::Range(from, end)) = (cut, span)
             && at == self.revision
             && picks.order().is_descending_by_key()
         {
-            // The last keys only: what comes before them in the tree is counted, not visited.
+            // Visit only the last keys of the range. The tree's subtree counts allow skipping the
+            // rest.
             let total = self.index.count_range(from, end).live;
             let before = self.index.rank(from).live + total.saturating_sub(cut);
             for slot in self.index.live_from(before, end).take(total.min(cut)) {
@@ -162,8 +165,8 @@ impl<'a> Reader<'a> {
             }
             return Ok(total);
         }
-        // In another order the last key of the range may be the first of the response, so all of
-        // them are looked at.
+        // With any other sort order, the last key of the range could come first in the response, so
+        // scan all keys.
         let cut = cut.filter(|_| has_key_order(request)).unwrap_or(usize::MAX);
         let (mut keys, mut total) = (self.looked(span, at), 0);
         while total < cut {
@@ -172,13 +175,13 @@ impl<'a> Reader<'a> {
             picks.offer(looked)?;
         }
         match span {
-            // The tree knows how many there are.
+            // The tree's subtree counts give the total without a scan.
             Span::Range(from, end) if at == self.revision => {
                 Ok(self.index.count_range(from, end).live)
             }
             Span::Key(_) | Span::Range(..) => {
-                // The tree counts keys of the newest revision only. For an older one each key is
-                // visited, and charged for.
+                // Subtree counts are valid only at the current revision. For an older revision,
+                // scan each key and charge it to the budget.
                 for looked in keys {
                     picks.pass_over()?;
                     total += usize::from(looked.is_some());
@@ -188,7 +191,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// How many keys a reader at main revision `at` finds.
+    /// Counts the keys in `span` that exist at main revision `at`.
     fn count_within(&self, span: Span<'a>, at: i64, bound: &mut Bound) -> Result<usize, Halt> {
         if let Span::Range(from, end) = span
             && at == self.revision
@@ -204,12 +207,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What records take in a response. Their lengths are charged before the first one is read: reads
-/// that turn out too large begin again elsewhere, and this work would be lost.
+/// Returns the encoded size of the records in a response. Callers charge this before reading any
+/// record, because an over-budget read restarts on a worker thread and would waste the I/O.
 fn located_bytes(located: &[Located]) -> usize {
     located.iter().map(|at| pair_bytes(at.bytes)).sum()
 }
 
 fn counted(count: usize) -> i64 {
-    i64::try_from(count).expect("there are fewer keys than bytes of memory")
+    i64::try_from(count).expect("the key count fits in an i64")
 }

@@ -1,8 +1,8 @@
-//! Checks that the stored values a write depends on can be read.
+//! Checks that the stored values on which a write depends are readable.
 //!
 //! Only value comparisons and puts with `ignore_value` depend on stored values. A member that
-//! cannot read one cannot know what other members made of the entry, so it has to stop. Checking
-//! before the proposal turns that into an error for one client.
+//! cannot read such a value during apply cannot compute the same result as the other members, and
+//! must stop. Checking before the proposal turns that failure into an error for one client.
 
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{PutRequest, TxnRequest};
@@ -12,7 +12,7 @@ use super::{Reader, Span};
 use crate::file_error::CheckpointError;
 
 impl Reader<'_> {
-    /// Reads the value that a put keeps.
+    /// Checks that the existing value is readable if the put has `ignore_value` set.
     pub(crate) fn check_put_readable(&self, put: &PutRequest) -> Result<(), CheckpointError> {
         if put.ignore_value
             && let Some(key) = self.live(Span::Key(&put.key)).next()
@@ -22,8 +22,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Reads every value that a transaction may need. All branches count, because entries that are
-    /// applied before it can change which one runs.
+    /// Checks that every value that the transaction may need is readable. Checks all branches,
+    /// because entries applied in the meantime can change which branch runs.
     pub(crate) fn check_txn_readable(&self, txn: &TxnRequest) -> Result<(), CheckpointError> {
         check_compared(*self, &txn.compare)?;
         txn.success.iter().chain(&txn.failure).try_for_each(|operation| match &operation.request {

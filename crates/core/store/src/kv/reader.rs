@@ -1,4 +1,4 @@
-//! Reading the key space at its newest revision or at an older one.
+//! Read access to the key space at the current or a past revision.
 
 use bytes::Bytes;
 use quoin_api::error::Error;
@@ -11,27 +11,28 @@ use crate::record;
 use crate::revision::Revision;
 use crate::tree::Slot;
 
-/// The key space as it is at one revision, borrowed.
+/// A borrowed, read-only view of the key space at one revision.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     pub(crate) index: &'a Index,
     pub(crate) history: &'a HistoryView,
-    /// The newest revision that this reader sees.
+    /// The newest revision visible to this reader.
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
 }
 
-/// The keys that a request names.
+/// The key or key range that a request addresses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Span<'a> {
-    /// One key.
+    /// A single key.
     Key(&'a [u8]),
-    /// The keys from the first to before the second, or to the end of all keys.
+    /// A half-open range: an inclusive start, and an exclusive end or `None` if unbounded.
     Range(&'a [u8], Option<&'a [u8]>),
 }
 
 impl<'a> Span<'a> {
-    /// Reads the key and the end of a request: no end means one key, the byte 0 means no limit.
+    /// Interprets a request's `key` and `range_end`. An empty end means a single key, and a single
+    /// zero byte means all keys from `key` on.
     pub(crate) fn new(key: &'a [u8], range_end: &'a [u8]) -> Self {
         match range_end {
             [] => Self::Key(key),
@@ -41,7 +42,7 @@ impl<'a> Span<'a> {
     }
 }
 
-/// A key that a reader finds, where it is stored.
+/// A key that exists at the read revision, with the revision of its visible record.
 pub(crate) struct Found<'a> {
     key: Key<'a>,
     latest: Latest,
@@ -54,21 +55,22 @@ enum Key<'a> {
 }
 
 impl<'a> Found<'a> {
-    /// What a reader at main revision `at` finds, if anything.
+    /// Resolves an index entry at main revision `at`. Returns `None` if the key did not exist then.
     pub(crate) fn at(slot: Slot<'a, KeyState>, at: i64) -> Option<Self> {
         let latest = slot.latest();
-        // Nearly all readers see the latest change, and the state is unpacked once for them.
+        // Fast path: nearly all reads see the latest change, so unpack the state only once.
         let is_visible = latest.modified.main <= at && !latest.tombstone;
         let revision = if is_visible { latest.modified } else { slot.visible_at(at)? };
         Some(Self { key: Key::Stored(slot), latest, revision })
     }
 
-    /// What the index knows of what this reader sees; nothing if the key changed after that.
+    /// Returns the key's metadata from the index, or `None` if the key changed after the read
+    /// revision.
     pub(crate) fn latest(&self) -> Option<&Latest> {
         (self.latest.modified == self.revision).then_some(&self.latest)
     }
 
-    /// Bytes of the key.
+    /// Returns the length of the key in bytes.
     pub(crate) fn key_bytes(&self) -> usize {
         match &self.key {
             Key::Given(key) => key.len(),
@@ -76,12 +78,12 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// The key without its value, for a key that did not change after what this reader sees. No
-    /// record has to be read.
+    /// Builds a `KeyValue` without the value, from the index alone. Valid only if the key has not
+    /// changed since the read revision.
     pub(crate) fn bare_pair(&self) -> KeyValue {
         let key = match &self.key {
-            // Copied, because a part of the request would keep all of the request in memory for as
-            // long as the response lives.
+            // Copy the key, because a slice would keep the whole request in memory for the lifetime
+            // of the response.
             Key::Given(key) => Bytes::copy_from_slice(key),
             Key::Stored(slot) => slot.key().into(),
         };
@@ -97,13 +99,13 @@ impl<'a> Found<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// The main revision to read at for a request that asks for `revision`; 0 and less mean the
-    /// newest.
+    /// Validates a requested revision and returns the main revision to read at. Zero or a negative
+    /// value means the current revision.
     pub(crate) fn resolve(&self, revision: i64) -> Result<i64, Error> {
         if revision > self.revision {
             return Err(Error::FutureRevision);
         }
-        // etcd takes a negative revision for the newest one, as it does 0.
+        // etcd treats a negative revision like 0.
         let revision = if revision <= 0 { self.revision } else { revision };
         if revision < self.compacted {
             return Err(Error::Compacted);
@@ -111,7 +113,7 @@ impl<'a> Reader<'a> {
         Ok(revision)
     }
 
-    /// The keys that a reader at main revision `at` finds, in order.
+    /// Returns the keys in `span` that exist at main revision `at`, in ascending order.
     pub(crate) fn found(
         &self,
         span: Span<'a>,
@@ -120,7 +122,8 @@ impl<'a> Reader<'a> {
         self.looked(span, at).flatten()
     }
 
-    /// The same, with a step also for each key that the reader passes over.
+    /// Scans `span` at main revision `at`. Yields `None` for each scanned key that did not exist
+    /// then, so that callers can charge it to a budget.
     pub(crate) fn looked(
         &self,
         span: Span<'a>,
@@ -130,8 +133,8 @@ impl<'a> Reader<'a> {
         let (single, range) = match span {
             Span::Key(key) => (self.index.find(key).map(|slot| (key, slot)), None),
             Span::Range(from, end) => {
-                // At the newest revision whole parts of the tree without live keys are passed over.
-                // For an older one each key has to be asked, since it may have been live then.
+                // At the current revision, skip subtrees with no live keys. At an older revision,
+                // check every key, since a deleted key may have been live then.
                 let slots = self.index.range(from, end);
                 (None, Some(if newest { slots.live_only() } else { slots }))
             }
@@ -143,7 +146,7 @@ impl<'a> Reader<'a> {
         single.chain(range.into_iter().flatten().map(move |slot| Found::at(slot, at)))
     }
 
-    /// The live keys at the newest revision.
+    /// Returns the index entries of the live keys in `span` at the current revision.
     pub(crate) fn live(
         &self,
         span: Span<'a>,
@@ -153,22 +156,23 @@ impl<'a> Reader<'a> {
             Span::Range(from, end) => (None, Some(self.index.range(from, end).live_only())),
         };
         let slots = single.into_iter().chain(range.into_iter().flatten());
-        // A walk has passed over dead keys by itself, but a single key may be one.
+        // The range iterator already skips deleted keys, but the single-key lookup does not.
         slots.filter(Slot::is_live)
     }
 
-    /// The live keys at the newest revision, by name.
+    /// Returns copies of the live keys in `span` at the current revision.
     pub(crate) fn keys(&self, span: Span<'a>) -> Vec<Vec<u8>> {
         self.live(span).map(|slot| slot.key()).collect()
     }
 
-    /// What the changes at some revisions stored, as parts of their records.
+    /// Reads the key-value pairs stored at `revisions`. Keys and values are zero-copy slices of the
+    /// records.
     pub(crate) fn pairs(&self, revisions: &[Revision]) -> Result<Vec<KeyValue>, CheckpointError> {
         let located: Vec<_> = revisions.iter().map(|&it| self.history.locate(it)).collect();
         self.located_pairs(&located)
     }
 
-    /// The same of changes whose records are located.
+    /// Reads the key-value pairs of records that have already been located.
     pub(crate) fn located_pairs(
         &self,
         located: &[Located],
@@ -178,10 +182,10 @@ impl<'a> Reader<'a> {
         Ok(pairs.map(|pair| pair.expect("stored records are canonical")).collect())
     }
 
-    /// What the change at one revision stored.
+    /// Reads the key-value pair stored at `revision`.
     pub(crate) fn pair(&self, revision: Revision) -> Result<KeyValue, CheckpointError> {
         let record = self.history.record(revision)?;
-        let record = record.expect("every revision in the index has its record");
+        let record = record.expect("every revision in the index has a record");
         Ok(record::decode(&record.bytes).expect("stored records are canonical"))
     }
 }

@@ -1,9 +1,9 @@
-//! Transactions: compare, check, then execute.
+//! Executes transactions in three phases: compare, validate, execute.
 //!
-//! All comparisons, also those of transactions inside, are decided on the state before the
-//! transaction, and so are the checks of the operations that will run. Nothing is refused after
-//! the first change. Reads see the changes made before them in the same transaction: the index is
-//! kept as they find it, and their replies are made later (`pending`).
+//! All comparisons, including those of nested transactions, are evaluated against the state before
+//! the transaction, and so is the validation of the selected operations. No operation is rejected
+//! after the first change. A range sees earlier writes of the same transaction: it captures the
+//! index at that point, and its response is built later (see `pending`).
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request;
@@ -13,22 +13,23 @@ use super::bound::{Bound, Halt};
 use super::compare::compare_all;
 use super::{Failure, Pending, Reader, Write};
 
-/// Which branch of a transaction runs, and the same for each transaction in that branch, in order.
+/// The branch selected for a transaction and, in order, for each transaction nested in that branch.
 struct Path {
     succeeded: bool,
     inner: Vec<Self>,
-    /// How many comparisons were looked at.
+    /// Number of comparisons evaluated.
     compared: u64,
 }
 
 impl Path {
-    /// The same of this transaction and those inside.
+    /// Returns the number of comparisons evaluated, including those of nested transactions.
     fn compared(&self) -> u64 {
         self.compared + self.inner.iter().map(Self::compared).sum::<u64>()
     }
 }
 
-/// Runs a transaction that may write. What its reply needs is kept if it is wanted.
+/// Executes a transaction that may write. Saves the state needed for the response only if
+/// `is_wanted` is set.
 pub(crate) fn run_txn(
     write: &mut Write<'_>,
     request: &TxnRequest,
@@ -36,13 +37,13 @@ pub(crate) fn run_txn(
 ) -> Result<Pending, Failure> {
     let mut bound = Bound::NONE;
     let path = decide(write.reader(), request, &mut bound).map_err(Halt::unbounded)?;
-    // A read of its own in the metrics, because etcd compares in a transaction that is closed
-    // before the operations run.
+    // Metrics count the comparisons as a separate read, because etcd evaluates them in a read
+    // transaction that closes before the operations run.
     write.note_compared(path.compared());
     write.note_work(Bound::NONE.keys - bound.keys, Bound::NONE.bytes - bound.bytes);
-    // All or nothing, before the first change. An etcd 3.5 or 3.6 refuses a transaction with a bad
-    // range on the member that proposed it, while the others carry out its writes: from then on
-    // they differ.
+    // Validate everything before the first change, to keep the transaction atomic. (In etcd 3.5 and
+    // 3.6, the proposing member rejects a transaction with an invalid range while the others apply
+    // its writes, and the members diverge.)
     check(write, request, &path)?;
     let (succeeded, mut operations) = (path.succeeded, Vec::new());
     let kept = is_wanted.then_some(&mut operations);
@@ -54,8 +55,9 @@ pub(crate) fn run_txn(
     Ok(Pending::Txn { revision: write.revision(), succeeded, operations })
 }
 
-/// Decides what a transaction that only reads will read, unless that takes more than is left of the
-/// bound; one that writes is refused. Returns also how often it reads.
+/// Evaluates the comparisons of a read-only transaction within `bound` and captures its ranges for
+/// later execution. Rejects write operations. Returns the deferred response and the number of
+/// reads, for metrics.
 pub(crate) fn plan_readonly(
     reader: Reader<'_>,
     request: &TxnRequest,
@@ -63,8 +65,8 @@ pub(crate) fn plan_readonly(
 ) -> Result<(Pending, u64), Halt> {
     let path = decide(reader, request, bound)?;
     let mut ranges = path.compared();
-    // The same order as for a transaction that writes, so that the same faults have the same
-    // errors.
+    // Validate in the same order as for a write transaction, so that the same invalid request gets
+    // the same error.
     check_ranges(reader, request, &path)?;
     let (succeeded, mut operations) = (path.succeeded, Vec::new());
     execute(request, &path, Some(&mut operations), &mut |operation| match operation {
@@ -78,7 +80,7 @@ pub(crate) fn plan_readonly(
     Ok((Pending::Txn { revision: reader.revision, succeeded, operations }, ranges))
 }
 
-/// An operation that is not a transaction.
+/// A single operation of a transaction, other than a nested transaction.
 enum Operation<'a> {
     Range(&'a RangeRequest),
     Put(&'a quoin_api::etcdserverpb::PutRequest),
@@ -93,8 +95,7 @@ fn decide(reader: Reader<'_>, request: &TxnRequest, bound: &mut Bound) -> Result
     let compared = compare_all(reader, &request.compare, bound)?;
     let (succeeded, compared) = (compared.hold, compared.looked_at as u64);
     let mut path = Path { succeeded, inner: Vec::new(), compared };
-    // Inner transactions are decided here as well, since none may see what the outer one is about
-    // to write.
+    // Evaluate nested comparisons now, because they must not see the outer transaction's writes.
     for operation in branch(request, &path) {
         if let Some(Request::RequestTxn(inner)) = &operation.request {
             path.inner.push(decide(reader, inner, bound)?);
@@ -103,7 +104,7 @@ fn decide(reader: Reader<'_>, request: &TxnRequest, bound: &mut Bound) -> Result
     Ok(path)
 }
 
-/// Checks the operations that will run, in order.
+/// Validates the operations of the selected branches, in order.
 fn check(write: &Write<'_>, request: &TxnRequest, path: &Path) -> Result<(), Failure> {
     let mut paths = path.inner.iter();
     for operation in branch(request, path) {
@@ -114,24 +115,24 @@ fn check(write: &Write<'_>, request: &TxnRequest, path: &Path) -> Result<(), Fai
                 write.reader().check_put_readable(put)?;
             }
             Some(Request::RequestTxn(inner)) => {
-                let path = paths.next().expect("every inner transaction has its path");
+                let path = paths.next().expect("every nested transaction has a selected branch");
                 check(write, inner, path)?;
             }
-            // Whatever is stored, a deletion cannot fail: without any keys it deletes none.
+            // A delete cannot fail, whether or not its keys exist.
             Some(Request::RequestDeleteRange(_)) | None => {}
         }
     }
     Ok(())
 }
 
-/// Checks the ranges of a transaction without writes.
+/// Validates the range revisions of a read-only transaction.
 fn check_ranges(reader: Reader<'_>, request: &TxnRequest, path: &Path) -> Result<(), Error> {
     let mut paths = path.inner.iter();
     for operation in branch(request, path) {
         match &operation.request {
             Some(Request::RequestRange(range)) => check_revision(reader, range)?,
             Some(Request::RequestTxn(inner)) => {
-                let path = paths.next().expect("every inner transaction has its path");
+                let path = paths.next().expect("every nested transaction has a selected branch");
                 check_ranges(reader, inner, path)?;
             }
             Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => {}
@@ -140,7 +141,8 @@ fn check_ranges(reader: Reader<'_>, request: &TxnRequest, path: &Path) -> Result
     Ok(())
 }
 
-/// Within a transaction a revision below 0 is not the newest one but one that was compacted.
+/// Validates the revision of a range inside a transaction. Unlike in a plain range, only 0 means
+/// the current revision: a negative one is compared with the compacted revision.
 fn check_revision(reader: Reader<'_>, range: &RangeRequest) -> Result<(), Error> {
     match range.revision {
         0 => Ok(()),
@@ -150,8 +152,8 @@ fn check_revision(reader: Reader<'_>, range: &RangeRequest) -> Result<(), Error>
     }
 }
 
-/// Runs the operations of the branch that was decided on, in order. What their replies need is kept
-/// if there is a place for it.
+/// Runs the operations of the selected branch in order. If `kept` is `Some`, appends each
+/// operation's deferred response to it.
 fn execute(
     request: &TxnRequest,
     path: &Path,
@@ -165,7 +167,7 @@ fn execute(
             Some(Request::RequestPut(put)) => run(Operation::Put(put))?,
             Some(Request::RequestDeleteRange(delete)) => run(Operation::Delete(delete))?,
             Some(Request::RequestTxn(inner)) => {
-                let path = paths.next().expect("every inner transaction has its path");
+                let path = paths.next().expect("every nested transaction has a selected branch");
                 let (succeeded, mut operations) = (path.succeeded, Vec::new());
                 execute(inner, path, kept.is_some().then_some(&mut operations), run)?;
                 // Only the outermost transaction has a revision in its header, as in etcd.

@@ -1,6 +1,6 @@
-//! One request that changes the key space: everything in it happens at one main revision.
+//! A write transaction on the key space. All of its changes share one main revision.
 //!
-//! Not here: replies, of which only what they need is kept, where they are wanted (`pending`).
+//! See `pending` for how responses are built.
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
@@ -11,10 +11,10 @@ use crate::lease::Leases;
 use crate::revision::Revision;
 use crate::tally::Operations;
 
-/// Reading this many bytes costs about as much as changing one key.
+/// Bytes read per unit of replay work. Reading this much costs about the same as changing one key.
 const BYTES_PER_WORK: usize = 1024;
 
-/// A request in progress.
+/// An in-progress write request on the key space.
 pub(crate) struct Write<'a> {
     kv: &'a mut Kv,
     leases: &'a mut Leases,
@@ -27,48 +27,48 @@ impl<'a> Write<'a> {
         Self { kv, leases, changes: 0, operations: Operations::default() }
     }
 
-    /// Ends the request: its changes become the newest revision.
+    /// Completes the request and returns the store's revision, which advances if any key changed.
     pub(crate) fn finish(self) -> i64 {
         self.kv.tally.note_operations(self.operations);
         self.kv.work += u64::from(self.changes);
-        // A request that changed nothing takes no revision. If one member counted it, all later
-        // revisions would differ there.
+        // A request that changed nothing must not consume a revision. Every member has to follow
+        // this rule, or all later revisions would diverge.
         self.kv.revision += i64::from(self.changes > 0);
         self.kv.revision
     }
 
-    /// Counts reads of this request.
+    /// Adds `ranges` reads to this request's metrics.
     pub(crate) fn note_ranges(&mut self, ranges: u64) {
         self.operations.ranges += ranges;
     }
 
-    /// Notes reads that came before this request's first operation, as a request of their own.
+    /// Records the reads made by a transaction's comparisons, which metrics count as a separate
+    /// request.
     pub(crate) fn note_compared(&mut self, ranges: u64) {
         self.kv.tally.note_operations(Operations { ranges, ..Operations::default() });
     }
 
-    /// Counts keys and bytes that this request has read as replay work.
+    /// Adds the keys and bytes that this request read to the replay work estimate.
     pub(crate) fn note_work(&mut self, keys: usize, bytes: usize) {
         self.kv.work += (keys + bytes / BYTES_PER_WORK) as u64;
     }
 
-    /// The state as this request has changed it so far.
+    /// Returns a reader that sees this request's changes so far.
     pub(crate) fn reader(&self) -> Reader<'_> {
         Reader { revision: self.revision(), ..self.kv.reader() }
     }
 
-    /// The revision in the header of a response inside this request.
+    /// Returns the revision for the response header of an operation at this point in the request.
     pub(crate) fn revision(&self) -> i64 {
         self.kv.revision + i64::from(self.changes > 0)
     }
 
-    /// Whether a put may be carried out: the lease it names exists, and so does the key if the put
-    /// wants to keep something of it.
+    /// Validates a put: its lease must exist, and so must the key if `ignore_value` or
+    /// `ignore_lease` is set.
     pub(crate) fn check_put(&self, request: &PutRequest) -> Result<(), Error> {
         if request.lease != 0 && !self.leases.contains(request.lease) {
             return Err(Error::LeaseNotFound);
         }
-        // Only a request that keeps something needs the key to exist. Others create it.
         let keeps = request.ignore_value || request.ignore_lease;
         if keeps && !self.kv.index.find(&request.key).is_some_and(|slot| slot.is_live()) {
             return Err(Error::KeyNotFound);
@@ -76,7 +76,8 @@ impl<'a> Write<'a> {
         Ok(())
     }
 
-    /// Takes part of a range, which reads what this request has changed so far.
+    /// Validates a range inside a write transaction and, if `is_wanted` is set, captures the state
+    /// for its response. The range sees the request's earlier changes.
     pub(crate) fn range(
         &mut self,
         request: &RangeRequest,
@@ -87,7 +88,7 @@ impl<'a> Write<'a> {
         Ok(if is_wanted { self.reader().pending_range(request) } else { Pending::Nothing })
     }
 
-    /// Carries out a put that was checked.
+    /// Executes a put, which must already have been validated.
     pub(crate) fn put(
         &mut self,
         request: &PutRequest,
@@ -95,13 +96,14 @@ impl<'a> Write<'a> {
     ) -> Result<Pending, Failure> {
         let reads = request.prev_kv || request.ignore_value || request.ignore_lease;
         self.note_ranges(u64::from(reads));
-        // A plain put needs nothing of the former pair: the index alone knows creation and version.
+        // A plain put does not need the previous key-value pair: the index has the create revision
+        // and version.
         let before = match reads {
             true => self.reader().live(Span::Key(&request.key)).next().map(|slot| slot.latest()),
             false => None,
         };
-        // The value is copied into the new record. Each revision has its whole pair in the history,
-        // and the hash of the store covers it there.
+        // Copy the existing value into the new record. Every revision stores its full key-value
+        // pair, which the KV hash covers.
         let kept = match before.as_ref().filter(|_| request.ignore_value) {
             Some(before) => Some(self.reader().pair(before.modified)?.value),
             None => None,
@@ -119,7 +121,7 @@ impl<'a> Write<'a> {
         Ok(Pending::Put { revision: self.revision(), previous })
     }
 
-    /// Deletes the keys that a request names, in ascending order.
+    /// Deletes the keys in the request's range, in ascending order.
     pub(crate) fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
@@ -129,20 +131,20 @@ impl<'a> Write<'a> {
         self.note_ranges(u64::from(request.prev_kv));
         self.operations.deletes += 1;
         let is_previous_wanted = is_wanted && request.prev_kv;
-        // Taken before the first deletion, while the index still has the keys. It costs a pointer.
+        // Capture the index before the keys are deleted. Cloning it copies only a pointer.
         let before = is_previous_wanted.then(|| (self.kv.index.clone(), request.clone()));
-        // All names first, because deleting changes the index that is walked. They ascend, which
-        // gives the deletions the same sub revisions on every member.
+        // Collect the keys first, because deleting modifies the index. Ascending order gives the
+        // deletions the same sub revisions on every member.
         let keys = self.reader().keys(span);
         keys.iter().for_each(|key| self.delete(key));
         if !is_wanted {
             return Pending::Nothing;
         }
-        let deleted = i64::try_from(keys.len()).expect("there are fewer keys than bytes");
+        let deleted = i64::try_from(keys.len()).expect("the key count fits in an i64");
         Pending::Delete(Box::new(PendingDelete { revision: self.revision(), deleted, before }))
     }
 
-    /// Deletes one key if it is live.
+    /// Deletes `key` if it exists.
     pub(crate) fn delete_key(&mut self, key: &[u8]) {
         self.operations.deletes += 1;
         if self.kv.index.find(key).is_some_and(|slot| slot.is_live()) {
@@ -154,15 +156,15 @@ impl<'a> Write<'a> {
         self.operations.puts += 1;
         self.operations.put_bytes += (key.len() + value.len()) as u64;
         let revision = self.next_revision();
-        // The index comes before the history, since it knows the creation and the version that the
-        // record must have.
+        // Update the index first, because it computes the create revision and version for the
+        // record.
         let (old, latest) = self.kv.index.put(key, revision, lease);
         self.kv.sums.replace(old.compared(), latest.compared());
         let numbers = [latest.created, revision.main, latest.version, lease];
         let record = self.kv.records.put(key, numbers, value);
         self.kv.history.append(revision, false, record);
-        // A put that stays on its lease leaves the tree of the lease alone, which is the usual case
-        // of a client that renews what it says.
+        // Skip the lease update in the common case that a client rewrites a key under the same
+        // lease.
         if old.lease != lease {
             if old.lease != 0 {
                 self.leases.detach(old.lease, key);
@@ -183,7 +185,8 @@ impl<'a> Write<'a> {
         self.kv.sums.replace(old.compared(), latest.compared());
         let record = self.kv.records.tombstone(key);
         self.kv.history.append(revision, true, record);
-        // The lease may be gone by now, because revoking removes it before its keys.
+        // The lease may no longer exist, because a revoke removes the lease before deleting its
+        // keys.
         if old.lease != 0 {
             self.leases.detach(old.lease, key);
         }
@@ -191,7 +194,7 @@ impl<'a> Write<'a> {
 
     fn next_revision(&mut self) -> Revision {
         let revision = Revision { main: self.kv.revision + 1, sub: self.changes };
-        self.changes = self.changes.checked_add(1).expect("a request has fewer changes than 2^32");
+        self.changes = self.changes.checked_add(1).expect("a request has fewer than 2^32 changes");
         revision
     }
 }
