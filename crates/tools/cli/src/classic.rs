@@ -1,21 +1,20 @@
-//! Flags as etcd's v2 tool reads them, in the manner of Go's `flag` package.
+//! Flag parser for the v2 `etcdctl`, compatible with Go's `flag` package.
 //!
-//! - One dash or two, `-name value` or `-name=value`; letters cannot stand together.
-//! - The first argument that is no flag ends the flags, unless the flags of a command are gathered
-//!   first ([`parse_gathered`]): then they may stand after its arguments.
-//! - What looks like a flag but is none of the command's is an argument when another argument
-//!   stands before it, so that `set key -v` stores `-v`.
+//! - A flag has one or two dashes: `-name value` or `-name=value`. Short flags cannot be combined.
+//! - [`parse`] stops at the first positional argument. [`parse_gathered`] reorders the arguments
+//!   first, so flags may also follow positional arguments.
+//! - An unknown flag after a positional argument is itself positional, so `set key -v` stores `-v`.
 //!
-//! Not here: the flags of the other tools (see `flags`).
+//! See `flags` for the parser that the other tools use.
 
 use quoin_gocompat::{quote, split_flag};
 
 use crate::flags::{Argument, Flag, FlagError, Kind, Parsed, Value, Values};
 
-/// Reads flags up to the first argument that is none.
+/// Parses flags up to the first positional argument.
 ///
 /// # Errors
-/// If a flag is unknown or its value wrong.
+/// Fails if a flag is unknown or has an invalid value.
 pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Parsed, FlagError> {
     let mut values = Values::new(flags);
     let mut used = Vec::new();
@@ -46,18 +45,21 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
     Ok(Parsed { flags: values, arguments: arguments.collect(), dash })
 }
 
-/// Reads the flags of a command wherever they stand before `--`. The place of `--` is how many
-/// arguments stood before it; it is itself among the arguments if one of them moved with a flag.
+/// Parses a command's flags from any position before `--`.
+///
+/// [`Parsed::dash`] is the number of positional arguments before `--`. If a positional argument
+/// directly follows a boolean flag, `--` itself remains in the returned arguments.
 ///
 /// # Errors
-/// If a flag is unknown or its value wrong.
+/// Fails if a flag is unknown or has an invalid value.
 pub fn parse_gathered(
     flags: Vec<&'static Flag>,
     arguments: Vec<Argument>,
 ) -> Result<Parsed, FlagError> {
     let (gathered, dash) = gather(&flags, arguments);
     let parsed = parse(flags, gathered)?;
-    // An argument that moved with a truth value ends the flags, and `--` stays after it.
+    // A positional argument that `gather` moved along with a boolean flag stops `parse` early,
+    // which leaves `--` among the arguments.
     let dash = match parsed.dash {
         Some(_) => dash,
         None => parsed
@@ -69,11 +71,11 @@ pub fn parse_gathered(
     Ok(Parsed { dash, ..parsed })
 }
 
-/// Moves the flags and what may be their values to the front, and `--` after them. Returns also
-/// how many arguments stood before `--`.
+/// Reorders the arguments: flags and their possible values, then `--`, then positional arguments.
+/// Also returns the number of positional arguments that preceded `--`.
 ///
-/// What follows a flag moves with it even if the flag is a truth value; it stays an argument then,
-/// but one before those that stood before it. Tools and scripts have got used to that.
+/// The argument after a flag moves with the flag even if the flag is boolean. It stays positional,
+/// but ends up ahead of earlier positional arguments. Existing scripts rely on this quirk of etcd.
 fn gather(flags: &[&'static Flag], arguments: Vec<Argument>) -> (Vec<Argument>, Option<usize>) {
     let mut gathered = Vec::new();
     let mut others: Vec<Argument> = Vec::new();
@@ -105,7 +107,7 @@ fn is_flag(argument: &Argument) -> bool {
     argument.len() > 1 && argument.starts_with(b"-")
 }
 
-/// Whether an argument names one of the flags, with a value after `=` or without.
+/// Returns whether `argument` is one of `flags`, with or without `=value`.
 fn names_one(flags: &[&'static Flag], argument: &[u8]) -> bool {
     let Some(text) = argument.strip_prefix(b"-") else {
         return false;
@@ -141,7 +143,7 @@ fn assign(
     })
 }
 
-/// Fails if one flag was given under two of its names: one of the values would be lost.
+/// Fails if a flag was given under two different names, because one value would be lost.
 fn two_forms(values: &Values, used: &[(&'static str, String)]) -> Result<(), FlagError> {
     for flag in values.flags() {
         let names = || used.iter().filter(|(name, _)| *name == flag.name).map(|(_, used)| used);
@@ -156,7 +158,7 @@ fn two_forms(values: &Values, used: &[(&'static str, String)]) -> Result<(), Fla
 }
 
 impl Values {
-    /// Adds one text to a list, commas and all.
+    /// Appends `text` to a list flag as one element, without splitting at commas.
     fn push(&mut self, flag: &'static Flag, text: &str) {
         let mut list = self.list(flag.name);
         list.push(text.to_owned());
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_may_stand_behind_arguments() {
+    fn flags_may_follow_arguments() {
         let (arguments, values, dash) = read("k v --ttl 5 -r -path=a=b").unwrap();
         assert_eq!((arguments.as_str(), dash), ("k v", None));
         assert_eq!(values.int("ttl"), 5);
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_flag_of_the_command_is_an_argument_behind_others() {
+    fn unknown_flag_after_an_argument_is_positional() {
         arguments("k -v", "k -v");
         arguments("k -1", "k -1");
         arguments("k -- -v", "k -v");
@@ -221,15 +223,15 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_truth_value_moves_with_it() {
+    fn argument_after_a_boolean_flag_moves_with_it() {
         arguments("a b -r c", "c a b");
         assert_eq!(read("k -- c d").unwrap().2, Some(1));
     }
 
-    /// `exec-watch --recursive /dir -- echo` watched the key `echo`: `/dir` moves with the flag, so
-    /// no argument seemed to stand before `--`.
+    /// In `exec-watch --recursive /dir -- echo`, `/dir` moves with the flag. It must still count as
+    /// an argument before `--`, or the command would watch the key `echo`.
     #[test]
-    fn dashes_behind_an_argument_that_moved_are_seen() {
+    fn moved_argument_counts_as_before_double_dash() {
         for line in ["-r k -- c d", "--ttl 5 -r k -- c d"] {
             let (arguments, _, dash) = read(line).unwrap();
             assert_eq!((arguments.as_str(), dash), ("k -- c d", Some(1)), "{line}");
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_values() {
+    fn invalid_values_are_rejected() {
         refused("k --ttl", "invalid value \"k\" for flag -ttl: parse error");
         refused("--ttl", "flag needs an argument: -ttl");
         refused("k v --ttl x", "invalid value \"x\" for flag -ttl: parse error");
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_grow_and_keep_their_commas() {
+    fn list_flags_accumulate_and_keep_commas() {
         let (_, values, _) = read("bob --roles a,b --roles c").unwrap();
         assert_eq!(values.list("roles"), ["a,b", "c"]);
     }

@@ -1,9 +1,8 @@
-//! Scripts by which shells complete command lines: names of commands and flags, and files.
+//! Generates shell completion scripts for command names, flag names and files.
 //!
-//! A script is made from the commands themselves and knows all of them; nothing is asked of the
-//! program while a user types.
+//! The scripts are static: they embed the whole command tree and never invoke the program.
 //!
-//! In all scripts, `called` is the command found so far, each of its words after a space.
+//! In every script, `called` holds the command path matched so far, with a space before each word.
 
 use std::fmt::Write as _;
 
@@ -12,15 +11,16 @@ use crate::flags::{Argument, Flag, Kind};
 use crate::tree::{Command, flags_of};
 use crate::{output, usage};
 
-/// What follows the name of the command in the line that shows how to use it.
+/// The argument synopsis of the `completion` command.
 pub const SHELLS: &str = "[bash|zsh|fish|powershell]";
 
-/// Writes the script for the shell that the arguments of the command `path` name.
+/// Prints the completion script for the shell named in `arguments`. `path` is the command path of
+/// the `completion` command, starting at the root.
 ///
 /// # Errors
-/// If they name none, or standard output cannot be written.
+/// Fails if `arguments` is not exactly one supported shell, or if writing to stdout fails.
 pub fn run<A>(path: &[&'static Command<A>], arguments: &[Argument]) -> Result<(), Exit> {
-    let root = path.first().expect("a path begins with the program");
+    let root = path.first().expect("a command path starts with the root command");
     let refused = |message: String| Exit::usage(&message, &usage::usage(path));
     let [shell] = arguments else {
         return Err(refused(format!("accepts 1 arg(s), received {}", arguments.len())));
@@ -33,12 +33,13 @@ pub fn run<A>(path: &[&'static Command<A>], arguments: &[Argument]) -> Result<()
     output::print(&script)
 }
 
-/// Returns the script for a shell, or none if there is none for it. The first row is that of the
-/// program itself, and others follow it.
+/// Returns the completion script for `shell`, or `None` if the shell is unsupported.
+///
+/// `rows` must start with the root command and contain at least one other command.
 pub fn script(program: &str, shell: &[u8], rows: &[Row<'_>]) -> Option<String> {
     Some(match shell {
         b"bash" => bash(program, rows),
-        // zsh takes the scripts of bash when it is told so.
+        // zsh runs bash completion scripts through `bashcompinit`.
         b"zsh" => format!(
             "autoload -U +X compinit && compinit\nautoload -U +X bashcompinit && bashcompinit\n{}",
             bash(program, rows)
@@ -49,14 +50,14 @@ pub fn script(program: &str, shell: &[u8], rows: &[Row<'_>]) -> Option<String> {
     })
 }
 
-/// A command, and what may follow it.
+/// The completion candidates of one command.
 #[derive(Debug)]
 pub struct Row<'a> {
-    /// Its words, each after a space.
+    /// The command path without the program name, with a space before each word.
     pub called: String,
-    /// Names and help of its subcommands.
+    /// The name and one-line help of each subcommand.
     pub subcommands: Vec<(&'static str, &'static str)>,
-    /// The flags that it understands.
+    /// The flags that the command accepts, including inherited flags.
     pub flags: Vec<&'a Flag>,
 }
 
@@ -67,12 +68,12 @@ impl Row<'_> {
     }
 }
 
-/// Returns the program and all its commands.
+/// Returns one row for `root` and for each command below it, sorted by command path.
 pub fn rows<A>(root: &'static Command<A>) -> Vec<Row<'static>> {
     let mut rows = Vec::new();
     let mut paths = vec![vec![root]];
     while let Some(path) = paths.pop() {
-        let command = path.last().expect("a path begins with the program");
+        let command = path.last().expect("a command path starts with the root command");
         let subcommands = || command.subcommands.iter();
         rows.push(Row {
             called: path[1..].iter().map(|command| format!(" {}", command.name)).collect(),
@@ -85,7 +86,7 @@ pub fn rows<A>(root: &'static Command<A>) -> Vec<Row<'static>> {
     rows
 }
 
-/// The pattern of all commands but the program itself.
+/// Returns a shell `case` pattern that matches every command path except the root.
 fn commands(rows: &[Row<'_>], separator: &str) -> String {
     let called: Vec<String> = rows[1..].iter().map(|row| format!("'{}'", row.called)).collect();
     called.join(separator)
@@ -127,7 +128,7 @@ end
 ",
         commands(rows, " ")
     );
-    // Within quotes, a quote and a backslash stand behind a backslash.
+    // In a single-quoted fish string, quotes and backslashes need a backslash escape.
     let help = |help: &str| help.replace('\\', "\\\\").replace('\'', "\\'");
     for Row { called, subcommands, flags } in rows {
         let begin = format!("complete -c {program} -n \"__{program}_called '{called}'\"");
@@ -182,7 +183,7 @@ mod tests {
         ..Command::new("tool", ())
     };
 
-    /// What bash proposes for a line that is being typed.
+    /// Returns the completions that bash offers for the last of `words`.
     fn proposed(words: &[&str]) -> String {
         let line: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
         let script = format!(
@@ -192,7 +193,7 @@ mod tests {
             words.len() - 1
         );
         let output = std::process::Command::new("bash").args(["-c", &script]).output();
-        String::from_utf8(output.expect("bash is there").stdout).expect("names are text")
+        String::from_utf8(output.expect("bash is installed").stdout).expect("completions are UTF-8")
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! How the program ends when it does not succeed: an exit code, and what standard error says.
+//! Exit codes and error messages for failed commands.
 
 use std::fmt::Display;
 use std::io;
@@ -6,28 +6,28 @@ use std::process::ExitCode;
 
 use crate::{output, progress};
 
-/// Any failure that has no code of its own.
+/// A failure without a more specific code.
 const FAILURE: u8 = 1;
-/// No client could be made.
+/// The client could not be created or could not connect.
 const BAD_CONNECTION: u8 = 2;
-/// The text of a transaction is wrong.
+/// A transaction on stdin has a syntax error.
 const INVALID_INPUT: u8 = 3;
-/// A flag is known but its value is not supported.
+/// A known flag has an unsupported value.
 const BAD_FEATURE: u8 = 4;
-/// What should have continued was interrupted.
+/// A long-running command, such as a watch, was interrupted.
 const INTERRUPTED: u8 = 5;
-/// Standard input or standard output failed.
+/// Reading stdin or writing stdout failed.
 const INPUT_OUTPUT: u8 = 6;
-/// The arguments are wrong.
+/// The arguments are invalid.
 const BAD_ARGUMENTS: u8 = 128;
-/// What a shell sees of a program that the closed pipe of its output ended.
+/// The exit status that a shell reports for a process killed by SIGPIPE.
 const BROKEN_PIPE: u8 = 128 + 13;
 
-/// The end of the program.
+/// A command failure: the exit code and the message for stderr.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Exit {
     code: u8,
-    /// What standard error says, line ends included.
+    /// The message for stderr, including newlines.
     text: String,
 }
 
@@ -36,81 +36,85 @@ impl Exit {
         Self { code, text: format!("Error: {message}\n") }
     }
 
-    /// Fails for a reason that has no code of its own.
+    /// Returns a general failure (exit code 1).
     pub fn failure(message: impl Display) -> Self {
         Self::error(FAILURE, message)
     }
 
-    /// Fails because no client could be made, or no server answered it.
+    /// Returns a failure to create a client or reach a server (exit code 2).
     pub fn bad_connection(message: impl Display) -> Self {
         Self::error(BAD_CONNECTION, message)
     }
 
-    /// Fails because standard input holds what cannot be understood.
+    /// Returns a failure to parse stdin (exit code 3).
     pub fn invalid_input(message: impl Display) -> Self {
         Self::error(INVALID_INPUT, message)
     }
 
-    /// Fails because a flag has a value that is not supported.
+    /// Returns a failure for an unsupported flag value (exit code 4).
     pub fn bad_feature(message: impl Display) -> Self {
         Self::error(BAD_FEATURE, message)
     }
 
-    /// Fails because what should have continued was interrupted.
+    /// Returns a failure for an interrupted long-running command (exit code 5).
     pub fn interrupted(message: impl Display) -> Self {
         Self::error(INTERRUPTED, message)
     }
 
-    /// Fails because the arguments are wrong.
+    /// Returns a failure for invalid arguments (exit code 128).
     pub fn bad_arguments(message: impl Display) -> Self {
         Self::error(BAD_ARGUMENTS, message)
     }
 
-    /// A wrong flag: the error, then how the command is used.
+    /// Returns a flag parsing failure that prints `error` followed by the command's `usage` text.
     pub fn usage(error: &impl Display, usage: &str) -> Self {
         Self { code: FAILURE, text: format!("Error: {error}\n{usage}\n") }
     }
 
-    /// A word that is no command of `program`; `message` says what to try.
+    /// Returns an unknown-command failure that prints `message` and points to `program --help`.
     #[must_use]
     pub fn unknown(program: &str, message: &str) -> Self {
         let text = format!("Error: {message}\nRun '{program} --help' for usage.\n");
         Self { code: FAILURE, text }
     }
 
-    /// Fails with a line that is no error of this program: of the log, or about another program.
-    /// Its end is included.
+    /// Returns a failure that prints `line` verbatim, without the `Error:` prefix.
+    ///
+    /// Used for log lines and messages about child processes. `line` must include its newline.
     pub fn line(line: String) -> Self {
         Self { code: FAILURE, text: line }
     }
 
-    /// Ends with this code and text, line ends included, for tools with codes of their own.
+    /// Returns a failure with a custom exit code. `text` is printed verbatim, so it must include
+    /// its newline.
     #[must_use]
     pub fn of(code: u8, text: String) -> Self {
         Self { code, text }
     }
 
-    /// Fails without a word, because everything was said already.
+    /// Returns a failure that prints nothing, for errors that were already reported.
     pub fn silent() -> Self {
         Self { code: FAILURE, text: String::new() }
     }
 
-    /// Returns what standard error would say.
+    /// Returns the message that [`Self::report`] prints to stderr.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Adds what to do next, if a person reads it. Wrong arguments have a hint by default.
+    /// Appends a `Hint:` line if the session is interactive. Without `hint`, an invalid-arguments
+    /// failure gets a default hint that points to `--help`.
     #[must_use]
     pub fn with_hint(mut self, hint: Option<&str>) -> Self {
-        let default = (self.code == BAD_ARGUMENTS).then_some("--help shows how to use the command");
+        let default =
+            (self.code == BAD_ARGUMENTS).then_some("run the command with --help for usage");
         if let Some(hint) = hint.or(default).filter(|_| progress::is_interactive()) {
             self.text.push_str(&format!("Hint: {hint}.\n"));
         }
         self
     }
 
-    /// Writes the text and returns the code.
+    /// Prints the message to stderr and returns the exit code.
     pub fn report(self) -> ExitCode {
         output::complain(&self.text);
         ExitCode::from(self.code)
@@ -119,8 +123,8 @@ impl Exit {
 
 impl From<io::Error> for Exit {
     fn from(error: io::Error) -> Self {
-        // A reader such as `head` has enough. A program of Go ends without a word then, killed by
-        // the signal.
+        // The reader (`head`, for example) closed the pipe. Exit silently, like a Go program killed
+        // by SIGPIPE.
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self { code: BROKEN_PIPE, text: String::new() };
         }

@@ -1,11 +1,11 @@
-//! Flags as a POSIX-minded user writes them: anywhere on the line, `--name value`,
-//! `--name=value`, `-n value`, `-nvalue`, `--` before arguments that begin with a dash.
+//! POSIX-style flag parser, compatible with Go's `pflag`.
 //!
-//! - A flag given twice has its last value, except for lists, which grow.
+//! Flags may appear anywhere before `--`, as `--name value`, `--name=value`, `-n value` or
+//! `-nvalue`.
+//!
+//! - If a flag is repeated, the last value wins. List flags accumulate instead.
 //! - A long name needs two dashes.
-//! - A truth value stands alone or after `=`, never as the next argument.
-//!
-//! Not here: which command has which flags, and the environment.
+//! - A boolean flag takes a value only after `=`, never from the next argument.
 
 mod list;
 
@@ -14,80 +14,80 @@ use std::fmt;
 
 use quoin_gocompat::{Base, GoDuration, parse_bool, parse_int, quote};
 
-/// One word of the command line, which need not be text.
+/// One command-line argument, as raw bytes that need not be UTF-8.
 pub type Argument = Vec<u8>;
 
-/// The kinds of values.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A truth value.
+    /// A boolean.
     Bool,
     /// A 64-bit integer.
     Int,
     /// A duration in nanoseconds.
     Duration,
-    /// A text.
+    /// A string.
     Text,
-    /// Texts separated by commas.
+    /// A comma-separated list of strings.
     List,
 }
 
-/// What a command knows about one of its flags.
+/// The definition of a flag.
 #[derive(Debug)]
 pub struct Flag {
-    /// The name after two dashes.
+    /// The long name, without the leading `--`.
     pub name: &'static str,
-    /// The letter after one dash.
+    /// The one-letter shorthand, if any.
     pub letter: Option<char>,
-    /// A second name, which only `classic` reads; empty for none.
+    /// An alternative name, recognized only by the `classic` parser. Empty if there is none.
     pub alias: &'static str,
-    /// What its value is.
+    /// The type of the value.
     pub kind: Kind,
-    /// The value as a user would write it.
+    /// The default value, in command-line syntax.
     pub default: &'static str,
-    /// One line of help.
+    /// The one-line help text.
     pub help: &'static str,
 }
 
 impl Flag {
-    /// A truth value that is false unless it is given.
+    /// Defines a boolean flag that defaults to false.
     pub const fn bool(name: &'static str, help: &'static str) -> Self {
         Self { name, letter: None, alias: "", kind: Kind::Bool, default: "false", help }
     }
 
-    /// An integer that is 0 unless it is given.
+    /// Defines an integer flag that defaults to 0.
     pub const fn int(name: &'static str, help: &'static str) -> Self {
         Self { name, letter: None, alias: "", kind: Kind::Int, default: "0", help }
     }
 
-    /// A text that is empty unless it is given.
+    /// Defines a string flag that defaults to the empty string.
     pub const fn text(name: &'static str, help: &'static str) -> Self {
         Self { name, letter: None, alias: "", kind: Kind::Text, default: "", help }
     }
 
-    /// A duration.
+    /// Defines a duration flag.
     pub const fn duration(name: &'static str, default: &'static str, help: &'static str) -> Self {
         Self { name, letter: None, alias: "", kind: Kind::Duration, default, help }
     }
 
-    /// A list of texts.
+    /// Defines a string list flag.
     pub const fn list(name: &'static str, default: &'static str, help: &'static str) -> Self {
         Self { name, letter: None, alias: "", kind: Kind::List, default, help }
     }
 
-    /// The same flag with a letter.
+    /// Sets the one-letter shorthand.
     pub const fn letter(mut self, letter: char) -> Self {
         self.letter = Some(letter);
         self
     }
 
-    /// The same flag with a second name.
+    /// Sets the alternative name.
     pub const fn alias(mut self, alias: &'static str) -> Self {
         self.alias = alias;
         self
     }
 
-    /// Whether a word without its dashes stands for this flag, whatever it is written with.
+    /// Returns whether `word` (without dashes) is this flag's long name, shorthand or alias.
     pub fn has_name(&self, word: &str) -> bool {
         let is_letter = |letter: char| word.strip_prefix(letter) == Some("");
         word == self.name
@@ -95,7 +95,7 @@ impl Flag {
             || !self.alias.is_empty() && word == self.alias
     }
 
-    /// The same flag with another default.
+    /// Sets the default value.
     pub const fn or(mut self, default: &'static str) -> Self {
         self.default = default;
         self
@@ -115,22 +115,22 @@ impl Flag {
     }
 
     fn default_value(&self) -> Value {
-        self.read(self.default).expect("the default of a flag is a value")
+        self.read(self.default).expect("flag defaults are valid values")
     }
 }
 
 /// The value of a flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
     /// An integer.
     Int(i64),
     /// A duration in nanoseconds.
     Duration(i64),
-    /// A text.
+    /// A string.
     Text(String),
-    /// Texts.
+    /// A list of strings.
     List(Vec<String>),
 }
 
@@ -146,7 +146,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// A command line that cannot be read.
+/// An error from parsing command-line flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FlagError(String);
 
@@ -162,7 +162,7 @@ impl fmt::Display for FlagError {
     }
 }
 
-/// The flags of one command and what the user set them to.
+/// The flag definitions of one command and the values that the user set.
 #[derive(Clone, Debug)]
 pub struct Values {
     flags: Vec<&'static Flag>,
@@ -182,12 +182,12 @@ impl Values {
         self.set.insert(flag.name, value);
     }
 
-    /// Returns whether the user gave the flag a value.
+    /// Returns whether the user set the flag explicitly.
     pub fn is_set(&self, name: &str) -> bool {
         self.set.contains_key(name)
     }
 
-    /// Gives the flag a value, or more values if it is a list that has some.
+    /// Parses `text` and stores it as the flag's value. For a list flag, appends to earlier values.
     pub fn set(&mut self, flag: &'static Flag, text: &str) -> Result<(), String> {
         let mut value = flag.read(text)?;
         if let (Value::List(new), Some(Value::List(old))) = (&mut value, self.set.get(flag.name)) {
@@ -197,21 +197,21 @@ impl Values {
         Ok(())
     }
 
-    /// Returns the value of a flag, or its default.
+    /// Returns the value of a flag, or its default if the flag is not set.
     pub fn value(&self, name: &str) -> Value {
         if let Some(value) = self.set.get(name) {
             return value.clone();
         }
         let flag = self.flags.iter().find(|flag| flag.name == name);
-        flag.expect("a command reads only flags that it has").default_value()
+        flag.expect("a command reads only flags that it defines").default_value()
     }
 
-    /// Returns a truth value.
+    /// Returns the value of a boolean flag.
     pub fn bool(&self, name: &str) -> bool {
         matches!(self.value(name), Value::Bool(true))
     }
 
-    /// Returns an integer, or a duration in nanoseconds.
+    /// Returns the value of an integer flag, or of a duration flag in nanoseconds.
     pub fn int(&self, name: &str) -> i64 {
         match self.value(name) {
             Value::Int(value) | Value::Duration(value) => value,
@@ -219,7 +219,7 @@ impl Values {
         }
     }
 
-    /// Returns a text.
+    /// Returns the value of a string flag.
     pub fn text(&self, name: &str) -> String {
         match self.value(name) {
             Value::Text(value) => value,
@@ -227,7 +227,7 @@ impl Values {
         }
     }
 
-    /// Returns a list.
+    /// Returns the value of a list flag.
     pub fn list(&self, name: &str) -> Vec<String> {
         match self.value(name) {
             Value::List(values) => values,
@@ -236,7 +236,7 @@ impl Values {
     }
 }
 
-/// Returns the flag that an argument of the form `--name` or `-n` stands for.
+/// Looks up the flag for an argument of the form `--name` or `-n`.
 fn named<'a>(flags: &[&'a Flag], argument: &[u8]) -> Option<&'a Flag> {
     let flag = match argument.strip_prefix(b"--") {
         Some(name) => flags.iter().find(|flag| flag.name.as_bytes() == name),
@@ -248,8 +248,9 @@ fn named<'a>(flags: &[&'a Flag], argument: &[u8]) -> Option<&'a Flag> {
     flag.copied()
 }
 
-/// Returns whether the value of a flag must be the next argument, for the search of commands.
-/// Unknown flags count, because a value is what usually follows them.
+/// Returns whether `argument` is a flag that consumes the next argument as its value.
+///
+/// Subcommand lookup uses this to skip flag values. Unknown flags are assumed to take a value.
 pub fn takes_next(flags: &[&'static Flag], argument: &[u8]) -> bool {
     let long = argument.starts_with(b"--");
     let short = argument.starts_with(b"-") && argument.len() == 2;
@@ -257,18 +258,18 @@ pub fn takes_next(flags: &[&'static Flag], argument: &[u8]) -> bool {
     bare && named(flags, argument).is_none_or(|flag| flag.kind != Kind::Bool)
 }
 
-/// A command line that was read.
+/// A parsed command line.
 #[derive(Clone, Debug)]
 pub struct Parsed {
-    /// The flags.
+    /// The flag values.
     pub flags: Values,
-    /// What is neither a flag nor the value of one.
+    /// The positional arguments.
     pub arguments: Vec<Argument>,
-    /// How many arguments stand before `--`; none if it is not there.
+    /// The number of positional arguments before `--`, or `None` if there is no `--`.
     pub dash: Option<usize>,
 }
 
-/// Reads the flags out of `arguments`.
+/// Splits `arguments` into flag values and positional arguments.
 pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Parsed, FlagError> {
     let mut values = Values::new(flags);
     let mut others = Vec::new();
@@ -280,8 +281,8 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
             others.extend(arguments);
             break;
         }
-        // Only a flag that needs a value takes the next argument: `--name value` and `--bool
-        // argument` look alike.
+        // Consume the next argument lazily: `--name value` and `--bool argument` look alike until
+        // the flag's type is known.
         let mut next =
             || arguments.next().map(|argument| String::from_utf8_lossy(&argument).into_owned());
         if let Some(name) = argument.strip_prefix(b"--") {
@@ -316,7 +317,7 @@ fn parse_long(values: &mut Values, text: &str, next: Next<'_>) -> Result<(), Fla
     assign(values, flag, &value)
 }
 
-/// Reads letters after one dash: flags without a value may stand together.
+/// Parses a group of shorthand flags after a single dash. Boolean flags can be combined (`-ab`).
 fn parse_short(values: &mut Values, letters: &[u8], next: Next<'_>) -> Result<(), FlagError> {
     let mut rest = letters;
     while let Some((&letter, after)) = rest.split_first() {
@@ -338,7 +339,7 @@ fn parse_short(values: &mut Values, letters: &[u8], next: Next<'_>) -> Result<()
             [] => next().ok_or_else(|| {
                 FlagError(format!("flag needs an argument: {letter:?} in -{text}"))
             })?,
-            // Letters after a flag with a value are its value, whatever flags they name.
+            // The rest of the argument is the value, even if its letters are valid shorthands.
             value => lossy(value),
         };
         return assign(values, flag, &value);

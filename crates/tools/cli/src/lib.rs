@@ -1,16 +1,13 @@
-//! Command lines, help and outputs in the manner of etcd's tools: what `etcdctl` and `etcdutl`
-//! have in common.
+//! Command-line parsing, help and output shared by `etcdctl` and `etcdutl`.
 //!
-//! `program` reads a command line: `tree` finds the command among its words, `flags` reads the
-//! flags, `usage` writes help; `completion` makes scripts for shells and `manual` pages for `man`;
-//! `classic` reads flags as etcd's v2 tool does; `exit` says how a program ends, and `progress`
-//! how far it is.
+//! - `program` is the entry point. It finds the subcommand with `tree` and parses flags with
+//!   `flags`.
+//! - `classic` parses flags for the v2 `etcdctl`.
+//! - `usage`, `completion` and `manual` generate help, shell completions and man pages.
+//! - `exit` defines exit codes, and `progress` draws progress bars.
 //!
-//! No library such as `clap` reads these command lines, because scripts rely on what Go's `pflag`
-//! and `flag` take and say, to the last error text
-//! (`docs/decisions/0008-one-crate-for-command-lines.md`).
-//!
-//! Not here: any command, servers, files, how Go writes values (the crate `quoin-gotext`).
+//! This crate does not use a library such as `clap`, because scripts depend on the exact syntax and
+//! error messages of Go's `pflag` and `flag` packages.
 
 pub mod classic;
 pub mod completion;

@@ -1,9 +1,7 @@
-//! Pages for `man`, written from the tables from which the help is written.
+//! Generates man pages from the same command tables as the help.
 //!
-//! Nothing that a page says can be taken for a request of its language: backslashes are escaped,
-//! and so are points and quotes at the beginning of a line.
-//!
-//! Not here: what a program says beside its commands and flags.
+//! All text is escaped so that roff cannot interpret it as markup: backslashes everywhere, and dots
+//! and single quotes at the start of a line.
 
 use std::fmt::Write as _;
 
@@ -11,14 +9,14 @@ use crate::flags::Flag;
 use crate::tree::{Command, HELP};
 use crate::usage;
 
-/// A page of section 1, as it is written from top to bottom.
+/// A builder for a section 1 man page, written from top to bottom.
 #[derive(Debug)]
 pub struct Page {
     text: String,
 }
 
 impl Page {
-    /// Begins the page of a program with its name, what it is, and how it is called.
+    /// Starts a page with the title line and the NAME and SYNOPSIS sections.
     pub fn new(program: &str, release: &str, short: &str, synopsis: &str) -> Self {
         let title = escape(&program.to_uppercase());
         let mut page = Self { text: format!(".TH {title} 1 \"\" \"{}\"\n", escape(release)) };
@@ -29,7 +27,7 @@ impl Page {
         page
     }
 
-    /// Begins the page of a program that has commands, and describes all of them and their flags.
+    /// Starts a page that documents every command and flag below `root`.
     pub fn of_commands<A>(root: &'static Command<A>, release: &str) -> Self {
         let synopsis = format!("{} [flags] command [arguments]", root.name);
         let mut page = Self::new(root.name, release, root.short, &synopsis);
@@ -40,17 +38,18 @@ impl Page {
         page.heading("COMMANDS");
         page.commands(root);
         page.heading("OPTIONS");
-        page.paragraphs("Every command has these flags, too.");
+        page.paragraphs("These flags apply to every command.");
         page.flags(root.shared_flags.iter().chain([&HELP]));
         page
     }
 
-    /// Describes the commands below `root` that do something, and the flags that only they have.
+    /// Documents each leaf command below `root`, with all of its flags except the global ones.
     pub fn commands<A>(&mut self, root: &'static Command<A>) {
         let mut paths = vec![vec![root]];
         while let Some(path) = paths.pop() {
-            let (command, above) = path.split_last().expect("a path begins with the program");
-            // The last one is the next to be described.
+            let (command, above) =
+                path.split_last().expect("a command path starts with the root command");
+            // `paths` is a stack, so push in reverse to keep the declared order.
             let below = command.subcommands.iter().rev();
             paths.extend(below.map(|sub| [&path[..], &[sub]].concat()));
             if command.subcommands.is_empty() {
@@ -65,18 +64,18 @@ impl Page {
         }
     }
 
-    /// Begins a section.
+    /// Starts a section.
     pub fn heading(&mut self, title: &str) {
         self.request("SH", title);
     }
 
-    /// Begins a part of a section.
+    /// Starts a subsection.
     pub fn group(&mut self, title: &str) {
         self.request("SS", title);
     }
 
-    /// Adds paragraphs, which are divided by empty lines. One with indented lines stays laid out as
-    /// it is, all others are filled.
+    /// Adds paragraphs separated by blank lines. A paragraph that contains an indented line is
+    /// preformatted; `man` reflows all others.
     pub fn paragraphs(&mut self, text: &str) {
         for paragraph in text.split("\n\n").filter(|paragraph| !paragraph.trim().is_empty()) {
             self.text.push_str(".PP\n");
@@ -91,13 +90,13 @@ impl Page {
         }
     }
 
-    /// Adds a word with its explanation.
+    /// Adds a definition list entry: `word` in bold, followed by `explanation`.
     pub fn item(&mut self, word: &str, explanation: &str) {
         writeln!(self.text, ".TP\n\\fB{}\\fR", escape(word)).ok();
         self.lines(explanation);
     }
 
-    /// Returns the page.
+    /// Returns the roff source of the page.
     pub fn finish(self) -> String {
         self.text
     }
@@ -110,7 +109,7 @@ impl Page {
     }
 
     fn request(&mut self, name: &str, title: &str) {
-        // A quote within quotes is written twice.
+        // roff escapes a quote in a quoted argument by doubling it.
         writeln!(self.text, ".{name} \"{}\"", escape(title).replace('"', "\"\"")).ok();
     }
 
@@ -122,7 +121,8 @@ impl Page {
     }
 }
 
-/// Writes dashes so that they can be copied into a terminal.
+/// Escapes backslashes and dashes for roff. Unescaped dashes may render as Unicode hyphens, which
+/// break flags that are copied into a terminal.
 fn escape(text: &str) -> String {
     text.replace('\\', "\\e").replace('-', "\\-")
 }
@@ -153,7 +153,7 @@ mod tests {
     };
 
     #[test]
-    fn a_page_has_all_commands_in_order() {
+    fn page_lists_all_commands_in_order() {
         let wanted = r#".TH TOOL 1 "" "quoin 1"
 .SH "NAME"
 tool \- Does things
@@ -178,7 +178,7 @@ Reads a \ekey.
 \&.hidden
 .SH "OPTIONS"
 .PP
-Every command has these flags, too.
+These flags apply to every command.
 .TP
 \fB\-\-hex\fR
 bytes as digits

@@ -1,7 +1,7 @@
-//! Standard output, whose errors fail the command, and standard error, whose errors are ignored.
+//! Writes to stdout and stderr. Errors on stdout fail the command; errors on stderr are ignored.
 //!
-//! Keys, values and names come from any client. Control characters are escaped on their way to a
-//! terminal, so that they cannot hide or forge output. A pipe gets the bytes unchanged.
+//! Keys, values and names are untrusted. Control characters are escaped when the output is a
+//! terminal, so that they cannot hide or forge output. Pipes and files receive the raw bytes.
 
 use std::io::{BufWriter, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,17 +16,17 @@ const CLEAR: &[u8] = b"\x1b[H\x1b[2J";
 
 static KEEPS_BYTES: AtomicBool = AtomicBool::new(false);
 
-/// Turns escaping off, for a binary output format.
+/// Disables escaping of control characters on stdout, for binary output formats.
 pub fn keep_bytes() {
     KEEPS_BYTES.store(true, Ordering::Relaxed);
 }
 
-/// Lets `write` write to standard output. What it wrote before a failure is shown too.
+/// Calls `write` with a buffered stdout. Partial output is flushed even if `write` fails.
 pub fn with(write: impl FnOnce(&mut dyn Write) -> Result<(), Exit>) -> Result<(), Exit> {
     progress::suspend(|| {
         let mut output = BufWriter::new(std::io::stdout().lock());
         let written = if output.get_ref().is_terminal() && !KEEPS_BYTES.load(Ordering::Relaxed) {
-            // Escaped as a whole, because a write may end inside a character.
+            // Escape the whole output at once, because a single write may split a UTF-8 character.
             let mut text = Vec::new();
             let written = write(&mut text);
             output.write_all(escape_controls(&text).as_bytes())?;
@@ -39,22 +39,23 @@ pub fn with(write: impl FnOnce(&mut dyn Write) -> Result<(), Exit>) -> Result<()
     })
 }
 
-/// Returns a key for a listing in etcd's format: on a terminal it cannot take two lines.
+/// Formats a key for line-based output. On a terminal, newlines are escaped so that a key occupies
+/// exactly one line.
 pub fn listed(key: &[u8]) -> Vec<u8> {
     if std::io::stdout().is_terminal() { one_line(key).into_bytes() } else { key.to_vec() }
 }
 
-/// Erases the terminal together with the next output.
+/// Clears the terminal. The escape sequence stays buffered until the next output is flushed.
 pub fn clear_screen() -> Result<(), Exit> {
     Ok(std::io::stdout().write_all(CLEAR)?)
 }
 
-/// Writes a text to standard output.
+/// Writes `text` to stdout.
 pub fn print(text: &str) -> Result<(), Exit> {
     with(|output| Ok(output.write_all(text.as_bytes())?))
 }
 
-/// Writes a text to standard error.
+/// Writes `text` to stderr, ignoring errors.
 pub fn complain(text: &str) {
     progress::Stderr.write_all(text.as_bytes()).ok();
 }

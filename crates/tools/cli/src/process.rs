@@ -12,7 +12,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-/// A shell adds the signal number to this to get the exit code.
+/// The exit status of a process killed by a signal is this base plus the signal number.
 const SIGNALED: i32 = 128;
 
 /// A signal that asks the process to exit.
@@ -24,7 +24,7 @@ pub enum Signal {
     Terminate,
 }
 
-/// While this guard lives, a signal is left to the caller's own handler.
+/// A guard that suppresses a signal's default action, so that the caller can handle the signal.
 #[derive(Debug)]
 #[must_use]
 pub struct Intercepted(Signal);
@@ -39,7 +39,8 @@ impl Signal {
         Intercepted(self)
     }
 
-    /// Returns the switch of the handler that terminates the process, and installs it once.
+    /// Returns the flag that controls whether the signal terminates the process. Installs the
+    /// signal handler on first use.
     fn is_fatal(self) -> &'static AtomicBool {
         static INTERRUPT: OnceLock<Arc<AtomicBool>> = OnceLock::new();
         static TERMINATE: OnceLock<Arc<AtomicBool>> = OnceLock::new();
@@ -54,7 +55,8 @@ impl Signal {
             } else {
                 flag::register_conditional_default(number, Arc::clone(&switch))
             };
-            // Only a seccomp filter can refuse this, and the program works without it.
+            // Registration fails only under a seccomp filter, and the program works without the
+            // handler.
             drop(installed);
             switch
         })

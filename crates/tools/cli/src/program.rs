@@ -1,7 +1,4 @@
-//! A command line as a whole: which command is called and how, or the help that is asked for
-//! instead.
-//!
-//! Not here: what a command does.
+//! Resolves a command line to a command with its flags and arguments, or prints help.
 
 use std::process::ExitCode;
 
@@ -10,25 +7,25 @@ use crate::flags::{self, Argument, Parsed, Values};
 use crate::tree::{self, Command, Found};
 use crate::{output, usage};
 
-/// A command as it was called.
+/// A command together with its parsed flags and arguments.
 #[derive(Debug)]
 pub struct Invocation<A: 'static> {
-    /// The command, after the commands it belongs to.
+    /// The command path, from the root to the invoked command.
     pub path: Vec<&'static Command<A>>,
-    /// Its flags.
+    /// The flag values.
     pub flags: Values,
-    /// Its other arguments.
+    /// The positional arguments.
     pub arguments: Vec<Argument>,
-    /// How many arguments stand before `--`; none if it is not there.
+    /// The number of positional arguments before `--`, or `None` if there is no `--`.
     pub dash: Option<usize>,
 }
 
 impl<A: Copy> Invocation<A> {
-    /// Finds what the arguments of the program `root` call. If they ask for help, it is shown, and
-    /// nothing is left to be done.
+    /// Resolves `arguments` to a command below `root`. If they contain `--help`, prints the help
+    /// and returns `None`.
     ///
     /// # Errors
-    /// If there is no such command, or if a flag is wrong.
+    /// Fails if the command is unknown or a flag is invalid.
     pub fn read(root: &'static Command<A>, arguments: Vec<Argument>) -> Result<Option<Self>, Exit> {
         let Found { path, rest } =
             tree::find(root, arguments).map_err(|message| Exit::unknown(root.name, &message))?;
@@ -41,23 +38,23 @@ impl<A: Copy> Invocation<A> {
         Ok(Some(Self { path, flags, arguments, dash }))
     }
 
-    /// Returns what the command does.
+    /// Returns the action of the invoked command.
     pub fn action(&self) -> A {
-        self.path.last().expect("a path begins with the program").action
+        self.path.last().expect("a command path starts with the root command").action
     }
 }
 
-/// What a command does of a program that serves.
+/// The action of a command in a server program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerAction {
-    /// A group of commands shows which there are.
+    /// Prints the help of a command group.
     ShowHelp,
     /// Starts the server.
     Start,
 }
 
-/// Does what the arguments ask for: shows help, or calls `start` with the flags. That returns when
-/// the server has ended.
+/// Parses `arguments`, then either prints help or calls `start` with the flag values. `start`
+/// should block until the server exits.
 pub fn run_server(
     root: &'static Command<ServerAction>,
     arguments: Vec<Argument>,
@@ -73,11 +70,11 @@ pub fn run_server(
     done.map_or_else(|exit| exit.report(), |()| ExitCode::SUCCESS)
 }
 
-/// Shows the help of the command that the arguments name.
+/// Implements the `help` command: prints the help of the command that `arguments` names.
 ///
 /// # Errors
-/// If standard output cannot be written. That there is no such command is none to etcd's tools: the
-/// exit code says success.
+/// Fails if writing to stdout fails. As in etcd's tools, an unknown topic prints a message but is
+/// not an error.
 pub fn help<A>(root: &'static Command<A>, arguments: &[Argument]) -> Result<(), Exit> {
     if let Ok(found) = tree::find(root, arguments.to_vec()) {
         return output::print(&usage::help(&found.path));

@@ -1,7 +1,8 @@
-//! A progress line on standard error, for work that takes long.
+//! A progress indicator on stderr for long-running operations.
 //!
-//! It appears only for a person ([`is_interactive`]) and only after [`DELAY`], and is erased when
-//! the work ends. A process has one such line, so code at any depth can call [`advance`].
+//! It appears only in an interactive session ([`is_interactive`]) and only after [`DELAY`], and is
+//! erased when the operation completes. The indicator is process-global, so any code can call
+//! [`advance`].
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
@@ -10,15 +11,18 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Work that is done within this time shows nothing.
+/// Operations that complete within this time show no indicator.
 const DELAY: Duration = Duration::from_secs(1);
-/// How often the line is drawn while the work reports nothing.
+/// The redraw interval when no progress is reported.
 const TICK: Duration = Duration::from_millis(200);
 
 static CURRENT: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
-/// Whether a person reads the output. Programs also run tools on terminals, but without `TERM`;
-/// and a pager at the end of a pipe owns the screen.
+/// Returns whether stdout and stderr are both terminals, `TERM` is set and not `dumb`, and
+/// `NO_COLOR` is unset.
+///
+/// `TERM` is checked because programs that run tools in a pseudo-terminal usually leave it unset.
+/// Stdout is checked because a pager at the end of a pipe controls the screen.
 pub fn is_interactive() -> bool {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     io::stdout().is_terminal()
@@ -27,29 +31,29 @@ pub fn is_interactive() -> bool {
         && variable("NO_COLOR").is_none()
 }
 
-/// What is shown beside the elapsed time.
+/// The progress metric shown next to the elapsed time.
 #[derive(Clone, Copy, Debug)]
 pub enum Measure {
-    /// Nothing: the work cannot say how far it is.
+    /// Elapsed time only, for operations that cannot measure their progress.
     Time,
-    /// How many keys are done.
+    /// A count of processed keys, with an unknown total.
     Keys,
-    /// A bar for this many keys.
+    /// A bar with this total number of keys.
     KeysOf(u64),
-    /// A bar for this many bytes.
+    /// A bar with this total number of bytes.
     BytesOf(u64),
 }
 
-/// Shows the line until it is dropped.
+/// A guard that shows the progress indicator until it is dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct Progress {
-    /// Dropping it ends the thread that draws.
+    /// Dropping this sender stops the drawing thread.
     _running: Sender<()>,
 }
 
 impl Progress {
-    /// Begins a piece of work. `label` says what is done, such as `copying`.
+    /// Starts the indicator. `label` names the operation, such as `copying`.
     pub fn start(label: &'static str, measure: Measure) -> Self {
         let (running, ended) = mpsc::channel();
         let progress = Self { _running: running };
@@ -79,7 +83,7 @@ impl Progress {
                 }
             }
         };
-        // The work can do without its line.
+        // The indicator is optional, so ignore a failure to spawn the thread.
         std::thread::Builder::new().name("progress".to_owned()).spawn(draw).ok();
         progress
     }
@@ -93,23 +97,24 @@ impl Drop for Progress {
     }
 }
 
-/// Reports that more keys or bytes are done.
+/// Adds `done` keys or bytes to the current indicator, if there is one.
 pub fn advance(done: u64) {
     if let Some(bar) = &*current() {
         bar.inc(done);
     }
 }
 
-/// Takes the line off the screen while `write` writes whole lines there.
+/// Hides the progress indicator while `write` runs. `write` should print only complete lines.
 pub fn suspend<T>(write: impl FnOnce() -> T) -> T {
-    // Taken out, so that `write` may call this module without a deadlock.
+    // Take the bar out of the mutex, so that `write` can call into this module without deadlock.
     let Some(bar) = current().take() else { return write() };
     let written = bar.suspend(write);
     *current() = Some(bar);
     written
 }
 
-/// Standard error for a logger, whose lines must not run into the progress line.
+/// A stderr writer that hides the progress indicator during each write, so that log lines do not
+/// mix with it. Escapes control characters on a terminal.
 #[derive(Debug)]
 pub struct Stderr;
 

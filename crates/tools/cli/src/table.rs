@@ -1,15 +1,15 @@
-//! Tables with lines drawn around the cells.
+//! Renders tables with box-drawing borders.
 
 use std::io::{self, Write};
 
 const HORIZONTAL: &str = "\u{2500}";
 const VERTICAL: &str = "\u{2502}";
-/// Left end, crossing and right end of a horizontal line.
+/// The left corner, column junction and right corner of a horizontal border.
 const TOP: [&str; 3] = ["\u{250c}", "\u{252c}", "\u{2510}"];
 const MIDDLE: [&str; 3] = ["\u{251c}", "\u{253c}", "\u{2524}"];
 const BOTTOM: [&str; 3] = ["\u{2514}", "\u{2534}", "\u{2518}"];
 
-/// Draws a table: headings in the middle of their cells, everything else to the right.
+/// Writes a table with centered headings and right-aligned cells.
 pub fn draw(output: &mut dyn Write, columns: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     let length = |text: &str| text.trim().chars().count();
     let widest = |(index, heading): (usize, &&str)| {

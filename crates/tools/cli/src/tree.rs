@@ -1,58 +1,57 @@
-//! Commands and their subcommands, and how one is found among the words of a command line.
+//! The command tree, and subcommand lookup in a command line.
 //!
-//! A unique beginning of a name is enough. Flags may stand before the command; whether the word
-//! after a flag is its value is decided by the flags known so far.
+//! A unique prefix of a command name selects the command. Flags may precede a subcommand; the flags
+//! of the commands matched so far decide whether the next argument is a flag value.
 //!
-//! Not here: the commands themselves (see `command`), and how help is written (see `usage`).
+//! See `usage` for help output.
 
 use quoin_gocompat::quote;
 
 use crate::flags::{Argument, Flag, takes_next};
 
-/// One command.
+/// The definition of a command. `A` is the program's action type.
 #[derive(Debug)]
 pub struct Command<A: 'static> {
-    /// The word that calls it.
+    /// The name that invokes the command.
     pub name: &'static str,
-    /// What follows the name in the line that shows how to use it.
+    /// The argument synopsis that follows the name in the usage line.
     pub arguments: &'static str,
-    /// One line of help.
+    /// The one-line description.
     pub short: &'static str,
-    /// More help; empty if the one line says it all.
+    /// The full description. If empty, help shows `short` instead.
     pub long: &'static str,
-    /// The heading under which the command is listed; empty for subcommands.
+    /// The heading under which the parent's help lists this command. Empty for the default heading.
     pub group: &'static str,
-    /// Flags of the command alone.
+    /// Flags that apply only to this command.
     pub flags: &'static [Flag],
-    /// Flags that the subcommands have too.
+    /// Flags that subcommands inherit.
     pub shared_flags: &'static [Flag],
-    /// The commands that belong to it.
+    /// The subcommands.
     pub subcommands: &'static [Self],
-    /// What it does.
+    /// The action to run when the command is invoked.
     pub action: A,
-    /// Whether only the whole name calls it, and no error proposes it. For commands that etcd's
-    /// tool does not have: with them, beginnings and errors stay what they are there.
+    /// Excludes the command from prefix matching and "Did you mean" suggestions. Set for quoin's
+    /// own commands, so that abbreviations and error messages stay the same as in etcd.
     pub needs_whole_name: bool,
-    /// The headings under which the subcommands are listed, in order.
+    /// The headings under which help lists the subcommands, in order.
     pub headings: &'static [&'static str],
-    /// What the help of every command of the program ends with; empty for nothing.
+    /// Text appended to the help of every command. Read only from the root command; may be empty.
     pub footer: &'static str,
-    /// Commands that its help lists although they are read elsewhere; none for no such commands.
+    /// Additional commands that help lists but another parser handles.
     pub elsewhere: Option<&'static Elsewhere>,
 }
 
-/// Commands that are listed but neither found nor proposed here.
+/// Commands that appear in help but are excluded from lookup and suggestions.
 #[derive(Debug)]
 pub struct Elsewhere {
-    /// The heading under which they are listed.
+    /// The heading under which help lists the commands.
     pub heading: &'static str,
-    /// The names, each with one line of help.
+    /// The name and one-line description of each command.
     pub commands: &'static [(&'static str, &'static str)],
 }
 
 impl<A> Command<A> {
-    /// A command of which only the name is known and what it does: the rest of a table entry is
-    /// said beside it.
+    /// Creates a command with all other fields empty, as a base for struct update syntax.
     pub const fn new(name: &'static str, action: A) -> Self {
         Self {
             name,
@@ -72,26 +71,27 @@ impl<A> Command<A> {
     }
 }
 
-/// A command that was found, after those it belongs to, and the arguments without its words.
+/// The result of subcommand lookup.
 #[derive(Debug)]
 pub struct Found<A: 'static> {
-    /// The command, after those that it belongs to.
+    /// The command path, from the root to the matched command.
     pub path: Vec<&'static Command<A>>,
-    /// The other arguments.
+    /// The arguments that remain after removing the command names.
     pub rest: Vec<Argument>,
 }
 
-/// The flag that every command has.
+/// The `--help` flag, which every command accepts.
 pub static HELP: Flag = Flag::bool("help", "show this help").letter('h');
 
-/// Returns all flags that the last command of `path` understands.
+/// Returns all flags that the last command of `path` accepts, including inherited flags.
 pub fn flags_of<A>(path: &[&'static Command<A>]) -> Vec<&'static Flag> {
     let shared = path.iter().flat_map(|command| command.shared_flags);
     let own = path.last().into_iter().flat_map(|command| command.flags);
     shared.chain(own).chain([&HELP]).collect()
 }
 
-/// Finds the command that `arguments` name, starting at `root`. The error is for a person.
+/// Finds the command that `arguments` names, starting at `root`. The error is a user-facing
+/// message.
 pub fn find<A>(
     root: &'static Command<A>,
     mut arguments: Vec<Argument>,
@@ -109,7 +109,8 @@ pub fn find<A>(
             command = subcommand;
             continue;
         }
-        // Only the program itself insists on a command; a group of commands shows its help.
+        // As in cobra, an unknown command is an error only at the root. A command group prints its
+        // help instead.
         if path.len() == 1 {
             return Err(unknown(root, &arguments[index]));
         }
@@ -117,7 +118,7 @@ pub fn find<A>(
     }
 }
 
-/// The index of the first argument that is neither a flag nor the value of one.
+/// Returns the index of the first positional argument before `--`.
 fn first_word(flags: &[&'static Flag], arguments: &[Argument]) -> Option<usize> {
     let mut index = 0;
     while let Some(argument) = arguments.get(index) {
@@ -135,7 +136,7 @@ fn first_word(flags: &[&'static Flag], arguments: &[Argument]) -> Option<usize> 
     None
 }
 
-/// The subcommand with the name, or the only one whose name begins with it.
+/// Returns the subcommand named `word`, or the only subcommand whose name starts with `word`.
 fn subcommand<A>(command: &'static Command<A>, word: &[u8]) -> Option<&'static Command<A>> {
     let exact = |sub: &&Command<A>| sub.name.as_bytes() == word;
     if let Some(found) = command.subcommands.iter().find(exact) {
@@ -151,8 +152,7 @@ fn subcommand<A>(command: &'static Command<A>, word: &[u8]) -> Option<&'static C
 
 fn unknown<A>(root: &'static Command<A>, word: &[u8]) -> String {
     let message = format!("unknown command {} for {:?}", quote(word), root.name);
-    // cobra proposes names at this distance. It is measured without regard to capitals, unlike the
-    // search for the command itself.
+    // Suggest similar names as cobra does. Unlike command lookup, the comparison ignores case.
     let alike = |command: &&Command<A>| !command.needs_whole_name && is_alike(command.name, word);
     let alike: Vec<String> =
         root.subcommands.iter().filter(alike).map(|sub| format!("\t{}\n", sub.name)).collect();
@@ -162,13 +162,13 @@ fn unknown<A>(root: &'static Command<A>, word: &[u8]) -> String {
     format!("{message}\n\nDid you mean this?\n{}", alike.concat())
 }
 
-/// Returns whether a name begins with the word or differs from it in two letters at most.
+/// Returns whether `name` starts with `word` or is within edit distance 2 of it, ignoring case.
 fn is_alike(name: &str, word: &[u8]) -> bool {
     let word = String::from_utf8_lossy(word).to_lowercase();
     name.starts_with(&word) || distance(name, &word) <= 2
 }
 
-/// How many letters must be put in, taken out or replaced to get from one text to the other.
+/// Returns the Levenshtein distance between two strings.
 fn distance(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distances() {
+    fn levenshtein_distance_is_correct() {
         assert_eq!(distance("get", "e"), 2);
         assert_eq!(distance("put", "e"), 3);
         assert_eq!(distance("get", "gett"), 1);

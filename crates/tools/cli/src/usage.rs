@@ -1,11 +1,11 @@
-//! How a command is used, as its help and its errors show it.
+//! Formats help and usage text in the style of cobra.
 
 use std::fmt::Write;
 
 use crate::flags::{Flag, Kind};
 use crate::tree::{Command, HELP};
 
-/// The help of the last command of `path`.
+/// Returns the full help of the last command of `path`: description, usage and footer.
 pub fn help<A>(path: &[&'static Command<A>]) -> String {
     let long = path.last().map_or("", |command| match command.long {
         "" => command.short,
@@ -15,7 +15,7 @@ pub fn help<A>(path: &[&'static Command<A>]) -> String {
     format!("{}\n\n{}{footer}", long.trim_end(), usage(path))
 }
 
-/// How to write the last command of `path`: its line, its subcommands, its flags.
+/// Returns the usage text of the last command of `path`: synopsis, subcommands and flags.
 pub fn usage<A>(path: &[&'static Command<A>]) -> String {
     let names: Vec<&str> = path.iter().map(|command| command.name).collect();
     let name = names.join(" ");
@@ -31,7 +31,8 @@ pub fn usage<A>(path: &[&'static Command<A>]) -> String {
         add(&mut text, &format!("\n  {name} [command]"));
         add_commands(&mut text, command);
     }
-    // A program with a command for its own flags says so in its footer.
+    // If the root command has a footer, the global flags are omitted here: the footer points to the
+    // command that lists them.
     let own = command.flags.iter().chain(command.shared_flags).chain([&HELP]);
     let own: Vec<&Flag> = own.collect();
     let flags = format!("\n\nFlags:\n{}", flag_lines(&own).trim_end());
@@ -87,7 +88,7 @@ fn add_commands<A>(text: &mut String, command: &Command<A>) {
     }
 }
 
-/// One line for each flag, sorted by name, the help in one column.
+/// Formats one line per flag, sorted by name, with the help texts aligned.
 pub fn flag_lines(flags: &[&Flag]) -> String {
     let mut flags = flags.to_vec();
     flags.sort_by_key(|flag| flag.name);
@@ -101,7 +102,7 @@ pub fn flag_lines(flags: &[&Flag]) -> String {
     text
 }
 
-/// How a flag is written, with the kind of its value.
+/// Formats a flag's shorthand, name and value type, such as `-w, --write-out string`.
 pub(crate) fn head(flag: &Flag) -> String {
     let letter = flag.letter.map_or("    ".to_owned(), |letter| format!("-{letter}, "));
     let kind = match flag.kind {
@@ -114,7 +115,7 @@ pub(crate) fn head(flag: &Flag) -> String {
     format!("  {letter}--{}{kind}", flag.name)
 }
 
-/// What follows the help of a flag that has a default worth naming.
+/// Returns the `(default ...)` suffix for a flag's help, or an empty string for a zero default.
 pub(crate) fn default_of(flag: &Flag) -> String {
     match (flag.kind, flag.default) {
         (_, "") | (Kind::Bool, "false") | (Kind::Int, "0") => String::new(),

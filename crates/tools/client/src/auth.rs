@@ -1,6 +1,6 @@
-//! Calls about users, roles and whether they count.
+//! RPCs of the Auth service: managing users and roles, and enabling authentication.
 //!
-//! Not here: how the client itself proves who it is (see `credentials`).
+//! See `credentials` for how the client itself authenticates.
 
 use prost::Message;
 use quoin_api::etcdserverpb as pb;
@@ -11,7 +11,7 @@ use crate::{Client, Error};
 
 /// A request of the Auth service.
 pub trait AuthRequest: Message + Clone + 'static {
-    /// What the server answers.
+    /// The response type of this request.
     type Response: Message + Default + 'static;
     #[doc(hidden)]
     const PATH: &'static str;
@@ -49,7 +49,7 @@ requests! {
 }
 
 impl Client {
-    /// Asks about users and roles, or changes them.
+    /// Sends a request to the Auth service, to read or change users, roles or the auth status.
     pub async fn auth<R: AuthRequest>(&self, request: R) -> Result<R::Response, Error> {
         let repeat = if R::IS_READ { Repeat::IfUnavailable } else { Repeat::IfRefused };
         self.unary(&self.pool, Method::new(R::PATH, repeat), request).await

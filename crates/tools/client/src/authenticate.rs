@@ -1,8 +1,8 @@
-//! Getting a token.
+//! Obtains and renews the auth token.
 //!
-//! With a password the client is given a token, which each request carries. A server forgets tokens
-//! when it starts again, when they were not used for long and when users change; then the client
-//! asks for another one.
+//! The client exchanges its password for a token and attaches the token to every request. A token
+//! becomes invalid when the server restarts, when it is idle for too long, or when users change.
+//! The client then requests a new one.
 
 use std::sync::atomic::Ordering;
 
@@ -20,9 +20,9 @@ use crate::{Client, Credentials, Error};
 const AUTHENTICATE: &str = Rpc::Authenticate.path();
 
 impl Client {
-    /// Asks for a token, if the client has a password.
+    /// Requests an auth token, if the client has a password.
     ///
-    /// A new client does so before its first call, in the time that it has to connect.
+    /// Call this before the first RPC of a new client. It is bounded by the dial timeout.
     pub async fn authenticate(&self) -> Result<(), Error> {
         let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
         self.renew_token(deadline_after(limit)).await
@@ -35,7 +35,8 @@ impl Client {
         let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero());
         let method = Method::new(AUTHENTICATE, Repeat::IfUnavailable).requiring_leader();
         match self.log_in(method, deadline_after(limit)).await {
-            // A member needs an election timeout to notice that its leader is gone.
+            // A member detects leader loss only after an election timeout, so treat a timeout like
+            // `NoLeader`.
             Err(Error::Server(Known::NoLeader) | Error::Deadline { unreachable: None }) => {
                 self.token.is_deferred.store(true, Ordering::Relaxed);
                 Ok(())
@@ -44,7 +45,8 @@ impl Client {
         }
     }
 
-    /// Adds the password to a status request, if the login failed for lack of a leader.
+    /// Attaches the user and password to a `Status` or `MemberList` request, if login was deferred
+    /// because the server had no leader.
     pub(crate) fn add_status_password<T>(&self, path: &str, request: &mut Request<T>) {
         if self.token.is_deferred.load(Ordering::Relaxed)
             && self.token.current().is_none()
@@ -59,7 +61,7 @@ impl Client {
         }
     }
 
-    /// Gets a new token for a call that expires at `deadline`.
+    /// Requests a new token on behalf of an RPC that expires at `deadline`.
     pub(crate) async fn renew_token(&self, deadline: Instant) -> Result<(), Error> {
         self.log_in(Method::new(AUTHENTICATE, Repeat::IfUnavailable), deadline).await
     }
@@ -70,7 +72,7 @@ impl Client {
             Some(Credentials::Token(token)) => return self.token.set(token),
             Some(Credentials::Password { user, password }) => (user.clone(), password.clone()),
         };
-        // As in etcd, a user without a password is nobody: its certificate may say who it is.
+        // As in etcd, skip login without a password. The client certificate may identify the user.
         if user.is_empty() || password.is_empty() {
             return Ok(());
         }
@@ -79,7 +81,7 @@ impl Client {
             self.repeat(&self.pool, method, &request, deadline, &mut 0).await;
         match answer {
             Ok(response) => self.token.set(&response.token),
-            // Whoever asks is everybody.
+            // With authentication disabled, requests need no token.
             Err(Error::Server(Known::AuthNotEnabled)) => self.token.set(""),
             Err(error) => Err(error),
         }
@@ -90,7 +92,7 @@ impl Client {
         self.token.current()
     }
 
-    /// Whether a call that has failed may succeed with another token.
+    /// Returns whether an RPC that failed with `error` may succeed after renewing the token.
     pub fn needs_token(&self, error: &Error) -> bool {
         match (error, &self.options.credentials) {
             (_, Some(Credentials::Token(_))) => false,
@@ -98,7 +100,7 @@ impl Client {
             (Error::Server(Known::UserEmpty), Some(Credentials::Password { user, password })) => {
                 !user.is_empty() && !password.is_empty()
             }
-            // The user may also be named by a certificate. Then another try is enough.
+            // This also covers users identified by a client certificate, who only need a retry.
             (Error::Server(Known::InvalidAuthToken | Known::AuthOldRevision), _) => true,
             _ => false,
         }

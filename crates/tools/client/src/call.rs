@@ -1,12 +1,11 @@
-//! One call: the deadline, the attempts, and what may be repeated.
+//! Runs a unary RPC with its deadline and retry policy.
 //!
-//! - A request that the server did not process, because the connection was closing, goes to the
-//!   next connection, without counting as an attempt.
-//! - A read is repeated as long as the response is Unavailable, or the server's own time for it
-//!   ended.
-//! - A change is repeated after it was sent only if the server says that it did nothing with it: a
-//!   learner refused it and there are other endpoints, or there was no leader to propose it to.
-//! - After each round over a majority of the endpoints there is a short pause.
+//! - A request that the server did not process because the connection was closing is resent on the
+//!   next connection and does not count as an attempt.
+//! - A read is retried while the server returns `Unavailable` or times out.
+//! - A write that was sent is retried only if the server reports that it was not proposed: a
+//!   learner rejected it and other endpoints exist, or the server had no leader.
+//! - The client backs off briefly after each round of attempts on a quorum of the endpoints.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -26,17 +25,18 @@ use crate::connection::{Connection, PREFACE, Untaken};
 use crate::pool::Pool;
 use crate::{API_VERSION, Addresses, Client, Error, FailedAttempt};
 
-/// How often a call is tried at most.
+/// The maximum number of attempts per RPC.
 pub(crate) const MAX_ATTEMPTS: u32 = 100;
-/// The pause after a round, give or take a tenth.
+/// The backoff between rounds of attempts, before jitter.
 const PAUSE: Duration = Duration::from_millis(25);
-/// The least time that a call must have left for a change to be repeated. Closer to the end, the
-/// server may have stopped waiting for what it has proposed, because its clock ticks differently.
+/// The minimum time before the deadline at which a write may be retried after a server timeout.
+/// Closer to the deadline, clock drift may have made the server time out on a write that it had
+/// already proposed.
 const CHANGE_LEFT_MIN: Duration = Duration::from_millis(100);
-/// Deadlines further away than this are none.
+/// A timeout long enough to mean "no deadline". Longer timeouts are clamped to it.
 pub(crate) const FAR: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// A gRPC method and its rule for repetition.
+/// A gRPC method and its retry policy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
     path: &'static str,
@@ -54,30 +54,32 @@ impl Method {
         Self::new(rpc.path(), if rpc.is_read() { Repeat::IfUnavailable } else { Repeat::IfRefused })
     }
 
-    /// Asks the server to fail at once if it has no leader. The caller expects that error.
+    /// Makes the RPC fail immediately with `NoLeader` if the server has no leader. That error is
+    /// neither retried nor reported to the observer.
     pub(crate) fn requiring_leader(self) -> Self {
         Self { requires_leader: true, ..self }
     }
 }
 
-/// When a request that was sent may be sent again.
+/// The retry policy for a request that has already been sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
-    /// It changes nothing: whenever the server was not able to answer.
+    /// For reads: retry whenever the server is unavailable or times out.
     IfUnavailable,
-    /// It changes something: only if the server says that it did not take it.
+    /// For writes: retry only if the server reports that it did not process the request.
     IfRefused,
 }
 
 impl Repeat {
-    /// Returns whether `error` allows another attempt with `endpoints` to choose from.
+    /// Returns whether to retry after `error`, given the number of endpoints and the time `left`
+    /// before the deadline.
     pub(crate) fn allows(self, error: &Error, endpoints: usize, left: Duration) -> bool {
         match error {
-            // The time of the call itself.
+            // The client's own deadline has passed.
             Error::Deadline { .. } => return false,
             Error::Server(Known::NotSupportedForLearner) if endpoints > 1 => return true,
-            // A server that finds no leader gives up before the client does, and has proposed
-            // nothing.
+            // A server without a leader times out before the client does, and has not proposed the
+            // request.
             Error::Server(Known::ContextDeadlineExceeded) if left >= CHANGE_LEFT_MIN => {
                 return true;
             }
@@ -88,15 +90,15 @@ impl Repeat {
     }
 }
 
-/// What one attempt leaves behind when it fails.
+/// The error of a failed attempt, with the addresses of the connection that it used.
 struct Failure {
     error: Error,
     addresses: Option<Addresses>,
 }
 
 impl Client {
-    /// Sends a request and returns the response, repeating the attempt as the method allows, and
-    /// with another token if the server does not know this one any more.
+    /// Sends a unary RPC, retrying according to `method` and renewing the auth token if the server
+    /// rejects it.
     pub(crate) async fn unary<Req, Resp>(
         &self,
         pool: &Pool,
@@ -119,8 +121,7 @@ impl Client {
         }
     }
 
-    /// Sends a request and returns the response, repeating the attempt as the method allows.
-    /// `attempt` counts those that have failed.
+    /// Sends a unary RPC, retrying according to `method`. Increments `attempt` after each failure.
     pub(crate) async fn repeat<Req, Resp>(
         &self,
         pool: &Pool,
@@ -146,8 +147,8 @@ impl Client {
             let left = deadline.saturating_duration_since(Instant::now());
             let may_repeat = method.repeat.allows(&failure.error, pool.len(), left);
             if *attempt >= MAX_ATTEMPTS || !may_repeat {
-                // The server was told how long the call may take and gave up a moment before the
-                // client did. To the user both are the end of the call's own time.
+                // The server received the deadline and may time out just before the client does.
+                // Report both cases as the client's deadline.
                 let is_over = match failure.error {
                     Error::Server(Known::ContextDeadlineExceeded) => left < CHANGE_LEFT_MIN,
                     Error::Server(Known::Timeout) => left.is_zero(),
@@ -156,8 +157,8 @@ impl Client {
                 let over = Error::Deadline { unreachable: None };
                 return Err(if is_over { over } else { failure.error });
             }
-            // Without a majority there is no cluster to answer, so asking more endpoints at once
-            // would not help.
+            // Back off after trying a quorum of the endpoints: if that many fail, the cluster is
+            // likely unavailable, and trying the rest at once would not help.
             let round = u32::try_from(pool.len() / 2 + 1).unwrap_or(u32::MAX);
             if attempt.is_multiple_of(round) && timeout_at(deadline, pause()).await.is_err() {
                 return Err(Error::Deadline { unreachable: None });
@@ -165,8 +166,8 @@ impl Client {
         }
     }
 
-    /// Sends a range request that is answered in chunks, and puts them together. There is one
-    /// attempt, so no observer is notified when it fails.
+    /// Sends a streaming range request and merges the chunks into one response. Makes a single
+    /// attempt, and does not report a failure to the observer.
     pub(crate) async fn collect_range(
         &self,
         path: &'static str,
@@ -225,8 +226,8 @@ impl Client {
             let mut grpc = self.grpc(connection);
             match timeout_at(deadline, grpc.unary(request, path, codec)).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
-                // The task that keeps the connection needs a turn to take it out of the pool. The
-                // deadline bounds this loop.
+                // Yield so that the connection's task can remove it from the pool. The deadline
+                // bounds this loop.
                 Ok(Err(status)) if is_untaken(&status) => tokio::task::yield_now().await,
                 Ok(Err(status)) => return Err(failed(status.into())),
                 Err(_) => return Err(self.expired(pool, addresses)),
@@ -234,18 +235,18 @@ impl Client {
         }
     }
 
-    /// When a call that begins now ends at the latest.
+    /// Returns the deadline for an RPC that starts now.
     pub(crate) fn deadline(&self) -> Instant {
         deadline_after(self.options.command_timeout)
     }
 
-    /// The error of a stream whose time is over.
+    /// Returns the error for a stream that exceeded its deadline.
     pub(crate) fn out_of_time(&self) -> Error {
         self.expired(&self.pool, None).error
     }
 
-    /// The failure of a call whose time is over, sent over the connection with `addresses` or not
-    /// sent at all.
+    /// Returns the failure for an RPC that exceeded its deadline. If `addresses` is `None`, the
+    /// request is treated as unsent and the error includes the last connection failure.
     fn expired(&self, pool: &Pool, addresses: Option<Addresses>) -> Failure {
         let unreachable = match addresses {
             Some(_) => None,
@@ -275,15 +276,14 @@ impl Client {
         }
         let mut request = self.announced(message.clone());
         let left = deadline.saturating_duration_since(Instant::now());
-        // A server sets a timer for every deadline that it is told, so it is told none that means
-        // never.
+        // The server starts a timer for every deadline, so send none if there is no timeout.
         if self.options.command_timeout.is_some() {
             request.set_timeout(left);
         }
         Ok(request)
     }
 
-    /// A request that says which version of the API it is written in, and who sends it.
+    /// Wraps `message` in a request with the API version and auth token metadata.
     pub(crate) fn announced<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let version = MetadataValue::from_static(API_VERSION);
@@ -294,7 +294,7 @@ impl Client {
 
     pub(crate) fn grpc(&self, connection: Connection) -> Grpc<Connection> {
         let origin = connection.origin.clone();
-        // The limit for requests is checked where the request is made, for etcd's own text.
+        // `request` checks the send limit instead of tonic, to return etcd's error message.
         Grpc::with_origin(connection, origin).max_decoding_message_size(self.options.recv_limit())
     }
 
@@ -311,7 +311,7 @@ impl Client {
     }
 }
 
-/// When a call ends that begins now and may take so long; far away without a limit.
+/// Returns the deadline `limit` from now, or a far-future deadline if `limit` is `None`.
 pub(crate) fn deadline_after(limit: Option<Duration>) -> Instant {
     Instant::now() + limit.unwrap_or(FAR).min(FAR)
 }
@@ -320,7 +320,7 @@ pub(crate) fn is_untaken(status: &Status) -> bool {
     status.source().is_some_and(|source| source.is::<Untaken>())
 }
 
-/// Puts a chunk of a range after what came before it. The last header counts.
+/// Merges a range chunk into `whole`. The header of the latest chunk wins.
 fn append(whole: &mut pb::RangeResponse, chunk: pb::RangeResponse) {
     whole.kvs.extend(chunk.kvs);
     whole.header = chunk.header.or_else(|| whole.header.take());
@@ -330,7 +330,7 @@ fn append(whole: &mut pb::RangeResponse, chunk: pb::RangeResponse) {
     }
 }
 
-/// Sleeps for [`PAUSE`], a tenth more or less, so that clients do not return in step.
+/// Sleeps for [`PAUSE`] with 10% jitter, so that clients do not retry in lockstep.
 pub(crate) async fn pause() {
     sleep(PAUSE * fastrand::u32(900..=1100) / 1000).await;
 }

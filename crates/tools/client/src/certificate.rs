@@ -1,6 +1,6 @@
-//! Until when certificates are valid: that of a server, and the client's own.
+//! Reads the validity period of server and client certificates.
 //!
-//! Nothing is asked of the server: the handshake shows its certificate, and that is all.
+//! A server's certificate comes from the TLS handshake; no RPC is sent.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,12 +12,12 @@ use crate::connection::connect;
 use crate::endpoint::{Address, Endpoint, Security};
 use crate::tls::Handshake;
 
-/// From when to when a certificate is valid.
+/// The validity period of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// Not before this time.
+    /// The certificate's `notBefore` time.
     pub begins: SystemTime,
-    /// Not after this time.
+    /// The certificate's `notAfter` time.
     pub ends: SystemTime,
 }
 
@@ -29,11 +29,14 @@ impl From<quoin_tls::Validity> for Validity {
     }
 }
 
-/// Connects to a server and returns when its certificate is valid; none if it shows none in
-/// `limit`. TLS is spoken as [`crate::Options::tls`] says it.
+/// Connects to `endpoint` and returns the validity period of its certificate. `tls` has the same
+/// meaning as [`crate::Options::tls`].
+///
+/// Returns `None` for plaintext endpoints and Unix sockets, or if the handshake does not succeed
+/// within `limit`.
 ///
 /// # Errors
-/// If the server takes no connection in `limit`; the text is for a person.
+/// Returns a user-facing message if the connection cannot be established within `limit`.
 pub async fn certificate_of(
     endpoint: &str,
     tls: Option<&Tls>,
@@ -45,7 +48,7 @@ pub async fn certificate_of(
             Ok(connected) => connected.map_err(without_head)?,
             Err(_) => return Err(format!("dial tcp {address}: i/o timeout")),
         },
-        // A file needs no certificate to be trusted.
+        // A Unix socket needs no certificate to be trusted.
         Address::Unix(_) => return Ok(None),
         Address::Invalid(reason) => return Err(reason.clone()),
     };
@@ -55,7 +58,8 @@ pub async fn certificate_of(
         Security::Open => tls.cloned(),
     };
     let Some(tls) = tls else { return Ok(None) };
-    // One that has ended must be seen, too. Nothing is said on the connection that trust is for.
+    // Skip verification so that expired certificates can be inspected. No data is sent on this
+    // connection.
     let trusting = Tls { trusts_all: true, trusted_ca_file: String::new(), ..tls };
     let handshake = Handshake::new(&trusting, Protocols::Http2)?;
     let stream = timeout(limit, handshake.make(Socket::Tcp(socket), endpoint.host())).await;
@@ -63,15 +67,15 @@ pub async fn certificate_of(
     Ok(stream.and_then(|stream| stream.peer_validity()).map(Validity::from))
 }
 
-/// Returns when the first certificate in a file is valid.
+/// Returns the validity period of the first certificate in a file.
 ///
 /// # Errors
-/// If the file cannot be read, or has none.
+/// Fails if the file cannot be read or contains no certificate.
 pub fn certificate_of_file(path: &str) -> Result<Validity, String> {
     quoin_tls::validity_of_file(path).map(Validity::from)
 }
 
-/// What failed is plain here: there is nothing but the connection.
+/// Strips gRPC's dial error prefix, which is redundant because dialing is the only operation here.
 fn without_head(error: String) -> String {
     error.strip_prefix("Error while dialing: ").map(str::to_owned).unwrap_or(error)
 }

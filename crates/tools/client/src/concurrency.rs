@@ -1,11 +1,11 @@
-//! Locks and elections among clients, with the keys that all clients of etcd use.
+//! Distributed locks and elections, using the same key layout as other etcd clients.
 //!
-//! Whoever takes part has a [`Session`]: a lease that is kept alive. It puts a key with the lease's
-//! ID below the name of the lock or election. The oldest key there owns the lock, or leads, and the
-//! others wait until the one right before theirs is gone. When a client dies, its lease ends and
-//! with it its key.
+//! Each participant holds a [`Session`], a lease that is kept alive, and puts the key
+//! `<name>/<lease ID>`. The key with the lowest create revision holds the lock or leadership. Every
+//! other participant waits for the key just before its own to be deleted. If a client dies, its
+//! lease expires and its key is deleted.
 //!
-//! Not here: the services of the server that do the same for clients without leases.
+//! This module runs on the client and does not use the server's Lock and Election services.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use crate::{Client, Error, Watch, prefix_end};
 
-/// A lease that is kept alive for as long as this value lives.
+/// A lease that is kept alive until this value is dropped.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
@@ -26,17 +26,17 @@ pub struct Session {
     renewals: JoinHandle<()>,
 }
 
-/// A key that is the oldest below its name.
+/// An acquired lock or leadership: the session's key is the oldest under the name.
 #[derive(Clone, Debug)]
 pub struct Owned {
-    /// The key, as it was read.
+    /// The range response that contains the session's key.
     pub found: pb::RangeResponse,
-    /// The revision of the store when it was seen to be the oldest.
+    /// The store revision at which the key was observed to be the oldest.
     pub revision: i64,
 }
 
 impl Session {
-    /// Makes a lease that lives for some seconds after its last renewal.
+    /// Grants a lease with a TTL of `ttl` seconds and starts keeping it alive.
     pub async fn begin(client: &Client, ttl: i64) -> Result<Self, Error> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = client.lease_grant(request).await?.id;
@@ -50,18 +50,19 @@ impl Session {
         self.lease
     }
 
-    /// Waits until the lease is lost.
+    /// Waits until the lease can no longer be kept alive.
     pub async fn lost(&mut self) {
-        // A task that panicked renews nothing either.
+        // A panic in the keep-alive task also means that the lease is lost.
         (&mut self.renewals).await.ok();
     }
 
-    /// Ends the lease, and with it the keys of the session.
+    /// Revokes the lease, which deletes the session's keys.
     pub async fn end(self) -> Result<(), Error> {
         self.client.lease_revoke(self.lease).await.map(drop)
     }
 
-    /// Takes part under a name, and waits until its key is the oldest there.
+    /// Acquires the lock or leadership `name`: puts the session's key with `value`, then waits
+    /// until it is the oldest key under `name`.
     pub async fn own(&self, name: &[u8], value: Bytes) -> Result<Owned, Error> {
         let prefix = prefix(name);
         let key = Bytes::from([&prefix, format!("{:x}", self.lease).as_bytes()].concat());
@@ -88,7 +89,7 @@ impl Session {
         }
         let own = pb::RangeRequest { key, ..pb::RangeRequest::default() };
         let found = client.range(own).await?;
-        // The lease may have ended while others were in front.
+        // The lease may have expired during the wait.
         if found.kvs.is_empty() {
             return Err(Error::Server(Known::SessionExpired));
         }
@@ -103,12 +104,12 @@ impl Drop for Session {
     }
 }
 
-/// Waits for the first event of a watch, or until its history is gone.
+/// Waits for the first event of a watch. Also returns if the start revision was compacted.
 async fn first_event(client: &Client, request: pb::WatchCreateRequest) -> Result<(), Error> {
     let mut watch = client.watcher().watch(request).await;
     while let Some(update) = watch.next().await {
         match update.error {
-            // What is there now, the next look says.
+            // The caller reads the current state again.
             Some(Error::Server(Known::Compacted)) => return Ok(()),
             Some(error) => return Err(error),
             None if !update.response.events.is_empty() => return Ok(()),
@@ -118,18 +119,18 @@ async fn first_event(client: &Client, request: pb::WatchCreateRequest) -> Result
     Ok(())
 }
 
-/// Follows who leads an election, and what each leader announces.
+/// Observes an election: its successive leaders and the values that they proclaim.
 #[derive(Debug)]
 pub struct Leaders {
     client: Client,
     prefix: Bytes,
-    /// What happens to the key of the leader; none if nobody is known to lead.
+    /// The watch on the current leader's key, or `None` if no leader is known.
     watch: Option<Watch>,
     waiting: VecDeque<pb::RangeResponse>,
 }
 
 impl Client {
-    /// Follows the leaders of an election.
+    /// Returns an observer of the election `name`.
     pub fn leaders(&self, name: &[u8]) -> Leaders {
         let (client, prefix) = (self.clone(), prefix(name));
         Leaders { client, prefix, watch: None, waiting: VecDeque::new() }
@@ -137,8 +138,8 @@ impl Client {
 }
 
 impl Leaders {
-    /// Waits until somebody leads who was not returned yet, or announces another value, and returns
-    /// the key as the answer to a read.
+    /// Waits for a new leader or a newly proclaimed value, and returns the leader's key as a range
+    /// response.
     pub async fn next(&mut self) -> Result<pb::RangeResponse, Error> {
         loop {
             if let Some(next) = self.waiting.pop_front() {
@@ -160,7 +161,7 @@ impl Leaders {
         }
     }
 
-    /// Looks who leads, and waits for somebody if nobody does.
+    /// Reads the current leader and watches its key. If there is no leader, waits for a candidate.
     async fn look(&mut self) -> Result<(), Error> {
         let found = self.client.range(oldest(&self.prefix)).await?;
         let start_revision = revision(found.header).saturating_add(1);
@@ -177,7 +178,7 @@ impl Leaders {
         let key = pair.key.clone();
         let request = pb::WatchCreateRequest { key, start_revision, ..Default::default() };
         self.watch = Some(self.client.watcher().watch(request).await);
-        // etcd's own client returns what it has found without the counts of a read.
+        // As in etcd's client, clear `count` and `more`.
         self.waiting.push_back(pb::RangeResponse { count: 0, more: false, ..found });
         Ok(())
     }
@@ -199,12 +200,12 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// What stands before the lease in each key below a name.
+/// Returns `<name>/`, the prefix of every participant's key.
 fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// Asks for the oldest key with a prefix.
+/// Builds a request for the key with the lowest create revision under `prefix`.
 fn oldest(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),

@@ -1,13 +1,13 @@
-//! One HTTP/2 connection to one endpoint.
+//! An HTTP/2 connection to one endpoint.
 //!
-//! A connection counts as up once the server has sent its first frame, SETTINGS: a port that
-//! accepts but does not speak HTTP/2 never comes up, and no request is lost on it.
+//! A connection is ready once the server's first SETTINGS frame arrives. A port that accepts
+//! connections but does not speak HTTP/2 therefore never becomes ready, and never receives a
+//! request.
 //!
-//! Invariants:
-//! - An error of the service carries [`Untaken`] as its source only if the server did not process
-//!   the request: it never left this process, or the server said so when it closed down.
+//! Invariant: an error has [`Untaken`] as its source only if the server did not process the
+//! request. Either the request was never sent, or the server refused the stream.
 //!
-//! Not here: which endpoint to use, and when to connect again (see `pool`).
+//! See `pool` for endpoint selection and reconnection.
 
 use std::fmt;
 use std::future::Future;
@@ -39,17 +39,18 @@ use crate::{Addresses, Options};
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     sender: http2::SendRequest<Body>,
-    /// What the requests name as their authority.
+    /// The scheme and authority for requests on this connection.
     pub(crate) origin: Uri,
-    /// The two ends; none for a Unix socket.
+    /// The local and remote addresses, or `None` for a Unix socket.
     pub(crate) addresses: Option<Addresses>,
 }
 
-/// Drives a connection; ends when the connection does.
+/// The future that drives a connection's I/O. It completes when the connection closes.
 pub(crate) type Driver = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
 impl Connection {
-    /// Connects and waits for the server's greeting. The error is text for a person.
+    /// Connects and waits for the server's HTTP/2 preface. If `greeting_wait` is set, proceeds
+    /// without the preface after that time. The error is a user-facing message.
     pub(crate) async fn dial(
         endpoint: &Endpoint,
         handshake: Option<&Handshake>,
@@ -76,7 +77,7 @@ impl Connection {
         }
     }
 
-    /// Returns whether the connection can take requests.
+    /// Returns whether the connection can accept requests.
     pub(crate) fn is_open(&self) -> bool {
         !self.sender.is_closed()
     }
@@ -85,7 +86,7 @@ impl Connection {
 /// Connects to `host:port`, through the proxy if the environment names one.
 pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
     dial(address, Route::Tunnel, None).await.map_err(|error| match error {
-        // Go repeats an address without a host as it was given.
+        // As in Go, report an address without a host exactly as it was given.
         DialError::Connect(_, error) if address.starts_with(':') => {
             dial_error("tcp", address, &error)
         }
@@ -93,7 +94,7 @@ pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
     })
 }
 
-/// Speaks TLS if there is a handshake to make, and waits for the greeting.
+/// Performs the TLS handshake, if any, and waits for the server's HTTP/2 preface.
 async fn open(
     socket: Socket,
     endpoint: &Endpoint,
@@ -111,7 +112,7 @@ async fn open(
     greet(stream, origin, addresses, options, greeting_wait).await
 }
 
-/// Words a failed dial as gRPC for Go does, because people and tests look for it.
+/// Formats a dial error as grpc-go does, because users and tests search for that text.
 fn dial_error(network: &str, address: &str, error: &io::Error) -> String {
     let what = match error.raw_os_error() {
         Some(_) => format!("connect: {}", system_error(error)),
@@ -120,8 +121,8 @@ fn dial_error(network: &str, address: &str, error: &io::Error) -> String {
     format!("Error while dialing: dial {network} {address}: {what}")
 }
 
-/// The authority that requests name, the endpoint's own unless HTTP cannot carry it. That of a
-/// socket is the name of its file, as in etcd's client.
+/// Returns the scheme and authority for requests, or `http://localhost` if the endpoint is not a
+/// valid URI authority. As in etcd's client, the authority of a Unix socket is its file name.
 fn origin(endpoint: &Endpoint, is_secure: bool) -> Uri {
     let scheme = if is_secure { "https" } else { "http" };
     let parsed = match &endpoint.address {
@@ -155,7 +156,8 @@ async fn greet(
     let mut driver: Driver = Box::pin(connection);
     tokio::select! {
         biased;
-        // The driver also fails over a greeting that is none, and knows less about it.
+        // Check the preface first: the driver also fails on an invalid preface, but with a less
+        // specific error.
         Ok(greeting) = greeting => match greeting {
             Greeting::Settings => Ok((Connection { sender, origin, addresses }, driver)),
             Greeting::Http1 => Err(failed(&HTTP1_GREETING)),
@@ -171,30 +173,30 @@ async fn greet(
     }
 }
 
-/// How the reason begins if a server is there and does not speak HTTP/2.
+/// The error prefix for a server that accepts the connection but does not speak HTTP/2.
 pub(crate) const PREFACE: &str = "error reading server preface";
-/// What gRPC for Go says of a server that answers in HTTP/1.1.
+/// grpc-go's error message for a server that responds with HTTP/1.1.
 const HTTP1_GREETING: &str = "http2: failed reading the frame payload: http2: frame too large, \
                               note that the frame header looked like an HTTP/1.1 header";
 
-/// What a server sent first.
+/// The classification of the first bytes that the server sent.
 enum Greeting {
     Settings,
     Http1,
     Other,
 }
 
-/// A stream that reports what the first frame header is.
+/// A stream wrapper that inspects the server's first frame header and reports it on a channel.
 struct Greeted<S> {
     stream: S,
     head: Vec<u8>,
     greeted: Option<oneshot::Sender<Greeting>>,
 }
 
-/// Three bytes of length, then the type of the frame.
+/// The offset of the type in an HTTP/2 frame header, after the three length bytes.
 const FRAME_TYPE: usize = 3;
 const SETTINGS: u8 = 4;
-/// How a response of HTTP/1.1 begins. It is as long as the header of a frame.
+/// The start of an HTTP/1.1 response. It is 9 bytes long, like an HTTP/2 frame header.
 const HTTP1: &[u8] = b"HTTP/1.1 ";
 
 impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
@@ -216,7 +218,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
                     SETTINGS => Greeting::Settings,
                     _ => Greeting::Other,
                 };
-                // The receiver is gone only if the caller gave this connection up.
+                // The send fails only if the caller no longer waits for the preface.
                 greeted.send(greeting).ok();
             }
         }
@@ -242,7 +244,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
     }
 }
 
-/// Marks the status of a request that the server did not process.
+/// An error source that marks a request as not processed by the server, and so safe to resend.
 #[derive(Debug)]
 pub(crate) struct Untaken;
 
@@ -254,8 +256,8 @@ impl fmt::Display for Untaken {
 
 impl std::error::Error for Untaken {}
 
-/// Returns whether the server said that it has not processed the stream: it was opened after the
-/// last one that GOAWAY names, or it was refused.
+/// Returns whether the server reported the stream as unprocessed, with `GOAWAY` or
+/// `REFUSED_STREAM`.
 fn is_refused(error: &hyper::Error) -> bool {
     let source = std::error::Error::source(error);
     source.and_then(|source| source.downcast_ref::<h2::Error>()).is_some_and(|error| {
@@ -264,7 +266,7 @@ fn is_refused(error: &hyper::Error) -> bool {
     })
 }
 
-/// What a failure of the transport means to a call: the server cannot answer now.
+/// Converts a transport error to an `Unavailable` status.
 fn lost(error: &hyper::Error) -> Status {
     let mut text = format!("error reading from server: {error}");
     if let Some(source) = std::error::Error::source(error) {
@@ -279,7 +281,7 @@ impl tower_service::Service<http::Request<Body>> for Connection {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Status>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        // A connection that is closed gives the request back from `call`.
+        // Always ready: if the connection is closed, `call` reports the request as unprocessed.
         Poll::Ready(Ok(()))
     }
 
@@ -293,7 +295,7 @@ impl tower_service::Service<http::Request<Body>> for Connection {
                 }
                 Err(error) => {
                     let mut status = lost(error.error());
-                    // hyper gives a request back only if it was never sent.
+                    // hyper returns the request only if it was never sent.
                     if error.message().is_some() || is_refused(error.error()) {
                         status.set_source(Arc::new(Untaken));
                     }

@@ -1,6 +1,6 @@
-//! Who the client is, and the token that proves it.
+//! The client's credentials and its current auth token.
 //!
-//! Not here: how a token is given (see `authenticate`), and certificates, which also name users.
+//! See `authenticate` for how the token is obtained.
 
 use std::fmt;
 use std::sync::atomic::AtomicBool;
@@ -12,24 +12,24 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::Error;
 
-/// Where the token stands in the head of a request.
+/// The request metadata key that carries the auth token.
 const TOKEN: &str = "token";
 
-/// What a client proves its user with.
+/// The credentials that a client authenticates with.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
-    /// A user and its password.
+    /// A user name and password.
     Password {
         /// The name of the user.
         user: String,
         /// The password.
         password: String,
     },
-    /// A token that was made elsewhere. It is never renewed.
+    /// An externally issued token. The client never renews it.
     Token(String),
 }
 
-/// Shows no secret.
+/// Omits the password and the token.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -41,11 +41,11 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The token that requests carry; none until there is one.
+/// The auth token attached to requests. Empty until the client has authenticated.
 #[derive(Default)]
 pub(crate) struct Token {
     value: RwLock<Option<MetadataValue<Ascii>>>,
-    /// Whether the login was put off because the server had no leader.
+    /// Whether login was deferred because the server had no leader.
     pub(crate) is_deferred: AtomicBool,
 }
 
@@ -56,7 +56,7 @@ impl fmt::Debug for Token {
 }
 
 impl Token {
-    /// Puts the token into the head of a request.
+    /// Adds the token, if there is one, to the request's metadata.
     pub(crate) fn sign<T>(&self, request: &mut Request<T>) {
         if let Some(token) = self.current() {
             request.metadata_mut().insert(TOKEN, token);
@@ -64,11 +64,11 @@ impl Token {
     }
 
     pub(crate) fn current(&self) -> Option<MetadataValue<Ascii>> {
-        // A token is replaced as a whole.
+        // Poisoning is harmless, because writers replace the token in a single assignment.
         self.value.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Takes another token; an empty one is none.
+    /// Replaces the token. An empty string clears it.
     pub(crate) fn set(&self, text: &str) -> Result<(), Error> {
         let token = match text {
             "" => None,

@@ -1,11 +1,10 @@
-//! What a domain names in its DNS records of the kind SRV: hosts and ports of services.
+//! Discovers endpoints through DNS SRV records.
 //!
-//! A domain with members names them to clients as the service `etcd-client-ssl` if they speak TLS,
-//! and as `etcd-client` otherwise. The system's own look-ups know hosts alone, so the name servers
-//! of `/etc/resolv.conf` are asked here.
+//! A domain advertises TLS client endpoints as the service `etcd-client-ssl`, and plaintext ones as
+//! `etcd-client`. The system resolver only looks up hosts, so this module queries the name servers
+//! in `/etc/resolv.conf` directly.
 //!
-//! Invariants:
-//! - Each name server is asked a few times, for seconds in all, and what it says is bounded.
+//! The number of attempts, their duration and the response size are all bounded.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,66 +17,66 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// Where the system says which name servers there are.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
-/// Bits in the third byte of a DNS message.
+/// Flags in the third byte of the DNS header.
 const RESPONSE_FLAG: u8 = 0x80;
 const TRUNCATED_FLAG: u8 = 0x02;
-/// How long one answer may take, and how often it is asked for, as the system does by default.
+/// The timeout per query and the attempts per name server. Both match the system resolver's
+/// defaults.
 const ANSWER: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 2;
-/// The longest answer over UDP. A server cuts off what is longer, and gives all of it over TCP.
+/// The maximum size of a UDP response. Truncated responses are fetched again over TCP.
 const DATAGRAM_BYTES: usize = 4096;
 
-/// An endpoint as a record of a domain names it.
+/// An endpoint found in an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovered {
-    /// Its URL.
+    /// The URL of the endpoint.
     pub url: String,
-    /// Endpoints of the lowest number come first.
+    /// The SRV priority. Lower values are preferred.
     pub priority: u16,
-    /// The share of connections that it is to get among those of its priority.
+    /// The SRV weight: the relative share of connections among endpoints of equal priority.
     pub weight: u16,
 }
 
-/// Where a service is.
+/// The target of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// The full name of the host, with a dot behind it.
+    /// The fully qualified host name, with a trailing dot.
     pub host: String,
     /// The port.
     pub port: u16,
-    /// Hosts of the lowest number come first.
+    /// The SRV priority. Lower values are preferred.
     pub priority: u16,
-    /// The share of connections that it is to get among those of its priority.
+    /// The SRV weight: the relative share of connections among targets of equal priority.
     pub weight: u16,
 }
 
-/// Returns where a domain has a service over TCP, best first.
+/// Looks up the SRV records of `_<service>._tcp.<domain>`, most preferred first.
 ///
 /// # Errors
-/// If it does not have it, or if no name server answers, in the words of Go.
+/// Returns Go's error message if there are no records or no name server responds.
 pub async fn look_up_service(service: &str, domain: &str) -> Result<Vec<Target>, String> {
     let servers = name_servers(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default());
     let record = format!("_{service}._tcp.{}", domain.trim_end_matches('.'));
     look_up(&servers, &record).await
 }
 
-/// Returns the endpoints of a domain, those with TLS first, as URLs. `name` stands behind the names
-/// of the services unless it is empty.
+/// Returns the client URLs that `domain` advertises, TLS endpoints first. A non-empty `name` is
+/// appended to the service names as `-<name>`.
 ///
 /// # Errors
-/// If the domain names neither service, in the words of Go.
+/// Returns Go's error message if the lookups of both services fail.
 pub async fn discover(domain: &str, name: &str) -> Result<Vec<String>, String> {
     let found = discover_records(domain, name).await?;
     Ok(found.into_iter().map(|endpoint| endpoint.url).collect())
 }
 
-/// The same, with what the records say beside the URLs.
+/// Like [`discover`], but also returns each record's priority and weight.
 ///
 /// # Errors
-/// If the domain names neither service, in the words of Go.
+/// Returns Go's error message if the lookups of both services fail.
 pub async fn discover_records(domain: &str, name: &str) -> Result<Vec<Discovered>, String> {
     let suffix = if name.is_empty() { String::new() } else { format!("-{name}") };
     let urls = |targets: Vec<Target>, scheme: &str| -> Vec<Discovered> {
@@ -109,14 +108,14 @@ fn name_servers(resolv_conf: &str) -> Vec<SocketAddr> {
     if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, DNS_PORT).into()] } else { servers }
 }
 
-/// Asks one name server after another where a service is.
+/// Queries each name server in turn for the SRV records of `service`.
 async fn look_up(servers: &[SocketAddr], service: &str) -> Result<Vec<Target>, String> {
     let mut failure = String::new();
     for server in (0..ATTEMPTS).flat_map(|_| servers) {
         let failed = |reason: &str| format!("lookup {service} on {server}: {reason}");
         match timeout(ANSWER, ask(*server, service)).await {
             Ok(Ok(Some(targets))) => return Ok(targets),
-            // Every name server knows that there is none.
+            // The name does not exist, so asking other name servers would not help.
             Ok(Ok(None)) => return Err(failed("no such host")),
             Ok(Err(error)) => failure = failed(&system_error(&error)),
             Err(_) => failure = failed("i/o timeout"),
@@ -125,7 +124,7 @@ async fn look_up(servers: &[SocketAddr], service: &str) -> Result<Vec<Target>, S
     Err(failure)
 }
 
-/// Asks where a service is; none if there is no such name.
+/// Queries one name server for SRV records. Returns `None` if there are none.
 async fn ask(server: SocketAddr, service: &str) -> io::Result<Option<Vec<Target>>> {
     let id = fastrand::u16(..);
     let mut query = Packet::new_query(id);
@@ -143,7 +142,7 @@ async fn ask(server: SocketAddr, service: &str) -> io::Result<Option<Vec<Target>
         let length = socket.recv(&mut answer).await?;
         // Only the header is read first: a truncated response can end in the middle of a record.
         let Some(&[high, low, flags]) = answer[..length].first_chunk() else { continue };
-        // A forged response must also guess the ID of the query.
+        // Ignore datagrams with the wrong ID, so that a spoofed response has to guess it.
         if u16::from_be_bytes([high, low]) != id || flags & RESPONSE_FLAG == 0 {
             continue;
         }
@@ -156,7 +155,7 @@ async fn ask(server: SocketAddr, service: &str) -> io::Result<Option<Vec<Target>
     }
 }
 
-/// Asks over TCP, where a length of two bytes stands before each message.
+/// Sends a query over TCP, where each DNS message has a two-byte length prefix.
 async fn ask_for_all(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(query.len()).map_err(io::Error::other)?;
@@ -166,7 +165,7 @@ async fn ask_for_all(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     Ok(answer)
 }
 
-/// Reads the targets of a service, best first.
+/// Extracts the SRV targets from a response, most preferred first.
 fn targets(packet: &Packet<'_>) -> io::Result<Option<Vec<Target>>> {
     match packet.rcode() {
         RCODE::NoError => {}
@@ -190,14 +189,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_servers_are_read() {
+    fn name_servers_are_parsed_from_resolv_conf() {
         let text = "search x\nnameserver 10.0.0.1\n# nameserver 1.1.1.1\nnameserver ::1\n";
         let servers = name_servers(text).into_iter().map(|server| server.to_string());
         assert_eq!(servers.collect::<Vec<_>>(), ["10.0.0.1:53", "[::1]:53"]);
         assert_eq!(name_servers("nameserver x"), [(Ipv4Addr::LOCALHOST, 53).into()]);
     }
 
-    /// Answers one question over UDP with these records, after an answer to another question.
+    /// Starts a UDP name server that responds to one query: first with a wrong ID, then with
+    /// `records`.
     async fn server(code: RCODE, records: &'static [(u16, u16, &'static str)]) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn services_are_found_by_priority() {
+    async fn targets_are_sorted_by_priority() {
         let service = "_etcd-client._tcp.example.com";
         let records = &[(2, 2379, "b.example.com"), (1, 2381, "a.example.com")];
         let found = look_up(&[server(RCODE::NoError, records).await], service).await;

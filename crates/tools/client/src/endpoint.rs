@@ -1,45 +1,44 @@
-//! Endpoints as users write them, and where they lead.
+//! Parses endpoint strings into addresses.
 //!
-//! An endpoint that names no usable address is kept: it behaves like a server that is down,
-//! because the other endpoints of the list may still work.
+//! Parsing never fails. An invalid endpoint behaves like a server that is down, because the other
+//! endpoints may still work.
 
-/// One endpoint of the list.
+/// A parsed endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
-    /// Host and port, or a path: what remains of the text without its scheme.
+    /// The endpoint without its scheme: `host:port`, or a socket path.
     pub(crate) authority: String,
     pub(crate) address: Address,
     pub(crate) security: Security,
 }
 
-/// What an endpoint says of TLS.
+/// The TLS requirement implied by an endpoint's scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Security {
-    /// It needs TLS.
+    /// The endpoint requires TLS.
     Tls,
-    /// It speaks without.
+    /// The endpoint uses plaintext.
     Plain,
-    /// Nothing: the client decides.
+    /// The scheme does not specify; the client's options decide.
     Open,
 }
 
-/// Where to connect.
+/// The address to dial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Address {
     /// `host:port`; the host may be a name.
     Tcp(String),
-    /// The path of a socket.
+    /// The path of a Unix socket.
     Unix(String),
-    /// Nowhere, and why.
+    /// An invalid address, with the error message.
     Invalid(String),
 }
 
 impl Endpoint {
-    /// Reads an endpoint.
     pub(crate) fn parse(text: &str) -> Self {
         let text = text.trim();
         let (scheme, rest) = text.split_once(':').unwrap_or(("", text));
-        // The scheme of a URL may be written in capitals, too.
+        // URL schemes are case-insensitive.
         let scheme = scheme.to_ascii_lowercase();
         let behind = rest.strip_prefix("//");
         let security = match scheme.as_str() {
@@ -55,7 +54,7 @@ impl Endpoint {
             }
             ("http" | "https", Some(url)) => {
                 let authority = url.split(['/', '?', '#']).next().unwrap_or(url);
-                // Names and passwords in URLs say nothing here.
+                // Ignore any user and password in the URL.
                 let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
                 let address = if is_host_of_url(host) { tcp(host) } else { tcp(text) };
                 Self { authority: host.to_owned(), address, security }
@@ -67,7 +66,7 @@ impl Endpoint {
         }
     }
 
-    /// What requests name as their server: host and port, or the last part of a path.
+    /// Returns the authority for requests: `host:port`, or the file name of a Unix socket.
     pub(crate) fn server(&self) -> &str {
         match &self.address {
             Address::Unix(path) => path.rsplit('/').next().unwrap_or(path),
@@ -75,7 +74,7 @@ impl Endpoint {
         }
     }
 
-    /// The name for which the server must have a certificate: the same without a port.
+    /// Returns the name to verify the server's certificate against: the authority without its port.
     pub(crate) fn host(&self) -> &str {
         let server = self.server();
         let host = server.rsplit_once(':').map_or(server, |(host, _)| host);
@@ -83,8 +82,8 @@ impl Endpoint {
     }
 }
 
-/// Whether a URL may have this host and port. Go's parser gives up otherwise, and etcd's client
-/// then takes the whole text for an address.
+/// Returns whether Go's URL parser accepts `host` as a host and port. If not, etcd's client treats
+/// the whole endpoint string as the address.
 fn is_host_of_url(host: &str) -> bool {
     let port = match host.rsplit_once(']') {
         Some((_, rest)) => rest.strip_prefix(':').unwrap_or(rest),
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_addresses() {
+    fn plain_addresses_are_parsed() {
         check("127.0.0.1:2379", "127.0.0.1:2379", Address::Tcp("127.0.0.1:2379".into()));
         check(" etcd-0:2379 ", "etcd-0:2379", Address::Tcp("etcd-0:2379".into()));
         check("[::1]:2379", "[::1]:2379", Address::Tcp("[::1]:2379".into()));
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn urls() {
+    fn urls_are_parsed() {
         check("http://h:1/x?y", "h:1", Address::Tcp("h:1".into()));
         check("unix:///run/etcd.sock", "/run/etcd.sock", Address::Unix("/run/etcd.sock".into()));
         check("unix:local", "local", Address::Unix("local".into()));
@@ -143,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn some_endpoints_say_whether_they_speak_tls() {
+    fn scheme_determines_tls() {
         for (text, security, host) in [
             ("https://h:1", Security::Tls, "h"),
             ("HTTPS://[::1]:1/", Security::Tls, "::1"),
@@ -159,10 +158,10 @@ mod tests {
         }
     }
 
-    /// `HTTP://...`, which etcd's clients accept, was taken for an address with too many colons,
-    /// and so was a URL with a user.
+    /// etcd's clients accept `HTTP://...` and URLs with a user. Neither may be rejected as an
+    /// address with too many colons.
     #[test]
-    fn schemes_in_capitals_and_users_are_read() {
+    fn uppercase_schemes_and_userinfo_are_accepted() {
         for text in ["HTTP://h:1", "Http://h:1/", "http://user:word@h:1"] {
             check(text, "h:1", Address::Tcp("h:1".into()));
         }
@@ -170,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn unusable_addresses_are_kept_with_the_reason() {
+    fn invalid_addresses_keep_their_error() {
         let reason = "address h: missing port in address".to_owned();
         check("h", "h", Address::Invalid(reason));
         check("", "", Address::Invalid("missing address".into()));

@@ -1,50 +1,49 @@
-//! What can go wrong with a call, and the text that etcd's users know for it.
+//! The client's error type, with messages that match etcd's client.
 
 use std::fmt;
 
 use quoin_api::error::Error as Known;
 use tonic::{Code, Status};
 
-/// Why a call failed.
+/// An error from a client operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// A server of etcd answered with a row of the error table.
+    /// The server returned one of etcd's well-known errors.
     Server(Known),
-    /// The call failed with a gRPC status that is not in the table.
+    /// The RPC failed with a gRPC status that is not a well-known etcd error.
     Status {
         /// The gRPC code.
         code: Code,
-        /// The text beside the code.
+        /// The status message.
         message: String,
     },
-    /// The time allowed for the call has passed.
+    /// The RPC exceeded its deadline.
     Deadline {
-        /// Why no connection was up meanwhile; absent if the request had been sent.
+        /// The reason that no connection was available, or `None` if the request was sent.
         unreachable: Option<String>,
     },
-    /// A snapshot ended without the checksum that belongs after it.
+    /// A snapshot stream closed without its trailing checksum.
     ChecksumMissing {
-        /// How much arrived, in bytes.
+        /// The number of bytes received.
         bytes: u64,
     },
-    /// A snapshot is not what the checksum after it says.
+    /// A snapshot does not match its trailing checksum.
     ChecksumMismatch,
-    /// The options name no endpoint.
+    /// The endpoint list is empty.
     NoEndpoints,
-    /// The files for TLS cannot be used, for this reason.
+    /// The TLS files could not be loaded. Contains the reason.
     Tls(String),
-    /// The limit for responses is smaller than the one for requests.
+    /// The maximum response size is smaller than the maximum request size.
     Limits {
-        /// The limit for requests, in bytes.
+        /// The maximum request size, in bytes.
         send: usize,
-        /// The limit for responses, in bytes.
+        /// The maximum response size, in bytes.
         recv: usize,
     },
 }
 
 impl Error {
-    /// Returns the gRPC code; none if no server was wrong: options or a
-    /// checksum.
+    /// Returns the gRPC code, or `None` for local errors (invalid options or a bad checksum).
     pub fn code(&self) -> Option<Code> {
         match self {
             Self::Server(known) => Some(known.code().into()),
@@ -58,7 +57,7 @@ impl Error {
         }
     }
 
-    /// Returns the error as gRPC writes it down, code and text, for logs.
+    /// Formats the error as grpc-go does (`rpc error: code = ... desc = ...`), for logs.
     pub fn wire_text(&self) -> String {
         let (code, message) = match self {
             Self::Server(known) => (known.code().into(), known.message()),
@@ -83,8 +82,8 @@ impl Error {
 }
 
 impl Error {
-    /// Reads an error that a server has written down with its code, as it does where there is no
-    /// other place for the code.
+    /// Parses the format of `wire_text`. Servers use that format in string fields that have no
+    /// separate status code.
     pub(crate) fn from_wire_text(text: &str) -> Option<Self> {
         let rest = text.strip_prefix("rpc error: code = ")?;
         let (name, message) = rest.split_once(" desc = ")?;
@@ -93,7 +92,7 @@ impl Error {
         Some(Self::Status { code, message: message.to_owned() })
     }
 
-    /// Returns the error as a server sends it.
+    /// Converts the error to a gRPC status. Local errors become `Unavailable`.
     pub(crate) fn into_status(self) -> Status {
         match self {
             Self::Server(known) => known.into(),
@@ -115,7 +114,7 @@ impl From<Status> for Error {
     }
 }
 
-/// The text of etcd's client for a response beyond the limit; tonic words and codes it otherwise.
+/// Returns grpc-go's message if `status` is tonic's error for an oversized response.
 pub(crate) fn oversize(status: &Status) -> Option<String> {
     if status.code() != Code::OutOfRange {
         return None;
@@ -126,7 +125,7 @@ pub(crate) fn oversize(status: &Status) -> Option<String> {
     Some(format!("grpc: received message larger than max ({found} vs. {limit})"))
 }
 
-/// The text that a person sees, as etcd's own client words it.
+/// Formats the error with the same message as etcd's client.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -152,8 +151,8 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Returns whether etcd's own client knows the row. It shows other rows as it shows any status,
-/// with the code.
+/// Returns whether etcd's Go client recognizes this error. It prints recognized errors as a bare
+/// message, and all others with their gRPC code.
 fn is_familiar(known: Known) -> bool {
     !matches!(
         known,
@@ -181,7 +180,7 @@ fn is_familiar(known: Known) -> bool {
     )
 }
 
-/// The names that gRPC for Go gives the codes, which logs of etcd show.
+/// Returns grpc-go's name for a status code, as it appears in etcd's logs.
 fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",

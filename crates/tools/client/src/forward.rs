@@ -1,11 +1,9 @@
-//! Calls of other clients, passed on: their messages as bytes, their tokens and their time.
+//! Forwards RPCs for a proxy, as opaque bytes with the original caller's token and deadline.
 //!
 //! Invariants:
-//! - The call goes on behalf of the other client: with its token, and with none if it has none.
-//! - A request that changes something is passed on again only if it was never processed.
-//! - Such a request never fails with `DeadlineExceeded` or `Canceled`, which clientv3 retries.
-//!
-//! Not here: what the messages mean.
+//! - A forwarded RPC carries the caller's token, or no token if the caller has none.
+//! - A write is resent only if the server did not process it.
+//! - A write never fails with `DeadlineExceeded` or `Canceled`, because clientv3 retries those.
 
 use std::pin::Pin;
 
@@ -22,29 +20,29 @@ use crate::call::{FAR, MAX_ATTEMPTS, Repeat, is_untaken, pause};
 use crate::error::oversize;
 use crate::{Client, Error};
 
-/// The responses to a call, as bytes.
+/// A stream of encoded responses.
 pub type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
-/// A call of another client.
+/// An RPC to forward on behalf of another client.
 #[derive(Clone, Debug)]
 pub struct ForwardedCall {
-    /// The path of its method.
+    /// The gRPC method path.
     pub path: PathAndQuery,
-    /// What proves who it is.
+    /// The caller's auth token.
     pub token: Option<MetadataValue<Ascii>>,
-    /// When it has to end.
+    /// The caller's deadline.
     pub deadline: Option<Instant>,
-    /// Whether it wants no answer from a server without a leader.
+    /// Whether the RPC should fail if the server has no leader.
     pub requires_leader: bool,
-    /// Whether it changes nothing, so that it may be sent again whenever no answer came.
+    /// Whether the RPC is read-only, and so safe to retry.
     pub is_read: bool,
 }
 
 impl Client {
-    /// Passes on a call with one request and one response.
+    /// Forwards a unary RPC.
     ///
     /// # Errors
-    /// Returns what the server says, or that the time of the call is over.
+    /// Returns the server's status, or a timeout status if the deadline passes.
     pub async fn forward(&self, call: &ForwardedCall, message: Bytes) -> Result<Bytes, Status> {
         self.check_size(&message)?;
         self.forward_attempts(call, message).await.map_err(|status| match status.code() {
@@ -89,10 +87,10 @@ impl Client {
         }
     }
 
-    /// Passes on a call with any number of messages each way. It is sent once.
+    /// Forwards a streaming RPC, without retries.
     ///
     /// # Errors
-    /// Returns what the server says instead of a stream.
+    /// Returns the server's status if the stream cannot be opened.
     pub async fn forward_stream(
         &self,
         call: &ForwardedCall,
@@ -103,7 +101,8 @@ impl Client {
         let path = call.path.clone();
         let opened = self.grpc(connection).streaming(request, path, BytesCodec).await;
         let responses = opened.map_err(in_words_of_etcd)?.into_inner();
-        // The connection lasts as long as a client.
+        // The stream holds a clone of the client, because dropping the last clone closes the
+        // connections.
         let client = self.clone();
         Ok(Box::pin(responses.map(move |response| {
             let _client = &client;
@@ -138,7 +137,7 @@ impl Client {
     }
 }
 
-/// The library words a response beyond the limit otherwise.
+/// Replaces tonic's error for an oversized response with grpc-go's.
 fn in_words_of_etcd(status: Status) -> Status {
     match oversize(&status) {
         Some(text) => Status::resource_exhausted(text),

@@ -1,4 +1,4 @@
-//! The calls of `quoinpb.Inspect`. etcd and gRPC proxies answer them with `Unimplemented`.
+//! RPCs of quoin's `quoinpb.Inspect` service. etcd and gRPC proxies return `Unimplemented`.
 
 use bytes::Bytes;
 use quoin_api::quoinpb::{UsageRequest, UsageResponse, WatchedRequest, WatchedResponse};
@@ -8,13 +8,14 @@ use crate::call::Method;
 use crate::{Client, Error};
 
 impl Client {
-    /// Counts keys and bytes by directory; one page.
+    /// Returns one page of key counts and sizes, grouped by directory.
     pub async fn usage(&self, request: UsageRequest) -> Result<UsageResponse, Error> {
         let method = Method::of(Rpc::Usage);
         self.unary(&self.pool, method, request).await
     }
 
-    /// Asks the member behind `endpoint` which ranges below a prefix have the most watchers.
+    /// Returns the key ranges under `prefix` that have the most watchers on the member at
+    /// `endpoint`.
     pub async fn watched(&self, endpoint: &str, prefix: Bytes) -> Result<WatchedResponse, Error> {
         let method = Method::of(Rpc::Watched);
         let pool = self.pool_of(endpoint)?;

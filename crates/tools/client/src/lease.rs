@@ -1,9 +1,9 @@
-//! Leases: granted, revoked, looked at, and kept alive.
+//! Lease RPCs and the keep-alive loop.
 //!
 //! Invariants:
-//! - A renewal is sent when a third of the time to live has passed, over a stream that is opened
-//!   again when it breaks.
-//! - A lease whose renewal was not answered in time counts as lost, because it may be.
+//! - A lease is renewed after a third of its TTL. A broken keep-alive stream is reopened.
+//! - A lease is considered lost if no renewal is acknowledged within its TTL, because it may have
+//!   expired.
 
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ use crate::stream::{Broken, Inbound, REQUESTS_WAITING};
 use crate::{Client, Error};
 
 const KEEP_ALIVE: &str = Rpc::LeaseKeepAlive.path();
-/// The pause before a broken stream is opened again.
+/// The delay before reopening a broken stream.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long the first renewal may take if connecting has no limit of its own.
+/// The timeout for the first renewal if no dial timeout is set.
 const FIRST_ANSWER: Duration = Duration::from_secs(5);
 
 impl Client {
-    /// Makes a lease.
+    /// Grants a lease.
     pub async fn lease_grant(
         &self,
         request: pb::LeaseGrantRequest,
@@ -34,13 +34,13 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
-    /// Ends a lease and deletes the keys attached to it.
+    /// Revokes a lease, which deletes the keys attached to it.
     pub async fn lease_revoke(&self, id: i64) -> Result<pb::LeaseRevokeResponse, Error> {
         let method = Method::of(Rpc::LeaseRevoke);
         self.unary(&self.pool, method, pb::LeaseRevokeRequest { id }).await
     }
 
-    /// Asks how long a lease has to live. A lease that does not exist has -1 seconds.
+    /// Returns the remaining TTL of a lease. The TTL is -1 if the lease does not exist.
     pub async fn lease_time_to_live(
         &self,
         request: pb::LeaseTimeToLiveRequest,
@@ -63,7 +63,8 @@ impl Client {
         let deadline = self.deadline();
         loop {
             let mut stream = None;
-            // The server waits for a leader longer than it takes to elect one.
+            // Do not require a leader, so that the server waits through an election instead of
+            // failing.
             match timeout_at(deadline, self.renew(&mut stream, id, false)).await {
                 Err(_) => return Err(self.out_of_time()),
                 Ok(Ok(response)) if response.ttl <= 0 => {
@@ -76,7 +77,8 @@ impl Client {
         }
     }
 
-    /// Begins to keep a lease alive. It is renewed as long as a caller waits for the responses.
+    /// Returns a handle that keeps a lease alive for as long as the caller keeps calling
+    /// [`KeepAlive::next`].
     pub fn lease_keep_alive(&self, id: i64) -> KeepAlive {
         let first = match self.options.dial_timeout {
             Duration::ZERO => FIRST_ANSWER,
@@ -86,7 +88,7 @@ impl Client {
         KeepAlive { client: self.clone(), id, stream: None, next: now, deadline: now + first }
     }
 
-    /// Sends one renewal, over a new stream if there is none, and waits for the response.
+    /// Sends one renewal and waits for the response. Opens a stream if `stream` is `None`.
     async fn renew(
         &self,
         stream: &mut Option<Stream>,
@@ -113,20 +115,20 @@ impl Client {
     }
 }
 
-/// A stream that renews leases.
+/// An open `LeaseKeepAlive` stream.
 struct Stream {
     requests: mpsc::Sender<pb::LeaseKeepAliveRequest>,
     answers: Inbound<pb::LeaseKeepAliveResponse>,
 }
 
-/// A lease that is kept alive.
+/// A handle that renews one lease periodically.
 pub struct KeepAlive {
     client: Client,
     id: i64,
     stream: Option<Stream>,
-    /// When the lease is to be renewed.
+    /// The time of the next renewal.
     next: Instant,
-    /// When the lease must be taken for lost.
+    /// The time at which the lease is considered lost unless a renewal has succeeded.
     deadline: Instant,
 }
 
@@ -137,16 +139,17 @@ impl std::fmt::Debug for KeepAlive {
 }
 
 impl KeepAlive {
-    /// Waits until it is time, renews the lease and returns the response; none when the lease has
-    /// expired, was revoked, or must be taken for lost. Not to be cancelled and called again.
+    /// Waits until the next renewal is due, renews the lease and returns the response.
+    ///
+    /// Returns `None` if the lease has expired or was revoked, if it could not be renewed in time,
+    /// or if the server has no leader. This method is not cancel safe.
     pub async fn next(&mut self) -> Option<pb::LeaseKeepAliveResponse> {
         sleep_until(self.next).await;
         loop {
             let renewal = self.client.renew(&mut self.stream, self.id, true);
             match timeout_at(self.deadline, renewal).await {
                 Ok(Ok(response)) => {
-                    // A server answers for a lease that it does not know, too: with no time to
-                    // live.
+                    // The server responds with a TTL of 0 for an unknown lease.
                     let seconds = u64::try_from(response.ttl).ok().filter(|&ttl| ttl > 0)?;
                     let live = Duration::from_secs(seconds).min(FAR);
                     let now = Instant::now();

@@ -1,20 +1,18 @@
-//! Async client of an etcd cluster: endpoints, balancing, retry, key-value, watch, lease, cluster,
-//! maintenance, users and roles, locks and elections.
+//! An async etcd client with load balancing and retries. It covers the KV, watch, lease, cluster,
+//! maintenance and auth APIs, plus locks and elections.
 //!
-//! A [`Client`] keeps one HTTP/2 connection per endpoint and sends each request over the next
-//! one that is up. A call waits until a connection is up, so a cluster that cannot be reached
-//! shows itself as [`Error::Deadline`] and nothing else.
+//! A [`Client`] keeps one HTTP/2 connection per endpoint and balances requests round-robin over the
+//! ready connections. An RPC waits for a ready connection, so an unreachable cluster always
+//! surfaces as [`Error::Deadline`].
 //!
 //! Invariants:
-//! - A request that changes something is processed at most once: it is repeated only when it was
-//!   never sent, or when the server says that it did not take it.
-//! - Every call ends at `Options::command_timeout`, whatever the servers do. Watches and the
-//!   renewal of leases continue until they are dropped.
-//! - What arrives and is not taken waits in bounded queues, and beyond them with the server.
+//! - A write is processed at most once. It is retried only if it was never sent, or if the server
+//!   reports that it did not process it.
+//! - Every RPC completes within `Options::command_timeout`, regardless of server behavior. Watches
+//!   and lease keep-alives continue until they are dropped.
+//! - Unread responses wait in bounded queues. A full queue applies backpressure to the server.
 //!
-//! The v2 API, which is HTTP and JSON, has a client of its own in [`v2`].
-//!
-//! Not here: how an error is shown to a person.
+//! See [`v2`] for the client of the v2 HTTP API.
 
 mod auth;
 mod authenticate;
@@ -67,13 +65,15 @@ pub use watch::{Watch, WatchUpdate, Watcher};
 
 pub use options::{Addresses, FailedAttempt, Observer, Options};
 
-/// The version of the API that this client speaks, announced with every request.
+/// The API version that this client sends in the metadata of every request.
 pub const API_VERSION: &str = "3.7";
 
-/// How long a client for the status waits for a greeting. A wrong protocol shows within this time.
+/// How long a status client waits for the server's HTTP/2 preface before using the connection
+/// anyway. Long enough to detect a server that speaks another protocol.
 const GREETING_WAIT: Duration = Duration::from_millis(250);
 
-/// A handle on a cluster. Clones share the connections, which close with the last clone.
+/// A client of one cluster. Clones share the connections, which close when the last clone is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct Client {
     options: Arc<Options>,
@@ -82,15 +82,16 @@ pub struct Client {
 }
 
 impl Client {
-    /// Begins to connect to all endpoints and returns at once.
+    /// Starts connecting to all endpoints in the background and returns immediately.
     ///
-    /// Fails only if the options themselves are wrong. Must be called within a tokio runtime.
+    /// Fails only if the options are invalid. Must be called within a tokio runtime.
     pub fn connect(options: Options) -> Result<Self, Error> {
         Self::dial(options, None)
     }
 
-    /// Like [`Self::connect`], but also uses a server that accepts the connection without greeting.
-    /// A quoin member that starts without a quorum does that, and serves only its status.
+    /// Like [`Self::connect`], but also uses a connection on which the server sends no HTTP/2
+    /// preface. A quoin member that starts without a quorum behaves that way, and serves only
+    /// status requests.
     pub fn connect_for_status(options: Options) -> Result<Self, Error> {
         Self::dial(options, Some(GREETING_WAIT))
     }
@@ -101,7 +102,7 @@ impl Client {
         Ok(Self { options: Arc::new(options), pool, token: Arc::default() })
     }
 
-    /// Returns a handle on the same connections that reports no failed attempts.
+    /// Returns a client that shares these connections but does not report failed attempts.
     #[must_use]
     pub fn without_observer(&self) -> Self {
         let options = Options { observer: None, ..Options::clone(&self.options) };
@@ -119,7 +120,8 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
-    /// Reads a range of keys in chunks and returns the whole. It is not retried.
+    /// Reads a range of keys as a stream of chunks and merges them into one response. Does not
+    /// retry.
     pub async fn range_stream(
         &self,
         request: pb::RangeRequest,
@@ -136,12 +138,13 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
-    /// Compares, then runs one of two lists of operations as a whole.
+    /// Runs a transaction: evaluates the comparisons, then atomically applies the success or the
+    /// failure operations.
     pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
         self.unary(&self.pool, Method::of(Rpc::Txn), request).await
     }
 
-    /// Drops the history before a revision.
+    /// Compacts the key history before a revision.
     pub async fn compact(
         &self,
         request: pb::CompactionRequest,
@@ -150,13 +153,14 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
-    /// Lists the members; `linearizable` asks the leader instead of the endpoint alone.
+    /// Lists the members. Unless `linearizable` is set, the server responds from its local state,
+    /// which may be stale.
     pub async fn member_list(&self, linearizable: bool) -> Result<pb::MemberListResponse, Error> {
         let method = Method::of(Rpc::MemberList);
         self.unary(&self.pool, method, pb::MemberListRequest { linearizable }).await
     }
 
-    /// Adds a member, which has not started yet.
+    /// Adds a member to the cluster configuration. Start the member afterward.
     pub async fn member_add(
         &self,
         request: pb::MemberAddRequest,
@@ -165,13 +169,13 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
-    /// Removes a member for good.
+    /// Permanently removes a member.
     pub async fn member_remove(&self, id: u64) -> Result<pb::MemberRemoveResponse, Error> {
         let method = Method::of(Rpc::MemberRemove);
         self.unary(&self.pool, method, pb::MemberRemoveRequest { id }).await
     }
 
-    /// Tells the cluster where a member can be reached from now on.
+    /// Updates a member's peer URLs.
     pub async fn member_update(
         &self,
         request: pb::MemberUpdateRequest,
@@ -180,14 +184,14 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     pub async fn member_promote(&self, id: u64) -> Result<pb::MemberPromoteResponse, Error> {
         let method = Method::of(Rpc::MemberPromote);
         self.unary(&self.pool, method, pb::MemberPromoteRequest { id }).await
     }
 
-    /// Connections that lead to `endpoint` only. They last as long as the call unless it is the
-    /// only endpoint anyway.
+    /// Returns a pool that connects only to `endpoint`. Opens a temporary pool unless `endpoint` is
+    /// the client's only endpoint.
     fn pool_of(&self, endpoint: &str) -> Result<Arc<Pool>, Error> {
         if self.options.endpoints == [endpoint] {
             return Ok(Arc::clone(&self.pool));

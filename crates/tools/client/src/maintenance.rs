@@ -1,6 +1,7 @@
-//! Calls that look after servers: alarms, state, hashes, defragmentation.
+//! RPCs of the Maintenance service: alarms, status, hashes, defragmentation, leadership transfer
+//! and downgrades.
 //!
-//! Not here: snapshots, which are streams (see `snapshot`).
+//! See `snapshot` for the streaming `Snapshot` RPC.
 
 use quoin_api::etcdserverpb as pb;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
@@ -21,20 +22,21 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
-    /// Asks the member behind `endpoint` for its state.
+    /// Returns the status of the member at `endpoint`.
     pub async fn status(&self, endpoint: &str) -> Result<pb::StatusResponse, Error> {
         let method = Method::of(Rpc::Status);
         let pool = self.pool_of(endpoint)?;
         self.unary(&pool, method, pb::StatusRequest {}).await
     }
 
-    /// Asks any connected member for its state.
+    /// Returns the status of any connected member.
     pub async fn any_status(&self) -> Result<pb::StatusResponse, Error> {
         let method = Method::of(Rpc::Status);
         self.unary(&self.pool, method, pb::StatusRequest {}).await
     }
 
-    /// Asks the member behind `endpoint` for the hash of its history up to `revision`, 0 for all.
+    /// Returns the hash of the key history up to `revision` (0 for the latest) on the member at
+    /// `endpoint`.
     pub async fn hash_kv(
         &self,
         endpoint: &str,
@@ -45,7 +47,7 @@ impl Client {
         self.unary(&pool, method, pb::HashKvRequest { revision }).await
     }
 
-    /// Takes one alarm of one member back.
+    /// Disarms one alarm of one member.
     pub async fn alarm_disarm(&self, alarm: pb::AlarmMember) -> Result<pb::AlarmResponse, Error> {
         let method = Method::new(ALARM, Repeat::IfRefused);
         let action = AlarmAction::Deactivate.into();
@@ -53,13 +55,13 @@ impl Client {
         self.unary(&self.pool, method, pb::AlarmRequest { action, member_id, alarm }).await
     }
 
-    /// Asks the leader, which the client must lead to, to hand over to another member.
+    /// Transfers leadership to the member `target_id`. The client must be connected to the leader.
     pub async fn move_leader(&self, target_id: u64) -> Result<pb::MoveLeaderResponse, Error> {
         let method = Method::of(Rpc::MoveLeader);
         self.unary(&self.pool, method, pb::MoveLeaderRequest { target_id }).await
     }
 
-    /// Asks whether the cluster can run an older version, lets it do so, or calls that off.
+    /// Validates, enables or cancels a cluster downgrade to `version`.
     pub async fn downgrade(
         &self,
         action: DowngradeAction,
@@ -70,7 +72,7 @@ impl Client {
         self.unary(&self.pool, method, request).await
     }
 
-    /// Asks the member behind `endpoint` to give unused space of its files back.
+    /// Defragments the member at `endpoint`, releasing its unused disk space.
     pub async fn defragment(&self, endpoint: &str) -> Result<pb::DefragmentResponse, Error> {
         let method = Method::of(Rpc::Defragment);
         let pool = self.pool_of(endpoint)?;

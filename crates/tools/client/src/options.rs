@@ -1,4 +1,4 @@
-//! What a caller may decide about a client, with etcd's defaults.
+//! Client configuration, with etcd's defaults.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,30 +7,32 @@ use std::time::Duration;
 
 use crate::{Credentials, Error, Tls};
 
-/// How to reach a cluster. Take the default and set what differs; more fields will come.
+/// The configuration of a client. Build it with `..Options::default()`, because future versions may
+/// add fields.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// `host:port`, `http://host:port`, `https://host:port` or `unix://path`, one per member.
     pub endpoints: Vec<String>,
-    /// How to speak TLS with servers whose endpoints do not say `http`; none for not at all, unless
-    /// an endpoint says `https`.
+    /// TLS settings for endpoints without the `http` scheme. If `None`, only `https` endpoints use
+    /// TLS.
     pub tls: Option<Tls>,
-    /// What the client proves its user with; none for nobody in particular.
+    /// The credentials to authenticate with, or `None` for an anonymous client.
     pub credentials: Option<Credentials>,
-    /// The longest time one attempt to connect may take; zero for no limit of its own.
+    /// The timeout for one connection attempt. Zero disables it.
     pub dial_timeout: Duration,
-    /// The longest time a call may take, waiting for a connection included; none for no limit.
+    /// The timeout for an RPC, including the wait for a connection. `None` disables it.
     pub command_timeout: Option<Duration>,
-    /// How long a connection with calls in flight may be silent before it is probed; zero for
-    /// never. Less than 10 s counts as 10 s, because servers drop clients that probe too often.
+    /// The idle time after which a connection with RPCs in flight sends a keepalive ping. Zero
+    /// disables pings. Values below 10 s are raised to 10 s, because servers disconnect clients
+    /// that ping too often.
     pub keepalive_time: Duration,
-    /// How long a probe may stay unanswered before the connection is given up.
+    /// How long to wait for a ping acknowledgment before closing the connection.
     pub keepalive_timeout: Duration,
-    /// The largest encoded request that is sent, in bytes; none for 2 MiB.
+    /// The maximum size of an encoded request, in bytes. Defaults to 2 MiB.
     pub max_send_bytes: Option<usize>,
-    /// The largest encoded response that is accepted, in bytes; none for 2 GiB.
+    /// The maximum size of an encoded response, in bytes. Defaults to 2 GiB.
     pub max_recv_bytes: Option<usize>,
-    /// Is notified of every attempt that failed, before it is repeated or given up.
+    /// A callback invoked for each failed attempt, before the RPC is retried or fails.
     pub observer: Option<Observer>,
 }
 
@@ -62,29 +64,29 @@ impl Options {
         }
     }
 
-    /// Returns the limit for requests, in bytes.
+    /// Returns the maximum request size, in bytes.
     pub(crate) fn send_limit(&self) -> usize {
         self.max_send_bytes.unwrap_or(2 * 1024 * 1024)
     }
 
-    /// Returns the limit for responses, in bytes.
+    /// Returns the maximum response size, in bytes.
     pub(crate) fn recv_limit(&self) -> usize {
         self.max_recv_bytes.unwrap_or(i32::MAX as usize)
     }
 
-    /// Returns the silence after which a connection is probed; none for never.
+    /// Returns the keepalive ping interval, or `None` if pings are disabled.
     pub(crate) fn probe_interval(&self) -> Option<Duration> {
         const SHORTEST: Duration = Duration::from_secs(10);
         (!self.keepalive_time.is_zero()).then(|| self.keepalive_time.max(SHORTEST))
     }
 }
 
-/// A function that is notified of failed attempts, for logging.
+/// A callback for failed RPC attempts, intended for logging.
 #[derive(Clone)]
 pub struct Observer(Arc<dyn Fn(&FailedAttempt<'_>) + Send + Sync>);
 
 impl Observer {
-    /// Wraps a function.
+    /// Creates an observer from a callback.
     pub fn new(observe: impl Fn(&FailedAttempt<'_>) + Send + Sync + 'static) -> Self {
         Self(Arc::new(observe))
     }
@@ -100,23 +102,23 @@ impl fmt::Debug for Observer {
     }
 }
 
-/// The two ends of a TCP connection.
+/// The local and remote addresses of a TCP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// The server's.
+    /// The server's address.
     pub remote: SocketAddr,
-    /// The client's.
+    /// The client's address.
     pub local: SocketAddr,
-    /// Whether they speak TLS.
+    /// Whether the connection uses TLS.
     pub is_secure: bool,
 }
 
-/// One attempt of a call that failed.
+/// A failed attempt of an RPC.
 #[derive(Clone, Copy, Debug)]
 pub struct FailedAttempt<'a> {
-    /// The first endpoint of the connections that the call could use.
+    /// The first endpoint of the connection pool that the RPC used.
     pub target: &'a str,
-    /// Over which connection; none if none was up or it is no TCP connection.
+    /// The connection's addresses, or `None` if no connection was ready or it was not TCP.
     pub addresses: Option<Addresses>,
     /// The full name of the gRPC method.
     pub method: &'a str,

@@ -1,11 +1,11 @@
-//! The connections to a list of endpoints: kept up by one task each, handed out in turn.
+//! A connection pool with one background task per endpoint and round-robin selection.
 //!
 //! Invariants:
-//! - A lost connection is dialed again at once, or after `SHORTEST_PAUSE` if it did not last. A
-//!   failed dial is repeated after a pause that doubles up to `LONGEST_PAUSE`.
-//! - The tasks end with the pool.
+//! - A lost connection is redialed immediately, or after `SHORTEST_PAUSE` if it was short-lived.
+//! - A failed dial is retried with exponential backoff, up to `LONGEST_PAUSE`.
+//! - Dropping the pool aborts its tasks.
 //!
-//! Not here: what is sent, and when a call is repeated (see `call`).
+//! See `call` for RPC retries.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,7 +23,7 @@ use crate::{Error, Options};
 
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(20);
-/// A connection that lasted this long is dialed again without a pause.
+/// A connection that stayed open at least this long is redialed without backoff.
 const STABLE: Duration = Duration::from_secs(1);
 
 /// Connections to a list of endpoints.
@@ -35,7 +35,7 @@ pub(crate) struct Pool {
     first: String,
 }
 
-/// The state of each endpoint, and a counter that grows whenever one of them changes.
+/// The connection state of each endpoint, and a counter that notifies waiters of changes.
 #[derive(Debug)]
 struct Slots {
     states: Mutex<Vec<State>>,
@@ -45,12 +45,13 @@ struct Slots {
 #[derive(Clone, Debug)]
 enum State {
     Up(Connection),
-    /// Why there is no connection; none until the first dial has failed.
+    /// Not connected. Holds the last error, or `None` before the first failure.
     Down(Option<String>),
 }
 
 impl Pool {
-    /// Begins to connect to all endpoints. After `greeting_wait`, a silent connection counts as up.
+    /// Starts connecting to all endpoints. If `greeting_wait` is set, a connection becomes ready
+    /// after that time even without the server's HTTP/2 preface.
     pub(crate) fn open(
         endpoints: &[String],
         options: &Options,
@@ -58,9 +59,9 @@ impl Pool {
     ) -> Result<Self, Error> {
         let parsed: Vec<Endpoint> = endpoints.iter().map(|text| Endpoint::parse(text)).collect();
         let handshake = |tls: &Tls| Handshake::new(tls, Protocols::Http2).map_err(Error::Tls);
-        // As in etcd, files that cannot be used are an error even if no endpoint needs them.
+        // As in etcd, invalid TLS files are an error even if no endpoint uses TLS.
         let given = options.tls.as_ref().map(handshake).transpose()?;
-        // As in etcd, the first endpoint speaks for all of them.
+        // As in etcd, the scheme of the first endpoint decides whether all endpoints use TLS.
         let handshake = match parsed.first().map(|first| first.security) {
             Some(Security::Tls) if given.is_none() => Some(handshake(&Tls::default())?),
             Some(Security::Tls | Security::Open) => given,
@@ -87,18 +88,17 @@ impl Pool {
         Ok(Self { slots, turn: AtomicUsize::new(0), tasks, first: first.unwrap_or_default() })
     }
 
-    /// The first endpoint, which stands for the pool in logs.
+    /// Returns the first endpoint, which identifies the pool in logs.
     pub(crate) fn first(&self) -> &str {
         &self.first
     }
 
-    /// The number of endpoints.
+    /// Returns the number of endpoints.
     pub(crate) fn len(&self) -> usize {
         self.tasks.len()
     }
 
-    /// Waits until a connection is up and returns it, a different one each time if there are
-    /// several.
+    /// Waits until a connection is ready and returns it, choosing round-robin.
     pub(crate) async fn next(&self) -> Connection {
         let mut changed = self.slots.changed.subscribe();
         loop {
@@ -124,7 +124,7 @@ impl Pool {
         None
     }
 
-    /// Why no connection is up, as far as is known.
+    /// Returns the last connection error of the first endpoint that has one.
     pub(crate) fn last_failure(&self) -> Option<String> {
         self.slots.lock().iter().find_map(|state| match state {
             State::Down(reason) => reason.clone(),
@@ -143,7 +143,7 @@ impl Drop for Pool {
 
 impl Slots {
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<State>> {
-        // No code panics while it holds the lock, and a state is replaced as a whole.
+        // Poisoning is harmless: each state is replaced in a single assignment.
         self.states.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -153,11 +153,11 @@ impl Slots {
     }
 }
 
-/// Keeps one endpoint connected.
+/// The background task that keeps one endpoint connected.
 struct Keeper {
     index: usize,
     endpoint: Endpoint,
-    /// Makes the connection speak TLS; none for plain ones.
+    /// The TLS connector, or `None` for plaintext.
     handshake: Option<Handshake>,
     slots: Arc<Slots>,
     options: Options,
@@ -178,8 +178,8 @@ impl Keeper {
                     };
                     self.slots.set(self.index, State::Down(Some(reason)));
                     pause = SHORTEST_PAUSE;
-                    // A server that accepts and closes again at once would otherwise be dialed
-                    // without a pause.
+                    // Back off after a short-lived connection, to avoid a busy loop against a
+                    // server that accepts and immediately closes.
                     if since.elapsed() >= STABLE {
                         continue;
                     }

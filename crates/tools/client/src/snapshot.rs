@@ -1,9 +1,9 @@
-//! The snapshot of a server as a stream of bytes that ends with their checksum.
+//! Streams a snapshot from a server and verifies its trailing SHA-256 checksum.
 //!
 //! Invariants:
-//! - A snapshot counts as whole only if the SHA-256 after it is there and right; the stream
-//!   fails otherwise, after the last byte.
-//! - One message is in memory at a time; the others wait with the server.
+//! - A snapshot is complete only if its checksum is present and correct. Otherwise the stream fails
+//!   after the last byte.
+//! - Only one message is held in memory at a time; flow control holds back the rest.
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -16,17 +16,17 @@ use tonic_prost::ProstCodec;
 
 use crate::{Client, Error};
 
-/// The length of the checksum.
+/// The length of the SHA-256 checksum, in bytes.
 const CHECKSUM: usize = 32;
-/// Databases are whole pages, which are multiples of this, the size of a disk's sector: what is
-/// left of a snapshot beyond them is the checksum.
+/// The size of a database file is a multiple of this sector size, so the remainder of the
+/// snapshot's length shows whether a checksum follows.
 const SECTOR: u64 = 512;
 
 /// A snapshot that is being received.
 #[derive(Debug)]
 pub struct Snapshot {
     stream: Streaming<SnapshotResponse>,
-    /// The message that was read ahead to know the version.
+    /// The first message, read early to learn the version and size.
     first: Option<SnapshotResponse>,
     version: String,
     announced_bytes: u64,
@@ -35,7 +35,7 @@ pub struct Snapshot {
 }
 
 impl Client {
-    /// Begins to receive a snapshot of a server. It is not retried.
+    /// Starts streaming a snapshot from a server. Does not retry.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
         let deadline = self.deadline();
         let open = async {
@@ -68,17 +68,18 @@ impl Client {
 }
 
 impl Snapshot {
-    /// Returns the version of the storage that the server names; empty if it names none.
+    /// Returns the storage version that the server reported, or an empty string.
     pub fn version(&self) -> &str {
         &self.version
     }
 
-    /// Returns the size that the server has announced, without the checksum.
+    /// Returns the snapshot size that the server reported, excluding the checksum.
     pub fn announced_bytes(&self) -> u64 {
         self.announced_bytes
     }
 
-    /// Waits for the next bytes of the snapshot, checksum included; none when it is whole.
+    /// Returns the next chunk of the snapshot, including the checksum bytes. Returns `None` once
+    /// the snapshot is complete and verified.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let message = match self.first.take() {
             Some(first) => Some(first),
@@ -97,7 +98,8 @@ impl Snapshot {
     }
 }
 
-/// Holds the end of the bytes back, because it may be their checksum.
+/// A streaming checksum verifier. It keeps the last 32 bytes out of the hash, because they may be
+/// the checksum.
 #[derive(Debug, Default)]
 struct Check {
     hash: Sha256,
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checksum_may_be_cut_anywhere() {
+    fn checksum_may_span_chunks() {
         let pages = vec![7; 1024];
         let sum = Sha256::digest(&pages);
         for cut in [0, 1, 31, 32] {
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_or_changed_is_noticed() {
+    fn truncation_and_corruption_are_detected() {
         let pages = vec![7; 1024];
         let sum = Sha256::digest(&pages);
         check(&[&pages], Err(Error::ChecksumMissing { bytes: 1024 }));

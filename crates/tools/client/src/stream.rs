@@ -1,9 +1,9 @@
-//! Streams of messages in both directions, opened over one connection.
+//! Bidirectional gRPC streams.
 //!
-//! - Requests come from a bounded queue; the stream is half closed when its sender is dropped.
-//! - The stream reports a connection that is lost as its last item.
+//! - Requests come from a bounded channel. Dropping its sender half-closes the stream.
+//! - A lost connection is reported as the stream's last item.
 //!
-//! Not here: what to do when a stream ends (see `watch` and `lease`).
+//! See `watch` and `lease` for reconnection.
 
 use std::pin::Pin;
 
@@ -21,15 +21,16 @@ use crate::call::is_untaken;
 use crate::connection::Connection;
 use crate::{Client, Error};
 
-/// How many requests may wait to be sent over one stream.
+/// The capacity of a stream's request channel.
 pub(crate) const REQUESTS_WAITING: usize = 16;
 
-/// What a server sends.
+/// The stream of responses from the server.
 pub(crate) type Inbound<Resp> = Pin<Box<dyn Stream<Item = Result<Resp, Status>> + Send>>;
 
 impl Client {
-    /// Opens a stream, which the server ends when it loses its leader if that is required. Nothing
-    /// is sent before the stream is read.
+    /// Opens a bidirectional stream. Nothing is sent until the returned stream is polled.
+    ///
+    /// With `requires_leader`, the server closes the stream when it loses its leader.
     pub(crate) fn open<Req, Resp>(
         &self,
         connection: Connection,
@@ -43,7 +44,7 @@ impl Client {
     {
         let client = self.clone();
         let opened = async move {
-            // The token of the stream before may be the reason why that has ended.
+            // Renew the token first, because an invalid token may have closed the previous stream.
             client.renew_token(client.deadline()).await.map_err(Error::into_status)?;
             let mut request = client.announced(poll_fn(move |cx| requests.poll_recv(cx)));
             if requires_leader {
@@ -58,12 +59,12 @@ impl Client {
     }
 }
 
-/// Why a stream ended, or what it failed with.
+/// The reason that a stream closed or failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Broken {
-    /// Another try may help.
+    /// A transient failure: reopening the stream may succeed.
     Lost,
-    /// It would fail again.
+    /// A permanent failure: reopening the stream would fail again.
     Halted(Error),
 }
 

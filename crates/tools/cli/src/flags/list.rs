@@ -1,6 +1,6 @@
-//! Lists as one line of comma-separated values, where double quotes protect a comma.
+//! Parses and formats list flag values as one CSV record. Double quotes escape commas.
 
-/// Reads the values. The error names the column, as Go's reader does.
+/// Parses a CSV record. Errors include the column number, as in Go's `encoding/csv`.
 pub(crate) fn read(text: &str) -> Result<Vec<String>, String> {
     if text.is_empty() {
         return Ok(Vec::new());
@@ -51,7 +51,7 @@ pub(crate) fn read(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
-/// Writes values so that [`read`] finds them again.
+/// Formats `values` as a CSV record that [`read`] can parse.
 pub(crate) fn write(values: &[String]) -> String {
     let quote = |value: &String| {
         if value.contains([',', '"', '\n']) || value.starts_with(' ') {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn values() {
+    fn values_round_trip() {
         check("", &[]);
         check("a", &["a"]);
         check("a,,b", &["a", "", "b"]);

@@ -1,4 +1,4 @@
-//! Command lines, and what etcdctl 3.7.1 makes of them.
+//! Checks that flag parsing matches etcdctl 3.7.1.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn parse_words(line: &str) -> Result<Parsed, FlagError> {
     parse(FLAGS.iter().collect(), arguments)
 }
 
-/// Checks the arguments that are left and the value of one flag.
+/// Parses `line`, then checks the positional arguments and the value of the flag `name`.
 #[track_caller]
 fn check(line: &str, others: &[&str], name: &str, expected: &str) {
     let Parsed { flags: values, arguments, .. } = parse_words(line).unwrap();
@@ -25,7 +25,7 @@ fn check(line: &str, others: &[&str], name: &str, expected: &str) {
 }
 
 #[test]
-fn flags_stand_anywhere() {
+fn flags_may_appear_anywhere() {
     check("a --limit 3 b", &["a", "b"], "limit", "3");
     check("a b --limit=3", &["a", "b"], "limit", "3");
     check("a -- --limit=3", &["a", "--limit=3"], "limit", "0");
@@ -36,7 +36,7 @@ fn flags_stand_anywhere() {
 }
 
 #[test]
-fn letters() {
+fn shorthand_flags_are_parsed() {
     check("-w json", &[], "write-out", "json");
     check("-w=json", &[], "write-out", "json");
     check("-wjson", &[], "write-out", "json");
@@ -46,14 +46,14 @@ fn letters() {
 }
 
 #[test]
-fn truth_values_take_no_argument() {
+fn boolean_flags_do_not_consume_the_next_argument() {
     check("--hex a", &["a"], "hex", "true");
     check("--hex=f a", &["a"], "hex", "false");
     check("--hex false", &["false"], "hex", "true");
 }
 
 #[test]
-fn the_last_value_counts_and_lists_grow() {
+fn last_value_wins_and_lists_accumulate() {
     check("--limit 1 --limit 2", &[], "limit", "2");
     check("--timeout 1m30s", &[], "timeout", "1m30s");
     check("a", &["a"], "timeout", "5s");
@@ -63,7 +63,7 @@ fn the_last_value_counts_and_lists_grow() {
 }
 
 #[test]
-fn errors_are_in_the_words_of_etcdctl() {
+fn error_messages_match_etcdctl() {
     let int = "strconv.ParseInt: parsing";
     let bool = "strconv.ParseBool: parsing";
     for (line, expected) in [
@@ -104,7 +104,7 @@ fn errors_are_in_the_words_of_etcdctl() {
 }
 
 #[test]
-fn arguments_need_not_be_text() {
+fn arguments_need_not_be_utf8() {
     let arguments = vec![b"\xff".to_vec(), b"--".to_vec(), b"-\xfe".to_vec()];
     let others = parse(FLAGS.iter().collect(), arguments).unwrap().arguments;
     assert_eq!(others, [b"\xff".to_vec(), b"-\xfe".to_vec()]);
