@@ -1,4 +1,4 @@
-//! The client against servers that play a script.
+//! Tests the client against scripted mock servers.
 
 mod credentials;
 mod streams;
@@ -26,15 +26,15 @@ use tonic::Code;
 use crate::call::Repeat;
 use crate::{Client, Error, Observer, Options};
 
-/// What a server does with one request.
+/// The mock server's action for one request.
 enum Play {
-    /// Answers with these messages.
+    /// Responds with these messages.
     Answer(Vec<Bytes>),
-    /// Answers with a row of the error table.
+    /// Responds with a well-known etcd error.
     Refuse(Known),
-    /// Answers with a status of its own.
+    /// Responds with an arbitrary gRPC status.
     Fail(Code, &'static str),
-    /// Never answers.
+    /// Never responds.
     Hang,
 }
 
@@ -44,7 +44,7 @@ impl Play {
     }
 }
 
-/// A server that plays its script, one entry per request, and notes what it was asked.
+/// A mock server that runs one script entry per request and records the requests.
 struct Server {
     endpoint: String,
     asked: Arc<Mutex<Vec<String>>>,
@@ -91,7 +91,8 @@ async fn answer(
     let token = request.headers().get("token").map(|token| token.to_str().unwrap());
     let token = token.map_or_else(String::new, |token| format!(" {token}"));
     notes.lock().unwrap().push(format!("{} {version}{token}", request.uri().path()));
-    let play = script.lock().unwrap().pop_front().expect("a request beyond the script");
+    let play =
+        script.lock().unwrap().pop_front().expect("the script has an entry for every request");
     let (messages, code, text) = match play {
         Play::Answer(messages) => (messages, Code::Ok, ""),
         Play::Refuse(known) => (Vec::new(), known.code().into(), known.message()),
@@ -123,7 +124,7 @@ fn connect(endpoints: &[&str]) -> Client {
     Client::connect(options(endpoints)).unwrap()
 }
 
-/// An endpoint where nothing listens.
+/// Returns an endpoint with no listener.
 async fn nobody() -> String {
     TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string()
 }
@@ -145,7 +146,7 @@ fn range(keys: &[&'static str], count: i64, more: bool) -> pb::RangeResponse {
 }
 
 #[tokio::test]
-async fn answers_arrive_and_the_version_is_announced() {
+async fn request_carries_the_api_version() {
     let server = Server::start(vec![Play::message(&range(&["k"], 1, false))]).await;
     let response = connect(&[&server.endpoint]).range(get()).await.unwrap();
     assert_eq!(response, range(&["k"], 1, false));
@@ -153,7 +154,7 @@ async fn answers_arrive_and_the_version_is_announced() {
 }
 
 #[tokio::test]
-async fn reads_are_repeated_while_unavailable() {
+async fn reads_are_retried_while_unavailable() {
     let script = vec![
         Play::Refuse(Known::NoLeader),
         Play::Fail(Code::Unavailable, "going away"),
@@ -177,7 +178,7 @@ async fn reads_are_repeated_while_unavailable() {
 }
 
 #[tokio::test]
-async fn changes_are_not_repeated_once_sent() {
+async fn writes_are_not_retried_once_sent() {
     let script = vec![Play::Refuse(Known::NoLeader), Play::Fail(Code::Unavailable, "x")];
     let server = Server::start(script).await;
     let client = connect(&[&server.endpoint]);
@@ -188,7 +189,7 @@ async fn changes_are_not_repeated_once_sent() {
 }
 
 #[tokio::test]
-async fn a_change_refused_by_a_learner_goes_to_the_next_endpoint() {
+async fn write_rejected_by_a_learner_is_retried_on_another_endpoint() {
     let learner = Server::start(vec![Play::Refuse(Known::NotSupportedForLearner)]).await;
     let client = connect(&[&learner.endpoint]);
     let error = client.put(put()).await.unwrap_err();
@@ -199,11 +200,11 @@ async fn a_change_refused_by_a_learner_goes_to_the_next_endpoint() {
     }
 }
 
-/// Without a quorum `etcdctl --command-timeout=10s put` ended after 7 s with "rpc error: code =
-/// DeadlineExceeded", which is the time of the server. It had no leader to propose the change to,
-/// so the change can be sent again until the time of the client ends.
+/// Without a quorum, the server times out after 7 s, before `--command-timeout=10s` expires. It had
+/// no leader and so did not propose the write, which makes retries safe until the client's
+/// deadline.
 #[tokio::test]
-async fn a_server_that_gave_up_waiting_for_a_leader_is_asked_again() {
+async fn write_is_retried_after_the_server_times_out_without_a_leader() {
     let gave_up = || Play::Refuse(Known::ContextDeadlineExceeded);
     let script = vec![gave_up(), gave_up(), Play::message(&pb::PutResponse::default())];
     let server = Server::start(script).await;
@@ -215,12 +216,12 @@ async fn a_server_that_gave_up_waiting_for_a_leader_is_asked_again() {
     let options = Options { command_timeout: soon, ..options(&[&server.endpoint]) };
     let error = Client::connect(options).unwrap().put(put()).await.unwrap_err();
     assert_eq!(error, Error::Deadline { unreachable: None });
-    // It may have been proposed if somebody between us and the server gave up.
+    // After a timeout from an intermediary, the write may have been proposed.
     let script = vec![Play::Fail(Code::DeadlineExceeded, "upstream timeout")];
     let server = Server::start(script).await;
     connect(&[&server.endpoint]).put(put()).await.unwrap_err();
     assert_eq!(server.asked().len(), 1);
-    // Near the end, the server may speak of the time of the call.
+    // Close to the deadline, the server's timeout may be the RPC's own deadline.
     let error = Error::Server(Known::ContextDeadlineExceeded);
     assert!(!Repeat::IfRefused.allows(&error, 1, Duration::from_millis(50)));
 }
@@ -247,7 +248,7 @@ async fn a_forwarded_write_never_fails_with_a_retryable_code() {
 }
 
 #[tokio::test]
-async fn endpoints_that_are_down_are_passed_over() {
+async fn unreachable_endpoints_are_skipped() {
     let answers = || Play::message(&pb::PutResponse::default());
     let server = Server::start(vec![answers(), answers()]).await;
     let (down, wrong) = (nobody().await, "no-port");
@@ -258,11 +259,11 @@ async fn endpoints_that_are_down_are_passed_over() {
 }
 
 #[tokio::test]
-async fn calls_take_turns_over_the_endpoints() {
+async fn requests_are_balanced_round_robin() {
     let script = || vec![Play::message(&pb::PutResponse::default())];
     let (one, two) = (Server::start(script()).await, Server::start(script()).await);
     let client = connect(&[&one.endpoint, &two.endpoint]);
-    // Both must be up before turns can be taken.
+    // Wait until both connections are ready.
     while client.pool.next().await.addresses == client.pool.next().await.addresses {
         tokio::task::yield_now().await;
     }
@@ -271,10 +272,10 @@ async fn calls_take_turns_over_the_endpoints() {
     assert_eq!((one.asked().len(), two.asked().len()), (1, 1));
 }
 
-/// A change sent while the server was shutting its connection down failed, although GOAWAY said
-/// that it had not been processed. Each change must succeed, and must be processed once.
+/// A write that races with a graceful shutdown is reported as unprocessed by `GOAWAY`. Each write
+/// must succeed, and must be processed exactly once.
 #[tokio::test]
-async fn changes_survive_connections_that_shut_down() {
+async fn writes_survive_graceful_connection_shutdown() {
     const CHANGES: usize = 30;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
@@ -299,7 +300,7 @@ async fn changes_survive_connections_that_shut_down() {
                 () = asked.notified() => connection.as_mut().graceful_shutdown(),
                 ended = connection.as_mut() => panic!("{ended:?}"),
             }
-            // How the last connection ends depends on when the client goes.
+            // The result for the last connection depends on when the client disconnects.
             connection.await.ok();
         }
     });
@@ -312,7 +313,7 @@ async fn changes_survive_connections_that_shut_down() {
 }
 
 #[tokio::test]
-async fn a_cluster_out_of_reach_ends_in_a_deadline_with_the_reason() {
+async fn unreachable_cluster_reports_a_deadline_with_the_dial_error() {
     let endpoint = nobody().await;
     let soon = Some(Duration::from_millis(100));
     let options = Options { command_timeout: soon, ..options(&[&endpoint]) };
@@ -324,7 +325,7 @@ async fn a_cluster_out_of_reach_ends_in_a_deadline_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_server_that_hangs_ends_in_a_deadline() {
+async fn unresponsive_server_reports_a_deadline() {
     let server = Server::start(vec![Play::Hang]).await;
     let soon = Some(Duration::from_millis(200));
     let options = Options { command_timeout: soon, ..options(&[&server.endpoint]) };
@@ -332,9 +333,9 @@ async fn a_server_that_hangs_ends_in_a_deadline() {
     assert_eq!(error.to_string(), "context deadline exceeded");
 }
 
-/// A change whose time was over before it began was sent, because timers are coarse.
+/// Timers are coarse, so without an explicit check a write could be sent after its deadline.
 #[tokio::test]
-async fn a_call_without_time_is_not_sent() {
+async fn expired_request_is_not_sent() {
     let server = Server::start(Vec::new()).await;
     let options = Options { command_timeout: Some(Duration::ZERO), ..options(&[&server.endpoint]) };
     let client = Client::connect(options).unwrap();
@@ -344,7 +345,7 @@ async fn a_call_without_time_is_not_sent() {
 }
 
 #[tokio::test]
-async fn a_port_that_does_not_speak_http2_never_comes_up() {
+async fn non_http2_port_never_becomes_ready() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     let server = tokio::spawn(async move {
@@ -362,7 +363,7 @@ async fn a_port_that_does_not_speak_http2_never_comes_up() {
 }
 
 #[tokio::test]
-async fn limits_are_reported_in_the_words_of_etcd() {
+async fn size_limit_errors_match_etcd() {
     let large = pb::RangeResponse {
         kvs: vec![mvccpb::KeyValue { value: vec![0; 100].into(), ..mvccpb::KeyValue::default() }],
         ..pb::RangeResponse::default()
@@ -387,7 +388,7 @@ async fn limits_are_reported_in_the_words_of_etcd() {
 }
 
 #[tokio::test]
-async fn a_streamed_range_is_put_together() {
+async fn streamed_range_chunks_are_merged() {
     let header = pb::ResponseHeader { revision: 7, ..pb::ResponseHeader::default() };
     let mut first = range(&["a", "b"], 0, false);
     first.header = Some(header);
@@ -403,7 +404,7 @@ async fn a_streamed_range_is_put_together() {
 }
 
 #[test]
-fn rows_that_the_client_of_etcd_does_not_know_are_shown_with_their_code() {
+fn errors_unknown_to_the_go_client_include_their_code() {
     let text = |known| Error::Server(known).to_string();
     assert_eq!(text(Known::Compacted), Known::Compacted.message());
     let expected = "rpc error: code = Unimplemented desc = \
@@ -412,7 +413,7 @@ fn rows_that_the_client_of_etcd_does_not_know_are_shown_with_their_code() {
 }
 
 #[tokio::test]
-async fn maintenance_calls_go_to_the_endpoint_they_name() {
+async fn maintenance_rpcs_go_to_the_named_endpoint() {
     let status = |version: &str| pb::StatusResponse {
         version: version.to_owned(),
         ..pb::StatusResponse::default()

@@ -1,29 +1,28 @@
-//! How the client speaks TLS with servers.
+//! Client TLS settings and handshakes.
 //!
-//! Not here: whom a certificate proves, and what is wrong with one (the crate `quoin-tls`); which
-//! endpoints speak TLS (`endpoint`).
+//! See the `quoin-tls` crate for certificate verification, and `endpoint` for which endpoints use
+//! TLS.
 
 use std::sync::Arc;
 
 use quoin_tls::{Connector, Protocols, Settings, Socket, Stream, reason};
 
-/// How to speak TLS with the servers. An empty text names no file.
+/// Client TLS settings. An empty string leaves a field unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The certificate that the client shows, and those between it and its authority.
+    /// The path of the client certificate, including any intermediate certificates.
     pub cert_file: String,
-    /// The key of that certificate.
+    /// The path of the client certificate's private key.
     pub key_file: String,
-    /// The authorities that may sign the certificates of servers; if none is named, those that the
-    /// system trusts.
+    /// The path of the CA bundle that verifies servers. If empty, the system roots are used.
     pub trusted_ca_file: String,
-    /// The name for which every server must have a certificate, instead of its own host.
+    /// The name to verify server certificates against, instead of each endpoint's host.
     pub server_name: String,
-    /// Whether any certificate will do.
+    /// Whether to skip server certificate verification.
     pub trusts_all: bool,
 }
 
-/// Makes handshakes with servers.
+/// A TLS connector with an optional server name override.
 #[derive(Clone, Debug)]
 pub(crate) struct Handshake {
     connector: Arc<Connector>,
@@ -31,7 +30,7 @@ pub(crate) struct Handshake {
 }
 
 impl Handshake {
-    /// Reads the files.
+    /// Loads the certificate, key and CA files.
     pub(crate) fn new(tls: &Tls, protocols: Protocols) -> Result<Self, String> {
         let connector = Connector::new(Settings {
             cert_file: tls.cert_file.clone(),
@@ -44,7 +43,7 @@ impl Handshake {
         Ok(Self { connector: Arc::new(connector), server_name: tls.server_name.clone() })
     }
 
-    /// Makes the handshake with the server at `host`. The error is text for a person.
+    /// Performs the TLS handshake with the server at `host`. The error is a user-facing message.
     pub(crate) async fn make(&self, socket: Socket, host: &str) -> Result<Stream, String> {
         let name = if self.server_name.is_empty() { host } else { &self.server_name };
         self.connector.connect(socket, name).await.map_err(|error| reason(&error))

@@ -1,14 +1,12 @@
-//! Client of etcd's v2 API: HTTP and JSON, one request after the other.
+//! A client for etcd's v2 HTTP API. It sends one request at a time.
 //!
-//! A call goes to the endpoint that worked last; if it fails there, to the others in turn. When all
-//! have failed, the error holds the reason of each. A write moves on to the next endpoint only
-//! if it was never sent: after a timeout or a server error it may still commit.
+//! A request goes to the endpoint that last succeeded, then to the other endpoints in turn. If all
+//! fail, the error lists each endpoint's failure. A write moves to the next endpoint only if it was
+//! never sent, because it may still commit after a timeout or a server error.
 //!
 //! Invariants:
-//! - Errors read as those of etcd's v2 client, because scripts look for their texts.
-//! - Every call but a watch ends at its deadline.
-//!
-//! Not here: DNS discovery, and how an error is shown to a person.
+//! - Error messages match etcd's v2 client, because scripts search for them.
+//! - Every request except a watch completes by its deadline.
 
 mod auth;
 mod error;
@@ -39,34 +37,34 @@ pub use url::{Url, canonical_path};
 use crate::Tls;
 use url::clean_path;
 
-/// The largest page that is fetched: metrics have some hundred kilobytes.
+/// The maximum body size for `fetch`. A metrics page is a few hundred kilobytes.
 const MAX_PAGE_BYTES: usize = 64 << 20;
-/// How often a server may send a call to another place.
+/// The maximum number of redirects to follow per request.
 const MAX_REDIRECTS: usize = 10;
 
-/// What a client is made of.
+/// The configuration of a v2 client.
 pub struct Options {
-    /// The servers, as URLs.
+    /// The server URLs.
     pub endpoints: Vec<String>,
     /// A user and a password to send with every request.
     pub credentials: Option<(String, String)>,
-    /// How to speak TLS with servers whose URLs ask for it.
+    /// TLS settings for `https` endpoints.
     pub tls: Tls,
-    /// Longest time for connecting.
+    /// The timeout for establishing a connection.
     pub dial_timeout: Duration,
-    /// Longest time until the head of a response is there; none for no limit.
+    /// The timeout for receiving the response headers. `None` disables it.
     pub header_timeout: Option<Duration>,
-    /// Whether the endpoints are tried in the order given; otherwise the order is random, so that
-    /// many clients spread over the servers.
+    /// Whether to try the endpoints in the given order. Otherwise they are shuffled, to spread
+    /// clients across the servers.
     pub in_order: bool,
-    /// Is shown every request as a command of curl before it is sent.
+    /// A callback that receives each request as a `curl` command before it is sent.
     pub trace: Option<fn(&str)>,
 }
 
-/// A handle on a cluster. It keeps no connection between two calls.
+/// A v2 client of one cluster. It opens a new connection for each request.
 pub struct Client {
     endpoints: Vec<Url>,
-    /// The endpoint that worked last, an index into `endpoints`.
+    /// The index in `endpoints` of the endpoint to try first.
     pinned: usize,
     authorization: Option<String>,
     tls: Tls,
@@ -77,32 +75,32 @@ pub struct Client {
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The password stays out of logs.
+        // Omit the credentials.
         f.debug_struct("Client").field("endpoints", &self.endpoints()).finish_non_exhaustive()
     }
 }
 
-/// When a call ends; none for never.
+/// The deadline of a request, or `None` for no deadline.
 pub type Deadline = Option<Instant>;
 
-/// Whether a call is tried at the next endpoint when one fails.
+/// The failover policy of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tries {
-    /// At every endpoint; a write only until it has been sent to one.
+    /// Try every endpoint. A write stops failing over once it has been sent.
     All,
-    /// At one alone, because the failed one may have done it.
+    /// Try only one endpoint, because a failed attempt may have taken effect.
     One,
 }
 
-/// A request before it is known to which server it goes.
+/// A request that is not yet bound to an endpoint.
 #[derive(Clone, Debug)]
 struct Call {
     method: &'static str,
-    /// The path after that of the endpoint, not escaped.
+    /// The unescaped path, relative to the endpoint's path.
     path: Vec<u8>,
-    /// Whether a slash at the end of the path means something.
+    /// Whether to preserve a trailing slash in the path.
     keeps_slash: bool,
-    /// Escaped.
+    /// The escaped query string.
     query: String,
     body: Option<(&'static str, String)>,
     waits: bool,
@@ -131,10 +129,10 @@ impl Call {
 }
 
 impl Client {
-    /// A client of these endpoints. Nothing is sent yet.
+    /// Creates a client without connecting.
     ///
     /// # Errors
-    /// If there is no endpoint, or one is no URL.
+    /// Fails if there are no endpoints or an endpoint is not a valid URL.
     pub fn new(options: Options) -> Result<Self, Error> {
         let mut endpoints = parse_all(&options.endpoints)?;
         if !options.in_order {
@@ -149,15 +147,16 @@ impl Client {
         Ok(Self { endpoints, pinned: 0, authorization, tls, dial_timeout, header_timeout, trace })
     }
 
-    /// The endpoints in the order in which they are tried.
+    /// Returns the endpoints in the order in which they are tried.
     pub fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().map(ToString::to_string).collect()
     }
 
-    /// Asks the cluster for its members and talks to those from now on.
+    /// Replaces the endpoints with the client URLs of the cluster's current members.
     ///
     /// # Errors
-    /// If no server answers, or the members have no client URLs ([`Error::NoEndpoints`]).
+    /// Fails if no endpoint responds, or if the members have no client URLs
+    /// ([`Error::NoEndpoints`]).
     pub async fn sync(&mut self, deadline: Deadline) -> Result<(), Error> {
         let members = self.members(deadline).await?;
         let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
@@ -170,7 +169,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a call to the endpoints in turn until one answers.
+    /// Sends `call` to each endpoint in turn until one responds without a server error.
     async fn call(
         &mut self,
         call: &Call,
@@ -186,8 +185,8 @@ impl Client {
             let index = (self.pinned + step) % count;
             let sent = AtomicBool::new(false);
             let error = match self.call_one(&self.endpoints[index], call, deadline, &sent).await {
-                // A refusal is a response, too. Only a server that cannot answer sends the client
-                // on.
+                // A 4xx status is a valid response. Only 5xx statuses and transport errors cause
+                // failover.
                 Ok(response) if response.status / 100 != 5 => {
                     self.pinned = index;
                     return Ok(response);
@@ -216,7 +215,7 @@ impl Client {
         Err(Error::Cluster(errors))
     }
 
-    /// Sends a call to one endpoint and follows where it sends the client.
+    /// Sends `call` to one endpoint, following redirects.
     async fn call_one(
         &self,
         endpoint: &Url,
@@ -267,28 +266,28 @@ impl Client {
     }
 }
 
-/// Fetches `url` as it is, without a user and at no server but the one it names, and returns the
-/// body whatever the status is.
+/// Fetches `url` without credentials, failover or redirects, and returns the body regardless of the
+/// HTTP status.
 ///
 /// # Errors
-/// If the server does not answer.
+/// Fails if the server does not respond.
 pub async fn fetch(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<Vec<u8>, Error> {
     Ok(fetch_page(url, tls, dial_timeout).await?.body)
 }
 
-/// A page of a server.
+/// The body and date of an HTTP response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// What the server says of its time, as HTTP writes it; empty if it says nothing.
+    /// The `Date` header, or an empty string if it is absent.
     pub date: String,
-    /// What is on it.
+    /// The response body.
     pub body: Vec<u8>,
 }
 
-/// As [`fetch`], with the time of the server.
+/// Like [`fetch`], but also returns the `Date` header.
 ///
 /// # Errors
-/// If the server does not answer.
+/// Fails if the server does not respond.
 pub async fn fetch_page(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<Page, Error> {
     let request = Request {
         method: "GET",
@@ -304,7 +303,7 @@ pub async fn fetch_page(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<
     Ok(Page { date: response.header("date").to_owned(), body: response.body.to_vec() })
 }
 
-/// What a status of the server's own failure means.
+/// Converts a 5xx status to an error.
 fn failed(endpoint: &Url, status: u16) -> Error {
     const INTERNAL: u16 = 500;
     const UNAVAILABLE: u16 = 503;

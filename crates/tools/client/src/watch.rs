@@ -1,16 +1,16 @@
-//! Watches: changes of keys as they happen, through lost connections.
+//! Watches that resume across lost connections.
 //!
-//! The watches of one [`Watcher`] share a stream to one server. A task reads the stream, hands
-//! each watch what is meant for it, and opens the stream again when it breaks.
+//! All watches of one [`Watcher`] share a gRPC stream. A background task reads the stream,
+//! dispatches the responses to the watches, and reopens the stream when it breaks.
 //!
 //! Invariants:
-//! - After a lost connection a watch continues after the last revision that it has seen: no event
-//!   is missed or repeated.
-//! - A watch holds at most `UPDATES_WAITING` updates that were not taken yet. Then the stream is
-//!   not read, and the server holds the rest: a watch that is never read delays its neighbours.
-//! - A watch ends once, with an update that says why.
+//! - After a reconnect, a watch resumes after the last revision that it saw, so no event is missed
+//!   or repeated.
+//! - A watch buffers at most `UPDATES_WAITING` updates. When its buffer is full, the task stops
+//!   reading the stream, so an unread watch stalls the other watches of its `Watcher`.
+//! - A watch terminates exactly once, with an update that carries the error.
 //!
-//! Not here: what the messages of a stream mean (see `table`).
+//! See `table` for the protocol state machine.
 
 mod table;
 
@@ -32,29 +32,30 @@ use crate::{Client, Error};
 use table::{Delivery, Table};
 
 const WATCH: &str = Rpc::Watch.path();
-/// How many updates may wait in one watch.
+/// The capacity of each watch's update channel.
 const UPDATES_WAITING: usize = 16;
-/// How many calls to a watcher may wait for its task.
+/// The capacity of the channel from the handles to the watcher task.
 const COMMANDS_WAITING: usize = 16;
-/// The pause before a broken stream is opened again.
+/// The delay before reopening a broken stream.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What happened to a watch.
+/// An update delivered to a watch.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchUpdate {
-    /// Events in the order of their revisions, or a progress notification without any.
+    /// Events in revision order, or a progress notification without events.
     pub response: pb::WatchResponse,
-    /// Why the watch ends with this update; none if it continues.
+    /// The error that terminates the watch, or `None` if the watch continues.
     pub error: Option<Error>,
 }
 
-/// Watches that share a stream.
+/// A set of watches that share one gRPC stream.
 #[derive(Clone, Debug)]
 pub struct Watcher {
     shared: Arc<Shared>,
 }
 
-/// The task behind a watcher, which lasts as long as the watcher or one of its watches.
+/// The handle to the watcher task. The task is aborted once the watcher and all of its watches are
+/// dropped.
 #[derive(Debug)]
 struct Shared {
     commands: mpsc::Sender<Command>,
@@ -68,7 +69,7 @@ impl Drop for Shared {
     }
 }
 
-/// What the task is asked to do.
+/// A request to the watcher task.
 #[derive(Debug)]
 enum Command {
     Create(u64, pb::WatchCreateRequest, mpsc::Sender<WatchUpdate>),
@@ -77,8 +78,8 @@ enum Command {
 }
 
 impl Client {
-    /// Returns a watcher without watches; it connects when it gets one. Its watches end when the
-    /// server that they are connected to has no leader.
+    /// Creates a watcher, which opens its stream on the first watch. Its watches are canceled if
+    /// the connected server loses its leader.
     pub fn watcher(&self) -> Watcher {
         let (commands, waiting) = mpsc::channel(COMMANDS_WAITING);
         let limit = self.options.recv_limit();
@@ -89,22 +90,22 @@ impl Client {
 }
 
 impl Watcher {
-    /// Begins a watch. It is cancelled when the handle is dropped.
+    /// Starts a watch. Dropping the returned handle cancels it.
     pub async fn watch(&self, request: pb::WatchCreateRequest) -> Watch {
         let key = self.shared.next_key.fetch_add(1, Ordering::Relaxed);
         let (sender, updates) = mpsc::channel(UPDATES_WAITING);
-        // If the task were gone, the sender would go with the command and the watch would end.
+        // If the task has exited, the failed send drops `sender`, which closes the watch.
         self.shared.commands.send(Command::Create(key, request, sender)).await.ok();
         Watch { key, updates, shared: Arc::clone(&self.shared) }
     }
 
-    /// Asks the server to tell all watches how far they are. Does nothing if there are none.
+    /// Requests a progress notification for all watches. Does nothing if there are no watches.
     pub async fn request_progress(&self) {
         self.shared.commands.send(Command::Progress).await.ok();
     }
 }
 
-/// A watch.
+/// A handle that receives the updates of one watch.
 #[derive(Debug)]
 pub struct Watch {
     key: u64,
@@ -113,7 +114,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits for the next update; none after the one that ended the watch.
+    /// Waits for the next update. Returns `None` after the update that terminated the watch.
     pub async fn next(&mut self) -> Option<WatchUpdate> {
         self.updates.recv().await
     }
@@ -121,7 +122,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        // If the queue is full, the task finds out when it has something for the watch.
+        // If the channel is full, the task cancels the watch when its next delivery fails.
         self.shared.commands.try_send(Command::Cancel(self.key)).ok();
     }
 }
@@ -132,16 +133,16 @@ struct Task {
     table: Table,
 }
 
-/// How the work on one stream ended.
+/// The reason that the task stopped serving a stream.
 enum Ended {
-    /// No watch is left.
+    /// No watches remain.
     Idle,
     Broken(Broken),
 }
 
 impl Task {
-    /// Runs until no handle is left. Returns early only then, because every end of `commands`
-    /// is held by a handle.
+    /// Serves the watches, reconnecting as needed. Returns once all handles are dropped, which
+    /// closes `commands`.
     async fn run(mut self) {
         loop {
             while self.table.is_empty() {
@@ -183,7 +184,8 @@ impl Task {
         }
     }
 
-    /// Works on one stream; none if no handle is left.
+    /// Serves the watches on one stream until it breaks or becomes idle. Returns `None` if all
+    /// handles were dropped.
     async fn serve(&mut self, connection: Connection) -> Option<Ended> {
         let (requests, waiting) = mpsc::channel(REQUESTS_WAITING);
         let mut inbound: Inbound<pb::WatchResponse> =

@@ -1,4 +1,4 @@
-//! How the client proves its user, and what it does when a server has forgotten that.
+//! Tests authentication and token renewal.
 
 use super::*;
 use crate::Credentials;
@@ -21,7 +21,7 @@ fn put_response() -> Play {
 }
 
 #[tokio::test]
-async fn a_forgotten_token_is_replaced_and_a_change_sent_again() {
+async fn invalid_token_is_renewed_and_the_write_retried() {
     for forgotten in [Known::InvalidAuthToken, Known::AuthOldRevision, Known::UserEmpty] {
         let script = vec![
             token("one"),
@@ -56,14 +56,14 @@ async fn a_server_without_authentication_needs_no_token() {
 }
 
 #[tokio::test]
-async fn a_wrong_password_is_tried_once() {
+async fn wrong_password_is_not_retried() {
     let server = Server::start(vec![Play::Refuse(Known::AuthFailed)]).await;
     let refused = client(&server, password()).authenticate().await;
     assert_eq!(refused, Err(Error::Server(Known::AuthFailed)));
 }
 
 #[tokio::test]
-async fn a_token_from_elsewhere_is_never_renewed() {
+async fn external_token_is_never_renewed() {
     let server = Server::start(vec![Play::Refuse(Known::InvalidAuthToken)]).await;
     let client = client(&server, Credentials::Token("given".to_owned()));
     client.authenticate().await.unwrap();
@@ -72,7 +72,7 @@ async fn a_token_from_elsewhere_is_never_renewed() {
 }
 
 #[test]
-fn credentials_do_not_show_their_secret() {
+fn debug_output_omits_secrets() {
     let shown = format!("{:?} {:?}", password(), Credentials::Token("secret".to_owned()));
     assert!(shown.contains("root") && !shown.contains("secret"), "{shown}");
 }

@@ -1,4 +1,4 @@
-//! Watches and renewals against a server whose streams the test plays itself.
+//! Tests watch, keep-alive and snapshot streams against a mock server that each test drives.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -72,7 +72,7 @@ async fn open(
 }
 
 impl Stream {
-    /// Waits for a message; none when the client has ended its half.
+    /// Returns the next request, or `None` once the client has half-closed the stream.
     async fn request<M: Message + Default>(&mut self) -> Option<M> {
         loop {
             if let Some(head) = self.read.get(..5) {
@@ -134,7 +134,7 @@ async fn next_revision(watch: &mut Watch) -> i64 {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_when_its_stream_breaks() {
+async fn watch_resumes_after_its_stream_breaks() {
     let mut server = Server::start().await;
     let watcher = connect(&[&server.endpoint]).watcher();
     let (mut one, mut two) = (watcher.watch(create("1")).await, watcher.watch(create("2")).await);
@@ -163,7 +163,7 @@ async fn a_watch_goes_on_when_its_stream_breaks() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_its_server_has_no_leader() {
+async fn watch_is_canceled_when_the_server_has_no_leader() {
     let mut server = Server::start().await;
     let watcher = connect(&[&server.endpoint]).watcher();
     let mut watch = watcher.watch(create("1")).await;
@@ -173,7 +173,7 @@ async fn a_watch_ends_when_its_server_has_no_leader() {
     let update = watch.next().await.unwrap();
     assert_eq!(update.error, Some(Error::Server(Known::NoLeader)));
     assert!(watch.next().await.is_none());
-    // The watcher is of use still.
+    // The watcher remains usable.
     let mut watch = watcher.watch(create("2")).await;
     let mut stream = server.stream().await;
     stream.created(0, 5).await;
@@ -181,9 +181,9 @@ async fn a_watch_ends_when_its_server_has_no_leader() {
     assert_eq!(next_revision(&mut watch).await, 6);
 }
 
-/// A watch that nobody reads holds a few updates; the others wait with the server.
+/// An unread watch buffers only a few updates; flow control blocks the server from sending more.
 #[tokio::test]
-async fn a_watch_that_is_not_read_does_not_fill_the_memory() {
+async fn unread_watch_applies_backpressure() {
     const EVENTS: i64 = 100;
     let mut server = Server::start().await;
     let watcher = connect(&[&server.endpoint]).watcher();
@@ -201,14 +201,14 @@ async fn a_watch_that_is_not_read_does_not_fill_the_memory() {
         }
         sent += 1;
     }
-    assert!(sent < EVENTS, "the server was never made to wait");
+    assert!(sent < EVENTS, "the server never saw backpressure");
     for revision in 2..2 + sent {
         assert_eq!(next_revision(&mut watch).await, revision);
     }
 }
 
 #[tokio::test]
-async fn a_lease_is_renewed_until_it_is_gone() {
+async fn lease_is_renewed_until_it_expires() {
     let mut server = Server::start().await;
     let client = connect(&[&server.endpoint]);
     let mut keep_alive = client.lease_keep_alive(7);
@@ -218,7 +218,7 @@ async fn a_lease_is_renewed_until_it_is_gone() {
         let request: pb::LeaseKeepAliveRequest = stream.request().await.unwrap();
         assert_eq!(request.id, 7);
         stream.send(&answer(1)).await;
-        // A broken stream is opened again while the lease lives.
+        // The client reopens a broken stream before the lease expires.
         stream.request::<pb::LeaseKeepAliveRequest>().await.unwrap();
         stream.end(Code::Unavailable, "going away").await;
         let mut stream = server.stream().await;
@@ -236,7 +236,7 @@ async fn a_lease_is_renewed_until_it_is_gone() {
 }
 
 #[tokio::test]
-async fn a_lease_that_does_not_exist_cannot_be_renewed() {
+async fn renewing_an_unknown_lease_fails() {
     let mut server = Server::start().await;
     let client = connect(&[&server.endpoint]);
     let play = async {
@@ -250,7 +250,7 @@ async fn a_lease_that_does_not_exist_cannot_be_renewed() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_held_against_its_checksum() {
+async fn snapshot_checksum_is_verified() {
     let mut server = Server::start().await;
     let client = connect(&[&server.endpoint]);
     let pages = vec![3; 512];

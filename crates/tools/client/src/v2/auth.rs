@@ -1,4 +1,4 @@
-//! `/v2/auth`: users, roles, and whether they count.
+//! The `/v2/auth` API: users, roles, and enabling authentication.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -15,76 +15,76 @@ const CREATED: u16 = 201;
 /// A user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
-    /// The name.
+    /// The user name.
     pub user: String,
-    /// The names of its roles.
+    /// The names of the user's roles.
     pub roles: Vec<String>,
-    /// Whether the server gave the roles whole instead of by their names.
+    /// Whether the server returned the roles as full objects instead of names.
     pub has_whole_roles: bool,
 }
 
-/// A role and what it allows.
+/// A role and its permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Role {
-    /// The name.
+    /// The role name.
     pub role: String,
-    /// What it allows.
+    /// The role's permissions.
     pub permissions: Permissions,
 }
 
-/// What a role allows.
+/// The permissions of a role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Permissions {
-    /// On keys.
+    /// The permissions on keys.
     pub kv: Paths,
 }
 
-/// Paths of keys, exact or with `*` at the end.
+/// The key paths that a role may access. A path is exact, or a prefix if it has a trailing `*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Paths {
-    /// What may be read.
+    /// The readable paths.
     pub read: Option<Vec<String>>,
-    /// What may be written.
+    /// The writable paths.
     pub write: Option<Vec<String>>,
 }
 
-/// What is granted on a path or taken back.
+/// The kind of access to grant or revoke.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Reading.
+    /// Read access.
     Read,
-    /// Writing.
+    /// Write access.
     Write,
-    /// Both.
+    /// Read and write access.
     ReadWrite,
 }
 
 impl Client {
-    /// Turns authentication on or off.
+    /// Enables or disables authentication.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn enable_auth(&mut self, enable: bool, deadline: Deadline) -> Result<(), Error> {
         let method = if enable { "PUT" } else { "DELETE" };
         self.done(&Call::new(method, ENABLE), deadline).await
     }
 
-    /// Lists the names of the users.
+    /// Lists the names of all users.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn users(&mut self, deadline: Deadline) -> Result<Vec<String>, Error> {
         let list = self.found(&Call::new("GET", USERS), deadline).await?;
         Ok(names(&list["users"], "user"))
     }
 
-    /// Makes a user.
+    /// Creates a user.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn add_user(
         &mut self,
         user: &str,
@@ -98,15 +98,15 @@ impl Client {
     /// Removes a user.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn remove_user(&mut self, user: &str, deadline: Deadline) -> Result<(), Error> {
         self.done(&Call::new("DELETE", named(USERS, user)), deadline).await
     }
 
-    /// Reads a user.
+    /// Returns a user and its roles.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn user(&mut self, user: &str, deadline: Deadline) -> Result<User, Error> {
         let found = self.found(&Call::new("GET", named(USERS, user)), deadline).await?;
         let has_whole_roles =
@@ -116,10 +116,10 @@ impl Client {
         Ok(User { user, roles, has_whole_roles })
     }
 
-    /// Grants roles to a user, or takes them back.
+    /// Grants `roles` to a user, or revokes them if `grant` is false.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn change_roles(
         &mut self,
         user: &str,
@@ -133,10 +133,10 @@ impl Client {
         self.found(&call, deadline).await.map(drop)
     }
 
-    /// Gives a user another password.
+    /// Changes a user's password.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn change_password(
         &mut self,
         user: &str,
@@ -147,20 +147,20 @@ impl Client {
         self.found(&call, deadline).await.map(drop)
     }
 
-    /// Lists the names of the roles.
+    /// Lists the names of all roles.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn roles(&mut self, deadline: Deadline) -> Result<Vec<String>, Error> {
         let response = self.call(&Call::new("GET", ROLES), Tries::All, deadline).await?;
         check(&response, &[OK])?;
         Ok(names(&read::<Value>(&response)?["roles"], "role"))
     }
 
-    /// Makes a role.
+    /// Creates a role.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn add_role(&mut self, role: &str, deadline: Deadline) -> Result<(), Error> {
         let call = Call::new("PUT", named(ROLES, role)).json(role_body(role, ""));
         self.done(&call, deadline).await
@@ -169,24 +169,24 @@ impl Client {
     /// Removes a role.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn remove_role(&mut self, role: &str, deadline: Deadline) -> Result<(), Error> {
         self.done(&Call::new("DELETE", named(ROLES, role)), deadline).await
     }
 
-    /// Reads a role.
+    /// Returns a role and its permissions.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn role(&mut self, role: &str, deadline: Deadline) -> Result<Role, Error> {
         let found = self.found(&Call::new("GET", named(ROLES, role)), deadline).await?;
         serde_json::from_value(found).map_err(|error| Error::Text(error.to_string()))
     }
 
-    /// Grants access to a path to a role, or takes it back, and returns the role as it is then.
+    /// Grants a role access to `path`, or revokes it if `grant` is false. Returns the updated role.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn change_access(
         &mut self,
         role: &str,
@@ -209,14 +209,14 @@ impl Client {
         serde_json::from_value(found).map_err(|error| Error::Text(error.to_string()))
     }
 
-    /// A call that is answered with what it found.
+    /// Sends `call` and returns its JSON response body.
     async fn found(&mut self, call: &Call, deadline: Deadline) -> Result<Value, Error> {
         let response = self.call(call, Tries::All, deadline).await?;
         accept(&response, &[OK])?;
         read(&response)
     }
 
-    /// A call that is answered with success alone.
+    /// Sends `call` and checks only that it succeeded.
     async fn done(&mut self, call: &Call, deadline: Deadline) -> Result<(), Error> {
         let response = self.call(call, Tries::All, deadline).await?;
         accept(&response, &[OK, CREATED])
@@ -227,7 +227,7 @@ fn named(path: &str, name: &str) -> String {
     format!("{path}/{name}")
 }
 
-// The bodies are written by hand where their fields have etcd's order: `--debug` shows them.
+// Request bodies are formatted manually to keep etcd's field order, which `--debug` prints.
 
 fn password_of(user: &str, password: &str) -> String {
     let password = if password.is_empty() {
@@ -243,7 +243,7 @@ fn role_body(role: &str, change: &str) -> String {
     format!(r#"{{"role":{},"permissions":{nothing}{change}}}"#, json!(role))
 }
 
-/// The names in a list of names, or of objects that have theirs in `field`.
+/// Extracts the names from a JSON array of strings, or of objects with the name in `field`.
 fn names(list: &Value, field: &str) -> Vec<String> {
     let name = |entry: &Value| entry.as_str().or(entry[field].as_str()).map(str::to_owned);
     list.as_array().into_iter().flatten().filter_map(name).collect()
@@ -261,7 +261,8 @@ fn read<T: for<'a> Deserialize<'a>>(response: &Response) -> Result<T, Error> {
     serde_json::from_slice(&response.body).map_err(|error| json_fault(&response.body, &error))
 }
 
-/// Why a body is no JSON, in the words of Go for what servers without the v2 API answer.
+/// Converts a JSON parse error to Go's message, for the bodies that servers without the v2 API
+/// typically return.
 pub(super) fn json_fault(body: &[u8], error: &serde_json::Error) -> Error {
     let Some(start) = body.iter().position(|byte| !byte.is_ascii_whitespace()) else {
         return Error::Text("unexpected end of JSON input".to_owned());
@@ -272,7 +273,7 @@ pub(super) fn json_fault(body: &[u8], error: &serde_json::Error) -> Error {
         let place = "looking for beginning of value";
         return Error::Text(format!("invalid character {first:?} {place}"));
     }
-    // A status line such as "404 page not found" begins with a number.
+    // A body such as "404 page not found" starts with a valid JSON number.
     let text = String::from_utf8_lossy(&body[start..]);
     let rest = text.trim_start_matches(|c: char| c.is_ascii_digit()).trim_start();
     match rest.chars().next() {

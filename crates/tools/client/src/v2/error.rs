@@ -1,53 +1,51 @@
-//! Why a call of the v2 API failed, in the texts of etcd's v2 client: scripts look for them.
-//!
-//! Not here: how a program ends because of one.
+//! Errors of the v2 client. The messages match etcd's v2 client, because scripts search for them.
 
 use std::fmt;
 
-/// A failure of the v2 client.
+/// An error from the v2 client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// Every endpoint failed, each for its own reason, in the order they were tried.
+    /// All endpoints failed. Holds their errors in the order that they were tried.
     Cluster(Vec<Self>),
-    /// The server refused a request on keys.
+    /// The server rejected a keys request.
     Keys {
         /// The error code of the v2 API.
         code: i64,
-        /// What the code means.
+        /// The description of the error code.
         message: String,
-        /// What it is about.
+        /// The subject of the error, usually the key.
         cause: String,
-        /// The index of the store.
+        /// The store's current index.
         index: u64,
     },
-    /// The server refused a request on members, users or roles, for this reason.
+    /// The server rejected a members, users or roles request with this message.
     Refused(String),
-    /// The server answered with a status that the request does not have.
+    /// The server returned an unexpected HTTP status.
     Status(u16),
-    /// The time of the whole call is over.
+    /// The request exceeded its deadline.
     Deadline,
-    /// The endpoint did not answer in time.
+    /// The endpoint did not send response headers within the header timeout.
     HeaderTimeout(String),
-    /// The endpoint says that it has no leader.
+    /// The endpoint reported that it has no leader (HTTP 500 or 503).
     NoLeader(String),
-    /// The endpoint failed with another status; the last part is the status in words.
+    /// The endpoint returned another 5xx status. Holds the endpoint and the status text.
     Server(String, String),
-    /// No connection, or one that broke: the text says where and why.
+    /// The connection could not be established or was lost. The message has the address and cause.
     Connection(String),
-    /// There is nothing to talk to.
+    /// The endpoint list is empty.
     NoEndpoints,
-    /// The servers sent the client around in circles.
+    /// The request exceeded the redirect limit.
     TooManyRedirects,
-    /// The response is no JSON of the v2 API.
+    /// The response body is not valid v2 API JSON.
     InvalidJson,
-    /// The response is empty.
+    /// The response body is empty.
     EmptyBody,
-    /// Any other reason.
+    /// Any other error, as a message.
     Text(String),
 }
 
 impl Error {
-    /// Whether the servers could not be reached at all, as opposed to answering badly.
+    /// Returns whether the servers were unreachable, as opposed to returning an error.
     pub fn is_connection(&self) -> bool {
         match self {
             Self::Cluster(errors) => errors.iter().all(Self::is_connection),
@@ -66,7 +64,8 @@ impl Error {
         }
     }
 
-    /// The reasons of all endpoints, one a line; none if it is not about all endpoints.
+    /// Returns the error of each endpoint on its own line, or `None` if this is not a `Cluster`
+    /// error.
     pub fn detail(&self) -> Option<String> {
         let Self::Cluster(errors) = self else {
             return None;
@@ -117,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_error_lists_every_endpoint_twice() {
+    fn cluster_error_lists_each_endpoint_in_message_and_detail() {
         let refused = |port| Error::Connection(format!("dial tcp h:{port}: connection refused"));
         let error = Error::Cluster(vec![refused(1), refused(2)]);
         let text = "client: etcd cluster is unavailable or misconfigured; \

@@ -1,6 +1,4 @@
-//! `/v2/keys`: reading, changing and watching the tree of keys.
-//!
-//! Not here: the tree's rules; the server has them.
+//! The `/v2/keys` API: reading, writing and watching the key tree.
 
 mod json;
 
@@ -14,95 +12,95 @@ const FORM: &str = "application/x-www-form-urlencoded";
 const OK: u16 = 200;
 const CREATED: u16 = 201;
 
-/// What a request on keys did or found.
+/// The response to a keys request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
-    /// What was done: get, set, delete, update, create, compareAndSwap, compareAndDelete or expire.
+    /// The operation: get, set, delete, update, create, compareAndSwap, compareAndDelete or expire.
     pub action: String,
-    /// The node that it was done to.
+    /// The affected node.
     pub node: Option<Node>,
-    /// The node as it was before, if it was there and has changed.
+    /// The previous state of the node, if the operation changed an existing node.
     pub prev_node: Option<Node>,
-    /// The index of the store when the response was made.
+    /// The store's index at the time of the response.
     pub index: u64,
 }
 
 /// A key with its value, or a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
-    /// The whole path; empty for the root.
+    /// The full path, or an empty string for the root.
     pub key: String,
-    /// Whether it is a directory.
+    /// Whether the node is a directory.
     pub dir: bool,
     /// The value; empty for a directory.
     pub value: String,
-    /// What a directory holds; none if nothing was listed.
+    /// The children of a directory, or `None` if the response lists none.
     pub nodes: Option<Vec<Self>>,
-    /// The index at which the node was made.
+    /// The index at which the node was created.
     pub created_index: u64,
-    /// The index of its last change.
+    /// The index at which the node was last modified.
     pub modified_index: u64,
-    /// When it ends, in RFC 3339; none if it does not.
+    /// The expiration time in RFC 3339 format, or `None` if the node does not expire.
     pub expiration: Option<String>,
-    /// How long it has to live, in seconds; zero if it does not end.
+    /// The remaining TTL in seconds, or zero if the node does not expire.
     pub ttl: i64,
 }
 
-/// How a node is read.
+/// Options for reading a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reading {
-    /// With all that is below it, not only with what a directory holds.
+    /// Whether to include all descendants instead of only direct children.
     pub recursive: bool,
-    /// What a directory holds in the order of the names.
+    /// Whether to sort children by name.
     pub sorted: bool,
-    /// From the whole cluster instead of the endpoint alone.
+    /// Whether to read through a quorum instead of from the endpoint's local state.
     pub quorum: bool,
 }
 
-/// How a node is changed.
+/// The value and conditions for setting a node.
 #[derive(Clone, Debug, Default)]
 pub struct Change {
-    /// The value to store, any bytes.
+    /// The value to store, as arbitrary bytes.
     pub value: Vec<u8>,
-    /// Whether the node is a directory; its value is not sent.
+    /// Whether the node is a directory. If so, `value` is ignored.
     pub dir: bool,
-    /// Only if the node has this value; empty for any.
+    /// Requires the node to have this value. Empty disables the check.
     pub prev_value: String,
-    /// Only if the last change of the node has this index; zero for any.
+    /// Requires the node to have this modified index. Zero disables the check.
     pub prev_index: u64,
-    /// Only if the node exists, or does not.
+    /// Requires the node to exist (`true`) or not to exist (`false`).
     pub prev_exist: Option<bool>,
-    /// Time to live in seconds; zero or less for ever.
+    /// The TTL in seconds. Zero or negative means that the node does not expire.
     pub ttl_s: i64,
 }
 
-/// How a node is removed.
+/// Options for deleting a node.
 #[derive(Clone, Debug, Default)]
 pub struct Removal {
-    /// Only if the node has this value; empty for any.
+    /// Requires the node to have this value. Empty disables the check.
     pub prev_value: String,
-    /// Only if the last change of the node has this index; zero for any.
+    /// Requires the node to have this modified index. Zero disables the check.
     pub prev_index: u64,
-    /// A directory too, if it is empty.
+    /// Whether to allow deleting an empty directory.
     pub dir: bool,
-    /// A directory with all it holds.
+    /// Whether to delete a directory with all of its contents.
     pub recursive: bool,
 }
 
-/// What a watch waits for.
+/// The position and scope of a watch.
 #[derive(Clone, Debug, Default)]
 pub struct Waiting {
-    /// The first index that counts; zero for what comes next.
+    /// The first index to report, or zero for the next event.
     pub index: u64,
-    /// Below the key as well.
+    /// Whether to also watch the key's descendants.
     pub recursive: bool,
 }
 
 impl Client {
-    /// Reads a node.
+    /// Reads a key or directory.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn get(
         &mut self,
         key: &[u8],
@@ -115,11 +113,13 @@ impl Client {
         event(&self.call(&call, Tries::All, deadline).await?)
     }
 
-    /// Stores a node. A node that must be new is tried at one endpoint alone: had the first one
-    /// made it, the second would say that it exists.
+    /// Sets a key or directory.
+    ///
+    /// A create-only request (`prev_exist` is `Some(false)`) is not retried on another endpoint: if
+    /// the first attempt had succeeded, the retry would report that the key exists.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn set(
         &mut self,
         key: &[u8],
@@ -146,10 +146,11 @@ impl Client {
         event(&self.call(&call, tries, deadline).await?)
     }
 
-    /// Stores a value under a new key in a directory; later ones sort after earlier ones.
+    /// Stores `value` under a new, server-generated key in `dir`. The generated keys sort in
+    /// creation order.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn create_in_order(
         &mut self,
         dir: &[u8],
@@ -162,10 +163,10 @@ impl Client {
         event(&self.call(&call, Tries::All, deadline).await?)
     }
 
-    /// Removes a node, at one endpoint alone.
+    /// Deletes a key or directory. The request is not retried on another endpoint.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn delete(
         &mut self,
         key: &[u8],
@@ -190,10 +191,10 @@ impl Client {
         event(&self.call(&call, Tries::One, deadline).await?)
     }
 
-    /// Waits for the next event and moves `waiting` after it.
+    /// Long-polls for the next event on `key`, and advances `waiting.index` past that event.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn next_event(&mut self, key: &[u8], waiting: &mut Waiting) -> Result<Event, Error> {
         loop {
             let mut call = key_call("GET", key);
@@ -201,7 +202,7 @@ impl Client {
             call.query = format!("recursive={recursive}&wait=true&waitIndex={index}");
             call.waits = true;
             match event(&self.call(&call, Tries::All, None).await?) {
-                // A server that stops ends its watches without an event.
+                // A server that shuts down closes its watches with an empty body. Watch again.
                 Err(Error::EmptyBody) => {}
                 Err(error) => return Err(error),
                 Ok(event) => {
@@ -220,7 +221,7 @@ fn key_call(method: &'static str, key: &[u8]) -> Call {
     Call { keeps_slash: true, ..Call::new(method, path) }
 }
 
-/// The fields of a form in the order of their names.
+/// Encodes the form body, with the fields sorted by name.
 fn form(value: Option<impl AsRef<[u8]>>, ttl_s: i64) -> String {
     let ttl = (ttl_s > 0).then(|| format!("ttl={ttl_s}"));
     let value = value.map(|value| format!("value={}", escape_query(value.as_ref())));
@@ -228,7 +229,7 @@ fn form(value: Option<impl AsRef<[u8]>>, ttl_s: i64) -> String {
     fields.join("&")
 }
 
-/// The body of an error.
+/// The JSON body of an error response.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Refusal {

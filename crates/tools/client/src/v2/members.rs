@@ -1,4 +1,4 @@
-//! `/v2/members`: who belongs to the cluster.
+//! The `/v2/members` API: cluster membership.
 
 use std::time::Duration;
 
@@ -21,14 +21,14 @@ const GONE: u16 = 410;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Member {
-    /// The ID in hexadecimal digits.
+    /// The member ID, in hexadecimal.
     pub id: String,
     /// The name; empty until the member has started.
     pub name: String,
-    /// Where its peers reach it.
+    /// The URLs that the member advertises to peers.
     #[serde(rename = "peerURLs")]
     pub peer_urls: Vec<String>,
-    /// Where its clients reach it.
+    /// The URLs that the member advertises to clients.
     #[serde(rename = "clientURLs")]
     pub client_urls: Vec<String>,
 }
@@ -49,7 +49,7 @@ impl Client {
     /// Lists the members.
     ///
     /// # Errors
-    /// If no server answers, or not with a list.
+    /// Fails if no endpoint responds or the response is not a member list.
     pub async fn members(&mut self, deadline: Deadline) -> Result<Vec<Member>, Error> {
         let response = self.call(&Call::new("GET", PATH), Tries::All, deadline).await?;
         check(&response, &[OK])?;
@@ -57,10 +57,10 @@ impl Client {
         Ok(list.members.unwrap_or_default())
     }
 
-    /// Names the leader.
+    /// Returns the leader.
     ///
     /// # Errors
-    /// If no server answers, or none knows a leader.
+    /// Fails if no endpoint responds or none has a leader.
     pub async fn leader(&mut self, deadline: Deadline) -> Result<Member, Error> {
         let call = Call::new("GET", format!("{PATH}/leader"));
         let response = self.call(&call, Tries::All, deadline).await?;
@@ -68,10 +68,10 @@ impl Client {
         read(&response)
     }
 
-    /// Takes a member into the cluster.
+    /// Adds a member with the peer URL `url`.
     ///
     /// # Errors
-    /// If the URL is none, or the server refuses, or none answers.
+    /// Fails if the URL is invalid, the server rejects the request, or no endpoint responds.
     pub async fn add_member(&mut self, url: &str, deadline: Deadline) -> Result<Member, Error> {
         let call = Call::new("POST", PATH).json(body(&peer_urls(&[url])?));
         let response = self.call(&call, Tries::All, deadline).await?;
@@ -82,10 +82,10 @@ impl Client {
         read(&response)
     }
 
-    /// Gives a member other peer URLs.
+    /// Replaces a member's peer URLs.
     ///
     /// # Errors
-    /// If a URL is none, or the server refuses, or none answers.
+    /// Fails if a URL is invalid, the server rejects the request, or no endpoint responds.
     pub async fn update_member(
         &mut self,
         id: &str,
@@ -101,10 +101,10 @@ impl Client {
         Ok(())
     }
 
-    /// Takes a member out of the cluster; one that is out already is no error.
+    /// Removes a member. Succeeds if the member was already removed.
     ///
     /// # Errors
-    /// If the server refuses, or none answers.
+    /// Fails if the server rejects the request or no endpoint responds.
     pub async fn remove_member(&mut self, id: &str, deadline: Deadline) -> Result<(), Error> {
         let call = Call::new("DELETE", format!("{PATH}/{id}"));
         let response = self.call(&call, Tries::All, deadline).await?;
@@ -112,24 +112,24 @@ impl Client {
     }
 }
 
-/// Asks the server at a client URL whether it is healthy.
+/// Returns whether the server at the client URL `url` reports itself healthy on `/health`.
 ///
 /// # Errors
-/// If it does not answer, or not with its health.
+/// Fails if the server does not respond or the response is not JSON.
 pub async fn health(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<bool, Error> {
     let url = format!("{url}/health");
     let body = fetch(&url, tls, dial_timeout)
         .await
         .map_err(|error| Error::Text(format!("Get {url:?}: {error}")))?;
     let health: Value = serde_json::from_slice(&body).map_err(|error| json_fault(&body, &error))?;
-    // Servers before etcd 3.0 tell a truth value instead of a text.
+    // Servers before etcd 3.0 report a boolean instead of a string.
     Ok(health["health"] == "true" || health["health"] == true)
 }
 
-/// Checks peer URLs and brings them into the order in which etcd keeps them.
+/// Validates peer URLs and sorts them, as etcd does.
 ///
 /// # Errors
-/// If one is no URL of a peer.
+/// Fails if any URL is not a valid peer URL.
 pub fn peer_urls(texts: &[&str]) -> Result<Vec<String>, Error> {
     let mut urls = Vec::with_capacity(texts.len());
     for text in texts.iter().map(|text| text.trim()) {

@@ -1,4 +1,4 @@
-//! Calls against servers of a few lines: what is sent, where it goes next, what comes of it.
+//! Tests the v2 client's requests, failover and errors against minimal mock servers.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-/// A server that gives one answer to each connection, in turn, and reports the requests.
+/// Starts a server that sends one of `answers` per connection. Returns its URL and a task that
+/// yields the requests it received.
 async fn server(
     answers: &'static [&'static str],
 ) -> (String, tokio::task::JoinHandle<Vec<String>>) {
@@ -45,7 +46,7 @@ const FOUND: &str = "HTTP/1.1 200 OK\r\nX-Etcd-Index: 9\r\nContent-Length: 57\r\
 const NO_LEADER: &str = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n";
 
 #[tokio::test]
-async fn the_next_endpoint_is_asked_and_remembered() {
+async fn failover_pins_the_working_endpoint() {
     let (bad, _served) = server(&[NO_LEADER]).await;
     let (good, served) = server(&[FOUND, FOUND]).await;
     let mut client = client(&[bad, good]);
@@ -65,7 +66,7 @@ async fn the_next_endpoint_is_asked_and_remembered() {
 }
 
 #[tokio::test]
-async fn all_reasons_are_told_and_what_may_be_done_is_not_repeated() {
+async fn all_errors_are_reported_and_deletes_are_not_retried() {
     let (first, _served) = server(&[NO_LEADER, NO_LEADER]).await;
     let (second, _served) = server(&[NO_LEADER]).await;
     let mut client = client(&[first.clone(), second.clone()]);
@@ -94,7 +95,7 @@ async fn a_write_moves_to_the_next_endpoint_only_if_it_was_never_sent() {
 }
 
 #[tokio::test]
-async fn silence_ends_at_the_header_timeout_and_the_call_at_its_deadline() {
+async fn header_timeout_and_deadline_are_enforced() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let mut client = client(std::slice::from_ref(&url));
@@ -105,7 +106,7 @@ async fn silence_ends_at_the_header_timeout_and_the_call_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn redirects_are_followed_but_not_for_ever() {
+async fn redirects_are_followed_and_require_a_location() {
     let (good, served) = server(&[FOUND]).await;
     let target = format!(
         "HTTP/1.1 307 Temporary Redirect\r\nLocation: {good}/v2/keys/b\r\nContent-Length: 0\r\n\r\n"
@@ -121,7 +122,7 @@ async fn redirects_are_followed_but_not_for_ever() {
 }
 
 #[test]
-fn bodies_that_are_no_json() {
+fn non_json_bodies_produce_go_error_messages() {
     let fault = |body: &[u8]| {
         let error = serde_json::from_slice::<serde_json::Value>(body).unwrap_err();
         auth::json_fault(body, &error).to_string()

@@ -1,12 +1,10 @@
-//! One HTTP request to one server, over a connection of its own.
+//! Sends one HTTP request to one server, on a new connection.
 //!
 //! Invariants:
-//! - The head of the response arrives within the header timeout or the call fails; a request that
-//!   waits for an event has no header timeout.
-//! - Everything ends at the deadline of the call.
-//! - A response is never larger than its limit.
-//!
-//! Not here: which server, redirects, what a response means.
+//! - A request fails unless the response headers arrive within the header timeout. Long polls are
+//!   exempt.
+//! - No step outlasts the request's deadline.
+//! - The size of the response body is bounded.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,26 +25,25 @@ use super::{Deadline, Error, Url};
 use crate::Tls;
 use crate::tls::Handshake;
 
-/// The largest response that is taken: a listing of a whole tree is one response.
+/// The maximum response body size. It is large because a recursive listing is a single response.
 pub(super) const MAX_BODY_BYTES: usize = 1 << 30;
 
-/// What is asked of a server.
+/// An HTTP request to one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) method: &'static str,
     pub(super) url: Url,
-    /// What follows the head, and its type; a request that changes something has one even if it
-    /// is empty.
+    /// The content type and the body. Requests that set a value have a body even if it is empty.
     pub(super) body: Option<(&'static str, String)>,
-    /// The value of the header `Authorization`.
+    /// The value of the `Authorization` header.
     pub(super) authorization: Option<String>,
-    /// How to speak TLS, if the URL asks for it.
+    /// TLS settings, used if the URL is `https`.
     pub(super) tls: Tls,
-    /// Whether the response comes when something happens.
+    /// Whether the request is a long poll, which is exempt from the header timeout.
     pub(super) waits: bool,
 }
 
-/// What a server answered.
+/// A complete HTTP response.
 #[derive(Clone, Debug)]
 pub(super) struct Response {
     pub(super) status: u16,
@@ -55,27 +52,27 @@ pub(super) struct Response {
 }
 
 impl Response {
-    /// A header as text; empty if it is not there.
+    /// Returns the value of a header, or an empty string if it is absent.
     pub(super) fn header(&self, name: &str) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 }
 
-/// How long the parts of a request may take.
+/// The timeouts and the size limit of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// For connecting.
+    /// The timeout for establishing the connection.
     pub(super) dial: Duration,
-    /// For everything up to the head of the response; none for no limit.
+    /// The timeout for everything up to the response headers. `None` disables it.
     pub(super) header: Option<Duration>,
-    /// When the whole call ends; none for never.
+    /// The deadline of the whole request, if any.
     pub(super) deadline: Option<Instant>,
-    /// For the body of the response, in bytes.
+    /// The maximum size of the response body, in bytes.
     pub(super) body_bytes: usize,
 }
 
-/// Sends a request and returns the whole response. `endpoint` is what errors call the server.
-/// `sent` is set as soon as the server may have received the request.
+/// Sends a request and returns the complete response. `endpoint` names the server in errors. `sent`
+/// is set as soon as the server may have received the request.
 pub(super) async fn round_trip(
     request: Request,
     endpoint: &str,
@@ -90,7 +87,8 @@ pub(super) async fn round_trip(
     let head = exchange(request, limits.dial, sent);
     let response = match header_end.into_iter().chain(limits.deadline).min() {
         None => head.await,
-        // The timer counts milliseconds, in which a server nearby may have answered already.
+        // Check explicitly: the timer has millisecond resolution, so a nearby server could respond
+        // before an expired timer fires.
         Some(end) if end <= Instant::now() => Err(late()),
         Some(end) => timeout_at(end, head).await.unwrap_or_else(|_| Err(late())),
     }?;
@@ -103,13 +101,13 @@ pub(super) async fn round_trip(
     Ok(Response { status: parts.status.as_u16(), headers: parts.headers, body })
 }
 
-/// Returns why a server cannot be reached, if it cannot. Sends nothing.
+/// Dials `url` without sending a request, and returns the connection error, if any.
 pub(super) async fn dial_error(url: &Url, dial: Duration, deadline: Deadline) -> Option<Error> {
     let left = deadline.map_or(dial, |at| at.saturating_duration_since(Instant::now()));
     timeout(left.min(dial), connect(url, dial)).await.ok()?.err()
 }
 
-/// Connects, sends the request and returns when the head of the response is there.
+/// Connects, sends the request and returns once the response headers arrive.
 async fn exchange(
     request: Request,
     dial: Duration,
@@ -136,7 +134,7 @@ async fn exchange(
     send(&request, secure.map_err(Error::Text)?, local, address).await
 }
 
-/// Sends the request over a connection and returns when the head of the response is there.
+/// Sends the request on `stream` and returns once the response headers arrive.
 async fn send(
     request: &Request,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -146,7 +144,8 @@ async fn send(
     let broken = |error: hyper::Error| broken(&error, local, remote);
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    // The connection ends with its one response; what breaks it shows in the response as well.
+    // The connection closes after its single response. Connection errors also surface through the
+    // response.
     tokio::spawn(async move { connection.await.ok() });
     let mut message = message(request)?;
     if request.url.scheme == "http" {
@@ -171,7 +170,7 @@ fn message(request: &Request) -> Result<http::Request<Full<Bytes>>, Error> {
     builder.body(Full::new(content)).map_err(|error| Error::Text(error.to_string()))
 }
 
-/// Returns `host:port`, with the port of the scheme if the URL has none.
+/// Returns `host:port`, using the scheme's default port if the URL has none.
 fn address(url: &Url) -> Result<String, Error> {
     let (host, port) = url.host_and_port();
     let port = port.unwrap_or(if url.scheme == "https" { "443" } else { "80" });
@@ -181,7 +180,7 @@ fn address(url: &Url) -> Result<String, Error> {
     Ok(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
-/// Returns true if requests for a URL go to `HTTP_PROXY`, which can read them.
+/// Returns whether requests for `url` go through `HTTP_PROXY`, which sees them in plaintext.
 pub fn is_forwarded(url: &str) -> bool {
     let address = Url::parse(url).ok().filter(|url| url.scheme == "http").map(|url| address(&url));
     address.and_then(Result::ok).is_some_and(|address| quoin_tls::is_forwarded(&address))
@@ -198,7 +197,7 @@ async fn connect(url: &Url, limit: Duration) -> Result<(TcpStream, SocketAddr), 
     Ok((stream, remote))
 }
 
-/// Words an error of the system as Go does: the call, then the reason in lower case.
+/// Formats an OS error as Go does: the system call, then the lowercase reason.
 fn system_call(call: &str, error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(_) => format!("{call}: {}", system_error(error)),
@@ -206,7 +205,7 @@ fn system_call(call: &str, error: &io::Error) -> String {
     }
 }
 
-/// Why a connection gave no response.
+/// Converts the error of a connection that produced no response to Go's message.
 fn broken(error: &hyper::Error, local: SocketAddr, remote: SocketAddr) -> Error {
     let source = std::error::Error::source(error);
     if let Some(error) = source.and_then(|source| source.downcast_ref::<io::Error>()) {
@@ -230,7 +229,7 @@ async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Bytes, Error>
             continue;
         };
         if bytes.len() + data.len() > bytes_max {
-            return Err(Error::Text(format!("the answer is larger than {bytes_max} bytes")));
+            return Err(Error::Text(format!("the response is larger than {bytes_max} bytes")));
         }
         bytes.extend_from_slice(&data);
     }

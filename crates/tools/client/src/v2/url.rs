@@ -1,10 +1,7 @@
-//! Addresses as etcd's v2 tools read and show them: what a user writes comes back in errors and in
-//! `--debug` lines, so reading and showing follow Go's `net/url`.
+//! Parses and formats URLs as Go's `net/url` does, because the v2 tools echo URLs in errors and
+//! `--debug` output.
 //!
-//! Invariants:
-//! - The path is bytes without percent signs; it is escaped when it is shown or sent.
-//!
-//! Not here: where an address leads (see `transport`).
+//! The path is stored as unescaped bytes, and is escaped when it is displayed or sent.
 
 use std::fmt;
 
@@ -14,28 +11,29 @@ pub(super) use quoin_gocompat::{clean_path, escape_query};
 
 use super::Error;
 
-/// An address, taken apart.
+/// A parsed URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Url {
     /// The scheme in lower case; empty if there is none.
     pub scheme: String,
-    /// What follows a scheme without a slash, as in `localhost:2379`; empty otherwise.
+    /// The text after the scheme if no slash follows it, such as `2379` in `localhost:2379`.
+    /// Otherwise empty.
     pub opaque: String,
     /// `user:password` as written, before the `@`.
     pub user: Option<String>,
     /// Host and port as written.
     pub host: String,
-    /// The path, not escaped.
+    /// The unescaped path.
     pub path: Vec<u8>,
-    /// The query, escaped, without its question mark.
+    /// The escaped query, without the `?`.
     pub query: String,
 }
 
 impl Url {
-    /// Reads an address.
+    /// Parses a URL.
     ///
     /// # Errors
-    /// If it cannot be one; the text is Go's.
+    /// Returns Go's error message if `text` is not a valid URL.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let fault = |reason: String| Error::Text(format!("parse {text:?}: {reason}"));
         let (bare, _) = split_fragment(text).map_err(fault)?;
@@ -76,13 +74,13 @@ impl Url {
         Ok(())
     }
 
-    /// The path as it is sent: escaped, at least a slash.
+    /// Returns the HTTP request target: the escaped path (at least `/`) and the query.
     pub fn request_target(&self) -> String {
         let path = if self.path.is_empty() { "/".to_owned() } else { escape_path(&self.path) };
         if self.query.is_empty() { path } else { format!("{path}?{}", self.query) }
     }
 
-    /// The host without its port and brackets, and the port if there is one.
+    /// Returns the host without IPv6 brackets, and the port if there is one.
     pub fn host_and_port(&self) -> (&str, Option<&str>) {
         if let Some(rest) = self.host.strip_prefix('[')
             && let Some((host, port)) = rest.split_once(']')
@@ -137,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_come_back_as_go_shows_them() {
+    fn parsing_and_display_match_go() {
         shown("http://127.0.0.1:2379", "http://127.0.0.1:2379");
         shown("HTTP://h:1/a%20b?x=y#z", "http://h:1/a%20b?x=y");
         shown("localhost:2379", "localhost:2379");
@@ -153,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_host_with_a_scheme_is_a_host() {
+    fn bare_host_parses_as_a_host_after_adding_a_scheme() {
         let mut url = Url::parse("127.0.0.1").unwrap();
         url.scheme = "http".to_owned();
         assert_eq!(url.to_string(), "http://127.0.0.1");
@@ -161,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_and_ports() {
+    fn host_and_port_are_split() {
         let parts = |text| {
             let url = Url::parse(text).unwrap();
             let (host, port) = url.host_and_port();

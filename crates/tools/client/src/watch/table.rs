@@ -1,12 +1,11 @@
-//! The watches of one stream as a value: which are running, and what each has seen.
+//! The I/O-free state of one watch stream: which watches are active, and where each would resume.
 //!
 //! Invariants:
-//! - One watch is created at a time, because the response does not say which one it is for.
-//! - The request of a watch always holds the revision at which it would have to continue.
-//! - Parts of one response are put together before anything of it is delivered, up to the limit
-//!   for a single response.
+//! - Only one create request is in flight, because the response does not identify its request.
+//! - The stored request of each watch always holds the revision to resume from.
+//! - A fragmented response is reassembled before delivery, up to the maximum response size.
 //!
-//! Not here: sending and receiving, and waiting (see `watch`).
+//! See `watch` for the I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,10 +19,10 @@ use tonic::{Code, Status};
 use super::WatchUpdate;
 use crate::Error;
 
-/// The ID of a watch that is meant for all of them, or that was refused.
+/// The watch ID in a response that applies to all watches, or that rejects a create request.
 const ALL: i64 = -1;
 
-/// An update on its way to a watch.
+/// An update and the channel to deliver it on.
 #[derive(Debug)]
 pub(super) struct Delivery {
     pub(super) key: u64,
@@ -35,24 +34,24 @@ pub(super) struct Delivery {
 struct Entry {
     request: pb::WatchCreateRequest,
     updates: mpsc::Sender<WatchUpdate>,
-    /// The ID on the stream; none while the watch is not running.
+    /// The server-assigned watch ID, or `None` until the watch is created on the current stream.
     id: Option<i64>,
-    /// The parts of a response that came so far.
+    /// The fragments of the current response, merged so far.
     parts: Option<pb::WatchResponse>,
 }
 
-/// The watches of one stream.
+/// The state of all watches on one stream.
 #[derive(Debug)]
 pub(super) struct Table {
     watches: BTreeMap<u64, Entry>,
-    /// Running watches by their IDs on the stream.
+    /// Maps server-assigned watch IDs to keys of `watches`.
     keys: BTreeMap<i64, u64>,
-    /// Watches that wait to be created. The request of the first one has been sent.
+    /// Watches waiting to be created. The create request of the first one is in flight.
     queue: VecDeque<u64>,
     requests: VecDeque<pb::WatchRequest>,
-    /// Progress is to be asked for when all watches are running.
+    /// Whether to send a progress request once all watches are created.
     progress_wanted: bool,
-    /// The largest size of a response in bytes.
+    /// The maximum size of a reassembled response, in bytes.
     limit: usize,
 }
 
@@ -85,8 +84,8 @@ impl Table {
         }
     }
 
-    /// Forgets a watch whose handle is gone. One that is being created keeps its place in
-    /// the queue, because a response is on its way.
+    /// Removes a watch whose handle was dropped, and cancels it on the server. A watch with a
+    /// create request in flight stays in `queue`, so that the response still matches it.
     pub(super) fn remove(&mut self, key: u64) {
         if let Some(Entry { id: Some(id), .. }) = self.watches.remove(&key) {
             self.keys.remove(&id);
@@ -94,8 +93,8 @@ impl Table {
         }
     }
 
-    /// Asks how far the watches are. The response reaches only those that are running, so it waits
-    /// for those that are not yet.
+    /// Requests a progress notification. The request is deferred until all watches are created,
+    /// because the response reaches only existing watches.
     pub(super) fn ask_progress(&mut self) {
         self.progress_wanted = !self.is_empty();
         self.ask_wanted_progress();
@@ -109,7 +108,7 @@ impl Table {
         }
     }
 
-    /// Forgets the stream before and lets all watches be created on a new one.
+    /// Resets the state for a new stream and queues all watches for creation.
     pub(super) fn begin(&mut self) {
         self.keys.clear();
         self.requests.clear();
@@ -120,12 +119,12 @@ impl Table {
         self.create_first();
     }
 
-    /// Returns a request that is to be sent.
+    /// Returns the next request to send, if any.
     pub(super) fn next_request(&mut self) -> Option<pb::WatchRequest> {
         self.requests.pop_front()
     }
 
-    /// Ends all watches.
+    /// Removes all watches and returns a final update with `error` for each.
     pub(super) fn end_all(&mut self, error: &Error) -> Vec<Delivery> {
         self.queue.clear();
         self.keys.clear();
@@ -141,7 +140,7 @@ impl Table {
         std::mem::take(&mut self.watches).into_iter().map(end).collect()
     }
 
-    /// Takes a message of the server in and returns what it means for the watches.
+    /// Handles a response from the server and returns the updates to deliver.
     pub(super) fn accept(&mut self, response: pb::WatchResponse) -> Vec<Delivery> {
         if response.created {
             return self.created(response).into_iter().collect();
@@ -154,7 +153,7 @@ impl Table {
             let keys: Vec<u64> = self.keys.values().copied().collect();
             return keys.into_iter().filter_map(|key| self.update(key, response.clone())).collect();
         }
-        // The ID of no watch: one that was cancelled while events were on their way.
+        // An unknown ID belongs to a watch that was canceled while events were in flight.
         let key = self.keys.get(&response.watch_id).copied();
         key.and_then(|key| self.update(key, response)).into_iter().collect()
     }
@@ -166,8 +165,8 @@ impl Table {
             end = self.end(key, response);
         } else if let Some(entry) = self.watches.get_mut(&key) {
             entry.id = Some(response.watch_id);
-            // "From now on" must mean the same moment when the watch is created again after a lost
-            // connection.
+            // Pin the start revision, so that a watch from "now" resumes at the same point after a
+            // reconnect.
             if entry.request.start_revision == 0 {
                 entry.request.start_revision = revision(&response).saturating_add(1);
             }
@@ -179,14 +178,14 @@ impl Table {
         end
     }
 
-    /// The last update of a watch that the server ended.
+    /// Removes a watch that the server canceled, and returns its final update.
     fn end(&mut self, key: u64, response: pb::WatchResponse) -> Option<Delivery> {
         let entry = self.watches.remove(&key)?;
         let error = if response.compact_revision != 0 {
             Error::Server(Known::Compacted)
         } else if response.cancel_reason.is_empty() {
-            // Servers gave no reasons before etcd 3.4, and the only other cause was a revision
-            // still to come.
+            // Before etcd 3.4, servers sent no cancel reason, and the only cause other than
+            // compaction was a future revision.
             Error::Server(Known::FutureRevision)
         } else {
             let reason = response.cancel_reason.as_str();
@@ -197,7 +196,8 @@ impl Table {
         Some(Delivery { key, updates: entry.updates, update })
     }
 
-    /// Events or a progress notification for one watch; none while parts are missing.
+    /// Records the progress of one watch and returns its update. Returns `None` while more
+    /// fragments are expected.
     fn update(&mut self, key: u64, response: pb::WatchResponse) -> Option<Delivery> {
         let entry = self.watches.get_mut(&key)?;
         let is_part = response.fragment;
@@ -218,17 +218,16 @@ impl Table {
             return None;
         }
         let last = response.events.last().and_then(|event| event.kv.as_ref());
-        // A notification without events says how far the watch is, which is as good as an event at
-        // that revision.
+        // A progress notification advances the watch like an event at the header's revision.
         let seen = last.map_or_else(|| revision(&response), |pair| pair.mod_revision);
-        // A watch that begins in the future stays there, however far the others are.
+        // Never move the start revision backward: the watch may start at a future revision.
         let next = seen.saturating_add(1).max(entry.request.start_revision);
         entry.request.start_revision = next;
         let updates = entry.updates.clone();
         Some(Delivery { key, updates, update: WatchUpdate { response, error: None } })
     }
 
-    /// Ends a watch whose answer is beyond the limit.
+    /// Cancels a watch whose reassembled response exceeds the size limit.
     fn refuse(&mut self, key: u64, parts: pb::WatchResponse, size: usize) -> Option<Delivery> {
         let updates = self.watches.get(&key)?.updates.clone();
         self.remove(key);
@@ -238,7 +237,7 @@ impl Table {
         Some(Delivery { key, updates, update: WatchUpdate { response, error: Some(error) } })
     }
 
-    /// Asks for the watch that is first in the queue, passing over those that are gone.
+    /// Queues the create request of the first waiting watch, skipping watches that were removed.
     fn create_first(&mut self) {
         while let Some(key) = self.queue.front() {
             if let Some(entry) = self.watches.get(key) {

@@ -1,4 +1,4 @@
-//! `backup`: works on files, which this program does not know; `etcdutl` does the work.
+//! `backup`: delegates to `etcdutl`, because `etcdctl` does not read data directories.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -13,14 +13,14 @@ use super::fail;
 
 /// The offline tool.
 const PROGRAM: &str = "etcdutl";
-/// What a shell adds to the signal that ended a program.
+/// The exit status of a process killed by a signal is this base plus the signal number.
 const SIGNALLED: i32 = 128;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     run_etcdutl(&options(&invocation.flags))
 }
 
-/// The flags as `etcdutl backup` takes them.
+/// Converts the flags to arguments for `etcdutl backup`.
 fn options(flags: &Values) -> Vec<OsString> {
     let mut options = vec![OsString::from("backup")];
     for name in ["data-dir", "wal-dir", "backup-dir", "backup-wal-dir"] {
@@ -35,7 +35,7 @@ fn options(flags: &Values) -> Vec<OsString> {
     options
 }
 
-/// Runs the offline tool, with its outputs and its exit code.
+/// Runs `etcdutl` with inherited stdout and stderr, and propagates its exit code.
 pub(crate) fn run_etcdutl(options: &[OsString]) -> Result<(), Exit> {
     let program = program();
     let status = Command::new(&program).args(options).status().map_err(|error| {
@@ -49,7 +49,8 @@ pub(crate) fn run_etcdutl(options: &[OsString]) -> Result<(), Exit> {
     }
 }
 
-/// The tool beside this program, because it is of the same build; else the one on the PATH.
+/// Returns the path of `etcdutl`. Prefers the one next to this executable, which is from the same
+/// build, over the one on `PATH`.
 fn program() -> PathBuf {
     let own = std::env::current_exe().ok();
     let beside = own.and_then(|own| Some(own.parent()?.join(PROGRAM)));
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_passed_on() {
+    fn flags_are_forwarded_to_etcdutl() {
         let line = "backup --with-v3 --data-dir a --backup-wal-dir=b";
         let words = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
         let invocation = command_line::read(&ROOT, words).unwrap().unwrap();

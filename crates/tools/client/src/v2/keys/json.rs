@@ -1,17 +1,15 @@
-//! Events out of JSON.
+//! Parses v2 events from JSON.
 //!
-//! A tree is read one level after the other, each with its children still as text: however deep a
-//! server nests its response, reading it takes no more than [`MAX_DEPTH`] small frames of the
-//! stack, and looks no more than that many times at each byte.
-//!
-//! Not here: errors, which are flat.
+//! The tree is parsed one level at a time, leaving the children as raw JSON. However deeply a
+//! response nests, parsing uses at most [`MAX_DEPTH`] small stack frames and scans each byte at
+//! most that many times.
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{Event, Node};
 
-/// Deepest tree that is read, in levels of directories.
+/// The maximum directory depth of a response.
 const MAX_DEPTH: usize = 500;
 
 #[derive(Default, Deserialize)]
@@ -38,7 +36,7 @@ struct FlatNode<'a> {
     ttl: i64,
 }
 
-/// Reads an event; none if this is no event of the v2 API, which has a node.
+/// Parses an event. Returns `None` if the body is invalid or has no node.
 pub(super) fn event(body: &[u8]) -> Option<Event> {
     let flat: FlatEvent<'_> = serde_json::from_slice(body).ok()?;
     let node = Some(node(flat.node?, MAX_DEPTH)?);
@@ -75,10 +73,10 @@ fn node(text: &RawValue, depth: usize) -> Option<Node> {
 mod tests {
     use super::*;
 
-    /// A JSON parser that follows its input down the stack stops at 128 levels, or not at all.
-    /// Directories nest deeper than 64, and `ls -r` failed on them.
+    /// `serde_json` limits recursion to 128 levels, which is only 64 directories. `ls -r` must
+    /// handle deeper trees without allowing unbounded recursion.
     #[test]
-    fn deep_trees_are_read_and_too_deep_ones_refused() {
+    fn trees_parse_up_to_the_depth_limit() {
         let nested = |depth: usize| {
             let (open, close) = (r#"{"dir":true,"nodes":["#.repeat(depth), "]}".repeat(depth));
             format!(r#"{{"action":"get","node":{open}{{"key":"/k"}}{close}}}"#)
@@ -96,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_without_a_node_are_no_events() {
+    fn response_without_a_node_is_not_an_event() {
         assert_eq!(event(b"{}"), None);
         assert_eq!(event(b"{\"node\":null}"), None);
         assert_eq!(event(b"[1]"), None);

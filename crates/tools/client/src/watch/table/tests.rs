@@ -1,10 +1,10 @@
-//! Watches against scripted messages of a server.
+//! Tests the watch table with scripted server responses.
 
 use quoin_api::mvccpb::{Event, KeyValue};
 
 use super::*;
 
-/// A table, and what its watches receive.
+/// A watch table and the receivers of its watches.
 struct Play {
     table: Table,
     received: BTreeMap<u64, mpsc::Receiver<WatchUpdate>>,
@@ -26,7 +26,7 @@ impl Play {
         self.received.insert(key, received);
     }
 
-    /// What is to be sent, in short: `+k1@5` creates, `-7` cancels, `?` asks for progress.
+    /// Asserts the pending requests. `+k1@5` is a create, `-7` a cancel and `?` a progress request.
     #[track_caller]
     fn sends(&mut self, expected: &[&str]) {
         let mut requests = Vec::new();
@@ -75,14 +75,14 @@ fn response(watch_id: i64, revision: i64, events: &[i64]) -> pb::WatchResponse {
     }
 }
 
-/// The revisions of the events of an update.
+/// Returns the revision of each event in `update`.
 fn revisions(update: &WatchUpdate) -> Vec<i64> {
     let revision = |event: &Event| event.kv.as_ref().unwrap().mod_revision;
     update.response.events.iter().map(revision).collect()
 }
 
 #[test]
-fn watches_are_created_one_after_the_other() {
+fn watches_are_created_one_at_a_time() {
     let mut play = Play::new();
     play.table.begin();
     play.add(1, 0);
@@ -99,7 +99,7 @@ fn watches_are_created_one_after_the_other() {
 }
 
 #[test]
-fn a_new_stream_goes_on_where_each_watch_was() {
+fn new_stream_resumes_each_watch_at_its_revision() {
     let mut play = Play::new();
     for (key, start) in [(1, 0), (2, 5), (3, 0), (4, 99)] {
         play.add(key, start);
@@ -119,10 +119,10 @@ fn a_new_stream_goes_on_where_each_watch_was() {
     }
 }
 
-/// A watch of what comes next that never saw an event would have missed what happened while the
-/// connection was down.
+/// A watch from "now" that has seen no events must not miss those that occur while it is
+/// disconnected.
 #[test]
-fn a_watch_without_events_goes_on_behind_its_beginning() {
+fn watch_without_events_resumes_after_its_creation_revision() {
     let mut play = Play::new();
     play.add(1, 0);
     play.table.begin();
@@ -133,7 +133,7 @@ fn a_watch_without_events_goes_on_behind_its_beginning() {
 }
 
 #[test]
-fn parts_are_delivered_as_a_whole() {
+fn fragments_are_reassembled() {
     let mut play = Play::new();
     play.add(1, 0);
     play.table.begin();
@@ -143,7 +143,7 @@ fn parts_are_delivered_as_a_whole() {
     assert_eq!(play.accept(response(0, 9, &[4])), [1]);
     let update = play.next(1);
     assert_eq!((revisions(&update), update.response.fragment), (vec![2, 3, 4], false));
-    // What came before the stream broke comes again, and is not delivered twice.
+    // Fragments from a broken stream are discarded, because the server resends them.
     play.accept(part);
     play.table.begin();
     play.created(0, 9);
@@ -152,7 +152,7 @@ fn parts_are_delivered_as_a_whole() {
 }
 
 #[test]
-fn parts_without_an_end_are_refused() {
+fn oversized_fragments_cancel_the_watch() {
     let mut play = Play::new();
     play.add(1, 0);
     play.table.begin();
@@ -166,7 +166,7 @@ fn parts_without_an_end_are_refused() {
 }
 
 #[test]
-fn a_watch_ends_with_the_reason() {
+fn canceled_watch_reports_the_reason() {
     let mut play = Play::new();
     let reason = Known::PermissionDenied.message().to_owned();
     for key in 1..=3 {
@@ -194,7 +194,7 @@ fn a_watch_ends_with_the_reason() {
 }
 
 #[test]
-fn watches_that_nobody_holds_are_cancelled() {
+fn dropped_watches_are_canceled() {
     let mut play = Play::new();
     play.add(1, 0);
     play.add(2, 0);
@@ -204,17 +204,17 @@ fn watches_that_nobody_holds_are_cancelled() {
     play.table.remove(1);
     play.table.remove(2);
     play.sends(&["-7"]);
-    // The second one was being created when it went.
+    // The second watch was dropped while its create request was in flight.
     play.created(8, 1);
     play.sends(&["-8"]);
     assert_eq!(play.accept(response(8, 2, &[2])), Vec::<u64>::new());
     assert!(play.table.is_empty());
 }
 
-/// The server answered a question about progress before it had created the watch that was asked
-/// for first, so that nobody got the answer.
+/// The server may handle a progress request before an earlier create request. The new watch would
+/// then miss the notification.
 #[test]
-fn progress_is_asked_for_when_all_watches_run() {
+fn progress_request_waits_until_all_watches_are_created() {
     let mut play = Play::new();
     play.table.ask_progress();
     play.sends(&[]);
