@@ -1,10 +1,10 @@
-//! Who calls, and what that needs, while authentication is on.
+//! Identifies the caller of an RPC and checks its permissions while authentication is enabled.
 //!
-//! Every method names what it needs (`methods`), so that none is open because nobody thought of it.
-//! What depends on the keys of a request is decided by `quoin_store::Access`: for entries when they
-//! are applied, for others on the view from which they are answered.
+//! The table in `methods` declares a requirement for every method, so none is left open by
+//! omission. `quoin_store::Access` checks key permissions: at apply time for requests that go
+//! through the log, and against the view being read for the others.
 //!
-//! Not here: passwords and tokens (`quoin_auth`).
+//! See `quoin_auth` for passwords and tokens.
 
 use std::time::{Duration, Instant};
 
@@ -20,14 +20,14 @@ use tonic::metadata::MetadataMap;
 use super::audit::Audit;
 use super::{Caller, Reply, Services};
 
-/// How long a request waits until this member knows the token that it brings: an entry gives it,
-/// and another member may have applied that first.
+/// How long a request waits for this member to recognize its auth token. A log entry creates the
+/// token, and another member may have applied that entry first.
 const TOKEN_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How often it looks.
+/// How often a waiting request checks whether its token is recognized.
 const TOKEN_POLL: Duration = Duration::from_millis(5);
 
 impl Services {
-    /// Refuses a caller that may not use a method.
+    /// Rejects a caller that does not meet a method's requirement.
     pub(super) async fn admit(&self, caller: &Caller, privilege: Privilege) -> Result<(), Error> {
         if !self.member.peek().auth().is_enabled() {
             return Ok(());
@@ -46,7 +46,8 @@ impl Services {
     /// Authenticates a status request by the password in its metadata, if there is no leader.
     ///
     /// A login is a Raft entry, so no token can be issued without a quorum. The password is checked
-    /// against local state, which is why it grants nothing but the member's status.
+    /// against local state only, so it grants access to nothing but the member's status and member
+    /// list.
     pub(super) async fn with_password(&self, caller: Caller, headers: &HeaderMap) -> Reply<Caller> {
         if !headers.contains_key(STATUS_USER) || self.member.leader() != 0 {
             return Ok(caller);
@@ -68,33 +69,33 @@ impl Services {
         checked.map(|_| Caller { token: None, password_user: Some(name.into()), ..caller })
     }
 
-    /// Lets only root pass while authentication is on.
+    /// Requires the caller to have the `root` role if authentication is enabled.
     ///
     /// # Errors
-    /// For everybody else.
+    /// Fails for any other caller.
     pub async fn admit_root(&self, caller: &Caller) -> Result<(), Error> {
         self.admit(caller, Privilege::Root).await
     }
 
-    /// Returns the user that a caller's token or certificate names.
+    /// Returns the user identified by the caller's token or certificate.
     ///
     /// # Errors
-    /// If authentication is on and the caller is anonymous, or its token is invalid.
+    /// Fails if authentication is enabled and the caller is anonymous or has an invalid token.
     pub async fn authenticated(&self, caller: &Caller) -> Result<RequestUser, Error> {
         self.admit(caller, Privilege::User).await?;
         self.user_of(caller, self.member.peek().auth())
     }
 
-    /// Counts a request of another API against the rate limit of an authenticated user.
+    /// Counts a request from outside the gRPC API against the rate limit of an authenticated user.
     ///
     /// # Errors
-    /// If the user is over the limit.
+    /// Fails if the user is over the limit.
     pub fn throttle(&self, user: &RequestUser) -> Result<(), Error> {
         let common_name = Some(user.name.as_str().into());
         self.allow_user(&Caller { common_name, ..Caller::default() })
     }
 
-    /// Refuses a caller of whom nothing is known.
+    /// Rejects an anonymous caller if authentication is enabled.
     pub(super) fn check_somebody(&self, caller: &Caller) -> Result<(), Error> {
         let view = self.member.peek();
         let user = self.user_of(caller, view.auth())?;
@@ -102,7 +103,7 @@ impl Services {
         if is_nobody { Err(Error::UserEmpty) } else { Ok(()) }
     }
 
-    /// Returns who calls. While authentication is off that is nobody.
+    /// Returns the caller's user, or the anonymous user if authentication is disabled.
     pub(super) fn user_of(&self, caller: &Caller, auth: &Auth) -> Result<RequestUser, Error> {
         if !auth.is_enabled() {
             return Ok(RequestUser::default());
@@ -120,7 +121,7 @@ impl Services {
         Ok(user)
     }
 
-    /// Checks a read on the view from which it is answered.
+    /// Checks the caller's read permission against the same view that serves the read.
     pub(super) fn check_read(
         &self,
         caller: &Caller,
@@ -132,14 +133,14 @@ impl Services {
         }
         let user = self.user_of(caller, view.auth())?;
         check(view.access(&user))?;
-        // A signed token may name a revision that this member has not seen.
+        // A signed token may carry an auth revision that this member has not applied yet.
         if user.auth_revision > view.auth().revision() {
             return Err(Error::AuthOldRevision);
         }
         Ok(())
     }
 
-    /// Returns a request with a header that says who makes it.
+    /// Adds a header with the caller's user name and auth revision to a Raft request.
     pub(super) fn signed(
         &self,
         caller: &Caller,
@@ -151,20 +152,21 @@ impl Services {
         Ok(InternalRaftRequest { header, ..request })
     }
 
-    /// Whether this member may come to know the token of a caller yet.
+    /// Returns whether the caller has a token that this member does not recognize yet.
     pub(super) fn waits_for_token(&self, caller: &Caller) -> bool {
         let Some(token) = &caller.token else { return false };
         self.member.peek().auth().is_enabled() && !self.auth.knows(token)
     }
 
-    /// Waits until it does, for a while.
+    /// Waits up to `TOKEN_WAIT_MAX` for this member to recognize the caller's token.
     pub(super) async fn await_token(&self, caller: &Caller) {
         let Some(token) = &caller.token else { return };
         let Some(entry) = self.auth.entry_of(token) else { return };
         let began = Instant::now();
         let mut was_applied = false;
         while !self.auth.knows(token) && !was_applied && began.elapsed() < TOKEN_WAIT_MAX {
-            // What an entry did to users is told a little later than that it is applied.
+            // The authenticator learns of a token slightly after the applied index advances, so
+            // sleep once more after the entry is applied.
             was_applied = self.member.indexes().1 >= entry;
             tokio::time::sleep(TOKEN_POLL).await;
         }

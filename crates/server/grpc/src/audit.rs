@@ -1,9 +1,9 @@
-//! What the audit log says of each call, including those of the JSON gateway.
+//! Builds the audit record of each RPC, including RPCs from the JSON gateway.
 //!
-//! Invariant: only fields that are named here, in `calls` or in `operations` are recorded. No
-//! value, password or token is.
+//! Invariant: a record contains only the fields listed here, in `calls` and in `operations`. It
+//! never contains a value, password or token.
 //!
-//! Not here: the form of a line, and the file (`quoin_audit`).
+//! See `quoin_audit` for the line format and the log file.
 
 use std::future::Future;
 
@@ -31,11 +31,12 @@ mod operations;
 use operations::describe_executed;
 pub(super) use operations::describe_keys;
 
-/// The codes of requests that were invalid, forbidden or over a limit.
+/// The status codes of requests rejected as invalid, forbidden or over a limit.
 const REFUSALS: [Code; 4] =
     [Code::InvalidArgument, Code::Unauthenticated, Code::PermissionDenied, Code::ResourceExhausted];
 
-/// The record of a call, if there is an audit log. The first `end` counts; others do nothing.
+/// The audit record of an RPC; empty if auditing is disabled. The first call to `end` writes the
+/// record, and later calls do nothing.
 #[derive(Debug, Default)]
 pub(super) struct Audit(Option<Record>);
 
@@ -67,19 +68,19 @@ impl Audit {
         audit
     }
 
-    /// Begins the record of a password check outside a login. It counts as one.
+    /// Starts the record of a password check made outside a login. It is logged as `Authenticate`.
     pub(super) fn of_password(caller: &Caller, name: &str) -> Self {
         Self::begin("Authenticate", caller, |record| {
             record.text("name", name);
         })
     }
 
-    /// Begins the record of a call on keys. The user is added when it is known.
+    /// Starts the record of a KV request. The user is added later, once it is known.
     pub(super) fn of_keys(caller: &Caller, request: &Request) -> Self {
         Self::begin(Rpc::of_kv(request).name(), caller, |record| describe_keys(record, request))
     }
 
-    /// Begins the record of something that is done to a lease as a part of another call.
+    /// Starts the record of a lease operation performed on behalf of another RPC.
     pub(super) fn of_lease(services: &Services, caller: &Caller, name: &str, id: i64) -> Self {
         let mut audit = Self::begin(name, caller, |record| {
             lease(record, id);
@@ -88,7 +89,7 @@ impl Audit {
         audit
     }
 
-    /// Begins the record of a request on a watch stream, if it creates a watcher.
+    /// Starts the record of a watch request. Only create requests are audited.
     pub(super) fn of_watch(services: &Services, caller: &Caller, request: &WatchRequest) -> Self {
         let Some(RequestUnion::CreateRequest(create)) = &request.request_union else {
             return Self::default();
@@ -100,7 +101,7 @@ impl Audit {
         audit
     }
 
-    /// Looks up the user, and adds it if the caller has proved to be one.
+    /// Adds the caller's user to the record if the caller is authenticated.
     pub(super) fn identify(&mut self, services: &Services, caller: &Caller) {
         if self.0.as_ref().is_some_and(|record| !record.has_user())
             && let Ok(user) = services.user_of(caller, services.member.peek().auth())
@@ -109,24 +110,26 @@ impl Audit {
         }
     }
 
-    /// Adds a user that was looked up already.
+    /// Adds an already resolved user name to the record.
     pub(super) fn set_user(&mut self, name: &str) {
         if let Some(record) = &mut self.0 {
             record.user(name);
         }
     }
 
-    /// Whether there is a record that is not written yet.
+    /// Returns whether a record was started and has not been written yet.
     pub(super) fn is_open(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Runs a handler, so that the record shows its user and the outcome of its entry.
+    /// Runs a handler with this record in scope, so that the handler's user and the outcome of its
+    /// proposal are recorded.
     pub(super) async fn track<T>(&mut self, handler: impl Future<Output = T>) -> T {
         audit::track(&mut self.0, handler).await
     }
 
-    /// Notes why the client of a write does not learn its outcome, if that is so.
+    /// Records whether the outcome of a write is unknown and whether its client has stopped
+    /// waiting.
     pub(super) fn note_delivery(
         &mut self,
         proposal: &Proposal,
@@ -157,7 +160,7 @@ impl Audit {
         self.end(result);
     }
 
-    /// Ends the record of a lease that was granted as a part of another call.
+    /// Finishes the record of a lease granted on behalf of another RPC.
     pub(super) fn end_grant(&mut self, granted: &Reply<LeaseGrantResponse>) {
         if let (Some(record), Ok(granted)) = (&mut self.0, granted) {
             lease(record, granted.id).number("ttl", granted.ttl);
@@ -165,7 +168,7 @@ impl Audit {
         self.end(granted);
     }
 
-    /// Ends the record of a write with what its entry did.
+    /// Finishes the record of a write with the effect of its applied entry.
     pub(super) fn end_write(&mut self, proposal: &Proposal, reply: &Result<PendingReply, Error>) {
         if let (Some(record), Ok(reply)) = (&mut self.0, reply) {
             audit::add_effect(record, reply.effect());
@@ -179,7 +182,7 @@ impl Audit {
         self.end_with(reply.as_ref().err().copied());
     }
 
-    /// Ends the record of a read, or of a write that was refused.
+    /// Finishes the record of a read or of a rejected write.
     pub(super) fn end_keys(&mut self, answered: &Answered) {
         if let (Some(record), Ok(answer)) = (&mut self.0, answered) {
             match &answer.response {
@@ -195,18 +198,18 @@ impl Audit {
         self.end(answered);
     }
 
-    /// Ends the record with an error or without one.
+    /// Finishes the record with `error`, or with status OK if there is none.
     pub(super) fn end_with(&mut self, error: Option<Error>) {
         if self.0.is_some() {
             self.end(&error.map_or(Ok(()), |error| Err(Status::from(error))));
         }
     }
 
-    /// Ends the record with the status of the call.
+    /// Finishes the record with the RPC's status and writes it.
     pub(super) fn end<T>(&mut self, answered: &Reply<T>) {
         let Some(mut record) = self.0.take() else { return };
         let Err(status) = answered else { return record.end("OK") };
-        // Only texts from the table of errors: others may quote the request.
+        // Record only messages from the error table, because other messages may quote the request.
         if let Some(error) = Error::from_message(status.message()) {
             record.text("error", error.message());
         }

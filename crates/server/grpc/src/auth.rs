@@ -1,7 +1,7 @@
-//! The Auth service: users, roles, and the tokens by which clients are known.
+//! The Auth service: users, roles and login tokens.
 //!
-//! Everything goes through the log, as in etcd. What a caller may do is decided when its entry is
-//! applied.
+//! Every request goes through the Raft log, as in etcd, and the caller's permissions are checked
+//! when the entry is applied.
 
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ pub(super) async fn authenticate(
                     "user" => name.clone(), "error" => error.to_string());
             }
         })?;
-        // The password is in no entry: it was checked here.
+        // The password was verified above and is kept out of the log entry.
         let (user, prefix) = (name.clone(), services.auth.new_prefix()?);
         let request = InternalAuthenticateRequest {
             name: user,
@@ -82,7 +82,8 @@ pub(super) async fn authenticate(
         let AuthReply::Authenticated { index, revision } = reply else {
             return Err(super::unexpected(&EntryReply::Auth(0, reply)));
         };
-        // The password may have changed between the check and the entry.
+        // Retry if the auth revision moved: the password may have changed before the entry was
+        // applied.
         if revision == checked {
             let token = services.auth.token(&name, &prefix, index, revision)?;
             return Ok(AuthenticateResponse { header, token });
@@ -165,23 +166,25 @@ pub(super) async fn roles(
     Ok(AuthRoleListResponse { header, roles })
 }
 
-/// Whether every member knows hashes in entries. One of etcd 3.4 does not, and would let the user
-/// in without a password. While there is one, the entry has the password itself, as from 3.4.
+/// Returns whether every member understands hashed passwords in log entries.
+///
+/// etcd 3.4 does not, and would let the user log in without a password. While the cluster has such
+/// a member, entries carry the plaintext password, as 3.4's own entries do.
 fn takes_hashes(services: &Services) -> bool {
     let version = services.member.peek().membership().version();
     version.is_none_or(|version| !(version.major == 3 && (1..5).contains(&version.minor)))
 }
 
-/// Hashes a new password for a caller that may set one. The work is not done for everybody.
+/// Hashes a new password. Hashing is expensive, so the caller's permission is checked first.
 async fn hash(services: &Arc<Services>, caller: &Caller, password: &str) -> Reply<String> {
     let check = || {
         let view = services.member.view();
         view.access(&services.user_of(caller, view.auth())?).check_root()
     };
     if check().is_err() {
-        // A rejected request never reaches `ask`, which counts the others.
+        // Charge the rate limit here, because a rejected request never reaches `ask`.
         services.allow_user(caller)?;
-        // This member may not know yet what the caller may do.
+        // This member may not have applied the caller's latest permissions yet.
         services.member.linearize().await?;
         check()?;
     }
@@ -200,7 +203,7 @@ async fn names(
     }
 }
 
-/// Proposes a request of a caller.
+/// Checks the caller's rate limit, then proposes an auth request on the caller's behalf.
 async fn ask(
     services: &Arc<Services>,
     caller: &Caller,

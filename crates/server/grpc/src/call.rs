@@ -1,12 +1,12 @@
-//! The rules of gRPC around a handler: what is refused before it, how long it may take, and how
-//! its request arrives.
+//! The gRPC protocol handling around a handler: header validation, deadlines and reading the
+//! request.
 //!
-//! Codes and texts are those of etcd's gRPC library, because clients match them.
+//! Status codes and messages match grpc-go's, because clients compare them.
 //!
-//! Invariant: an RPC expires at its client's deadline and never earlier, with an error that no
-//! client takes as permission to send a write again ([`deadline_error`]).
+//! Invariant: an RPC never expires before its client's deadline, and it expires with an error that
+//! no client treats as permission to retry a write ([`deadline_error`]).
 //!
-//! Not here: which path is which method, the limits of connections.
+//! See `methods` for the mapping from paths to handlers.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -44,43 +44,44 @@ use quoin_api::rpc::Rpc;
 /// The pending HTTP response to an RPC.
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-/// Marks a request of the JSON gateway. It reports every expired deadline as `DeadlineExceeded`, as
-/// etcd's gateway does, and its clients attach no retry rule to that code.
+/// Marks a request from the JSON gateway. Like etcd's gateway, it reports every expired deadline as
+/// `DeadlineExceeded`; gateway clients do not retry on that code.
 #[derive(Clone, Copy, Debug)]
 pub struct FromGateway;
 
-/// Returns the error of an RPC whose deadline has passed.
+/// Returns the error for an RPC whose deadline has passed.
 ///
 /// clientv3 retries any RPC after `DeadlineExceeded` or `Canceled` while its own context is live,
-/// which it can still be if its timer is late or its clock is slower than ours. A write that may
-/// commit therefore fails with `Unavailable`, as in etcd.
+/// which is possible if its timer fires late or its clock is slower than the server's. A write that
+/// may still commit therefore fails with `Unavailable`, as in etcd.
 pub fn deadline_error(may_commit: bool) -> Error {
     if may_commit { Error::Timeout } else { Error::ContextDeadlineExceeded }
 }
 
-/// Returns how long the server waits for an RPC with this deadline.
+/// Returns the server-side timeout of an RPC with the given client deadline.
 ///
-/// A write expires a little later, so that the client's own timer usually fires first and it always
-/// reports the same error.
+/// A write gets a small margin, so that the client's own timer usually fires first and the client
+/// reports a consistent error.
 pub fn time_limit(deadline: Duration, may_commit: bool) -> Duration {
     const WRITE_MARGIN: Duration = Duration::from_millis(100);
     if may_commit { deadline.saturating_add(WRITE_MARGIN) } else { deadline }
 }
 
-/// Returns true for requests that are gRPC: others get an answer of plain HTTP.
+/// Returns whether a request is gRPC: HTTP/2 with a gRPC content type.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     request.version() == Version::HTTP_2 && is_grpc_type(request.headers())
 }
 
-/// Returns true if the body has the form of gRPC.
+/// Returns whether the content type is `application/grpc`, with or without a suffix.
 pub fn is_grpc_type(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map_or(&[][..], |kind| kind.as_bytes());
     let kind = kind.strip_prefix(b"application/grpc");
     kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// Returns the time that the client gives a call, if its head asks for nothing unusual:
-/// compression, another method, or a time that cannot be read.
+/// Returns the RPC's optional timeout if its headers qualify for the fast path.
+///
+/// Returns `None` for a compressed, non-POST or non-gRPC request, or a malformed `grpc-timeout`.
 pub fn usual_deadline(method: &HttpMethod, headers: &HeaderMap) -> Option<Option<Duration>> {
     let is_usual = *method == HttpMethod::POST
         && is_grpc_type(headers)
@@ -209,22 +210,22 @@ where
     }
 }
 
-/// Ends a call on keys that was begun by its connection and has to wait. What was begun as `rpc` is
-/// counted.
+/// Completes a KV RPC that started on the connection's fast path and now has to wait. Records its
+/// metrics in `rpc`.
 pub async fn finish(services: Arc<Services>, next: Next, rpc: Call) -> Response<Body> {
     let encoded = async { pipeline::finish(&services, next).await?.encode().await };
     let response = encoded.await.map_or_else(Status::into_http, Encoded::into_http);
     large::pace(counted::count(Some(rpc), response))
 }
 
-/// Returns the first message, without its prefix, when the request has ended. Others are passed
-/// over.
+/// Reads the body to its end and returns the first message, without its prefix. Discards any
+/// further messages.
 async fn only_message<M>(messages: &mut M) -> Result<Bytes, Status>
 where
     M: HttpBody<Data = Bytes, Error = Box<dyn std::error::Error + Send + Sync>> + Unpin,
 {
     let mut whole: Option<Bytes> = None;
-    // Messages are handed on when they are whole, in the pieces in which they came.
+    // `messages` yields only complete messages, but each may be split across several frames.
     let mut pieces = BytesMut::new();
     while let Some(frame) = messages.frame().await {
         let Ok(data) = frame.map_err(Status::from_error)?.into_data() else { break };
@@ -247,8 +248,9 @@ where
     Ok(message)
 }
 
-/// Waits for an answer until the deadline, if there is one. Whoever waits inside is dropped then; a
-/// proposal that was made may still be applied.
+/// Awaits a future until the optional deadline.
+///
+/// The future is dropped on timeout, but a proposal that it has already made may still be applied.
 pub async fn within<T>(
     deadline: Option<Duration>,
     answered: impl Future<Output = T>,
@@ -258,15 +260,16 @@ pub async fn within<T>(
     answered.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
 }
 
-/// What the head of a request says of its call.
+/// The per-RPC options parsed from the request headers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
-    /// The time that the call may take.
+    /// The timeout from the `grpc-timeout` header.
     pub(super) deadline: Option<Duration>,
     pub(super) encoding: Encoding,
 }
 
-/// Returns the terms of a call, or its refusal, with the HTTP status of that.
+/// Validates the request headers and returns the RPC's options, or the HTTP and gRPC status with
+/// which to reject it.
 pub(super) fn check<B>(request: &Request<B>) -> Result<Terms, (StatusCode, Status)> {
     if request.method() != HttpMethod::POST {
         let method = request.method().as_str();
@@ -281,7 +284,7 @@ pub(super) fn check<B>(request: &Request<B>) -> Result<Terms, (StatusCode, Statu
     Ok(Terms { deadline, encoding })
 }
 
-/// Returns the time that the client gives a call: up to eight digits and a unit.
+/// Parses the `grpc-timeout` header: up to eight digits followed by a unit.
 pub fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, String> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());

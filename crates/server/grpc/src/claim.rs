@@ -1,15 +1,15 @@
-//! A claim: a key below a name, which lives as long as its lease.
+//! Ownership of a lock or election name, through keys attached to leases.
 //!
-//! The owner of a lock, or the leader of an election, is whoever has the oldest key below the name.
-//! The others wait until the key right before theirs is deleted, each for another one, so that an
-//! end wakes one of them.
+//! Each contender creates a key (a claim) under the name's prefix. The oldest key owns the lock or
+//! leads the election. Every other contender watches only its immediate predecessor, so a deletion
+//! wakes a single waiter.
 //!
 //! Invariants:
-//! - A client that goes away while it waits leaves no key: a claim that is dropped before it is
-//!   kept is released.
-//! - Who learns that it is the owner had its key then.
+//! - A client that disconnects while waiting leaves no key behind: dropping a claim before `keep`
+//!   releases it.
+//! - Ownership is reported only after a read has shown that the contender's key still exists.
 //!
-//! Not here: renewing the lease, which its client does.
+//! The client is responsible for renewing its lease.
 
 use std::time::Duration;
 
@@ -31,37 +31,38 @@ use super::Reply;
 use super::own_client::OwnClient;
 use super::watch::Followed;
 
-/// Seconds that the lease lives of a client that names none.
+/// The TTL of the lease granted to a client that supplies none.
 const LEASE_TTL_S: i64 = 60;
-/// How often it is tried to release a claim, and the pause between.
+/// The maximum number of attempts to release a claim, and the pause between attempts.
 const RELEASES_MAX: u32 = 10;
 const RELEASE_PAUSE: Duration = Duration::from_secs(1);
 
-/// A key that waits for its turn, or is the oldest one.
+/// A contender's key. Dropping the claim deletes the key unless `keep` was called.
 #[derive(Debug)]
 pub(super) struct Claim {
     client: OwnClient,
     prefix: Bytes,
     pub(super) key: Bytes,
-    /// The revision at which the key was created. With the key it names the claim.
+    /// The key's create revision, which distinguishes this claim from a later one with the same
+    /// key.
     pub(super) created: i64,
     pub(super) lease: i64,
-    /// The client has named no lease, so that this one is only for the claim.
+    /// Whether the lease was granted just for this claim, because the client supplied none.
     has_own_lease: bool,
     is_kept: bool,
 }
 
-/// A claim, and what was there when it was made.
+/// A new claim and the state observed by the transaction that created it.
 #[derive(Debug)]
 pub(super) struct Entered {
     pub(super) claim: Claim,
     pub(super) header: Option<ResponseHeader>,
-    /// The value of the key, if the lease had claimed the name before.
+    /// The key's existing value, if this lease had already claimed the name.
     pub(super) value: Option<Bytes>,
     is_first: bool,
 }
 
-/// Claims a name for a lease. The key of a lease that has claimed it already stays as it is.
+/// Creates a claim on `name` for `lease`. If the lease already has one, its key is left unchanged.
 pub(super) async fn enter(
     client: OwnClient,
     name: Bytes,
@@ -69,8 +70,8 @@ pub(super) async fn enter(
     value: Bytes,
 ) -> Reply<Entered> {
     let (sender, receiver) = oneshot::channel();
-    // A client may go away while the entry is on its way. This task learns whether there is a claim
-    // to release.
+    // Use a separate task, because the RPC may be canceled while the transaction is in flight. The
+    // task still receives the claim, and dropping it releases the key.
     tokio::spawn(async move { drop(sender.send(claim(client, &name, lease, value).await)) });
     receiver.await.map_err(|_| Status::from(Error::Stopped))?
 }
@@ -97,7 +98,7 @@ async fn claim(client: OwnClient, name: &[u8], lease: i64, value: Bytes) -> Repl
     let revision = header.map_or(0, |header| header.revision);
     let created = before.as_ref().map_or(revision, |pair| pair.create_revision);
     let is_first = ranges.next().flatten().is_none_or(|first| first.create_revision == created);
-    // Who owns the name already asks again, and a call that is given up must not take it away.
+    // If the current owner repeats its request and then cancels it, it must remain the owner.
     let is_kept = is_first && before.is_some();
     let value = before.map(|pair| pair.value);
     let claim = Claim { client, prefix, key, created, lease, has_own_lease, is_kept };
@@ -105,8 +106,10 @@ async fn claim(client: OwnClient, name: &[u8], lease: i64, value: Bytes) -> Repl
 }
 
 impl Entered {
-    /// Waits until the claim is the oldest, and returns the header of the look that has shown it.
-    /// It fails with the text of `lost` if its lease ends meanwhile.
+    /// Waits until the claim is the oldest, and returns the header of the read that confirmed it.
+    ///
+    /// Fails with the message of `lost` if the claim's key is deleted first, as when its lease
+    /// expires.
     pub(super) async fn wait(&self, lost: Error) -> Reply<Option<ResponseHeader>> {
         if self.is_first {
             return Ok(self.header);
@@ -128,12 +131,12 @@ impl Entered {
 }
 
 impl Claim {
-    /// Leaves the claim to its client.
+    /// Hands the claim over to the client, so that its key is not deleted on drop.
     pub(super) fn keep(mut self) {
         self.is_kept = true;
     }
 
-    /// Returns the youngest key that is older than this one.
+    /// Reads this claim's predecessor: the newest key that was created before it.
     async fn right_before(&self) -> Reply<RangeResponse> {
         let request = RangeRequest {
             max_create_revision: self.created - 1,
@@ -143,7 +146,8 @@ impl Claim {
         self.client.range(request).await
     }
 
-    /// Waits until another key is deleted after a revision. Returns false if this one is.
+    /// Waits for `other` to be deleted after `revision`. Returns false if this claim's own key is
+    /// deleted.
     async fn wait_for_the_end_of(&self, other: &[u8], revision: i64) -> Reply<bool> {
         let end = |key| Followed { key, end: &[], from: revision + 1, deletions: true };
         let mut changes = self.client.follow(&[end(other), end(&self.key)], false)?;
@@ -165,7 +169,8 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // Without a runtime the member stops, and the key ends with its lease.
+        // Without a runtime the member is shutting down, and the key is deleted when its lease
+        // expires.
         if let Ok(runtime) = Handle::try_current()
             && !self.is_kept
         {
@@ -176,8 +181,10 @@ impl Drop for Claim {
     }
 }
 
-/// Deletes the key of a client that has gone. Its lease may live on, and the key would keep all
-/// others out, so a member that has no leader tries again.
+/// Deletes the key of a disconnected client, or revokes the lease granted for it.
+///
+/// Retries on failure, such as a missing leader: the lease may stay alive, and the key would then
+/// block all other contenders.
 async fn clean_up(client: OwnClient, key: Bytes, created: i64, own_lease: Option<i64>) {
     for _ in 0..RELEASES_MAX {
         let released = match own_lease {
@@ -191,12 +198,12 @@ async fn clean_up(client: OwnClient, key: Bytes, created: i64, own_lease: Option
     }
 }
 
-/// Returns the lease that a client has named, or a new one.
+/// Returns `lease`, or grants a new lease if it is 0.
 pub(super) async fn lease_of(client: &OwnClient, lease: i64) -> Reply<i64> {
     if lease == 0 { client.grant(LEASE_TTL_S).await } else { Ok(lease) }
 }
 
-/// Deletes a key that was created at a revision. It is no error if there is none.
+/// Deletes `key` if its create revision is `created`. Succeeds if there is no such key.
 pub(super) async fn release(
     client: &OwnClient,
     key: Bytes,
@@ -208,7 +215,7 @@ pub(super) async fn release(
     Ok(client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?.header)
 }
 
-/// Writes a value under the key of a leader, which was created at a revision.
+/// Updates the value of a leader's key, provided that its create revision is still `created`.
 pub(super) async fn announce(
     client: &OwnClient,
     put: PutRequest,
@@ -220,18 +227,18 @@ pub(super) async fn announce(
     if response.succeeded { Ok(response.header) } else { Err(Error::ElectionNotLeader.into()) }
 }
 
-/// Returns what stands before the lease in each key below a name.
+/// Returns the key prefix of all claims on `name`. The lease ID follows it in each key.
 pub(super) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// Returns the first key behind all that begin with a prefix of [`prefix_of`].
+/// Returns the range end for a prefix returned by [`prefix_of`].
 pub(super) fn end_of(prefix: &[u8]) -> Bytes {
     let name = prefix.strip_suffix(b"/").unwrap_or(prefix);
     [name, b"0"].concat().into()
 }
 
-/// Asks for the oldest key with a prefix.
+/// Builds a request for the key with the lowest create revision under `prefix`.
 pub(super) fn oldest(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
@@ -243,7 +250,7 @@ pub(super) fn oldest(prefix: &Bytes) -> RangeRequest {
     }
 }
 
-/// Writes a lease as the keys have it.
+/// Formats a lease ID as it appears in a claim's key: signed hexadecimal.
 fn hexadecimal(lease: i64) -> String {
     let sign = if lease < 0 { "-" } else { "" };
     format!("{sign}{:x}", lease.unsigned_abs())

@@ -1,4 +1,4 @@
-//! The Cluster service: who the members are, and how that changes.
+//! The Cluster service: lists, adds, removes, updates and promotes members.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) async fn add(
     request: MemberAddRequest,
     caller: Caller,
 ) -> Reply<MemberAddResponse> {
-    // Whoever asks is told first that the URLs are none, as in etcd.
+    // Report invalid URLs before checking permissions, as etcd does.
     let urls = texts(&peer_urls(&request.peer_ur_ls)?);
     services.admit(&caller, Privilege::Root).await?;
     let (member, members) = services.changes.add(urls, request.is_learner).await?;
@@ -55,7 +55,7 @@ pub(super) async fn update(
     request: MemberUpdateRequest,
     _: Caller,
 ) -> Reply<MemberUpdateResponse> {
-    // A member of etcd that cannot read the URL of another one ends.
+    // Validate the URLs: an etcd member exits if it cannot parse a peer's URL.
     peer_urls(&request.peer_ur_ls)?;
     let members = services.changes.update(request.id, request.peer_ur_ls).await?;
     let members = members.iter().map(described).collect();
@@ -72,7 +72,7 @@ pub(super) async fn promote(
     Ok(MemberPromoteResponse { header: header(services), members })
 }
 
-/// Reads and sorts the peer URLs of a member.
+/// Parses and sorts a member's peer URLs. Rejects an empty list.
 fn peer_urls(given: &[String]) -> Result<Vec<Url>, Error> {
     let urls: Result<Vec<Url>, String> = given.iter().map(|url| Url::parse(url)).collect();
     let mut urls = urls.map_err(|_| Error::MemberBadUrls)?;
@@ -83,7 +83,7 @@ fn peer_urls(given: &[String]) -> Result<Vec<Url>, Error> {
     Ok(urls)
 }
 
-/// Returns the header of this service, which has no revision, as in etcd.
+/// Returns the response header for the Cluster service, which has no revision, as in etcd.
 fn header(services: &Services) -> Option<ResponseHeader> {
     Some(services.member.header(0))
 }

@@ -1,9 +1,8 @@
-//! Counting what a call sends and how it ends.
+//! Records the metrics of a gRPC response: messages, bytes and final status.
 //!
-//! A response whose head already has the status, which is how calls are refused, is counted at
-//! once. The body of any other is looked through as it leaves: messages by the prefixes between
-//! them, the status in the trailers. A body that is dropped before them belongs to a client that
-//! went away.
+//! A trailers-only response, which is how RPCs are rejected, is recorded immediately. Any other
+//! body is inspected as it is sent: messages are counted by their length prefixes, and the status
+//! is read from the trailers. A body dropped before its trailers counts as canceled by the client.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -17,10 +16,10 @@ use tonic::body::Body;
 
 use super::framing::PREFIX_BYTES;
 
-/// The header, or trailer, with the code of a call's end.
+/// The header or trailer that carries an RPC's status code.
 const STATUS: &str = "grpc-status";
 
-/// Lets a call end with its response.
+/// Wraps `response` so that sending it records the metrics of `call`.
 pub fn count(call: Option<Call>, response: Response<Body>) -> Response<Body> {
     let Some(call) = call else { return response };
     if let Some(code) = response.headers().get(STATUS) {
@@ -32,7 +31,7 @@ pub fn count(call: Option<Call>, response: Response<Body>) -> Response<Body> {
 
 struct Counted {
     body: Body,
-    /// None when the call has ended.
+    /// `None` once the RPC's status has been recorded.
     call: Option<Call>,
     messages: Walk,
 }
@@ -77,24 +76,24 @@ impl HttpBody for Counted {
     }
 }
 
-/// A walk over messages, each behind its prefix, in pieces that were cut anywhere.
+/// Counts length-prefixed messages in a byte stream that is split at arbitrary points.
 #[derive(Debug, Default)]
 struct Walk {
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
-    /// Bytes of the present message that have not passed.
+    /// The bytes of the current message that have not been seen yet.
     missing: usize,
 }
 
 impl Walk {
-    /// Returns how many messages begin in these bytes, and how long they are.
+    /// Returns the number and total length of the messages whose prefix completes in `data`.
     fn pass(&mut self, mut data: &[u8]) -> (u64, u64) {
         let (mut messages, mut bytes) = (0, 0);
         while !data.is_empty() {
             let skipped = self.missing.min(data.len());
             self.missing -= skipped;
             data = &data[skipped..];
-            // A prefix is rarely cut, and a watcher of everything gets millions of them.
+            // Fast path for an unsplit prefix. A watch on all keys can send millions of messages.
             if self.prefix_bytes == 0
                 && let Some(([_, length @ ..], rest)) = data.split_first_chunk::<PREFIX_BYTES>()
             {
@@ -133,18 +132,18 @@ mod tests {
     use quoin_metrics::Metrics;
 
     #[test]
-    fn messages_are_counted_however_they_are_cut() {
+    fn messages_are_counted_for_any_chunk_size() {
         let message = |bytes: u8| [&[0, 0, 0, 0, bytes][..], &vec![7; usize::from(bytes)]].concat();
         let all = [message(0), message(3), message(200), message(0)].concat();
         for piece in 1..=all.len() {
             let mut walk = Walk::default();
             let passed = all.chunks(piece).map(|data| walk.pass(data));
             let sum = passed.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-            assert_eq!(sum, (4, 203), "in pieces of {piece} bytes");
+            assert_eq!(sum, (4, 203), "in chunks of {piece} bytes");
         }
     }
 
-    /// The codes that puts have ended with after a response was sent, or dropped.
+    /// Sends or drops a Put response, and returns the status codes recorded in the metrics.
     async fn handled(response: Response<Body>, is_read: bool) -> String {
         let metrics = Arc::new(Metrics::new(false));
         let counted = count(Call::begin(&metrics, Rpc::Put), response);
@@ -158,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_ends_with_its_status_wherever_that_is() {
+    async fn status_is_recorded_from_headers_trailers_or_drop() {
         let refused = || Status::resource_exhausted("full").into_http();
         assert_eq!(handled(refused(), true).await, "ResourceExhausted=1");
         assert_eq!(handled(refused(), false).await, "ResourceExhausted=1");

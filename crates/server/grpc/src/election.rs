@@ -1,7 +1,7 @@
-//! The Election service: the leader is whoever has the oldest key below the name of the election,
-//! and the value of that key is what it announces.
+//! The Election service. The candidate with the oldest key under the election's name is the leader,
+//! and the key's value is the leader's proclaimed value.
 //!
-//! Not here: keys and waiting (`claim`), following a leader (`observe`).
+//! See `claim` for the keys and for waiting.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub(super) async fn campaign(
         let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
         claim::announce(&client, put, rev).await?;
     }
-    // The end of a lease is told as if it had ended before.
+    // If the lease expires during the wait, report the same error as for an already expired lease.
     entered.wait(Error::LeaseNotFound).await?;
     entered.claim.keep();
     Ok(CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) })
@@ -62,7 +62,7 @@ pub(super) async fn leader(
     Ok(LeaderResponse { header: found.header, kv: Some(kv) })
 }
 
-/// Deletes the key of a leader. It is no error if that has gone already.
+/// Deletes the leader's key. Succeeds if the key no longer exists.
 pub(super) async fn resign(
     services: &Arc<Services>,
     request: ResignRequest,

@@ -1,11 +1,11 @@
-//! Responses as the bytes that leave: a prefix and the message.
+//! Encodes responses as length-prefixed gRPC messages.
 //!
-//! An answer of hundreds of MiB would stop every other client of its thread for seconds while it is
-//! encoded. So a large one is encoded on another thread, in one buffer of its length, and what was
-//! read for it is free as its bytes are written (`parts`).
+//! Encoding a response of hundreds of MiB would block all other clients of the network thread for
+//! seconds. A large response is therefore encoded on a worker thread, into one exactly sized
+//! buffer, and its values are freed as they are written (`parts`).
 //!
-//! Invariant: the room of a large answer (`large`) is held while it is encoded, whether its client
-//! waits or not, and until it has left.
+//! Invariant: a large response holds its budget reservation (`quoin_response_budget`) during encoding, even
+//! if the client has disconnected, and until it has been sent.
 
 use std::future::Future;
 use std::task::{Poll, ready};
@@ -29,37 +29,37 @@ use super::framing::PREFIX_BYTES;
 
 mod parts;
 
-/// A response that is ready to leave.
+/// An encoded response, ready to send.
 #[derive(Debug)]
 pub(crate) struct Encoded {
-    /// Its bytes, in one piece or several.
+    /// The length prefix and the message, in one or more chunks.
     pieces: Vec<Bytes>,
-    /// The part of the room that it takes.
+    /// The response's share of the large-response budget.
     room: Option<Reservation>,
 }
 
-/// The answer to a call on keys, and the part of the room that it takes if it is large.
+/// The response to a KV request, with its budget reservation if it is large.
 #[derive(Debug)]
 pub struct Answer {
-    /// The response, not yet encoded. That of a long range has no pairs: whoever wants them all
-    /// takes [`Self::into_response`].
+    /// The response, not yet encoded. For a large range, the key-value pairs are in `pairs`
+    /// instead; use [`Self::into_response`] to get the complete message.
     pub(crate) response: Keys,
-    /// The pairs of a long range.
+    /// The pre-encoded key-value pairs of a large range.
     pub(crate) pairs: EncodedPairs,
-    /// Its bytes in the budget of large responses, if it is one.
+    /// The response's share of the large-response budget; `None` for a small response.
     pub(crate) room: Option<Reservation>,
 }
 
-/// Pairs as the field `kvs` of an encoded response to a range.
+/// Key-value pairs that are already encoded as the `kvs` field of a `RangeResponse`.
 #[derive(Debug, Default)]
 pub(crate) struct EncodedPairs {
-    /// The bytes, cut between pairs.
+    /// The encoded bytes, split at pair boundaries.
     pub(crate) pieces: Vec<Bytes>,
-    /// How many pairs there are.
+    /// The number of pairs.
     pub(crate) count: usize,
 }
 
-/// What comes of a call.
+/// The result of a KV request.
 pub type Answered = Result<Answer, Status>;
 
 /// The conditions under which a response stream terminates early.
@@ -69,9 +69,9 @@ pub(super) struct StreamTerms {
     pub(super) requires_leader: bool,
 }
 
-/// What a handler returns.
+/// A handler's return value, which can be encoded as a gRPC message.
 pub(crate) trait Encode {
-    /// Makes it into bytes.
+    /// Encodes the response, including its length prefix.
     fn encode(self) -> impl Future<Output = Result<Encoded, Status>> + Send;
 }
 
@@ -96,7 +96,7 @@ impl Encode for Answer {
         let work = move || {
             let mut bytes = begin(length)?;
             parts::write(response, &mut bytes);
-            // The room goes with the work, which goes on if the client does not wait for it.
+            // The closure owns the reservation, because it keeps running if the RPC is canceled.
             Ok(Encoded { pieces: vec![bytes.into()], room })
         };
         let made = tokio::task::spawn_blocking(work).await;
@@ -111,7 +111,7 @@ impl From<Keys> for Answer {
 }
 
 impl Answer {
-    /// An answer that takes a part of the room.
+    /// Creates a response that holds a reservation in the large-response budget.
     pub(crate) fn large(response: Keys, room: Reservation) -> Self {
         Self { room: Some(room), ..Self::from(response) }
     }
@@ -127,12 +127,12 @@ impl Answer {
         self
     }
 
-    /// Whether it may be encoded on the thread that serves connections.
+    /// Returns whether the response is small enough to encode on a network thread.
     pub fn is_small(&self) -> bool {
         self.room.is_none()
     }
 
-    /// Appends the message.
+    /// Appends the encoded message to `out`, without a length prefix.
     pub fn write(&self, out: &mut Vec<u8>) {
         let (Keys::ResponseRange(range), 1..) = (&self.response, self.pairs.count) else {
             return write_response(&self.response, out);
@@ -143,7 +143,7 @@ impl Answer {
         write_response(&after, out);
     }
 
-    /// The whole response, with all pairs.
+    /// Returns the complete response, decoding any pre-encoded pairs into it.
     pub(crate) fn into_response(self) -> Result<Keys, Status> {
         let Self { mut response, pairs, .. } = self;
         if let Keys::ResponseRange(range) = &mut response {
@@ -154,13 +154,13 @@ impl Answer {
         Ok(response)
     }
 
-    /// The length of the message.
+    /// Returns the encoded length of the message, without its prefix.
     pub fn encoded_len(&self) -> usize {
         let pairs: usize = self.pairs.pieces.iter().map(Bytes::len).sum();
         response_len(&self.response) + pairs
     }
 
-    /// How many pairs a range has found.
+    /// Returns the number of key-value pairs in a range response, or 0 for other responses.
     pub(crate) fn pairs(&self) -> usize {
         match &self.response {
             Keys::ResponseRange(range) => range.kvs.len() + self.pairs.count,
@@ -169,10 +169,10 @@ impl Answer {
     }
 }
 
-/// Puts the response to a range around its pairs, in the order of the fields.
+/// Assembles a range response from its pre-encoded pairs and its other fields, in field order.
 fn around(response: &Keys, pairs: EncodedPairs, length: usize) -> Result<Vec<Bytes>, Status> {
     let Keys::ResponseRange(range) = response else {
-        return Err(Status::internal("only a range has such pairs"));
+        return Err(Status::internal("only a range response can have pre-encoded pairs"));
     };
     let [before, after] = parts::around_pairs(range).map(|part| part.encode_to_vec());
     let mut begun = Vec::new();
@@ -181,21 +181,21 @@ fn around(response: &Keys, pairs: EncodedPairs, length: usize) -> Result<Vec<Byt
     Ok(std::iter::once(begun.into()).chain(pairs.pieces).chain([after.into()]).collect())
 }
 
-/// Encodes a message with its prefix, in one buffer of its length.
+/// Encodes a message with its length prefix into one exactly sized buffer.
 pub(super) fn message(message: &impl Message) -> Result<Bytes, Status> {
     let mut bytes = begin(message.encoded_len())?;
     message.encode(&mut bytes).map_err(|error| Status::internal(error.to_string()))?;
     Ok(bytes.into())
 }
 
-/// A buffer for a message of this length, with its prefix.
+/// Allocates a buffer for a message of `length` bytes and writes the prefix.
 fn begin(length: usize) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     write_prefix(length, &mut bytes)?;
     Ok(bytes)
 }
 
-/// Appends the prefix of a message that is not compressed.
+/// Appends the length prefix of an uncompressed message.
 pub fn write_prefix(length: usize, out: &mut Vec<u8>) -> Result<(), Status> {
     let announced = u32::try_from(length).map_err(|_| {
         let text = format!("trying to send message larger than max ({length} vs. {})", u32::MAX);
@@ -206,7 +206,7 @@ pub fn write_prefix(length: usize, out: &mut Vec<u8>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns the length of the message in an answer.
+/// Returns the encoded length of a KV response.
 pub(crate) fn response_len(response: &Keys) -> usize {
     match response {
         Keys::ResponseRange(response) => response.encoded_len(),
@@ -216,7 +216,7 @@ pub(crate) fn response_len(response: &Keys) -> usize {
     }
 }
 
-/// Appends the message in an answer.
+/// Appends an encoded KV response to `out`.
 fn write_response(response: &Keys, out: &mut Vec<u8>) {
     match response {
         Keys::ResponseRange(response) => response.encode(out),
@@ -224,17 +224,17 @@ fn write_response(response: &Keys, out: &mut Vec<u8>) {
         Keys::ResponseDeleteRange(response) => response.encode(out),
         Keys::ResponseTxn(response) => response.encode(out),
     }
-    .expect("a vector has room for any message");
+    .expect("encoding into a Vec cannot fail");
 }
 
 impl Encoded {
-    /// The message without its prefix, if it is in one piece.
+    /// Returns the message without its prefix, or `None` if it spans several chunks.
     pub(crate) fn only_message(&self) -> Option<Bytes> {
         let [piece] = &self.pieces[..] else { return None };
         Some(piece.slice(PREFIX_BYTES..))
     }
 
-    /// Returns it as a response of HTTP, which carries its part of the room.
+    /// Builds the HTTP response. Any budget reservation is carried in its extensions.
     pub(super) fn into_http(self) -> Response<Body> {
         let mut trailers = HeaderMap::new();
         trailers.insert("grpc-status", HeaderValue::from_static("0"));
@@ -249,8 +249,8 @@ impl Encoded {
     }
 }
 
-/// Returns a stream of responses as a response of HTTP, whose trailers say how the stream ended. It
-/// ends at `deadline` if the client has set one.
+/// Builds the HTTP response of a streaming RPC, with the final status in the trailers. The stream
+/// fails at `deadline` if the client set one.
 pub(super) fn stream<T: Message + 'static>(
     responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
     deadline: Option<Instant>,
@@ -259,7 +259,7 @@ pub(super) fn stream<T: Message + 'static>(
     let mut deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
     let frames = stream::poll_fn(move |context| {
         let Some(stream) = &mut responses else { return Poll::Ready(None) };
-        // The time comes first: a stream that always has a response must end, too.
+        // Check the deadline first, so that a stream that is always ready also times out.
         let is_late = deadline.as_mut().is_some_and(|it| it.as_mut().poll(context).is_ready());
         let next = if is_late {
             Some(Err(Error::ContextDeadlineExceeded.into()))
@@ -295,9 +295,9 @@ mod tests {
 
     use super::*;
 
-    /// Streams that wait for an event outlived the time that their clients had set.
+    /// The deadline applies both to an idle stream and to one that is always ready.
     #[tokio::test(start_paused = true)]
-    async fn a_stream_ends_at_the_deadline_of_its_client() {
+    async fn stream_fails_at_the_client_deadline() {
         let began = Instant::now();
         let silent = stream::pending::<Result<RangeResponse, Status>>();
         let busy = stream::repeat_with(|| Ok(RangeResponse::default()));
@@ -327,18 +327,19 @@ mod tests {
         }
     }
 
-    /// A read-only transaction of 25 ranges stopped the other clients of its thread for three
-    /// seconds while its answer of 400 MiB was encoded there.
+    /// A large response is encoded on a worker thread, because 400 MiB would block the network
+    /// thread for three seconds. Both paths must produce the same bytes.
     #[tokio::test]
-    async fn an_answer_has_the_same_bytes_however_large_it_is() {
-        let (response, held) = ResponseBudget::default().read(Read).await.expect("there is room");
-        let expected = message(&response).expect("it can be encoded");
+    async fn large_and_small_responses_encode_identically() {
+        let (response, held) =
+            ResponseBudget::default().read(Read).await.expect("the budget is unused");
+        let expected = message(&response).expect("encoding succeeds");
         for room in [None, Some(held)] {
             let is_large = room.is_some();
             let response = Keys::ResponseRange(response.clone());
             let pairs = EncodedPairs::default();
             let encoded =
-                Answer { response, pairs, room }.encode().await.expect("it can be encoded");
+                Answer { response, pairs, room }.encode().await.expect("encoding succeeds");
             assert_eq!(encoded.room.is_some(), is_large);
             let body = encoded.into_http().into_body().collect().await.expect("a body");
             let status = body.trailers().and_then(|it| it.get("grpc-status").cloned());
@@ -348,14 +349,14 @@ mod tests {
         assert_eq!(expected[..PREFIX_BYTES], (expected.len() as u64 - 5).to_be_bytes()[3..]);
     }
 
-    /// The pairs of a large range are encoded before their response is known to all of its ends.
+    /// The pairs of a large range are encoded before the response's other fields are known.
     #[tokio::test]
-    async fn pairs_in_pieces_stand_where_the_field_belongs() {
+    async fn pre_encoded_pairs_are_spliced_in_field_order() {
         let pair = |key| KeyValue { key: Bytes::from_static(key), ..KeyValue::default() };
         let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
         let kvs = vec![pair(b"a"), pair(b"b"), pair(b"c")];
         let whole = RangeResponse { header, kvs, more: true, count: 9 };
-        let expected = message(&whole).expect("it can be encoded");
+        let expected = message(&whole).expect("encoding succeeds");
         let field = |kvs: &[KeyValue]| {
             let part = RangeResponse { kvs: kvs.to_vec(), ..RangeResponse::default() };
             Bytes::from(part.encode_to_vec())
@@ -368,7 +369,7 @@ mod tests {
         assert_eq!(answer(copy).into_response().unwrap(), Keys::ResponseRange(whole));
         let answer = answer(pairs);
         assert_eq!((answer.pairs(), answer.encoded_len()), (3, expected.len() - PREFIX_BYTES));
-        let encoded = answer.encode().await.expect("it can be encoded");
+        let encoded = answer.encode().await.expect("encoding succeeds");
         let body = encoded.into_http().into_body().collect().await.expect("a body");
         assert_eq!(body.to_bytes(), expected);
     }

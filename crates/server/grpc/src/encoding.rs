@@ -1,17 +1,15 @@
-//! The encoding of messages: as they are, or each one compressed with gzip.
+//! Per-message gzip compression of gRPC requests and responses.
 //!
-//! A client that compresses its messages gets compressed responses, as from etcd's gRPC library.
+//! A client that compresses its requests gets compressed responses, as with grpc-go.
 //!
 //! Invariants:
-//! - A message has at most the bytes of the limit, counted after decompression: what a bomb would
-//!   become is never in memory.
-//! - A message is decompressed in one go. So each thread holds one that grows, however many streams
-//!   send what grows to just below the limit, and none keeps what it has while it is not polled.
-//! - A response, which may be large, is compressed [`SLICE_BYTES`] at a time; the other connections
-//!   of the thread run between.
+//! - The size limit applies after decompression, so a gzip bomb is never fully expanded.
+//! - A message is decompressed within one poll. Each thread therefore expands one message at a
+//!   time, however many streams send messages that expand to just below the limit.
+//! - A response may be large, so it is compressed [`SLICE_BYTES`] at a time, and the thread serves
+//!   its other connections in between.
 //!
-//! Not here: the lengths of messages as they arrive (`call`), what the metrics count of responses
-//! (`counted`).
+//! See `messages` for the size limit on the wire, and `counted` for response metrics.
 
 use std::io::{ErrorKind, Read, Write as _};
 use std::pin::Pin;
@@ -33,18 +31,18 @@ use super::turn::yield_to_sockets;
 #[cfg(test)]
 mod tests;
 
-/// The header that names the encoding of the messages behind it.
+/// The header that specifies how the messages of a request or response are compressed.
 pub(super) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-/// Bytes that one poll compresses.
+/// The maximum number of bytes compressed per poll.
 const SLICE_BYTES: usize = 64 << 10;
-/// How every stream of gzip begins.
+/// The first bytes of every gzip stream: the magic number and the deflate method.
 const GZIP_OPENING: [u8; 3] = [0x1f, 0x8b, 8];
-/// Bytes of the shortest head of a stream of gzip.
+/// The minimum length of a gzip header.
 const GZIP_HEAD_BYTES: usize = 10;
 
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
-/// How the messages of a call are encoded.
+/// The compression used for an RPC's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     Identity,
@@ -52,7 +50,7 @@ pub(crate) enum Encoding {
 }
 
 impl Encoding {
-    /// Returns the encoding that a request names, or the refusal of one that is not known.
+    /// Parses the `grpc-encoding` header. Fails with `Unimplemented` for an unknown encoding.
     pub(super) fn of(headers: &HeaderMap) -> Result<Self, Status> {
         let Some(name) = headers.get(&ENCODING) else { return Ok(Self::Identity) };
         match name.as_bytes() {
@@ -68,19 +66,19 @@ impl Encoding {
     }
 }
 
-/// A body of whole messages, handed on without compression.
+/// A body adapter that decompresses each message of a request.
 pub(crate) struct Inflated<M> {
     messages: M,
     encoding: Encoding,
     limit: usize,
-    /// What has arrived and is not handed on.
+    /// Received bytes that have not been yielded yet.
     held: BytesMut,
     received: Option<Received>,
 }
 
 impl<M> Inflated<M> {
-    /// Wraps `messages`, of which each may have `limit` bytes. Compressed ones are counted by
-    /// `received`.
+    /// Wraps `messages`, limiting each to `limit` bytes after decompression. Compressed messages
+    /// are recorded in `received`.
     pub(super) fn new(
         messages: M,
         encoding: Encoding,
@@ -90,13 +88,13 @@ impl<M> Inflated<M> {
         Self { messages, encoding, limit, held: BytesMut::new(), received }
     }
 
-    /// Returns the next message that is held as a whole: a prefix and its bytes.
+    /// Removes the next message, including its prefix, from the buffer if it is complete.
     fn next_held(&mut self) -> Option<BytesMut> {
         let whole = message_bytes(&self.held)?;
         (self.held.len() >= whole).then(|| self.held.split_to(whole))
     }
 
-    /// Returns a message without compression, behind its prefix.
+    /// Decompresses a prefixed message if it is compressed, and returns it with a matching prefix.
     fn plain(&self, message: BytesMut) -> Result<Bytes, Status> {
         if message.first() != Some(&COMPRESSED) {
             return Ok(message.freeze());
@@ -110,7 +108,8 @@ impl<M> Inflated<M> {
     }
 }
 
-/// Returns what a stream of gzip stands for, up to `limit` bytes, behind room for a prefix.
+/// Decompresses a gzip stream of at most `limit` output bytes. The result starts with
+/// `PREFIX_BYTES` zeros, reserved for the length prefix.
 fn inflate(compressed: &[u8], limit: usize) -> Result<Vec<u8>, Status> {
     let refused = |reason: &str| {
         Status::internal(format!("grpc: failed to decompress the message: {reason}"))
@@ -125,7 +124,7 @@ fn inflate(compressed: &[u8], limit: usize) -> Result<Vec<u8>, Status> {
         return Err(refused("gzip: invalid header"));
     }
     let mut message = vec![0; PREFIX_BYTES];
-    // One byte more tells what is too large from what just fits.
+    // Read one extra byte to distinguish an oversized message from one that fits exactly.
     let most = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
     let read = MultiGzDecoder::new(compressed).take(most).read_to_end(&mut message);
     let bytes = read.map_err(|error| {
@@ -139,7 +138,7 @@ fn inflate(compressed: &[u8], limit: usize) -> Result<Vec<u8>, Status> {
     Ok(message)
 }
 
-/// Returns what etcd's library says of a damaged stream.
+/// Returns the error message that Go's gzip reader gives for the same corruption.
 fn reason(error: &std::io::Error) -> &'static str {
     let text = error.to_string();
     if error.kind() == ErrorKind::UnexpectedEof {
@@ -153,7 +152,7 @@ fn reason(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// Writes the prefix of a message into the room before it.
+/// Fills in the length prefix reserved at the start of `message`.
 fn write_prefix(message: &mut [u8], flag: u8) -> Result<(), Status> {
     let bytes = message.len() - PREFIX_BYTES;
     let length = u32::try_from(bytes)
@@ -194,7 +193,8 @@ where
     }
 }
 
-/// Compresses the messages of a response to a client that compresses its own. A refusal has none.
+/// Compresses a response's messages if the client compressed its request. A trailers-only response
+/// is returned unchanged.
 pub(super) fn deflate(encoding: Encoding, mut response: Response<Body>) -> Response<Body> {
     if encoding == Encoding::Identity || response.headers().contains_key("grpc-status") {
         return response;
@@ -204,18 +204,18 @@ pub(super) fn deflate(encoding: Encoding, mut response: Response<Body>) -> Respo
         .map(|body| Body::new(Deflated { body, arrived: Bytes::new(), state: State::default() }))
 }
 
-/// A body whose messages are compressed.
+/// A body adapter that compresses each message of a response.
 struct Deflated {
     body: Body,
-    /// What the body gave and is not compressed.
+    /// Bytes taken from `body` that have not been compressed yet.
     arrived: Bytes,
     state: State,
 }
 
-/// How far the present message is.
+/// The compression state of the current message.
 struct State {
     prefix: BytesMut,
-    /// Bytes of the message that are not compressed.
+    /// The bytes of the message that remain to be compressed.
     missing: usize,
     encoder: GzEncoder<Vec<u8>>,
 }
@@ -223,14 +223,14 @@ struct State {
 impl Default for State {
     fn default() -> Self {
         let prefix = BytesMut::with_capacity(PREFIX_BYTES);
-        // Speed counts for more than size on a thread that serves many connections.
+        // Prefer speed over ratio, because this thread serves many connections.
         let encoder = GzEncoder::new(vec![0; PREFIX_BYTES], Compression::fast());
         Self { prefix, missing: 0, encoder }
     }
 }
 
 impl State {
-    /// Takes what belongs to the prefix from `arrived`. Returns whether the prefix is whole.
+    /// Moves prefix bytes out of `arrived`. Returns whether the prefix is complete.
     fn take_prefix(&mut self, arrived: &mut Bytes) -> bool {
         let wanted = (PREFIX_BYTES - self.prefix.len()).min(arrived.len());
         if wanted > 0 {
@@ -242,7 +242,8 @@ impl State {
         self.prefix.len() == PREFIX_BYTES
     }
 
-    /// Compresses at most a slice of `arrived`. Returns the message when it is whole.
+    /// Compresses up to `SLICE_BYTES` of `arrived`. Returns the compressed message once it is
+    /// complete.
     fn step(&mut self, arrived: &mut Bytes) -> Result<Option<Bytes>, Status> {
         let length = self.missing.min(arrived.len()).min(SLICE_BYTES);
         let failed = |error: std::io::Error| Status::internal(format!("grpc: gzip: {error}"));
@@ -268,7 +269,7 @@ impl HttpBody for Deflated {
         let this = &mut *self;
         loop {
             let has_prefix = this.state.take_prefix(&mut this.arrived);
-            // An empty message is whole with its prefix.
+            // An empty message is complete as soon as its prefix has been read.
             if has_prefix && (this.state.missing == 0 || !this.arrived.is_empty()) {
                 return match this.state.step(&mut this.arrived) {
                     Ok(Some(message)) => Poll::Ready(Some(Ok(Frame::data(message)))),

@@ -1,8 +1,8 @@
-//! The health service of gRPC, as etcd registers it: one service, the server as a whole, which
-//! serves as long as it answers at all.
+//! The standard gRPC health service, registered as in etcd: the only service is the server as a
+//! whole, and it always reports `SERVING`.
 //!
-//! Whether a member has a leader or an alarm is not said here (`http`, `/health`): load balancers
-//! would take all members of a cluster away at once.
+//! Leader loss and alarms are reported by the HTTP `/health` endpoint instead. Reporting them here
+//! would make load balancers remove all members of a cluster at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::{Caller, Reply, Services};
 
-/// The name of the server as a whole.
+/// The service name that refers to the whole server.
 const SERVER: &str = "";
 
 pub(super) async fn check(
@@ -42,12 +42,12 @@ pub(super) async fn list(
     Ok(HealthListResponse { statuses })
 }
 
-/// Says how a service is, and ends with the member.
+/// Sends the service's status once, then keeps the stream open until the member stops.
 pub(super) fn watch(
     services: &Services,
     request: &HealthCheckRequest,
 ) -> impl Stream<Item = Reply<HealthCheckResponse>> + Send + use<> {
-    // A service that is unknown may be registered later, so its stream stays open.
+    // Keep the stream open for an unknown service too, because it could be registered later.
     let first = response(status(&request.service));
     let mut stopped = services.stopped.clone();
     let end = stream::once(async move {

@@ -1,7 +1,7 @@
-//! The service `quoinpb.Inspect`, which etcd does not have: what `etcdctl du` and `top` ask.
+//! The `quoinpb.Inspect` service, a quoin extension used by `etcdctl du` and `etcdctl top`.
 //!
-//! Both calls run off the network thread and take their turn among the large reads. Nothing is
-//! kept between pages, so a client that stops reading holds no view.
+//! Both RPCs run on a worker thread and share the concurrency limit of large reads. No state is
+//! kept between pages, so a stalled client does not pin a view.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,20 +21,21 @@ use tonic::Status;
 use super::watch::Shard;
 use super::{Caller, Reply, Services};
 
-/// The separator is compared at every position of a key.
+/// Limits the separator's length, because it is compared at every position of a key.
 const SEPARATOR_BYTES_MAX: usize = 256;
-/// A page ends after this many entries, including those that turn out to be empty.
+/// The maximum number of entries examined for one page, including empty ones.
 const PAGE_ENTRIES_MAX: usize = 1000;
-/// A page ends once the keys that were split for it have this many bytes.
+/// A page is full once the keys that were split into paths for it total this many bytes.
 const PAGE_BYTES_MAX: usize = 256 << 10;
-/// A page ends once it counts this many keys, so that the first lines are shown early.
+/// A page is full once it covers this many keys, so that the client can print results early.
 const PAGE_KEYS_MAX: u64 = 100_000;
 
-/// Watchers of one network thread that are looked at. Its watch streams wait meanwhile.
+/// The maximum number of watchers inspected per network thread. That thread's watch streams are
+/// blocked during the scan.
 const SHARD_WATCHERS_MAX: usize = 128 << 10;
-/// Ranges in one response.
+/// The maximum number of ranges in a `Watched` response.
 const WATCHED_RANGES_MAX: usize = 1000;
-/// Longer keys are cut off in it.
+/// Keys in a `Watched` response are truncated to this length.
 const WATCHED_KEY_BYTES_MAX: usize = 256;
 
 pub(super) async fn usage(
@@ -65,7 +66,7 @@ fn usage_page(view: &View, request: &UsageRequest) -> UsageResponse {
     let end = (range_end != "\0").then_some(&range_end[..]);
     let mut page = UsageResponse::default();
     page.header.get_or_insert_default().revision = view.revision();
-    // Only the prefix was authorized: `start` must not lead out of it.
+    // Only the prefix was authorized, so `start` must not move the scan outside it.
     let mut from = first.max(start.clone());
     let (mut page_entries, mut page_bytes, mut page_keys) = (0, 0, 0);
     while let Some(key) = view.first_stored_key(&from, end).map(Bytes::from) {

@@ -20,7 +20,7 @@ use self::range_stream::Chunks;
 use crate::encoded::StreamTerms;
 use crate::{Caller, Reply, Services};
 
-/// How often a physical compaction looks whether all it made unreachable is gone and hashed.
+/// How often a physical compaction checks whether garbage collection and hashing have finished.
 const COLLECT_POLL: Duration = Duration::from_millis(10);
 
 pub(super) async fn range_stream(

@@ -1,7 +1,7 @@
 //! The Lease service.
 //!
-//! Grants and revokes go through the log. Renewals (`renewals`) and questions for the time of a
-//! lease go to the leader.
+//! Grants and revokes go through the Raft log. The leader serves renewals (`renewals`) and
+//! time-to-live queries.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(super) async fn grant(
     if request.id == 0 {
         request.id = member.new_lease_id();
     }
-    // The entry must say what every member shall store.
+    // Apply the minimum TTL before proposing, so that every member stores the same TTL.
     request.ttl = request.ttl.max(member.limits.min_lease_ttl_s);
     let _charge = services.charge(LEASE_COST).await?;
     let lease_grant = Some(request);
@@ -47,7 +47,7 @@ pub(super) async fn revoke(
     let request = services.signed(&caller, request)?;
     let is_exempt = services.allow_revoke(&caller, id)?;
     let response = services.propose(request).await;
-    // Not a drop guard: the entry of a canceled call is still in flight.
+    // This is not a drop guard, because the entry stays in flight if the RPC is canceled.
     if is_exempt {
         services.limiter.end_revoke(id);
     }
@@ -65,7 +65,7 @@ pub(super) async fn time_to_live(
     let unknown = || LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
     let answer = answer.unwrap_or_else(unknown);
     let view = services.member.view();
-    // The keys that the leader names are those that the caller would see.
+    // Authorize the keys returned by the leader, because those are the keys in the response.
     services.check_read(&caller, &view, |access| match access.check_root() {
         Ok(()) => Ok(()),
         Err(_) => answer.keys.iter().try_for_each(|key| access.check_read(key, &[])),

@@ -1,18 +1,23 @@
-//! The gRPC services: wire in, wire out. What a request means is the store's business.
+//! The gRPC services of a member. The store defines the semantics of each request.
 //!
-//! Every handler is a function of the member's [`Services`], a request and its [`Caller`]. It
-//! checks the request as etcd does, so that what reaches the log is valid, and answers with etcd's
-//! codes and texts. It does not know how the request came.
+//! Every handler is a function of the member's [`Services`], a request and its [`Caller`], and is
+//! independent of the transport. A handler validates the request as etcd does, so that only valid
+//! requests reach the log, and responds with etcd's status codes and messages.
 //!
-//! In reading order: `methods` (which path is which handler), `access` (who may call it), `keys`
-//! (calls on keys, the hot path), `kv`, `lease`, `cluster`, `maintenance`, `auth`, `health`,
-//! `watch` (the services), `lock` and `election` with `claim` and `own_client` below them, `call`
-//! (what every call has in common), `messages`, `requests`, `unfinished` (requests as they arrive),
-//! `encoding`, `encoded` (responses as bytes), `counted`, `stats`, `slow` (metrics and log lines),
-//! `audit` (the audit log), `quota` (how much may be stored), `limits` (by each user or prefix),
-//! `inspect` (calls that etcd does not have), `turn` (letting other sockets run).
+//! The modules, in reading order:
+//! - Dispatch and authorization: `methods`, `access`.
+//! - The KV pipeline, which is the hot path: `keys`.
+//! - Services: `kv`, `lease`, `cluster`, `maintenance`, `auth`, `health`, `watch`, and `inspect` (a
+//!   quoin extension).
+//! - Locks and elections: `lock` and `election`, built on `claim` and `own_client`.
+//! - Protocol handling common to all RPCs: `call`.
+//! - Reading requests: `messages`, `requests`, `unfinished`.
+//! - Compression and response encoding: `encoding`, `encoded`.
+//! - Metrics and logs: `counted`, `stats`, `slow`, `audit`.
+//! - The storage quota and per-user or per-prefix limits: `quota`, `limits`.
+//! - Yielding to other connections: `turn`.
 //!
-//! Not here: connections, streams of HTTP, the JSON gateway.
+//! See the server crate for connections, HTTP streams and the JSON gateway.
 
 mod access;
 mod audit;
@@ -67,63 +72,64 @@ use tonic::Status;
 
 use crate::quota::{Charge, Quota, Shortage, StoreSize};
 
-/// Where clients of gRPC put their token.
+/// The metadata key in which gRPC clients send their auth token.
 const TOKEN: &str = "token";
-/// What gateways of etcd send along.
+/// The header that etcd's gRPC gateway adds to every request that it forwards.
 const GATEWAY: &str = "grpcgateway-accept";
-/// What may stand before a token in `authorization`.
+/// The optional scheme before the token in an `authorization` header.
 const BEARER: &str = "Bearer ";
 
-/// What the handlers of one member need.
+/// The dependencies shared by a member's handlers.
 #[derive(Clone, Debug)]
 pub struct Services {
-    /// The member, which takes requests.
+    /// The handle to the running node, used for proposals and reads.
     pub member: Arc<Member>,
-    /// Its settings.
+    /// The server configuration.
     pub config: Arc<Config>,
-    /// How much may be stored.
+    /// The storage quota.
     pub quota: Arc<Quota>,
-    /// What each user or prefix may use.
+    /// The per-user and per-prefix limits.
     pub limiter: Arc<limits::Limiter>,
-    /// The bytes that large responses may take.
+    /// The memory budget for large responses.
     pub room: Arc<quoin_response_budget::ResponseBudget>,
-    /// Who a client is.
+    /// Verifies passwords, and issues and resolves tokens.
     pub auth: Arc<Authenticator>,
-    /// Renewals, wherever the leader is.
+    /// Routes lease renewals and queries to the leader.
     pub leases: Leases,
-    /// Changes of the membership.
+    /// Performs membership changes.
     pub changes: MemberChanges,
-    /// The watch streams of the thread that serves the caller.
+    /// The watch shard of the network thread that serves the caller.
     pub watch: Arc<watch::Shard>,
-    /// True when the member stops.
+    /// Becomes true when the member is shutting down.
     pub stopped: watched::Receiver<bool>,
 }
 
-/// Who calls, as far as the connection and the head of the request say.
+/// The identity of an RPC's caller, taken from the connection and the request headers.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
-    /// Where the client is.
+    /// The client's address.
     pub remote: Option<SocketAddr>,
-    /// The token that the client was given when it authenticated.
+    /// The auth token that the client received from `Authenticate`.
     pub token: Option<Arc<str>>,
-    /// The name in the certificate that the client showed, if that counts as a user.
+    /// The common name of the client certificate, if certificate authentication applies.
     pub common_name: Option<Arc<str>>,
-    /// The user whose password came with a status request and was correct.
+    /// The user whose password was sent with a status request and verified.
     pub password_user: Option<Arc<str>>,
-    /// Whether the member itself cleans up after the client, which no limit may prevent.
+    /// Exempts the request from limits. Set when the member itself cleans up after a client.
     pub is_unlimited: bool,
 }
 
 impl Caller {
-    /// Returns this caller with the token that a request carries: as `token`, or as `authorization`
-    /// from clients of plain HTTP, which may name its kind before it.
+    /// Returns this caller with the request's auth token, taken from the `token` header or, for
+    /// plain HTTP clients, from `authorization` with an optional `Bearer` scheme.
     pub fn with_token_of(&self, headers: &HeaderMap) -> Self {
         let value = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
         let token = value.map(|value| {
             let text = String::from_utf8_lossy(value.as_bytes());
             Arc::from(text.strip_prefix(BEARER).unwrap_or(&text))
         });
-        // A gateway shows its own certificate, and not that of whoever asks it.
+        // A gateway presents its own certificate, which must not authenticate the gateway's
+        // clients.
         let common_name = self.common_name.clone().filter(|_| !headers.contains_key(GATEWAY));
         Self { remote: self.remote, token, common_name, ..Self::default() }
     }
@@ -131,9 +137,9 @@ impl Caller {
 
 type Reply<T> = Result<T, Status>;
 
-/// A response that an entry can have.
+/// A response type that is produced by applying a log entry.
 trait OfEntry: Sized {
-    /// Takes it out of what the entry returned.
+    /// Extracts the response from the entry's reply. Fails if the reply has another type.
     fn of(reply: EntryReply) -> Reply<Self>;
     fn header(&mut self) -> &mut Option<ResponseHeader>;
 }
@@ -163,7 +169,7 @@ of_entry!(
 );
 
 impl Services {
-    /// Proposes a request, and returns the response when its entry was applied here.
+    /// Proposes a request and returns its response once this member has applied the entry.
     async fn propose<T: OfEntry>(&self, request: InternalRaftRequest) -> Reply<T> {
         let reply = self.member.propose(request).await?.result?.make()?;
         let mut response = T::of(reply)?;
@@ -171,23 +177,24 @@ impl Services {
         Ok(response)
     }
 
-    /// Charges a write to the quota until the result is dropped.
+    /// Charges a write to the quota until the returned guard is dropped.
     ///
     /// # Errors
-    /// If the write does not fit. NOSPACE is raised if the store is full.
+    /// Fails if the write does not fit. If the store is full, also raises the NOSPACE alarm.
     pub async fn charge(&self, cost: i64) -> Result<Charge, Error> {
         self.await_space(cost, usize::try_from(cost).unwrap_or(0)).await?;
         Ok(Charge { quota: Arc::clone(&self.quota), cost })
     }
 
-    /// Like [`Services::charge`], for a caller that calls [`Quota::release`] itself.
+    /// Like [`Services::charge`], but the caller must call [`Quota::release`] itself.
     async fn await_space(&self, cost: i64, request_bytes: usize) -> Result<(), Error> {
         let size = || StoreSize::of(&self.member);
         if self.has_no_space_alarm() {
             return self.quota.try_charge(cost, size).map_err(|_| Error::NoSpace);
         }
         let mut charged = self.quota.charge(cost, request_bytes, size).await;
-        // A lagging member may not have applied the compaction that made space.
+        // Catch up before raising the alarm: this member may not have applied a compaction that
+        // freed space.
         if charged == Err(Shortage::Full) && self.member.linearize().await.is_ok() {
             charged = self.quota.charge(cost, request_bytes, size).await;
             if charged == Err(Shortage::Full) {
@@ -202,7 +209,7 @@ impl Services {
         raised.iter().any(|alarm| alarm.member_id == self.member.id)
     }
 
-    /// Raises the alarm NOSPACE of this member, unless that is done.
+    /// Raises this member's NOSPACE alarm, unless it is already active.
     async fn raise_no_space(&self) {
         if self.has_no_space_alarm() {
             return;
@@ -211,8 +218,8 @@ impl Services {
         let action = AlarmAction::Activate.into();
         let alarm = Some(AlarmRequest { action, member_id, alarm });
         let request = InternalRaftRequest { alarm, ..Default::default() };
-        // The write is refused whether or not the others hear of it: the next one tries again.
-        // The alarm's entry is not the outcome of the call, so it stays out of the call's record.
+        // The write is rejected even if this proposal fails, and the next write retries it. The
+        // alarm is not the RPC's outcome, so keep it out of the RPC's audit record.
         let raised = self.propose::<AlarmResponse>(request);
         if let Err(error) = quoin_runtime::audit::track(&mut None, raised).await {
             log::warn!("failed to raise the alarm", "alarm" => "NOSPACE",
@@ -221,7 +228,8 @@ impl Services {
     }
 }
 
-/// Reports a reply of another kind than the request's, which no entry can give.
+/// Returns an internal error for a reply whose type does not match its request, which indicates a
+/// bug.
 fn unexpected(reply: &EntryReply) -> Status {
-    Status::internal(format!("etcdserver: the request was answered with {reply:?}"))
+    Status::internal(format!("etcdserver: unexpected reply to the request: {reply:?}"))
 }

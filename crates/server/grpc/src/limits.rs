@@ -1,10 +1,11 @@
-//! Limits for each user or prefix, checked before a request is read or proposed.
+//! Enforces per-user and per-prefix limits before a request is executed or proposed.
 //!
 //! Invariants:
-//! - While authentication is on, only root changes rules, and no limit keeps it from doing so.
-//! - A caller uses up nothing of a prefix that it has no permission for.
+//! - While authentication is enabled, only root can change the rules, and no limit prevents it from
+//!   doing so.
+//! - A caller cannot consume the allowance of a prefix for which it has no permission.
 //!
-//! Not here: keeping rules and sizes current (`limiter`), the arithmetic (`quoin_limits`).
+//! See `limiter` for loading rules and measuring sizes, and `quoin_limits` for the accounting.
 
 use std::time::{Duration, Instant};
 
@@ -22,10 +23,11 @@ mod limiter;
 
 pub use limiter::Limiter;
 
-/// How long a write that does not fit waits for measurements.
+/// How long a write that exceeds a size limit waits for the sizes to be measured again.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A request that is within its rates. Most concern no limit, and carry one null pointer.
+/// Proof that a request passed its rate limits. Most requests match no limit, and then this is just
+/// a null pointer.
 #[derive(Debug, Default)]
 pub(super) struct Allowance(Option<Box<Limited>>);
 
@@ -37,7 +39,8 @@ struct Limited {
 }
 
 impl Services {
-    /// Checks a request on keys against the rates, and guards the keys of rules.
+    /// Checks a KV request against the rate limits, and validates any change to the keys that store
+    /// the rules.
     pub(super) fn allow(&self, caller: &Caller, request: &Request) -> Reply<Allowance> {
         let (table, changes_rules) = (self.limiter.table(), self.changes_rules(request));
         if table.accounts().is_empty() && !changes_rules {
@@ -59,15 +62,16 @@ impl Services {
         if permit.is_unlimited() && !is_proposed(request) {
             return Ok(Allowance::default());
         }
-        // Before the permissions, whose check can walk all keys of a lease.
+        // Check the rates first, because the permission check can scan all keys of a lease.
         let now = Instant::now();
         permit.check(now)?;
-        // A forbidden write must not reach the log: no limit of a prefix would count it.
+        // Keep forbidden writes out of the log, because no prefix limit is charged for them.
         if let Err(error) = check_permission(&view, &user, request) {
             table.user_permit(&user.name).charge(now)?;
             return Err(error.into());
         }
-        // A transaction without keys needs no permission, and no limit would count it.
+        // Reject anonymous callers: a transaction without keys needs no permission and would bypass
+        // every limit.
         self.check_somebody(caller)?;
         if permit.is_unlimited() && !changes_rules {
             return Ok(Allowance::default());
@@ -76,7 +80,7 @@ impl Services {
         Ok(Allowance(Some(Box::new(Limited { permit, user: user.name, changes_rules }))))
     }
 
-    /// Checks a request without keys against the rates of its user.
+    /// Checks a non-KV request against its user's rate limits.
     pub(super) fn allow_user(&self, caller: &Caller) -> Result<(), Error> {
         let table = self.limiter.table();
         if table.accounts().is_empty() || caller.is_unlimited {
@@ -86,8 +90,10 @@ impl Services {
         table.user_permit(&user.name).charge(Instant::now())
     }
 
-    /// The same for a revoke, unless it is the one that will succeed: that one frees locks and
-    /// cannot be repeated. Returns true if it is; the caller then ends it with
+    /// Checks a lease revoke against its user's rate limits.
+    ///
+    /// The first permitted revoke of an existing lease is exempt, because it frees locks and cannot
+    /// be repeated. Returns true in that case, and the caller must then call
     /// [`Limiter::end_revoke`].
     pub(super) fn allow_revoke(&self, caller: &Caller, id: i64) -> Result<bool, Error> {
         if self.limiter.table().accounts().is_empty() {
@@ -103,8 +109,8 @@ impl Services {
         self.allow_user(caller).map(|()| false)
     }
 
-    /// Counts a request about users and roles for its user, unless that is root, and keeps a
-    /// forbidden one from the log.
+    /// Charges an Auth request to its user's rate limit, unless the user is root, and rejects a
+    /// forbidden request before it reaches the log.
     pub(super) fn allow_auth(&self, caller: &Caller, entry: &InternalRaftRequest) -> Reply<()> {
         if self.limiter.table().accounts().is_empty() {
             return Ok(());
@@ -127,8 +133,8 @@ impl Services {
         })
     }
 
-    /// A range that covers the reserved prefix only counts if there are rules in it, so that a
-    /// cluster without limits answers as etcd does.
+    /// Returns whether a delete affects the rules. A range that overlaps the reserved prefix counts
+    /// only if it contains a rule, so that a cluster without limits behaves like etcd.
     fn deletes_rules(&self, delete: &DeleteRangeRequest) -> bool {
         let end = match &delete.range_end[..] {
             [] => return delete.key.starts_with(RULES_PREFIX),
@@ -141,13 +147,13 @@ impl Services {
 }
 
 impl Allowance {
-    /// Reserves what the request adds to the store. Returns false if that does not fit.
+    /// Reserves the request's growth against the size limits. Returns false if it does not fit.
     pub(super) fn reserve(&mut self) -> bool {
         self.0.as_mut().is_none_or(|limited| limited.permit.reserve())
     }
 
-    /// The same after a failure, once sizes were measured again: keys may have been deleted, or
-    /// another client may have put this key.
+    /// Retries a failed reservation after the sizes have been measured again: keys may have been
+    /// deleted, or another client may have created the same key.
     pub(super) async fn reserve_later(&mut self, services: &Services, request: &Request) -> bool {
         let Some(limited) = &mut self.0 else { return true };
         let deadline = Instant::now() + WAIT_MAX;
@@ -165,7 +171,8 @@ impl Allowance {
         }
     }
 
-    /// Ends a write. A rule that it has changed is in force here before the client hears of it.
+    /// Settles the reservation of a completed write. If the write changed a rule, reloads the rules
+    /// so that the change takes effect on this member before the client gets its response.
     pub(super) fn settle(&mut self, services: &Services) {
         let Some(limited) = &mut self.0 else { return };
         limited.permit.settle();
@@ -174,7 +181,7 @@ impl Allowance {
         }
     }
 
-    /// Charges a response to the bandwidth.
+    /// Charges a response's size to the bandwidth limits.
     pub(super) fn charge_response(&self, bytes: impl FnOnce() -> usize) {
         if let Some(limited) = &self.0 {
             limited.permit.charge_response(Instant::now(), bytes());
@@ -182,18 +189,18 @@ impl Allowance {
     }
 }
 
-/// Refuses now what would be refused when it is read or applied.
+/// Runs in advance the permission check that the read or apply would make.
 fn check_permission(view: &View, user: &RequestUser, request: &Request) -> Result<(), Error> {
     view.access(user).check_operation(request).map_err(|error| refusal(view, user, error))
 }
 
-/// What a user is told who lacks a permission in this view.
+/// Returns the error to report to a user who lacks a permission in `view`.
 fn refusal(view: &View, user: &RequestUser, error: Error) -> Error {
-    // A signed token may be ahead of this member. Clients try again after this error.
+    // A signed token may be newer than this member's state. Clients retry on `AuthOldRevision`.
     if user.auth_revision > view.auth().revision() { Error::AuthOldRevision } else { error }
 }
 
-/// Whether a request goes through the log. Nested transactions do, even if they only read.
+/// Returns whether a request goes through the log. Nested transactions do, even if read-only.
 fn is_proposed(request: &Request) -> bool {
     match request {
         Request::RequestRange(_) => false,
@@ -202,7 +209,7 @@ fn is_proposed(request: &Request) -> bool {
     }
 }
 
-/// Whether a request is one of those with which rules are managed.
+/// Returns whether every key in a request is under the prefix reserved for rules.
 fn is_for_rules(request: &Request) -> bool {
     !any_operation(request, &mut |operation| match operation {
         Request::RequestPut(PutRequest { key, .. })
@@ -214,7 +221,7 @@ fn is_for_rules(request: &Request) -> bool {
     })
 }
 
-/// Refuses rules that would be ignored, or that would vanish with a lease.
+/// Rejects writes of rules that would be ignored (invalid or too many) or that have a lease.
 fn check_rules(view: &View, request: &Request) -> Reply<()> {
     let mut rules = count(view, RULES_PREFIX, RULES_END);
     let mut fault = None;
@@ -225,9 +232,9 @@ fn check_rules(view: &View, request: &Request) -> Reply<()> {
             let is_new = view.value_bytes(&put.key).is_none();
             rules += i64::from(is_new);
             fault = if put.lease != 0 {
-                Some("it cannot have a lease".to_owned())
+                Some("a limit cannot be attached to a lease".to_owned())
             } else if is_new && rules > i64::from(RULES_MAX) {
-                Some(format!("there are {RULES_MAX} already; remove one first"))
+                Some(format!("the maximum of {RULES_MAX} limits is reached; remove one first"))
             } else {
                 Rule::parse(&put.key, &put.value).err()
             };
@@ -238,7 +245,7 @@ fn check_rules(view: &View, request: &Request) -> Reply<()> {
     Err(Status::invalid_argument(format!("etcdserver: invalid limit: {fault}")))
 }
 
-/// Whether a request, or any operation in either of its branches, passes a test.
+/// Returns whether `test` holds for the request or for any operation nested in either branch.
 fn any_operation(request: &Request, test: &mut impl FnMut(&Request) -> bool) -> bool {
     if test(request) {
         return true;
@@ -251,6 +258,6 @@ fn any_operation(request: &Request, test: &mut impl FnMut(&Request) -> bool) -> 
 fn count(view: &View, from: &[u8], end: &[u8]) -> i64 {
     let [key, range_end] = [from, end].map(Bytes::copy_from_slice);
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    // A count at the newest revision reads no file, so it does not fail.
+    // Counting at the latest revision reads no files, so it cannot fail.
     view.range(&request).map_or(0, |response| response.count)
 }

@@ -1,6 +1,6 @@
-//! The Lock service: a lock is a name, and whoever has the oldest key below it owns it.
+//! The Lock service. The client with the oldest key under a lock's name owns the lock.
 //!
-//! Not here: keys and waiting (`claim`).
+//! See `claim` for the keys and for waiting.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(super) async fn lock(
     Ok(LockResponse { header, key })
 }
 
-/// Deletes any key that a client takes for that of a lock.
+/// Deletes the given key, without checking that it belongs to a lock.
 pub(super) async fn unlock(
     services: &Arc<Services>,
     request: UnlockRequest,

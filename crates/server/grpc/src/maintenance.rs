@@ -22,9 +22,10 @@ use tonic::Status;
 
 use super::{Caller, Reply, Services};
 
-/// How often a transfer of leadership looks whether it has happened.
+/// How often `MoveLeader` checks whether the target has become the leader.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
-/// Bounds `MoveLeader` for a client without a deadline. An election may outlast its timeout.
+/// The timeout of `MoveLeader` for a client without a deadline. It is generous because an election
+/// can take longer than one election timeout.
 const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn alarm(
@@ -37,7 +38,8 @@ pub(super) async fn alarm(
     if AlarmAction::try_from(request.action).is_err() {
         return Err(Status::invalid_argument("etcdserver: unknown alarm action"));
     }
-    // A list goes through the log as in etcd: a member that lags does not know of an alarm yet.
+    // Even a GET goes through the log, as in etcd, because a lagging member may not know of an
+    // alarm yet.
     let alarm = Some(request);
     let request = InternalRaftRequest { alarm, ..Default::default() };
     services.propose(services.signed(&caller, request)?).await
@@ -117,7 +119,7 @@ pub(super) async fn defragment(
     _: DefragmentRequest,
     _: Caller,
 ) -> Reply<DefragmentResponse> {
-    // Space is given back in the background; there is nothing to do by hand.
+    // Space is reclaimed in the background, so this only updates the metrics.
     let (disk, began) = (&services.member.metrics.disk, Instant::now());
     let _present = disk.defragmenting.enter();
     disk.defragment.observe(began.elapsed());
@@ -156,7 +158,7 @@ fn downgrade_info(view: &View) -> DowngradeInfo {
     DowngradeInfo { enabled: target.is_some(), target_version: target.unwrap_or_default() }
 }
 
-/// Returns an alarm as etcd's status prints it, with its trailing space.
+/// Formats an alarm as in etcd's status response, including the trailing space.
 fn alarm_text(alarm: &AlarmMember) -> String {
     format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())
 }

@@ -1,9 +1,9 @@
-//! The body of a request, cut into messages.
+//! Splits a request body at gRPC message boundaries.
 //!
-//! Codes and texts of refusals are those of etcd's gRPC library, because clients match them.
+//! Status codes and messages match grpc-go's, because clients compare them.
 //!
-//! Invariant: a request costs memory for the bytes that have arrived, not for the length that it
-//! announces; how much of it is bounded while it is not whole (`unfinished`).
+//! Invariant: memory is allocated for bytes that have arrived, never for the declared length.
+//! `unfinished` bounds the memory held by incomplete requests.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -19,27 +19,27 @@ use super::encoding::Encoding;
 use super::framing::{COMPRESSED, PREFIX_BYTES};
 use super::unfinished::{Charge, OnConnection, RestTime};
 
-/// The body of a call, handed on in whole messages.
+/// A body adapter that yields a message's bytes only once the message is complete.
 pub(crate) struct Messages<B> {
     body: B,
     limit: usize,
     encoding: Encoding,
-    /// What has arrived and is not handed on.
+    /// Received chunks that have not been yielded yet.
     held: VecDeque<Bytes>,
-    /// How much of `held`, in chunks, belongs to complete messages.
+    /// The number of leading chunks in `held` that belong to complete messages.
     complete: usize,
-    /// The prefix of the next message, as far as it has arrived.
+    /// The part of the next message's prefix that has arrived.
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
-    /// Bytes of the present message that have not arrived.
+    /// The bytes of the current message that have not arrived yet.
     missing: usize,
     is_empty: bool,
     received: Option<Received>,
-    /// Where what is held of an unfinished message is counted.
+    /// Charges the buffered bytes of an incomplete message to the connection's budget.
     charge: Option<Charge>,
     rest_time: RestTime,
-    /// The call has one message and cannot begin before the body has ended: until then it is not
-    /// finished, whether the message is whole or has not begun, and nothing is handed on.
+    /// Whether the RPC takes a single request. If so, nothing is yielded and the request counts as
+    /// incomplete until the body ends, even if the message is complete or has not started.
     is_unary: bool,
     has_ended: bool,
 }
@@ -64,32 +64,33 @@ impl<B> Messages<B> {
         }
     }
 
-    /// The same, with messages that may be compressed in this way. They are handed on as they are.
+    /// Accepts messages compressed with `encoding`. They are yielded without being decompressed.
     pub(super) fn encoded(self, encoding: Encoding) -> Self {
         Self { encoding, ..self }
     }
 
-    /// The same, with its messages counted, except those that are compressed.
+    /// Records uncompressed messages in the `received` metrics.
     pub(crate) fn counted_by(self, received: Option<Received>) -> Self {
         Self { received, ..self }
     }
 
-    /// The same, with what is not whole counted for a connection.
+    /// Charges incomplete messages to the budget of `connection`.
     pub(crate) fn charged_to(self, connection: Option<Arc<OnConnection>>) -> Self {
         Self { charge: connection.map(|connection| connection.charge()), ..self }
     }
 
-    /// The same for a call that has one message.
+    /// Marks the RPC as taking a single request message.
     pub(crate) fn unary(self) -> Self {
         Self { is_unary: true, ..self }
     }
 
-    /// Counts bytes that have arrived and wait for others.
+    /// Charges buffered bytes to the budget for incomplete requests.
     fn charge(&mut self, bytes: usize) -> Result<(), Status> {
         self.charge.as_mut().map_or(Ok(()), |charge| charge.add(bytes))
     }
 
-    /// Waits for more of what is not finished. Ready with why it is given up.
+    /// Waits for the rest of an incomplete request. Resolves to an error if the request times out
+    /// or exceeds the budget.
     fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<Status> {
         if !self.is_unary && self.held.is_empty() {
             return Poll::Pending;
@@ -103,13 +104,13 @@ impl<B> Messages<B> {
         self.rest_time.poll(context)
     }
 
-    /// Takes note that nothing waits for others any more.
+    /// Stops the timeout and releases the budget, because no incomplete message is buffered.
     fn finished(&mut self) {
         self.rest_time.clear();
         self.charge.iter_mut().for_each(Charge::clear);
     }
 
-    /// Takes bytes that arrived; they may end and begin anywhere in a message.
+    /// Buffers a received chunk, which may start and end anywhere within a message.
     fn take(&mut self, mut data: Bytes) -> Result<(), Status> {
         self.is_empty &= data.is_empty();
         let whole = self.measure(&data)?;
@@ -129,7 +130,8 @@ impl<B> Messages<B> {
         Ok(())
     }
 
-    /// Returns how many of these bytes come before the end of the last message that ends here.
+    /// Advances the parser over `data`. Returns the offset at which the last complete message ends,
+    /// or 0 if no message ends in `data`.
     fn measure(&mut self, data: &[u8]) -> Result<usize, Status> {
         let (mut at, mut whole) = (0, 0);
         while at < data.len() {
@@ -159,7 +161,7 @@ impl<B> Messages<B> {
         Ok(whole)
     }
 
-    /// Returns the length in a complete prefix.
+    /// Validates a complete prefix and returns the message length that it declares.
     fn announced(&self) -> Result<usize, Status> {
         let [flag, length @ ..] = self.prefix;
         if flag > COMPRESSED {
@@ -179,7 +181,7 @@ impl<B> Messages<B> {
         })
     }
 
-    /// Returns why the body must not end here, if it must not.
+    /// Returns an error if the body ended without any data or in the middle of a message.
     fn at_end(&self) -> Result<(), Status> {
         if self.is_empty {
             return Err(Status::unknown("EOF"));
@@ -230,7 +232,7 @@ where
                         return Poll::Ready(Some(Err(status.into())));
                     }
                 }
-                // They come behind the message, and mean nothing in a request.
+                // Ignore trailers: they follow the message and have no meaning in a request.
                 Err(_) if this.is_unary => {}
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }

@@ -1,9 +1,7 @@
-//! The member as a client of itself, for services that are made of requests on keys.
+//! An in-process client for the services that are built on KV requests (`lock`, `election`).
 //!
-//! Such a service refuses with the text of what went wrong and the code `Unknown`, as in etcd,
-//! where the error has come through a client before it reaches the service.
-//!
-//! Not here: what the requests are (`claim`, `lock`, `election`).
+//! Errors keep their message but get the code `Unknown`. etcd does the same, because its errors
+//! pass through an embedded client before they reach these services.
 
 use std::sync::Arc;
 
@@ -21,7 +19,7 @@ use super::kv::pipeline;
 use super::watch::{Changes, Followed};
 use super::{Caller, Reply, Services, lease};
 
-/// Makes requests in the name of a caller.
+/// Issues requests to this member on behalf of a caller.
 #[derive(Clone, Debug)]
 pub(super) struct OwnClient {
     services: Arc<Services>,
@@ -33,7 +31,7 @@ impl OwnClient {
         Self { services: Arc::clone(services), caller }
     }
 
-    /// The same client with the same permissions, but without its limits.
+    /// Returns a client with the same permissions that is exempt from the caller's limits.
     pub(super) fn unlimited(&self) -> Self {
         Self::new(&self.services, Caller { is_unlimited: true, ..self.caller() })
     }
@@ -64,9 +62,9 @@ impl OwnClient {
         answered.and_then(Answer::into_response).map_err(as_unknown)
     }
 
-    /// Makes a lease and returns its ID.
+    /// Grants a lease and returns its ID.
     pub(super) async fn grant(&self, ttl: i64) -> Reply<i64> {
-        // As for a call of `LeaseGrant`: nobody looks when the entry is applied.
+        // Require a user, as the `LeaseGrant` RPC does, because apply does not check for one.
         self.services.check_somebody(&self.caller).map_err(|error| as_unknown(error.into()))?;
         let request = LeaseGrantRequest { ttl, id: 0 };
         let mut audit = Audit::of_lease(&self.services, &self.caller, "LeaseGrant", 0);
@@ -75,7 +73,7 @@ impl OwnClient {
         Ok(granted.map_err(as_unknown)?.id)
     }
 
-    /// Ends a lease.
+    /// Revokes a lease.
     pub(super) async fn revoke(&self, id: i64) -> Reply<()> {
         let request = LeaseRevokeRequest { id };
         let mut audit = Audit::of_lease(&self.services, &self.caller, "LeaseRevoke", id);
@@ -84,7 +82,8 @@ impl OwnClient {
         revoked.map(drop).map_err(as_unknown)
     }
 
-    /// Follows keys that the caller has read, so that nobody asks again whether it may.
+    /// Watches keys without a permission check. The caller must already have read them
+    /// successfully.
     pub(super) fn follow(
         &self,
         followed: &[Followed<'_>],
@@ -103,5 +102,5 @@ fn as_unknown(status: Status) -> Status {
 }
 
 fn unexpected(response: &Response) -> Status {
-    Status::internal(format!("etcdserver: the keys were answered with {response:?}"))
+    Status::internal(format!("etcdserver: unexpected response to a KV request: {response:?}"))
 }

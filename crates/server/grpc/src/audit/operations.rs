@@ -1,7 +1,7 @@
-//! The keys and operations in the record of a KV request.
+//! Lists the keys and operations of a KV request in its audit record.
 //!
-//! Invariant: no padding hides an access. Every write is listed, and reads that are too many to
-//! list are summarized by a range that contains them all.
+//! Invariant: a client cannot hide an access by padding its request. Every write is listed, and if
+//! there are too many reads to list, they are summarized by one range that covers them all.
 
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{Compare, RequestOp, TxnRequest};
@@ -10,21 +10,21 @@ use quoin_audit::Record;
 
 use super::{keys, lease};
 
-/// Bytes of the comparisons and reads of a transaction that are listed one by one.
+/// The size up to which a transaction's comparisons and reads are listed individually.
 const LISTED_READS_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a listed operation in addition to its keys.
+/// The estimated size of a listed operation, excluding its keys.
 const ITEM_BYTES: usize = 32;
-/// The `range_end` of a range without an end.
+/// The `range_end` of a range with no upper bound.
 const NO_END: &[u8] = &[0];
 
-/// Which operations of a transaction are listed.
+/// Selects which operations of a transaction appear in the audit record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Listed {
     All,
     Writes,
 }
 
-/// The comparisons and reads of a transaction, at any depth.
+/// A summary of the comparisons and reads of a transaction, including nested transactions.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Reads<'a> {
     count: i64,
@@ -49,7 +49,7 @@ pub(crate) fn describe_keys(record: &mut Record, request: &Request) {
     describe(record, request, Listed::Writes);
 }
 
-/// Lists the writes that ran, given the branch that each transaction took.
+/// Lists the writes that were executed, given the branch taken by each nested transaction.
 pub(super) fn describe_executed(record: &mut Record, txn: &TxnRequest, branches: Vec<bool>) {
     let mut writes = Vec::new();
     collect_executed(txn, &mut branches.into_iter(), &mut writes);
@@ -105,8 +105,8 @@ impl Listed {
         requests(operations).filter(|request| self.includes(request)).collect()
     }
 
-    /// A transaction without keys is never listed: it needs no user, and a request can hold
-    /// hundreds of thousands of them.
+    /// Returns whether `request` appears in the audit record. A transaction without keys never
+    /// does: it needs no authentication, and one request can nest hundreds of thousands of them.
     fn includes(self, request: &Request) -> bool {
         match request {
             Request::RequestPut(_) | Request::RequestDeleteRange(_) => true,
@@ -171,10 +171,9 @@ mod tests {
         operation(Request::RequestTxn(txn(success, failure)))
     }
 
-    /// A client without a user got lines of 4 MB into the audit log with nothing but empty
-    /// transactions.
+    /// An anonymous client must not be able to produce 4 MB audit lines out of empty transactions.
     #[test]
-    fn transactions_without_a_listed_key_are_left_out() {
+    fn transactions_without_listed_keys_are_omitted() {
         let empty = nested(Vec::new(), vec![nested(Vec::new(), Vec::new()); 3]);
         let writes = nested(Vec::new(), vec![empty.clone(), put("a")]);
         let branch = [empty, writes, nested(vec![get("b", "")], Vec::new())];
@@ -183,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_contains_every_read() {
+    fn summary_range_covers_every_read() {
         for (end, expected) in [("", &b"x\0"[..]), ("y", b"y\0"), ("\0", b"\0")] {
             let inner = nested(vec![get("b", end)], vec![put("a")]);
             let txn = txn(vec![get("m", "n"), inner], vec![get("x", "")]);
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_branches_that_ran_are_executed() {
+    fn executed_writes_follow_the_taken_branches() {
         let first = nested(vec![nested(vec![put("a")], Vec::new())], vec![put("b")]);
         let txn = txn(vec![first, get("c", ""), nested(vec![put("d")], vec![put("e")])], vec![]);
         let mut writes = Vec::new();

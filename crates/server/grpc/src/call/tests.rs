@@ -3,7 +3,7 @@ use http_body_util::Full;
 use super::*;
 
 #[test]
-fn a_deadline_has_a_number_and_a_unit() {
+fn timeout_header_is_digits_and_a_unit() {
     let check = |text: &str| {
         let mut headers = HeaderMap::new();
         headers.insert("grpc-timeout", text.parse().unwrap());
@@ -26,7 +26,7 @@ fn a_deadline_has_a_number_and_a_unit() {
 }
 
 #[test]
-fn grpc_is_told_from_plain_http() {
+fn grpc_is_distinguished_from_plain_http() {
     let check = |version, kind: &str| {
         let request = Request::post("/").version(version).header("content-type", kind);
         is_grpc(&request.body(Full::<Bytes>::default()).unwrap())

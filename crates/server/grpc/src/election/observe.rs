@@ -1,7 +1,7 @@
-//! Following the leaders of an election: one response for each value that one announces.
+//! The `Observe` RPC: sends one response for each value proclaimed by an election's leader.
 //!
-//! A value that is written twice is sent twice. A compaction that overtakes the stream leaves out
-//! the values before it, but never the last one.
+//! A value that is written twice is sent twice. If a compaction overtakes the stream, earlier
+//! values are skipped, but never the latest one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::own_client::OwnClient;
 use crate::watch::{Changes, Followed};
 use crate::{Caller, Reply, Services, claim};
 
-/// Follows the leaders until the client has enough. If it requires that there is a leader of the
-/// members, the stream ends soon after that is lost.
+/// Streams the leaders' values until the client cancels. If `requires_leader` is set, the stream
+/// fails soon after this member loses its Raft leader.
 pub(crate) fn observe(
     services: &Arc<Services>,
     request: LeaderRequest,
@@ -47,19 +47,19 @@ struct Observer {
     requires_leader: bool,
     name: Bytes,
     following: Following,
-    /// The revision of the last value that was sent.
+    /// The mod revision of the last value sent.
     sent: i64,
-    /// Responses that come from one message of changes.
+    /// Responses waiting to be sent. One watch response can produce several.
     waiting: VecDeque<LeaderResponse>,
 }
 
-/// What the observer waits for.
+/// The watch that the observer currently has open.
 enum Following {
-    /// Nothing: it has to look who leads.
+    /// No watch is open. The observer must first read the current leader.
     Nobody,
-    /// The first key of an election without a leader.
+    /// The election has no leader. Watches the prefix for the first key.
     Election(Changes),
-    /// What happens to the key of the leader.
+    /// Watches the current leader's key.
     Leader(Changes),
 }
 
@@ -83,7 +83,8 @@ impl Observer {
         }
     }
 
-    /// Looks who leads now, and follows that one or waits for one.
+    /// Reads the current leader and watches its key, or watches for a candidate if there is no
+    /// leader.
     async fn look(&mut self) -> Reply<()> {
         let prefix = claim::prefix_of(&self.name);
         let found = self.client.range(claim::oldest(&prefix)).await?;
@@ -96,7 +97,7 @@ impl Observer {
         Ok(())
     }
 
-    /// Sends what a leader announces, and follows it from behind a revision on.
+    /// Queues the leader's value and watches its key for changes after `revision`.
     fn lead(&mut self, header: Option<ResponseHeader>, kv: KeyValue, revision: i64) -> Reply<()> {
         self.following = Following::Leader(self.changes(&kv.key, &[], revision)?);
         self.send(header, kv);
@@ -104,8 +105,8 @@ impl Observer {
     }
 
     fn send(&mut self, header: Option<ResponseHeader>, kv: KeyValue) {
-        // Only after a compaction the same value is found again. The value of the next leader may
-        // well be older.
+        // Skip a value that was read again after a compaction. Compare for equality, because the
+        // next leader's value may have a lower revision.
         if kv.mod_revision != self.sent {
             self.sent = kv.mod_revision;
             self.waiting.push_back(LeaderResponse { header, kv: Some(kv) });
@@ -117,13 +118,13 @@ impl Observer {
         self.client.follow(&[followed], self.requires_leader)
     }
 
-    /// Somebody may have begun to lead.
+    /// Handles events on an election without a leader. The first key created becomes the leader.
     fn elected(&mut self, response: WatchResponse) -> Reply<()> {
         if self.has_ended(&response)? {
             return Ok(());
         }
         let puts = response.events.into_iter().filter(|event| event.r#type() == EventType::Put);
-        // Later events are found again from behind this revision on.
+        // Later events can be dropped, because the new watch resumes after this revision.
         if let Some(kv) = puts.filter_map(|event| event.kv).next() {
             let revision = kv.mod_revision;
             let header = response.header.map(|header| ResponseHeader { revision, ..header });
@@ -132,7 +133,7 @@ impl Observer {
         Ok(())
     }
 
-    /// The leader may have announced something, or gone.
+    /// Handles events on the leader's key: a new value, or the key's deletion.
     fn announced(&mut self, response: WatchResponse) -> Reply<()> {
         if self.has_ended(&response)? {
             return Ok(());
@@ -151,7 +152,8 @@ impl Observer {
         Ok(())
     }
 
-    /// Returns whether there will be no more changes, because a compaction was faster.
+    /// Returns whether a compaction canceled the watch, and if so resets the observer to read the
+    /// leader again. Fails on any other cancellation.
     fn has_ended(&mut self, response: &WatchResponse) -> Reply<bool> {
         if response.compact_revision != 0 {
             self.following = Following::Nobody;

@@ -1,7 +1,7 @@
-//! Responses that are encoded part by part. What a part has read from files is free when its bytes
-//! are written, so a response of hundreds of MiB is not in memory twice.
+//! Encodes a response incrementally. Each value is freed as soon as it is written, so a response of
+//! hundreds of MiB is never in memory twice.
 //!
-//! Invariant: the bytes are those of `Message::encode`.
+//! Invariant: the output is identical to that of `Message::encode`.
 
 use std::mem;
 
@@ -10,13 +10,13 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse};
 
-/// Field `responses` of a `TxnResponse`, and two kinds of a `ResponseOp`.
+/// Protobuf field numbers: `TxnResponse.responses`, followed by three variants of `ResponseOp`.
 const RESPONSES: u32 = 3;
 const RANGE: u32 = 1;
 const DELETE_RANGE: u32 = 3;
 const TXN: u32 = 4;
 
-/// Appends the message in an answer, and frees its parts on the way.
+/// Appends an encoded KV response to `out`, freeing each part once it is written.
 pub(super) fn write(response: Response, out: &mut Vec<u8>) {
     match response {
         Response::ResponseRange(response) => response.encode_parts(out),
@@ -26,18 +26,18 @@ pub(super) fn write(response: Response, out: &mut Vec<u8>) {
     }
 }
 
-/// A response that can be encoded part by part.
+/// A response that can be encoded incrementally.
 trait Parts: Message {
-    /// Appends the encoded response, and frees its parts on the way.
+    /// Appends the encoded response to `out`, freeing each part once it is written.
     fn encode_parts(self, out: &mut Vec<u8>);
 }
 
-/// Appends a message without parts. A vector grows as long as there is memory.
+/// Appends a message to `out` in one step.
 fn encode(message: &impl Message, out: &mut Vec<u8>) {
-    message.encode(out).expect("a vector has room for any message");
+    message.encode(out).expect("encoding into a Vec cannot fail");
 }
 
-/// Appends what stands before a message in a field.
+/// Appends the tag and length that precede an embedded message.
 fn begin_field(tag: u32, message: &impl Message, out: &mut Vec<u8>) {
     encode_key(tag, WireType::LengthDelimited, out);
     encode_varint(message.encoded_len() as u64, out);
@@ -54,7 +54,7 @@ impl Parts for RangeResponse {
     }
 }
 
-/// What stands before the pairs of a range, and what behind them.
+/// Splits a range response into the fields encoded before `kvs` and those encoded after it.
 pub(super) fn around_pairs(response: &RangeResponse) -> [RangeResponse; 2] {
     let &RangeResponse { header, more, count, .. } = response;
     let before = RangeResponse { header, ..RangeResponse::default() };
@@ -113,10 +113,10 @@ mod tests {
         assert_eq!(encoded[1..], expected);
     }
 
-    /// The answer to 25 ranges in one transaction was there twice while it was encoded: 800 MiB,
-    /// where 256 MiB were meant for all large answers.
+    /// Incremental encoding must match `Message::encode`. Without it, a 400 MiB response would need
+    /// 800 MiB, far above the 256 MiB budget for all large responses.
     #[test]
-    fn parts_are_encoded_as_the_whole() {
+    fn incremental_encoding_matches_plain_encoding() {
         let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
         let pair = |key: &'static str| KeyValue { key: key.into(), ..KeyValue::default() };
         let kvs = vec![pair("a"), KeyValue::default(), pair("b")];

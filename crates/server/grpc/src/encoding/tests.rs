@@ -19,13 +19,13 @@ fn message(flag: u8, bytes: &[u8]) -> Vec<u8> {
     [&[flag][..], &length, bytes].concat()
 }
 
-/// Bytes that do not shrink to nothing, so that a message takes many slices.
+/// Returns incompressible bytes, so that a message spans many slices.
 fn noise(bytes: usize) -> Vec<u8> {
     let step = |state: &u32| Some(state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223));
     std::iter::successors(Some(7), step).map(|it| (it >> 24) as u8).take(bytes).collect()
 }
 
-/// Sends `body` in pieces of this many bytes; returns the messages that come out, or the refusal.
+/// Feeds `body` in chunks of `piece` bytes, and returns the decompressed messages or the error.
 async fn receive(body: &[u8], piece: usize, encoding: Encoding) -> Result<Vec<u8>, Status> {
     let pieces: Vec<_> = body.chunks(piece).map(Bytes::copy_from_slice).collect();
     let frames = pieces.into_iter().map(|data| Ok::<_, Status>(Frame::data(data)));
@@ -40,7 +40,7 @@ async fn receive(body: &[u8], piece: usize, encoding: Encoding) -> Result<Vec<u8
 }
 
 #[tokio::test]
-async fn messages_come_out_plain_however_they_came() {
+async fn mixed_messages_are_decompressed_for_any_chunk_size() {
     let large = noise(LIMIT - 1000);
     let plain = [message(0, b""), message(0, &large), message(0, b"b"), message(0, b"c")].concat();
     let mixed = [
@@ -51,16 +51,20 @@ async fn messages_come_out_plain_however_they_came() {
     ];
     for piece in [1, 7, 1000, LIMIT * 2] {
         let out = receive(&mixed.concat(), piece, Encoding::Gzip).await.unwrap();
-        assert!(out == plain, "in pieces of {piece} bytes");
+        assert!(out == plain, "in chunks of {piece} bytes");
     }
 }
 
-/// A few kilobytes of gzip may stand for gigabytes. The limit of a message counts what it becomes,
-/// and not much more than the limit may be in memory on the way there.
+/// A few kilobytes of gzip can expand to gigabytes. The limit applies to the decompressed size, and
+/// decompression must stop soon after reaching it.
 #[tokio::test]
-async fn a_message_that_grows_beyond_the_limit_is_refused_before_it_has_grown() {
+async fn gzip_bomb_is_rejected_before_it_is_fully_expanded() {
     let bomb = message(1, &gzip(&vec![0; 64 << 20]));
-    assert!(bomb.len() < LIMIT, "it is let in: {} bytes", bomb.len());
+    assert!(
+        bomb.len() < LIMIT,
+        "the compressed size must be within the limit: {} bytes",
+        bomb.len()
+    );
     let refused = receive(&bomb, bomb.len(), Encoding::Gzip).await.unwrap_err();
     assert_eq!(refused.code(), Code::ResourceExhausted);
     let text = "grpc: received message after decompression larger than max 300000";
@@ -73,7 +77,7 @@ async fn a_message_that_grows_beyond_the_limit_is_refused_before_it_has_grown() 
 }
 
 #[tokio::test]
-async fn damaged_messages_have_the_texts_of_etcd() {
+async fn corrupt_messages_report_etcd_errors() {
     let refused = async |compressed: &[u8]| {
         let sent = message(1, compressed);
         let status = receive(&sent, sent.len(), Encoding::Gzip).await.unwrap_err();
@@ -95,7 +99,7 @@ async fn damaged_messages_have_the_texts_of_etcd() {
 }
 
 #[tokio::test]
-async fn a_compressed_message_needs_an_encoding_that_is_known() {
+async fn compressed_message_requires_a_known_encoding() {
     let sent = message(1, &gzip(b"a"));
     let refused = receive(&sent, sent.len(), Encoding::Identity).await.unwrap_err();
     assert_eq!(refused.message(), "grpc: compressed flag set with identity or empty encoding");
@@ -111,7 +115,7 @@ async fn a_compressed_message_needs_an_encoding_that_is_known() {
 }
 
 #[tokio::test]
-async fn responses_are_compressed_message_by_message() {
+async fn responses_are_compressed_per_message() {
     let plain = [message(0, b""), message(0, b"b"), message(0, &noise(LIMIT - 1000))].concat();
     for piece in [1, 6, 100_000] {
         let pieces: Vec<_> = plain.chunks(piece).map(Bytes::copy_from_slice).collect();
@@ -122,23 +126,23 @@ async fn responses_are_compressed_message_by_message() {
         let sent = response.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(sent[0], COMPRESSED);
         let out = receive(&sent, sent.len(), Encoding::Gzip).await.unwrap();
-        assert!(out == plain, "in pieces of {piece} bytes");
+        assert!(out == plain, "in chunks of {piece} bytes");
     }
     let refused = deflate(Encoding::Gzip, Status::not_found("no").into_http());
     assert!(!refused.headers().contains_key(&ENCODING));
 }
 
-/// Each of ten thousand streams may send a few kilobytes that grow to just below the limit. While
-/// they were decompressed slice by slice, all of them grew at once.
+/// Ten thousand streams can each send a few kilobytes that expand to just below the limit. If
+/// decompression yielded midway, all of those messages would be in memory at once.
 #[tokio::test]
-async fn a_message_is_whole_when_it_was_polled_once() {
+async fn message_is_decompressed_in_one_poll() {
     let sent = Bytes::from(message(1, &gzip(&vec![0; LIMIT])));
     let arrived = tokio_stream::iter([Ok::<_, Status>(Frame::data(sent))]);
     let messages = Messages::new(StreamBody::new(arrived), LIMIT).encoded(Encoding::Gzip);
     let mut body = Inflated::new(messages, Encoding::Gzip, LIMIT, None);
     let mut context = Context::from_waker(std::task::Waker::noop());
     let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut body).poll_frame(&mut context) else {
-        panic!("it grew a little, and waits for the next poll");
+        panic!("decompression did not finish in one poll");
     };
     assert_eq!(frame.into_data().unwrap().len(), PREFIX_BYTES + LIMIT);
     assert!(body.held.is_empty());

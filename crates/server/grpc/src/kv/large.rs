@@ -1,4 +1,4 @@
-//! Looks at a view, and reads that are too large for the thread that serves connections.
+//! Range metrics, and the reads that are too large for a network thread.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(super) enum Progress {
     Deferred(Pin<Box<dyn Future<Output = Answered> + Send>>),
 }
 
-/// Measures a look at a view for a range, unless it ended at its bound.
+/// Runs a range read and records its metrics, unless it stopped at its budget and returned `None`.
 pub(super) fn look(
     member: &Member,
     range: impl FnOnce() -> Result<Option<RangeResponse>, Error>,
@@ -33,7 +33,7 @@ pub(super) fn look(
     response
 }
 
-/// Reads the pairs of a range whose keys were chosen, and measures that.
+/// Reads and encodes the pairs of a range whose keys are already selected, and records its metrics.
 pub(super) fn read_chosen(member: &Member, chosen: &ChosenRange) -> Result<EncodedPairs, Error> {
     let began = Instant::now();
     let pieces = chosen.encoded_pairs();
@@ -46,7 +46,7 @@ fn note_range(member: &Member, began: Instant, is_ok: bool) {
     member.metrics.requests.range_alone[usize::from(is_ok)].observe(began.elapsed());
 }
 
-/// A range.
+/// A range request to run on a worker thread.
 pub(super) struct LargeRange {
     pub(super) member: Arc<Member>,
     pub(super) view: Arc<View>,
@@ -68,7 +68,8 @@ impl LargeRead for LargeRange {
     }
 }
 
-/// A transaction that only reads; with how often it reads.
+/// A read-only transaction to run on a worker thread. Its output includes the number of ranges
+/// read.
 pub(super) struct LargeTxn {
     pub(super) view: Arc<View>,
     pub(super) request: TxnRequest,
@@ -90,7 +91,7 @@ impl LargeRead for LargeTxn {
     }
 }
 
-/// The reply to an entry.
+/// The response to an applied entry, to be built on a worker thread.
 pub(super) struct LargeReply(pub(super) PendingReply);
 
 impl LargeRead for LargeReply {
@@ -107,7 +108,7 @@ impl LargeRead for LargeReply {
     }
 }
 
-/// Bytes of a reply that may be large when it is encoded.
+/// Returns the encoded length of a KV reply, or 0 for the other replies, which are always small.
 fn reply_bytes(reply: &EntryReply) -> usize {
     match reply {
         EntryReply::Range(response) => response.encoded_len(),

@@ -1,7 +1,7 @@
-//! A stream of renewals: requests in, responses out in the same order, some of them under way.
+//! The `LeaseKeepAlive` stream. Renewals are pipelined, and responses are sent in request order.
 //!
-//! The leader renews a lease where the answer of its consensus thread comes in, without a task for
-//! each renewal. Another member asks the leader.
+//! On the leader, a renewal completes in a consensus-thread callback, without a task of its own.
+//! Other members forward it to the leader.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -25,19 +25,20 @@ use crate::preflight::LEADERLESS_MAX;
 use crate::requests::Requests;
 use crate::{Caller, Reply, Services};
 
-/// Renewals of one stream that are under way. The rest waits in the connection.
+/// The maximum number of renewals in flight per stream. Further requests are left unread.
 const RENEWALS_PER_STREAM: usize = 64;
 
-/// The responses of one stream.
+/// The response stream of one `LeaseKeepAlive` RPC.
 pub(crate) struct Renewals<B> {
-    /// None when the client has named all leases, or has gone.
+    /// `None` once the client has closed its side of the stream or the request body has failed.
     requests: Option<Requests<B, LeaseKeepAliveRequest>>,
     answers: Arc<Answers>,
-    /// Ends when a client that wants a leader has had none for too long.
+    /// Completes when the member has had no leader for too long. Set only if the client requires a
+    /// leader.
     leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
-/// The answers to the renewals under way.
+/// The state shared between a stream and the callbacks of its in-flight renewals.
 struct Answers {
     services: Arc<Services>,
     caller: Caller,
@@ -46,11 +47,11 @@ struct Answers {
 
 #[derive(Default)]
 struct State {
-    /// The number of the renewal at the front.
+    /// The sequence number of the renewal at the front of `waiting`.
     first: u64,
-    /// Nothing where the answer is not here yet.
+    /// One slot per renewal, in request order; `None` while the renewal is in flight.
     waiting: VecDeque<Option<Reply<LeaseKeepAliveResponse>>>,
-    /// The stream, when it waits.
+    /// The waker of the stream, while it waits for a response.
     stream: Option<Waker>,
 }
 
@@ -76,7 +77,7 @@ where
         }
     }
 
-    /// Begins the renewals that were asked for, as many as may be under way.
+    /// Reads requests and starts their renewals, up to `RENEWALS_PER_STREAM` in flight.
     fn take_requests(&mut self, context: &mut Context<'_>) {
         while let Some(requests) = &mut self.requests
             && self.answers.lock().waiting.len() < RENEWALS_PER_STREAM
@@ -84,7 +85,7 @@ where
             match requests.poll(context) {
                 Poll::Ready(Some(Ok(request))) => self.answers.renew(request.id),
                 Poll::Ready(Some(Err(status))) => {
-                    // Clients that go away are no failure.
+                    // A cancellation by the client does not count as a stream failure.
                     if status.code() != Code::Cancelled {
                         let metrics = &self.answers.services.member.metrics;
                         metrics.requests.lease_stream_failures.add(1);
@@ -134,7 +135,7 @@ impl Answers {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins to renew a lease.
+    /// Reserves a response slot and starts renewing lease `id`.
     fn renew(self: &Arc<Self>, id: i64) {
         let mut state = self.lock();
         let number = state.first + state.waiting.len() as u64;
@@ -146,8 +147,8 @@ impl Answers {
         if let Some(error) = refusal {
             return self.settle(number, Err(error.into()));
         }
-        // Made before, so that its revision is never newer than the renewal: a lease that was
-        // revoked at a revision cannot seem renewed after it.
+        // Build the header first, so that its revision is never newer than the renewal. Otherwise a
+        // lease could appear to be renewed after the revision that revoked it.
         let header = Some(member.header(member.peek().revision()));
         let response = LeaseKeepAliveResponse { header, id, ttl: 0 };
         let answers = Arc::clone(self);
@@ -172,7 +173,8 @@ impl Answers {
         });
     }
 
-    /// Refuses to renew a lease that the caller may not end: it would keep keys that are others'.
+    /// Requires write permission on the lease's keys, as a revoke does. Otherwise a caller could
+    /// keep other users' keys alive.
     fn authorize(&self, id: i64) -> Result<(), Error> {
         let view = self.services.member.peek();
         if !view.auth().is_enabled() {
@@ -185,7 +187,7 @@ impl Answers {
         })
     }
 
-    /// Puts an answer in its place.
+    /// Stores the response in the slot with sequence number `number`, and wakes the stream.
     fn settle(&self, number: u64, answer: Reply<LeaseKeepAliveResponse>) {
         let mut state = self.lock();
         let at = usize::try_from(number.saturating_sub(state.first)).unwrap_or(usize::MAX);
@@ -198,7 +200,7 @@ impl Answers {
     }
 }
 
-/// Ends when this member has known no leader for a while.
+/// Completes once this member has had no leader for `LEADERLESS_MAX` consecutive election timeouts.
 async fn leader_lost(member: Arc<Member>, election: Duration) {
     let mut without = 0;
     while without < LEADERLESS_MAX {

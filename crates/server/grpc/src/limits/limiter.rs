@@ -1,6 +1,7 @@
-//! Keeps the table of limits current: reads the rules from the store, and measures sizes.
+//! Keeps the limit table up to date by loading rules from the store and measuring sizes.
 //!
-//! It looks at views and not at changes, so a snapshot from the leader is no special case.
+//! The limiter polls views instead of following changes, so a snapshot from the leader needs no
+//! special handling.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,35 +20,36 @@ use quoin_runtime::Member;
 use quoin_store::View;
 use tokio::sync::{Semaphore, watch};
 
-/// The time between two looks at rules and sizes.
+/// How often the rules and sizes are refreshed.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// A measurement is followed by a pause this many times as long.
+/// After a size measurement, the limiter pauses for this multiple of the time that it took.
 const PAUSE_FACTOR: u32 = 19;
-/// Bytes of the writes that wait. Others are refused at once.
+/// The maximum total size of the writes waiting for a measurement. Further writes are rejected
+/// immediately.
 const WAITING_BYTES_MAX: usize = 32 << 20;
-/// What a waiting call takes beside its request.
+/// The memory overhead of a waiting RPC, in addition to its request.
 const CALL_BYTES: usize = 2 << 10;
-/// How long the revoke of a canceled call counts as in flight.
+/// How long a revoke stays marked as in flight if its RPC is canceled.
 const REVOKE_TIME_MAX: Duration = Duration::from_secs(10);
-/// Removed limits that a log line names.
+/// The maximum number of deleted limits listed in one log line.
 const LOGGED_KEYS_MAX: usize = 16;
 
-/// The limits of one member.
+/// A member's per-user and per-prefix limits, with their current usage.
 #[derive(Debug)]
 pub struct Limiter {
     member: Arc<Member>,
     table: ArcSwap<Table>,
-    /// The keys from which the table was made, each with the revision of its last change.
+    /// The rule keys that `table` was built from, each with its mod revision.
     loaded: Mutex<Vec<(Bytes, i64)>>,
-    /// When the last complete measurement began.
+    /// The start time of the last completed size measurement.
     measured: watch::Sender<Instant>,
     waiting: Semaphore,
-    /// Leases whose one unlimited revoke is in flight, and since when.
+    /// The leases whose single limit-exempt revoke is in flight, with its start time.
     revoking: Mutex<HashMap<i64, Instant>>,
 }
 
 impl Limiter {
-    /// A limiter that has not read any rules yet.
+    /// Creates a limiter with no rules loaded.
     pub fn new(member: Arc<Member>) -> Self {
         Self {
             member,
@@ -71,7 +73,7 @@ impl Limiter {
         is_first
     }
 
-    /// Removes that mark once the outcome of the revoke is known.
+    /// Clears the mark set by `begin_revoke`, once the revoke's outcome is known.
     pub(crate) fn end_revoke(&self, id: i64) {
         self.revoking().remove(&id);
     }
@@ -80,7 +82,7 @@ impl Limiter {
         self.revoking.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Follows the store. Never ends.
+    /// Periodically reloads the rules and measures sizes. Never returns.
     pub async fn run(self: Arc<Self>) {
         let (mut measured_entry, mut pause_end) = (None, Instant::now());
         loop {
@@ -90,7 +92,7 @@ impl Limiter {
             self.load_rules();
             let (table, entry) = (self.table.load_full(), Some(self.member.peek().applied()));
             let accounts = table.accounts();
-            // A new limit admits no growth before it is measured, so it does not wait.
+            // A new size limit rejects all growth until it is measured, so it skips the pause.
             let mut reports = accounts.iter().map(|account| account.report());
             let has_new = reports.any(|it| it.limit.has_size() && it.measured.is_none());
             if began < pause_end && !has_new {
@@ -106,14 +108,14 @@ impl Limiter {
         }
     }
 
-    /// Puts the rules of the newest view in force, if they have changed.
+    /// Loads the rules from the latest view if they have changed.
     pub fn load_rules(&self) {
-        // The view is taken under the lock, so that older rules never replace newer ones.
+        // Take the view under the lock, so that older rules never replace newer ones.
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         let view = self.member.view();
         let (key, range_end, limit) = (RULES_PREFIX.into(), RULES_END.into(), RULES_MAX.into());
         let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
-        // The store reports damage itself. The rules in force stay until it is repaired.
+        // The store reports corruption itself. Keep the current rules until it is repaired.
         let Ok(listed) = view.range(&request) else { return };
         let keys: Vec<_> = listed.kvs.into_iter().map(|it| (it.key, it.mod_revision)).collect();
         if keys == *loaded {
@@ -125,14 +127,14 @@ impl Limiter {
         log::info!("loaded limits", "limits" => count);
         let ignored = usize::try_from(listed.count).unwrap_or(0).saturating_sub(count);
         if ignored > 0 {
-            log::warn!("ignored limits that are invalid or too many", "limits" => ignored);
+            log::warn!("ignored limits that are invalid or exceed the maximum count", "limits" => ignored);
         }
         self.table.store(Arc::new(table));
         *loaded = keys;
     }
 
-    /// Lets a request of this length wait until sizes show all that has happened so far. Returns
-    /// false if it could not wait that long.
+    /// Waits for a size measurement that starts after this call. Returns false if the deadline
+    /// passes or too many request bytes are already waiting.
     pub(super) async fn await_measurement(&self, request_bytes: usize, deadline: Instant) -> bool {
         let bytes = u32::try_from(request_bytes + CALL_BYTES).unwrap_or(u32::MAX);
         let Ok(_waiting) = self.waiting.try_acquire_many(bytes) else { return false };
@@ -141,7 +143,7 @@ impl Limiter {
         matches!(tokio::time::timeout_at(deadline.into(), next).await, Ok(Ok(_)))
     }
 
-    /// Writes the metrics of all limits.
+    /// Writes the metrics of all limits to `page`.
     pub fn write(&self, page: &mut Page) {
         let table = self.table();
         let reports: Vec<_> =
@@ -149,20 +151,24 @@ impl Limiter {
         if reports.is_empty() {
             return;
         }
-        let mut family = page.family(Kind::Gauge, "quoin_limit", "What a user or prefix may use.");
+        let mut family =
+            page.family(Kind::Gauge, "quoin_limit", "The configured limit of a user or prefix.");
         for (subject, report) in &reports {
             for (resource, amount) in report.limit.amounts() {
                 family.sample(&[("resource", resource), ("subject", subject)], amount as f64);
             }
         }
-        let mut family =
-            page.family(Kind::Gauge, "quoin_limit_used", "What a user or prefix stores.");
+        let mut family = page.family(
+            Kind::Gauge,
+            "quoin_limit_used",
+            "The bytes or keys stored by a user or prefix.",
+        );
         for (subject, report) in &reports {
             let Some(Size { keys, bytes }) = report.measured else { continue };
             family.sample(&[("resource", "bytes"), ("subject", subject)], bytes as f64);
             family.sample(&[("resource", "keys"), ("subject", subject)], keys as f64);
         }
-        let help = "Requests that a limit has refused.";
+        let help = "The total number of requests rejected by a limit.";
         let mut family = page.family(Kind::Counter, "quoin_limit_refused_total", help);
         for (subject, report) in &reports {
             let counts = [("rate", report.refused_for_rate), ("size", report.refused_for_size)];
@@ -173,8 +179,8 @@ impl Limiter {
     }
 }
 
-/// Logs the limits that are gone: a deletion of all keys removes them as a side effect. Both lists
-/// are sorted by key.
+/// Logs the limits that were deleted, because deleting all keys removes them as a side effect. Both
+/// lists must be sorted by key.
 fn warn_of_removed(before: &[(Bytes, i64)], now: &[(Bytes, i64)], revision: i64) {
     let is_gone = |key: &&Bytes| now.binary_search_by_key(key, |(key, _)| key).is_err();
     let removed: Vec<_> = before.iter().map(|(key, _)| key).filter(is_gone).collect();
@@ -186,14 +192,15 @@ fn warn_of_removed(before: &[(Bytes, i64)], now: &[(Bytes, i64)], revision: i64)
     }
 }
 
-/// Reads a rule. Its key may hold anything, if it was written through a member that runs etcd.
+/// Reads and parses a rule. The value may be invalid if it was written through an etcd member,
+/// which does not validate rules.
 fn read(view: &View, key: &[u8]) -> Option<Rule> {
     view.value_bytes(key).filter(|bytes| *bytes <= RULE_BYTES_MAX)?;
     let pair = view.value_at(key, view.revision()).ok()??;
     Rule::parse(key, &pair.value).ok()
 }
 
-/// Measures all sizes. Returns how long that took.
+/// Measures the stored size of every limited user and prefix. Returns the elapsed time.
 fn measure(member: &Member, table: &Table) -> Duration {
     let began = Instant::now();
     for account in table.accounts() {

@@ -13,7 +13,7 @@ fn message(bytes: usize) -> Vec<u8> {
     [&[0][..], &length, &vec![7; bytes]].concat()
 }
 
-/// Sends `body` in pieces of this many bytes; returns the frames that come out, or the refusal.
+/// Feeds `body` in chunks of `piece` bytes, and returns the resulting frames or the error.
 async fn pass(body: &[u8], piece: usize) -> Result<Vec<Bytes>, Status> {
     let pieces: Vec<_> = body.chunks(piece).map(Bytes::copy_from_slice).collect();
     let frames = pieces.into_iter().map(|data| Ok::<_, Status>(Frame::data(data)));
@@ -27,18 +27,18 @@ async fn pass(body: &[u8], piece: usize) -> Result<Vec<Bytes>, Status> {
 }
 
 #[tokio::test]
-async fn messages_come_out_as_they_went_in_however_they_were_cut() {
+async fn messages_are_unchanged_for_any_chunk_size() {
     let body = [message(0), message(1), message(LIMIT), message(20)].concat();
     for piece in 1..=body.len() {
         let out = pass(&body, piece).await.unwrap();
-        assert_eq!(out.concat(), body, "in pieces of {piece} bytes");
+        assert_eq!(out.concat(), body, "in chunks of {piece} bytes");
     }
 }
 
-/// A length of 2 MB made the decoder allocate 2 MB at once, so that a few thousand calls that
-/// sent little more than a prefix took all memory.
+/// The decoder allocates the declared length up front. If it saw incomplete messages, a few
+/// thousand RPCs that send only a prefix declaring 2 MB would exhaust memory.
 #[tokio::test]
-async fn nothing_of_a_message_is_handed_on_before_its_end() {
+async fn incomplete_message_is_not_yielded() {
     let whole = message(LIMIT);
     let cut = &[&message(3)[..], &whole[..LIMIT]].concat();
     let pieces = [Bytes::copy_from_slice(&cut[..100]), Bytes::copy_from_slice(&cut[100..])];
@@ -56,13 +56,14 @@ async fn nothing_of_a_message_is_handed_on_before_its_end() {
     assert!(next.is_pending(), "{next:?}");
 }
 
-/// What was held of unfinished messages was bounded by no more than the size of each, and a client
-/// that sent a message whole but did not end its call held it for ever.
+/// Incomplete messages need a shared budget and a timeout. The same applies to a unary RPC whose
+/// client sends the whole message but never ends the stream.
 #[tokio::test(start_paused = true)]
-async fn what_is_not_finished_is_counted_and_given_up() {
+async fn incomplete_requests_are_charged_and_time_out() {
     let all = Arc::new(Unfinished::new(LIMIT));
     let part = message(LIMIT)[..100].to_vec();
-    // Of a stream's messages those count that are not whole, of other calls all until their end.
+    // A stream is charged for its incomplete message, a unary RPC for all bytes until the body
+    // ends.
     for (is_unary, body, held) in [
         (true, part.clone(), 100),
         (true, message(95), 100),
@@ -82,13 +83,13 @@ async fn what_is_not_finished_is_counted_and_given_up() {
             polled = poll(&mut messages);
         }
         assert!(polled.is_pending());
-        assert_eq!(all.bytes(), held + (4 << 10), "the call itself takes something");
+        assert_eq!(all.bytes(), held + (4 << 10), "the RPC's overhead is charged too");
         let late = messages.frame().await.unwrap().unwrap_err().downcast::<Status>().unwrap();
         assert_eq!(late.code(), Code::Cancelled);
         drop(messages);
         assert_eq!(all.bytes(), 0);
     }
-    // Between two messages a stream may be silent, and an end that comes frees everything.
+    // A stream may idle between messages, with no charge and no timeout.
     let whole = tokio_stream::iter([Ok::<_, Status>(Frame::data(Bytes::from(message(9))))]);
     let silent = tokio_stream::StreamExt::chain(whole, tokio_stream::pending());
     let messages = Messages::new(StreamBody::new(silent), LIMIT);
@@ -106,7 +107,7 @@ fn poll<B: hyper::body::Body<Data = Bytes> + Unpin>(body: &mut B) -> Polled<B::E
 }
 
 #[tokio::test]
-async fn refusals_have_the_codes_and_texts_of_etcd() {
+async fn errors_match_etcd_codes_and_messages() {
     let refused = async |body: &[u8]| {
         let status = pass(body, 4).await.unwrap_err();
         (status.code(), status.message().to_owned())

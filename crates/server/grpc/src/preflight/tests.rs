@@ -1,4 +1,4 @@
-//! Who is refused before a handler sees the call.
+//! Tests of the checks that run before a handler.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ const CALLS: [&str; 8] = [
     "/etcdserverpb.Maintenance/HashKV",
 ];
 
-/// A member that votes or learns, in a cluster with a leader or without.
+/// Builds a voter or a learner. A `leader` of 0 means that the cluster has no leader.
 fn member(kind: ConfChangeType, leader: u64) -> Member {
     let mut store = Store::new();
     let is_learner = kind == ConfChangeType::ConfChangeAddLearnerNode;
@@ -58,7 +58,7 @@ fn headers(needs_leader: Option<&'static str>) -> HeaderMap {
     value.into_iter().map(|value| (HeaderName::from_static("hasleader"), value)).collect()
 }
 
-/// The calls that a member refuses, which must all be with the same error.
+/// Returns the methods that the member rejects, and asserts that all fail with the same error.
 fn refused(
     member: &Member,
     needs_leader: Option<&'static str>,
@@ -77,10 +77,9 @@ fn refused(
     (paths, errors.pop())
 }
 
-/// Writes, reads of the members and hashes went through, and a learner answered what it is not
-/// asked in any cluster of etcd.
+/// Like etcd, a learner must reject writes, member lists and hash requests.
 #[test]
-fn a_learner_serves_its_status_its_snapshot_and_ranges() {
+fn learner_serves_only_status_snapshot_and_range() {
     let learner = member(ConfChangeType::ConfChangeAddLearnerNode, 9);
     for needs_leader in [None, Some("true")] {
         let (paths, error) = refused(&learner, needs_leader);
@@ -94,9 +93,9 @@ fn a_learner_serves_its_status_its_snapshot_and_ranges() {
     assert_eq!(refused(&member(ConfChangeType::ConfChangeAddNode, 9), None), (vec![], None));
 }
 
-/// Only watches and leases looked at the header; etcd looks at it before every call.
+/// etcd checks the header on every RPC, not only on watch and lease streams.
 #[test]
-fn every_call_that_needs_a_leader_is_refused_without_one() {
+fn require_leader_rejects_every_rpc_without_a_leader() {
     let orphan = member(ConfChangeType::ConfChangeAddNode, 0);
     let (paths, error) = refused(&orphan, Some("true"));
     assert_eq!((paths.len(), error), (STREAMS.len() + CALLS.len(), Some(Error::NoLeader)));
