@@ -1,14 +1,13 @@
-//! The quota: how much may be stored before writes are refused.
+//! The storage quota, which rejects writes once the store is full.
 //!
-//! A write that may grow the store is checked before it is proposed. The first that does not fit
-//! raises the alarm NOSPACE for the whole cluster; it stays until it is disarmed, and apply then
-//! refuses such writes on every member. What counts is the size of the records that are kept, so
-//! what a compaction frees counts at once.
+//! A write that may grow the store is checked before it is proposed. The first write that does not
+//! fit raises the cluster-wide NOSPACE alarm. Until the alarm is disarmed, apply rejects such
+//! writes on every member. The quota counts the size of the retained records, so space freed by a
+//! compaction is available immediately.
 //!
-//! Writes in flight are charged too, so that a burst cannot exceed the quota. They never raise the
-//! alarm, because they may store nothing: a write that only they keep out waits for their outcome.
-//!
-//! Not here: what the alarm refuses (the store decides that, on every member alike).
+//! In-flight writes are charged too, so that a burst cannot exceed the quota. They never trigger
+//! the alarm, because they may end up storing nothing. A write that is blocked only by in-flight
+//! writes waits for their outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -28,44 +27,45 @@ use tokio::time::MissedTickBehavior;
 #[cfg(test)]
 mod tests;
 
-/// The quota above which etcd warns.
+/// The largest quota that etcd accepts without a warning.
 const QUOTA_BYTES_USUAL_MAX: i64 = 8 << 30;
-/// What a key costs beside its own bytes and its value's, as in etcd.
+/// The cost of a put in addition to its key and value bytes, as in etcd.
 const KEY_COST: i64 = 256;
-/// What a lease costs, as in etcd.
+/// The cost of a lease, as in etcd.
 pub(crate) const LEASE_COST: i64 = 64;
-/// How full the store is, in percent of the quota, when the log begins to warn.
+/// The usage levels, in percent of the quota, at which a warning is logged.
 const WARNINGS: [i64; 3] = [75, 85, 95];
-/// How full the store may be, in percent of the quota, for NOSPACE to be disarmed automatically.
-/// Right below the quota, the next writes would raise it again.
+/// NOSPACE is disarmed automatically only below this percentage of the quota. Just below the quota,
+/// the next writes would raise it again.
 const DISARM_PERCENT: i64 = 90;
-/// The time between two looks at the size.
+/// How often the background task checks the store size.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a write waits for space that may become free.
+/// How long a write waits for in-flight writes or a compaction to free space.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// How often the first waiting write checks. Polling keeps notifications off the fast path.
+/// How often the first waiting write retries. Polling keeps notifications off the fast path.
 const WAIT_POLL: Duration = Duration::from_millis(2);
-/// Bytes of the requests that wait. Further ones are rejected at once.
+/// The maximum total size of the requests waiting for space. Further requests are rejected
+/// immediately.
 const WAITING_BYTES_MAX: usize = 128 << 20;
-/// The memory of a waiting call in addition to its request.
+/// The memory overhead of a waiting RPC, in addition to its request.
 const CALL_BYTES: usize = 2 << 10;
 
-/// The quota of one member.
+/// A member's storage quota and the charges of its in-flight writes.
 #[derive(Debug)]
 pub struct Quota {
-    /// None if there is no quota.
+    /// The quota in bytes, or `None` if it is disabled.
     limit: Option<i64>,
-    /// What writes on their way may add.
+    /// The total cost of the in-flight writes.
     pending: AtomicI64,
-    /// How many of [`WARNINGS`] the size has reached.
+    /// The number of thresholds in [`WARNINGS`] that the store size has reached.
     warned: AtomicUsize,
     /// One permit for each byte of a waiting request.
     waiting: Semaphore,
-    /// Held by the first waiting write; the others queue for it.
+    /// Held by the one waiting write that polls for space. The other waiting writes queue on it.
     first_waiter: Mutex<()>,
 }
 
-/// An admitted write. It is charged to the quota until this is dropped.
+/// A guard that keeps an admitted write charged to the quota until it is dropped.
 #[derive(Debug)]
 pub struct Charge {
     pub(crate) quota: Arc<Quota>,
@@ -78,7 +78,7 @@ impl Drop for Charge {
     }
 }
 
-/// The size of the store at one moment.
+/// A sample of the store's size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoreSize {
     bytes: usize,
@@ -93,14 +93,14 @@ impl StoreSize {
     }
 }
 
-/// Why a write does not fit.
+/// The reason that a write does not fit in the quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shortage {
-    /// It would fit without the writes in flight.
+    /// The write would fit if no other writes were in flight.
     InFlight,
     /// The store is too large, but a compaction is still freeing records.
     Compacting,
-    /// The store is too large. Only this justifies the alarm.
+    /// The store is too large. Only this case raises the NOSPACE alarm.
     Full,
 }
 
@@ -114,7 +114,7 @@ impl From<Shortage> for Error {
 }
 
 impl Quota {
-    /// A quota of this many bytes; less than 0 means none.
+    /// Creates a quota of `bytes`. A negative value disables the quota.
     pub fn new(bytes: i64) -> Self {
         Self {
             limit: (bytes >= 0).then_some(bytes),
@@ -125,7 +125,7 @@ impl Quota {
         }
     }
 
-    /// Tells the operator, as etcd does.
+    /// Logs the quota at startup, with etcd's messages.
     pub fn announce(&self) {
         match self.limit {
             None => log::info!("disabled backend quota"),
@@ -139,8 +139,8 @@ impl Quota {
         }
     }
 
-    /// Charges a write if it fits; the caller then calls [`Quota::release`]. A write that
-    /// costs nothing always fits.
+    /// Charges a write if it fits. On success, the caller must later call [`Quota::release`]. A
+    /// write with zero cost always fits.
     pub(crate) fn try_charge(
         &self,
         cost: i64,
@@ -148,7 +148,8 @@ impl Quota {
     ) -> Result<(), Shortage> {
         let in_flight = self.pending.fetch_add(cost, Ordering::Acquire);
         let Some(limit) = self.limit.filter(|_| cost > 0) else { return Ok(()) };
-        // Read second: a write that completes in between is then counted twice, not missed.
+        // Read the size after `pending`, so that a write that completes in between is counted twice
+        // instead of being missed.
         let StoreSize { bytes, is_shrinking } = size();
         let stored = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.warn(stored, limit);
@@ -189,37 +190,39 @@ impl Quota {
                 tokio::time::sleep(WAIT_POLL).await;
             }
         };
-        // After a timeout, the last shortage is the result.
+        // On timeout, return the error of the last attempt.
         tokio::time::timeout(WAIT_MAX, retry).await.ok();
         result
     }
 
-    /// Ends a write that was charged.
+    /// Releases the charge of a completed write.
     pub(crate) fn release(&self, cost: i64) {
         self.pending.fetch_sub(cost, Ordering::Release);
     }
 
-    /// Looks at the size of the store between writes: another member may serve them.
+    /// Logs a warning if `size` crosses a threshold. Called periodically, because the writes may
+    /// all arrive through other members.
     pub fn look(&self, size: usize) {
         if let Some(limit) = self.limit {
             self.warn(i64::try_from(size).unwrap_or(i64::MAX), limit);
         }
     }
 
-    /// Returns the thresholds in percent, and which of them a store of this size has reached.
+    /// Returns each warning threshold in percent, and whether a store of `size` bytes has reached
+    /// it.
     pub fn warnings(&self, size: usize) -> [(i64, bool); WARNINGS.len()] {
         let size = i64::try_from(size).unwrap_or(i64::MAX);
         let reached = |percent| self.limit.is_some_and(|limit| has_reached(size, limit, percent));
         WARNINGS.map(|percent| (percent, reached(percent)))
     }
 
-    /// Whether a store of this size is well below the quota.
+    /// Returns whether a store of `size` bytes is far enough below the quota to disarm NOSPACE.
     fn has_room(&self, size: usize) -> bool {
         let size = i64::try_from(size).unwrap_or(i64::MAX);
         self.limit.is_none_or(|limit| !has_reached(size, limit, DISARM_PERCENT))
     }
 
-    /// Warns once for each threshold that is passed, and again after the size has fallen below.
+    /// Logs one warning per threshold crossed. A threshold is rearmed when the size falls below it.
     fn warn(&self, size: i64, limit: i64) {
         let reached = WARNINGS.iter().filter(|it| has_reached(size, limit, **it)).count();
         let before = self.warned.swap(reached, Ordering::Relaxed);
@@ -235,8 +238,8 @@ fn has_reached(size: i64, limit: i64, percent: i64) -> bool {
     size >= limit / 100 * percent
 }
 
-/// Looks at the size of the store now and then, and disarms NOSPACE if that is wanted. Never
-/// ends.
+/// Periodically checks the store size, logs warnings and, if `auto_disarm` is set, disarms NOSPACE.
+/// Never returns.
 pub async fn watch(member: Arc<Member>, quota: Arc<Quota>, auto_disarm: bool) {
     let mut looks = tokio::time::interval(LOOK_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -250,8 +253,8 @@ pub async fn watch(member: Arc<Member>, quota: Arc<Quota>, auto_disarm: bool) {
     }
 }
 
-/// Clears the alarm NOSPACE of this member, and those that removed members have left. Other members
-/// decide for themselves: their quota may be smaller.
+/// Clears the NOSPACE alarms of this member and of removed members. Other members clear their own
+/// alarms, because their quota may be smaller.
 async fn disarm(member: &Member) {
     let raised = member.view().alarms(AlarmType::Nospace);
     for member_id in raised.into_iter().map(|alarm| alarm.member_id) {
@@ -262,20 +265,20 @@ async fn disarm(member: &Member) {
         let alarm = Some(AlarmRequest { action, member_id, alarm });
         let applied = member.propose(InternalRaftRequest { alarm, ..Default::default() }).await;
         match applied.and_then(|applied| applied.result) {
-            Ok(_) => log::info!("disarmed the alarm NOSPACE; there is space again",
+            Ok(_) => log::info!("disarmed the NOSPACE alarm; the database is below its quota",
                 "alarm-member-id" => format!("{member_id:x}")),
             Err(error) => log::warn!("failed to clear an alarm", "error" => error.to_string()),
         }
     }
 }
 
-/// What a put may add.
+/// Returns the quota cost of a put.
 pub(crate) fn put_cost(put: &PutRequest) -> i64 {
     let bytes = put.key.len().saturating_add(put.value.len());
     KEY_COST.saturating_add(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
-/// What a transaction may add: its more expensive branch.
+/// Returns the quota cost of a transaction, which is that of its more expensive branch.
 pub(crate) fn txn_cost(txn: &TxnRequest) -> i64 {
     let cost = |operations: &[RequestOp]| -> i64 {
         let costs = operations.iter().map(|operation| match &operation.request {

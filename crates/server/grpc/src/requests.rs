@@ -1,4 +1,4 @@
-//! The requests of a stream, read from the body of its call.
+//! Decodes the request messages of a client-streaming RPC.
 
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -17,10 +17,10 @@ use super::framing::PREFIX_BYTES;
 use super::messages::Messages;
 use super::unfinished::OnConnection;
 
-/// Reads one request after the other.
+/// Reads and decodes messages of type `T` from a request body.
 pub(super) struct Requests<B, T> {
     messages: Inflated<Messages<B>>,
-    /// The present message, as far as it was handed over.
+    /// Buffered bytes that have not been decoded yet.
     held: BytesMut,
     requests: PhantomData<fn() -> T>,
 }
@@ -44,7 +44,8 @@ where
         Self { messages, held: BytesMut::new(), requests: PhantomData }
     }
 
-    /// Returns the next request; nothing when the client has closed its side.
+    /// Polls for the next request. Returns `None` once the client has closed its side of the
+    /// stream.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<T, Status>>> {
         loop {
             if let Some(request) = self.next() {
@@ -62,7 +63,7 @@ where
         }
     }
 
-    /// Decodes the first message, if it is here as a whole.
+    /// Decodes the first buffered message, if it is complete.
     fn next(&mut self) -> Option<Result<T, Status>> {
         let prefix = self.held.first_chunk::<PREFIX_BYTES>()?;
         let [_, length @ ..] = *prefix;
@@ -78,13 +79,13 @@ where
     }
 }
 
-/// Returns how the stream ends after its body has failed.
+/// Converts a body error into the request stream's final item.
 fn end<T>(error: Box<dyn std::error::Error + Send + Sync>) -> Option<Result<T, Status>> {
     match error.downcast::<Status>() {
-        // A client that asks nothing and closes its side goes on listening, as in etcd.
+        // A client may half-close without sending a request. The stream stays open, as in etcd.
         Ok(status) if status.message() == "EOF" => None,
         Ok(status) => Some(Err(*status)),
-        // The client has gone.
+        // Any other error means that the client has disconnected.
         Err(_) => Some(Err(Error::WatchCanceled.into())),
     }
 }

@@ -1,6 +1,6 @@
-//! The log line about a read that took too long, with etcd's fields.
+//! Logs slow reads, with etcd's message and fields.
 //!
-//! Not here: slow writes, whose entries are applied many at a time (`driver`).
+//! Slow writes are logged where entries are applied, because they are applied in batches.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use quoin_log::{self as log, Record, record};
 
 use super::encoded::{Answer, response_len};
 
-/// Bytes of a key that a line shows; a key may be as long as a request.
+/// The maximum number of key bytes in a log line. A key can be as long as a whole request.
 const KEY_BYTES_SHOWN: usize = 256;
-/// Operations of a transaction that a line shows.
+/// The maximum number of operations per transaction branch in a log line.
 pub(super) const OPERATIONS_SHOWN: usize = 16;
 
-/// What is said about every slow read.
+/// The duration of a slow read and the threshold that it exceeded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slow {
     pub(super) took: Duration,
@@ -25,7 +25,7 @@ pub(super) struct Slow {
 }
 
 impl Slow {
-    /// Logs a range, with its answer or why it has none.
+    /// Logs a slow range, with a summary of its response or its error.
     pub(super) fn log_range(self, request: &RangeRequest, answer: Result<&Answer, &str>) {
         let mut text = String::new();
         range_text(&mut text, request);
@@ -35,7 +35,7 @@ impl Slow {
         log::write(&self.record(text, response));
     }
 
-    /// Logs a transaction that only reads.
+    /// Logs a slow read-only transaction.
     pub(super) fn log_txn(self, request: &TxnRequest, response: Result<&Response, &str>) {
         let mut text = format!("compare_count:{} ", request.compare.len());
         operations(&mut text, "success", request.success.iter().map(|it| &it.request));
@@ -74,7 +74,7 @@ impl Slow {
     }
 }
 
-/// Returns how many keys are in the response to a range.
+/// Returns the number of keys in a range response, or `None` for other responses.
 fn keys_in(response: &Response) -> Option<usize> {
     match response {
         Response::ResponseRange(range) => Some(range.kvs.len()),
@@ -99,7 +99,7 @@ fn operations<'a>(
     }
 }
 
-/// Appends a request as protocol buffers write it as text: what is set, in the order of the fields.
+/// Appends a range request in protobuf text format: the fields that are set, in field order.
 pub(super) fn range_text(text: &mut String, request: &RangeRequest) {
     bytes_text(text, "key", &request.key);
     bytes_text(text, "range_end", &request.range_end);
@@ -130,7 +130,7 @@ pub(super) fn range_text(text: &mut String, request: &RangeRequest) {
     revisions.iter().filter(|it| it.1 != 0).for_each(|it| put(it.0, &it.1));
 }
 
-/// Appends bytes as protocol buffers write them as text, as far as they fit a line.
+/// Appends a bytes field in protobuf text format, truncated to `KEY_BYTES_SHOWN`.
 pub(super) fn bytes_text(text: &mut String, name: &str, bytes: &[u8]) {
     if bytes.is_empty() {
         return;
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_reads_as_in_etcd() {
+    fn range_request_is_formatted_as_in_etcd() {
         let request = RangeRequest {
             key: Bytes::from_static(b"a\"\x01\xff"),
             range_end: Bytes::from_static(b"b"),
@@ -177,14 +177,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_key_is_cut() {
+    fn long_key_is_truncated() {
         let mut text = String::new();
         bytes_text(&mut text, "key", &[b'x'; 1000]);
         assert_eq!(text.len(), "key:\"...\" ".len() + KEY_BYTES_SHOWN);
     }
 
     #[test]
-    fn an_answer_is_counted() {
+    fn failed_read_is_logged_with_etcd_fields() {
         let slow = Slow { took: Duration::from_secs(1), expected: Duration::from_millis(100) };
         let record = slow.record("key:\"a\" ".to_owned(), Err("no"));
         let keys: Vec<&str> = record.fields.iter().map(|(key, _)| *key).collect();

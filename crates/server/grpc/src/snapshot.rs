@@ -1,17 +1,16 @@
-//! Maintenance.Snapshot: the state as etcd's database file, in pieces, and a checksum at the end.
+//! The `Snapshot` RPC: streams the state as an etcd database file, followed by its checksum.
 //!
 //! | message | blob | remaining |
 //! |---|---|---|
-//! | all but the last | 32 KiB of the file, or the rest of it | bytes of the file to come |
+//! | all but the last | the next 32 KiB of the file, or less at its end | file bytes not yet sent |
 //! | last | SHA-256 of the file | 0 |
 //!
 //! Invariants:
-//! - The file is the state after one entry, whatever is written meanwhile.
-//! - Encoding runs outside of the network threads, a few messages at a time and only when the
-//!   client takes them. A client that reads slowly holds its view and those.
-//! - A client that takes nothing does not hold them for ever: a snapshot of which nothing is taken
-//!   for [`STALL_MAX`] is given up if another waits for its place, and after [`IDLE_MAX`] in any
-//!   case.
+//! - The file contains the state as of one log entry, regardless of concurrent writes.
+//! - Messages are encoded on a worker thread, one small batch at a time and only as the client
+//!   reads them. A slow client pins only its view and one batch.
+//! - A snapshot whose client stops reading is aborted after [`STALL_MAX`] if another snapshot is
+//!   waiting for a permit, and after [`IDLE_MAX`] otherwise.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,35 +31,36 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// Snapshots that may be under way at once in this process. Each keeps a view alive.
+/// The maximum number of concurrent snapshot transfers in this process. Each one pins a view.
 const SNAPSHOTS_MAX: usize = 16;
-/// How long a snapshot may wait for a place.
+/// How long a snapshot request waits for a permit.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long a client may take nothing of its snapshot while another waits. Less than that waits.
+/// How long a client may stop reading while another snapshot waits for a permit. This is shorter
+/// than `WAIT_MAX`, so the waiter gets the permit before it times out.
 const STALL_MAX: Duration = Duration::from_secs(20);
-/// How long a client may take nothing of its snapshot in any case: the view keeps alive what
-/// compactions took from the store since.
+/// How long a client may stop reading even if no other snapshot is waiting. Its view prevents
+/// compacted data from being freed.
 const IDLE_MAX: Duration = Duration::from_secs(120);
-/// How often somebody looks for snapshots of which nothing is taken.
+/// How often each transfer is checked for a stalled client.
 const STALL_POLL: Duration = Duration::from_secs(1);
-/// Bytes of the file in one message, as in etcd.
+/// The number of file bytes per message, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
-/// Messages that are made at a time.
+/// The number of messages encoded in one call to a worker thread.
 const MESSAGES_PER_BATCH: usize = 8;
 
 static UNDER_WAY: Places = Places::new(SNAPSHOTS_MAX);
 
-/// The places of snapshots under way.
+/// Limits the number of concurrent snapshot transfers.
 struct Places {
     free: Semaphore,
-    /// Snapshots that wait for a place.
+    /// The number of requests waiting for a permit.
     waiting: AtomicUsize,
 }
 
-/// The messages of one snapshot.
+/// The response stream of one snapshot transfer.
 pub(crate) type Messages = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
-/// Begins to send the newest view.
+/// Starts streaming a snapshot of the latest view.
 pub(super) async fn send(member: &Member) -> Result<Messages, Status> {
     let (view, metrics) = (|| View::clone(&member.view()), Arc::clone(&member.metrics));
     send_within(&UNDER_WAY, view, metrics).await
@@ -73,7 +73,7 @@ async fn send_within(
 ) -> Result<Messages, Status> {
     let timer = Timer { metrics, began: Instant::now() };
     let permit = places.enter().await?;
-    // Whoever waits for a place holds no view.
+    // Take the view after the permit, so that a waiting request does not pin one.
     let view = view();
     let conf = view.conf();
     let export = off_thread(move || DbExport::with_v2(view, &conf)).await?.map_err(status)?;
@@ -103,7 +103,7 @@ impl Places {
     }
 }
 
-/// Somebody waits, until this is dropped.
+/// A guard that counts one waiting request until it is dropped.
 struct Waits<'a>(&'a AtomicUsize);
 
 impl<'a> Waits<'a> {
@@ -122,20 +122,21 @@ impl Drop for Waits<'_> {
 type Batch = Vec<Result<SnapshotResponse, Status>>;
 type Place = Box<(Sending, SemaphorePermit<'static>)>;
 
-/// What a client is offered. It is not in the stream alone, so that it can be given up while the
-/// connection waits for its client and does not look at the stream.
+/// The state of a transfer, shared between its stream and its watchdog task. The connection does
+/// not poll the stream while the client is stalled, so the watchdog must be able to free the state.
 struct Offer {
-    /// Nothing while messages are made, and when it was given up.
+    /// `None` while a worker thread encodes a batch, and after the transfer is aborted.
     sending: Option<Place>,
-    /// When the client last took something.
+    /// When the client last received a batch.
     taken: Instant,
 }
 
 fn lock(offer: &Mutex<Offer>) -> MutexGuard<'_, Offer> {
-    offer.lock().expect("nothing panics while it is locked")
+    offer.lock().expect("no code panics while holding this lock")
 }
 
-/// Gives up a snapshot of which nothing is taken. Ends with the snapshot.
+/// The watchdog task that aborts a transfer whose client has stalled. Exits when the stream is
+/// dropped.
 async fn give_up_stalled(places: &'static Places, offer: Weak<Mutex<Offer>>) {
     loop {
         tokio::time::sleep(STALL_POLL).await;
@@ -144,7 +145,7 @@ async fn give_up_stalled(places: &'static Places, offer: Weak<Mutex<Offer>>) {
         let mut offer = lock(&offer);
         let stalled_max = if is_wanted { STALL_MAX } else { IDLE_MAX };
         if offer.taken.elapsed() >= stalled_max && offer.sending.take().is_some() {
-            log::warn!("gave up a database snapshot that its client does not take");
+            log::warn!("aborted a database snapshot because the client stopped reading");
             return;
         }
     }
@@ -155,7 +156,7 @@ type State = Option<Arc<Mutex<Offer>>>;
 async fn next_batch(state: State) -> Option<(Batch, State)> {
     let offer = state?;
     let Some(mut place) = lock(&offer).sending.take() else {
-        let text = "etcdserver: the snapshot was not taken in time";
+        let text = "etcdserver: snapshot aborted because the client stopped reading";
         return Some((vec![Err(Status::resource_exhausted(text))], None));
     };
     let made = off_thread(move || {
@@ -180,7 +181,7 @@ async fn next_batch(state: State) -> Option<(Batch, State)> {
     }
 }
 
-/// Runs work that a network thread must not wait for.
+/// Runs blocking work on a worker thread.
 async fn off_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
@@ -194,10 +195,10 @@ fn status(error: ExportError) -> Status {
     }
 }
 
-/// A snapshot of which some messages were made.
+/// The encoder state of a snapshot transfer.
 struct Sending {
     export: DbExport,
-    /// Bytes of the file that are not in a message yet.
+    /// Exported bytes that have not been put into a message yet.
     waiting: BytesMut,
     sent: u64,
     storage_version: String,
@@ -206,7 +207,7 @@ struct Sending {
     _timer: Timer,
 }
 
-/// Measures how long a snapshot takes, also one that its client does not want to the end.
+/// Records the duration of a snapshot transfer on drop, so that canceled transfers count too.
 struct Timer {
     metrics: Arc<Metrics>,
     began: Instant,
@@ -226,7 +227,7 @@ impl Sending {
         Self { export, waiting, sent: 0, storage_version, hash, is_finished, _timer: timer }
     }
 
-    /// Makes the next messages; none after the last.
+    /// Encodes the next batch of messages. Returns an empty batch once the checksum has been sent.
     fn batch(&mut self) -> Result<Vec<SnapshotResponse>, Status> {
         let mut batch = Vec::with_capacity(MESSAGES_PER_BATCH);
         while batch.len() < MESSAGES_PER_BATCH && !self.is_finished {
@@ -289,13 +290,13 @@ mod tests {
         }
         for (index, request) in (1..).zip(requests) {
             let entry = Bytes::from(request.encode_to_vec());
-            store.apply(index, 1, EntryData::Normal(&entry)).expect("the request is understood");
+            store.apply(index, 1, EntryData::Normal(&entry)).expect("the request is valid");
         }
         store.view()
     }
 
     #[tokio::test]
-    async fn pieces_make_the_file_and_its_checksum() {
+    async fn messages_contain_the_file_and_its_checksum() {
         let view = view();
         let export = DbExport::new(view.clone(), &view.conf()).unwrap();
         let expected = export.map(Result::unwrap).collect::<Vec<_>>().concat();
@@ -324,17 +325,17 @@ mod tests {
         runtime.enable_all().start_paused(true).build().unwrap().block_on(future)
     }
 
-    /// Clients that take nothing of their snapshots held all places, each with a view, and no
-    /// backup could be made until they went away.
+    /// Stalled clients must not hold all permits, because that would block every backup until they
+    /// disconnect.
     #[test]
-    fn a_snapshot_that_nobody_takes_makes_place_for_another() {
+    fn stalled_snapshot_yields_its_permit_to_a_waiter() {
         static PLACES: Places = Places::new(2);
         block_on(async {
             let mut slow = send_within(&PLACES, view, metrics()).await.unwrap();
             let mut stalled = send_within(&PLACES, view, metrics()).await.unwrap();
             assert!(slow.next().await.unwrap().is_ok() && stalled.next().await.unwrap().is_ok());
             let reading = async {
-                // One batch in a while is enough to keep its place.
+                // Reading an occasional batch is enough to keep the permit.
                 let mut messages = 1;
                 while let Some(message) = slow.next().await {
                     messages += usize::from(message.is_ok());
@@ -348,7 +349,7 @@ mod tests {
                 taken.filter(|message| std::future::ready(message.is_ok())).count().await
             };
             let (read, taken) = tokio::join!(reading, waiting);
-            assert_eq!(read, taken, "both are whole");
+            assert_eq!(read, taken, "both snapshots are complete");
             let rest: Vec<_> = stalled.collect().await;
             let (end, before) = rest.split_last().unwrap();
             assert!(before.iter().all(Result::is_ok) && before.len() < MESSAGES_PER_BATCH);
@@ -356,10 +357,10 @@ mod tests {
         });
     }
 
-    /// A view keeps alive what compactions took from the store, so nobody may hold one for ever,
-    /// also if nobody waits.
+    /// A view prevents compacted data from being freed, so a stalled transfer must time out even if
+    /// no other snapshot is waiting.
     #[test]
-    fn a_snapshot_that_is_not_taken_ends() {
+    fn idle_snapshot_is_aborted() {
         static PLACES: Places = Places::new(2);
         block_on(async {
             let _stalled = send_within(&PLACES, view, metrics()).await.unwrap();
@@ -370,9 +371,9 @@ mod tests {
         });
     }
 
-    /// A client that goes away, and one that was never asked for, must give back their places.
+    /// Dropping a stream must release its permit, even if the stream was never polled.
     #[test]
-    fn snapshots_under_way_are_bounded() {
+    fn dropped_snapshot_releases_its_permit() {
         static PLACES: Places = Places::new(2);
         block_on(async {
             let first = send_within(&PLACES, view, metrics()).await.unwrap();

@@ -1,9 +1,9 @@
-//! The log line about a call that took longer than `--warning-unary-request-duration`, with etcd's
-//! message and fields; at the level debug, about every call.
+//! Writes etcd's "request stats" log line for unary RPCs that take longer than
+//! `--warning-unary-request-duration`, and for every unary RPC at debug level.
 //!
-//! Values are not shown, and of keys and operations no more than fits a line.
+//! Values are never logged. Keys and operation lists are truncated.
 //!
-//! Not here: streams; reads and entries that took long on their own (`slow`, `driver`).
+//! See `slow` for the separate warning about slow reads.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -30,18 +30,18 @@ use super::{Caller, Services};
 #[cfg(test)]
 mod tests;
 
-/// The number of what nobody counts.
+/// The value logged for a count or size that is not measured.
 const UNKNOWN: i64 = -1;
 
-/// Slow calls that a thread logs in one second. Of those beyond, it logs one in this many.
+/// Each thread logs this many slow RPCs per second, and after that one in this many.
 const SAMPLING: u64 = 100;
 
 thread_local! {
     static SAMPLER: RefCell<Sampler> = RefCell::new(Sampler { since: Instant::now(), calls: 0 });
 }
 
-/// Chooses the slow calls that are logged, as etcd's logger does. Under overload every call is
-/// slow, and its line would cost more than serving it.
+/// Samples slow-RPC log lines, as etcd's logger does. Under overload every RPC is slow, and logging
+/// one would cost more than serving it.
 struct Sampler {
     since: Instant,
     calls: u64,
@@ -57,18 +57,18 @@ impl Sampler {
     }
 }
 
-/// A call that was begun.
+/// The bookkeeping of an RPC in progress: its start time, audit record and limits.
 #[derive(Debug)]
 pub(super) struct Stats {
     began: Instant,
     remote: Option<SocketAddr>,
-    /// The record of a call on keys, which ends with [`Stats::end_keys`] at the latest.
+    /// The audit record of a KV RPC. [`Stats::end_keys`] finishes it if it is still open.
     pub(super) audit: Audit,
-    /// The limits to which its response is charged.
+    /// The limits that the response is charged to.
     pub(super) allowance: Allowance,
 }
 
-/// What a line says of a request.
+/// The request fields of a stats line.
 #[derive(Debug, PartialEq)]
 struct Described {
     count: i64,
@@ -76,7 +76,7 @@ struct Described {
     content: String,
 }
 
-/// What a line says of a response.
+/// The response fields of a stats line.
 #[derive(Debug)]
 struct Answer {
     count: i64,
@@ -89,12 +89,12 @@ impl Stats {
         Self { began: Instant::now(), remote: caller.remote, audit, allowance }
     }
 
-    /// Begins a call on keys.
+    /// Starts the timer and the audit record of a KV RPC.
     pub(super) fn begin_keys(caller: &Caller, request: &Operation) -> Self {
         Self { audit: Audit::of_keys(caller, request), ..Self::begin(caller) }
     }
 
-    /// Ends a call on keys that is refused before anything is read or proposed.
+    /// Finishes a KV RPC that is rejected before anything is read or proposed.
     pub(super) fn refuse(
         self,
         services: &Services,
@@ -105,7 +105,7 @@ impl Stats {
         self.end_keys(services, took, || Some(request), Err(error.into()))
     }
 
-    /// Ends a call of which only the method is known.
+    /// Finishes a non-KV RPC. Its stats line has no request or response details.
     pub(super) fn end_unknown(self, config: &Config, method: &str) {
         let took = self.took();
         if let Some(level) = level(config, took) {
@@ -114,12 +114,13 @@ impl Stats {
         }
     }
 
-    /// Returns how long the call has taken so far.
+    /// Returns the time elapsed since the RPC started.
     pub(super) fn took(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// Ends a call on keys that took so long. The request is only made for a line.
+    /// Finishes a KV RPC: writes its audit record, charges its response to the limits and logs its
+    /// stats. `request` is called only if a line is logged.
     pub(super) fn end_keys(
         mut self,
         services: &Services,
@@ -134,7 +135,7 @@ impl Stats {
         {
             let response = answered.as_ref().ok().map(|answer| &answer.response);
             let (method, described) = (Rpc::of_kv(&request).path(), describe(&request, response));
-            // etcd counts what is not there as nothing.
+            // etcd logs 0 if the response has no count.
             let count = match response {
                 Some(Response::ResponseRange(response)) => response.count,
                 Some(Response::ResponseDeleteRange(response)) => response.deleted,
@@ -176,7 +177,8 @@ impl Stats {
     }
 }
 
-/// Returns the level of the line about a call that took so long, if there is to be one.
+/// Returns the log level for the stats line of an RPC with duration `took`, or `None` to skip the
+/// line.
 fn level(config: &Config, took: Duration) -> Option<Level> {
     let is_slow = took > config.warning_unary_request_duration.std();
     let warns = is_slow && SAMPLER.with_borrow_mut(|sampler| sampler.takes(Instant::now()));
@@ -188,8 +190,8 @@ fn number(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-/// Returns the method of a request on keys, and what its line says of it. Of a transaction, the
-/// branch counts that was taken.
+/// Returns the gRPC path and the log summary of a KV request. For a transaction, the count and size
+/// cover only the branch that was taken.
 fn describe(request: &Operation, response: Option<&Response>) -> Described {
     let mut content = String::new();
     match request {

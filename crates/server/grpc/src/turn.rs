@@ -1,12 +1,13 @@
-//! Ending a turn on a network thread.
+//! Cooperative yielding on a network thread.
 
 use std::pin::pin;
 use std::task::{Context, Poll};
 
-/// Ends the turn of a connection or a stream that has more to do. It continues after the event loop
-/// has polled the other sockets; a task that just wakes itself is run dozens of times before that.
+/// Returns `Pending` and reschedules the task to run after the event loop has polled for I/O.
+///
+/// A task that simply wakes itself is run dozens of times before the other sockets are polled.
 pub fn yield_to_sockets<T>(context: &mut Context<'_>) -> Poll<T> {
-    // The first poll hands the waker to the event loop.
+    // The first poll of `yield_now` registers the waker with the runtime for a deferred wakeup.
     if pin!(tokio::task::yield_now()).poll(context).is_ready() {
         context.waker().wake_by_ref();
     }

@@ -1,18 +1,16 @@
-//! Requests of which a part has arrived: how many bytes of them may wait for the rest, and how
-//! long.
+//! Bounds the memory held by partially received requests, and the time that they take to arrive.
 //!
-//! A client may begin as many requests as it likes and finish none. What has arrived of them is
-//! counted for its connection and for the process. A request that would go beyond either bound is
-//! refused, and what it held is free: to let it wait instead would be no help, because the window
-//! of the connection is then full of requests that wait, and those before them cannot be finished.
+//! A client can start any number of requests and finish none. Their received bytes are charged to a
+//! per-connection budget and a process-wide budget. A request that exceeds either budget is
+//! rejected and its memory is freed. Making it wait could deadlock: waiting requests would fill the
+//! connection's flow-control window, and earlier requests could then never complete.
 //!
 //! Invariants:
-//! - Bytes are counted when they have arrived, not when they are announced; a call that waits for
-//!   its client counts by itself, too.
-//! - What is counted is given back when the request is whole, refused or given up.
+//! - Bytes are charged when they arrive, not when their length is declared. An RPC that waits for
+//!   its client is also charged a fixed overhead.
+//! - A charge is released when its request is complete, rejected or aborted.
 //!
-//! Not here: requests that are whole, which the member bounds; what the HTTP library holds, which
-//! is the window of a connection.
+//! The node bounds complete requests, and the flow-control window bounds the HTTP layer's buffers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,21 +25,20 @@ use quoin_metrics::Counter;
 use tokio::time::Sleep;
 use tonic::Status;
 
-/// Bytes of unfinished requests on one connection.
+/// The per-connection budget for partially received requests.
 const CONNECTION_BYTES_MAX: usize = 64 << 20;
-/// Bytes of unfinished requests on all connections.
+/// The process-wide budget for partially received requests.
 const PROCESS_BYTES_MAX: usize = 256 << 20;
-/// Bytes that a call takes by itself: its stream in the HTTP library, its task, its timer.
-/// Measured.
+/// The measured memory overhead of an RPC: its HTTP stream, task and timer.
 const CALL_BYTES: usize = 4 << 10;
-/// The largest requests that always have a place on a connection and in the process, where
-/// requests are allowed to be so large that the bounds above would be too few.
+/// The number of maximum-size requests that must fit in the connection budget and in the process
+/// budget. The budgets grow if the request size limit is too large for that.
 const CONNECTION_REQUESTS_MIN: usize = 2;
 const PROCESS_REQUESTS_MIN: usize = 8;
-/// How long the rest of a request may take, from when its first bytes are here.
+/// How long a request may take to arrive completely, from its first bytes.
 const REST_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// What all connections share.
+/// The process-wide budget for partially received requests.
 #[derive(Debug)]
 pub struct Unfinished {
     bytes: AtomicUsize,
@@ -50,14 +47,14 @@ pub struct Unfinished {
     refused: Counter,
 }
 
-/// One connection.
+/// One connection's budget for partially received requests.
 #[derive(Debug)]
 pub struct OnConnection {
     all: Arc<Unfinished>,
     bytes: AtomicUsize,
 }
 
-/// The bytes of one request. They are given back when this is dropped.
+/// The bytes charged for one request. Dropping the charge releases them.
 #[derive(Debug)]
 pub struct Charge {
     connection: Arc<OnConnection>,
@@ -65,7 +62,7 @@ pub struct Charge {
 }
 
 impl Unfinished {
-    /// The bounds for requests of up to `request_bytes`.
+    /// Creates the budgets for a maximum request size of `request_bytes`.
     pub fn new(request_bytes: usize) -> Self {
         let at_least = |bytes: usize, requests| bytes.max(request_bytes.saturating_mul(requests));
         Self {
@@ -76,36 +73,37 @@ impl Unfinished {
         }
     }
 
-    /// A connection that begins.
+    /// Creates the budget of a new connection.
     pub fn connection(self: &Arc<Self>) -> Arc<OnConnection> {
         Arc::new(OnConnection { all: Arc::clone(self), bytes: AtomicUsize::new(0) })
     }
 
-    /// Bytes that are held now.
+    /// Returns the bytes currently charged across all connections.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that may be held.
+    /// Returns the size of the process-wide budget.
     pub fn max_bytes(&self) -> usize {
         self.process_bytes_max
     }
 
-    /// Requests that were refused because they, and others, were not finished.
+    /// Returns the number of requests rejected for exceeding a budget.
     pub fn refused(&self) -> u64 {
         self.refused.load()
     }
 }
 
 impl OnConnection {
-    /// A request of which nothing has arrived.
+    /// Creates an empty charge for a new request.
     pub fn charge(self: &Arc<Self>) -> Charge {
         Charge { connection: Arc::clone(self), bytes: 0 }
     }
 }
 
 impl Charge {
-    /// Counts bytes that have arrived. An error means that there is no room for them.
+    /// Charges received bytes. Fails if a budget is exceeded; the bytes then stay charged until the
+    /// charge is cleared or dropped.
     pub fn add(&mut self, bytes: usize) -> Result<(), Status> {
         let OnConnection { all, bytes: on_connection } = &*self.connection;
         self.bytes += bytes;
@@ -118,24 +116,24 @@ impl Charge {
         Err(Status::resource_exhausted(Error::TooManyRequests.message()))
     }
 
-    /// Counts what a call takes that waits for its client, however little of it has arrived.
+    /// Charges the fixed overhead of an RPC that is waiting for its client.
     pub fn add_call(&mut self) -> Result<(), Status> {
         self.add(CALL_BYTES)
     }
 
-    /// Whether nothing is counted.
+    /// Returns whether no bytes are charged.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// Takes up to this many bytes out, which are then counted by what is returned.
+    /// Moves up to `bytes` of this charge into a new charge.
     pub fn split(&mut self, bytes: usize) -> Self {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
         Self { connection: Arc::clone(&self.connection), bytes }
     }
 
-    /// Gives everything back: the request is whole, or gone.
+    /// Releases all charged bytes, once the request is complete or aborted.
     pub fn clear(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         self.connection.bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -149,47 +147,47 @@ impl Drop for Charge {
     }
 }
 
-/// The time until which something must have arrived, while it is waited for.
+/// The timeout for receiving the rest of a request. The timer starts on the first poll.
 #[derive(Debug, Default)]
 pub struct RestTime(Option<Pin<Box<Sleep>>>);
 
 impl RestTime {
-    /// Ends the waiting.
+    /// Stops the timer.
     pub fn clear(&mut self) {
         self.0 = None;
     }
 
-    /// Whether something is waited for.
+    /// Returns whether the timer is running.
     pub(super) fn has_begun(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Begins to wait, or goes on. Ready when that took too long.
+    /// Starts the timer if it is not running. Resolves to an error status when it expires.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Status> {
         let begin = || Box::pin(tokio::time::sleep(REST_TIME_MAX));
         let sleep = self.0.get_or_insert_with(begin);
         ready!(sleep.as_mut().poll(context));
-        Poll::Ready(Status::cancelled("the request was not finished in time"))
+        Poll::Ready(Status::cancelled("timed out waiting for the rest of the request"))
     }
 }
 
-/// The body of a request of plain HTTP, whose bytes are counted as long as it is there.
+/// A plain HTTP request body whose bytes stay charged to the budget until the body is dropped.
 #[derive(Debug)]
 pub struct Charged<B> {
     body: B,
-    /// None if the request was whole when it was begun.
+    /// `None` if the whole request had already arrived when its handler started.
     charge: Option<Charge>,
     rest_time: RestTime,
 }
 
 impl<B> Charged<B> {
-    /// The body of a request, on a connection unless it is whole.
+    /// Wraps `body` and charges it to `connection`. Pass `None` if the body has fully arrived.
     pub fn new(body: B, connection: Option<&Arc<OnConnection>>) -> Self {
         let charge = connection.map(OnConnection::charge);
         Self { body, charge, rest_time: RestTime::default() }
     }
 
-    /// Returns what is counted, for whoever keeps the bytes longer than the body.
+    /// Returns the charge, for a caller that keeps the bytes after dropping the body.
     pub fn into_charge(self) -> Option<Charge> {
         self.charge
     }

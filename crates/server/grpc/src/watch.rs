@@ -1,12 +1,12 @@
 //! The Watch service.
 //!
-//! What is watched and told is decided by the hub in the store crate. Each network thread has a
-//! shard: a hub for the streams of its connections, and a task that hands it new views. A stream
-//! is a body that reads requests and takes responses as the bytes that the hub has written; it
-//! catches up by itself when its watchers are behind. It is only asked for more when the client's
-//! HTTP/2 window has room, so what waits for a client that does not read is what the hub allows.
+//! The store's `WatchHub` selects, orders and encodes the events. Each network thread has a shard:
+//! a hub for that thread's streams, and a task that publishes new views to the hub.
 //!
-//! Not here: the events, their order, their bytes.
+//! A stream is an HTTP body that reads watch requests and yields the hub's encoded responses. It
+//! also drives the catch-up of its own unsynced watchers. The body is polled only while the
+//! client's HTTP/2 window is open, so the hub's limits bound the memory used by a client that stops
+//! reading.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub(super) use changes::{Changes, Followed};
 use shard::StreamId;
 pub use shard::{PROGRESS_PERIOD_MIN, Shard};
 
-/// Requests taken from a stream before it is looked for responses.
+/// The maximum number of requests read from a stream before it is polled for responses.
 const REQUESTS_PER_TURN: usize = 64;
 
 /// Opens a watch stream whose requests have at most `limit` bytes.
@@ -89,18 +89,18 @@ where
     encoding::deflate(encoding, response)
 }
 
-/// Ends when this member knows the token of a client.
+/// Completes when this member recognizes the client's auth token, or the wait times out.
 type TokenKnown = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// One stream: requests in, responses out.
+/// The response body of one watch stream, which also reads the stream's requests.
 struct Watching<B> {
     services: Arc<Services>,
     shard: Arc<Shard>,
     caller: Caller,
-    /// What the requests wait for, if anything.
+    /// If set, no requests are read until this wait for the auth token completes.
     known: Option<TokenKnown>,
     id: StreamId,
-    /// None when the client has said all that it has to say. It still listens.
+    /// `None` once the client has half-closed the stream. Responses continue to be sent.
     requests: Option<Requests<B, WatchRequest>>,
     deadline: Option<Pin<Box<Sleep>>>,
     period: Duration,
@@ -113,7 +113,7 @@ where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    /// Returns the next bytes, or how the stream ends.
+    /// Polls for the next response bytes. An error is the stream's final status.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(context).is_ready()
@@ -129,7 +129,7 @@ where
         self.shard.poll_responses(self.id, context)
     }
 
-    /// Takes the requests that have come, while there is room for their answers.
+    /// Passes received requests to the hub, as long as the stream's queue can hold their responses.
     fn take_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         if let Some(known) = &mut self.known {
             if known.as_mut().poll(context).is_pending() {
@@ -140,7 +140,7 @@ where
         let Some(requests) = &mut self.requests else { return Ok(()) };
         for _ in 0..REQUESTS_PER_TURN {
             if !self.shard.has_room(self.id) {
-                // Room comes with the next bytes taken, which is when this is called again.
+                // No waker is needed: sending queued bytes frees capacity and polls this again.
                 return Ok(());
             }
             match requests.poll(context) {
@@ -163,27 +163,28 @@ where
                 Poll::Pending => return Ok(()),
             }
         }
-        // The responses so far are still taken in this turn.
+        // Schedule another poll for the remaining requests, but still send the queued responses
+        // now.
         let _pending: Poll<()> = yield_to_sockets(context);
         Ok(())
     }
 }
 
-/// Returns why a caller may not watch what it asks for, on the keys as the request names them: with
-/// another end they would be others.
+/// Returns the error if the caller may not watch the range of a create request. The check uses
+/// `range_end` exactly as sent, because any other end would select different keys.
 fn refusal(services: &Services, caller: &Caller, request: &WatchRequest) -> Option<Error> {
     let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return None };
-    // A start that never was is refused first, as in etcd.
+    // Let the hub reject a negative start revision first, as etcd does.
     if create.start_revision < 0 {
         return None;
     }
-    // No key is the smallest one.
+    // An empty key means the smallest possible key.
     let key = if create.key.is_empty() { &[0][..] } else { &create.key };
     let check = |access: Access<'_>| access.check_read(key, &create.range_end);
     services.check_read(caller, &services.member.view(), check).err()
 }
 
-/// Returns an error as a client of etcd in Go prints it, which is what etcd sends here.
+/// Formats an error as grpc-go prints a status, which is the cancel reason that etcd sends.
 fn go_text(error: Error) -> String {
     format!("rpc error: code = {} desc = {error}", error.code())
 }

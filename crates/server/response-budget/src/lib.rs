@@ -1,18 +1,22 @@
-//! Large answers: how many bytes of them may be under way at once.
+//! The memory budget for large responses.
 //!
-//! The answer to a read is made whole before its first byte leaves. Each read is first tried on the
-//! thread that serves connections, within [`INLINE`], which all parts of a request share. One that
-//! looks at more or takes more is large: it is measured on another thread, and then waits until
-//! there is room beside the others for all the bytes that it will take; one that is larger than all
-//! the room goes alone, and one above [`ANSWER_BYTES_MAX`] is refused before anything of it is
-//! read. The room is given back when the client has taken the answer, or has gone away. An answer
-//! leaves in small pieces, so that what the client does not take stays here and is counted.
+//! A read's response is built completely before it is sent. Each read is first attempted on the
+//! network thread within the [`INLINE`] bound, which all parts of a request share. A read that
+//! exceeds the bound is large:
 //!
-//! A client that has stopped taking its answer may keep the room as long as nobody else needs it.
-//! While others wait, an answer of which nothing is taken for [`STALL_MAX`] is given up: its bytes
-//! and its room are free at once, and its stream is reset when the client takes more.
+//! 1. A worker thread computes the response's size. A response above [`ANSWER_BYTES_MAX`] is
+//!    rejected before any value is read.
+//! 2. The read waits until the budget can hold the whole response. A response larger than the
+//!    budget takes all of it, and so runs alone.
+//! 3. The response is built and sent in small chunks, so that unsent bytes stay here, where they
+//!    are counted.
+//! 4. The budget is released when the response has been sent or the client disconnects.
 //!
-//! Not here: smaller answers, which are bounded by the requests under way, and what is read.
+//! A client that stops reading keeps its reservation as long as no other read needs it. Once
+//! another read is waiting, a response that stalls for [`STALL_MAX`] is aborted. Its memory and
+//! reservation are freed immediately, and its stream is reset when the client resumes reading.
+//!
+//! Small responses are not counted here. The limit on in-flight requests bounds them.
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -33,29 +37,30 @@ use tonic::body::Body;
 #[cfg(test)]
 mod tests;
 
-/// What a request may look at and take on the thread that serves connections: about a millisecond.
+/// The key and byte budget of a read on a network thread, about one millisecond of work. Larger
+/// reads move to a worker thread.
 pub const INLINE: Bound = Bound { keys: 16 << 10, bytes: 1 << 20 };
-/// Bytes of large answers under way, encoded or not.
+/// The budget for all large responses in flight, whether or not they are encoded yet.
 const ROOM_BYTES: usize = 256 << 20;
-/// Bytes of one answer, with what it takes while it is made: what a process with the least memory
-/// that we promise to do with can give.
+/// The maximum size of one response, including the memory needed to build it. It is chosen to fit
+/// the smallest supported amount of memory.
 const ANSWER_BYTES_MAX: usize = 2 * ROOM_BYTES;
-/// Large reads that are looked at or made at once, in this process. Others wait: they look at any
-/// number of keys, and a few keep a disk and the processors busy.
+/// The maximum number of large reads running on worker threads at once. Each can scan any number of
+/// keys, so a few are enough to saturate the disk and the CPUs.
 const READING_MAX: usize = 4;
-/// How long an answer may wait for room.
+/// How long a read waits for budget or for a worker slot.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long a client may take nothing of its answer while others wait for room. Less than they
-/// wait, so that they have a turn.
+/// How long a client may stop reading while other reads wait for budget. This is shorter than
+/// `WAIT_MAX`, so the waiters get the budget before they time out.
 const STALL_MAX: Duration = Duration::from_secs(20);
-/// How often those who wait look for answers of which nothing is taken.
+/// How often a waiting read checks for stalled responses.
 const STALL_POLL: Duration = Duration::from_secs(1);
-/// Bytes of one piece.
+/// The maximum size of a body frame of a large response.
 const PIECE_BYTES: usize = 64 << 10;
-/// The budget is counted in this unit.
+/// The number of bytes that one semaphore permit represents.
 const UNIT_BYTES: usize = 1 << 10;
 
-/// The room of one member.
+/// A member's memory budget and concurrency limit for large responses.
 #[derive(Debug)]
 pub struct ResponseBudget {
     units: Arc<Semaphore>,
@@ -64,26 +69,26 @@ pub struct ResponseBudget {
     leaving: Arc<Leaving>,
 }
 
-/// A read that is not made yet. It says the same each time.
+/// A deferred read to run on a worker thread. Repeated calls must return the same results.
 pub trait LargeRead: Send + Sync + 'static {
-    /// What is read.
+    /// The result of the read.
     type Answer: Send + 'static;
 
-    /// Bytes that the answer takes while it is made.
+    /// Returns the memory needed to build the response, in bytes.
     fn bytes(&self) -> Result<usize, Error>;
 
-    /// Makes the answer, and tells its encoded length.
+    /// Builds the response and returns it with its encoded length.
     fn make(&self) -> Result<(Self::Answer, usize), Error>;
 }
 
-/// Why a large read has no answer.
+/// The error of a large read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unanswered {
-    /// It failed, or there was no room.
+    /// The read failed, or timed out waiting for budget.
     Failed(Error),
-    /// No answer is that long.
+    /// The response would exceed the maximum response size.
     TooLong {
-        /// How long it would be.
+        /// The size that the response would have.
         bytes: usize,
     },
 }
@@ -95,7 +100,7 @@ impl From<Error> for Unanswered {
 }
 
 impl From<Unanswered> for Status {
-    /// For what is too long, in the words that etcd's gRPC library has for it.
+    /// Converts the error, using grpc-go's message for an oversized response.
     fn from(unanswered: Unanswered) -> Self {
         match unanswered {
             Unanswered::Failed(error) => error.into(),
@@ -106,7 +111,7 @@ impl From<Unanswered> for Status {
     }
 }
 
-/// A part of the room, given back when it is dropped. It travels with the response.
+/// A response's share of the budget. It is released when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Reservation {
     permit: Arc<OwnedSemaphorePermit>,
@@ -127,7 +132,7 @@ impl ResponseBudget {
         Self { units, all, reading, leaving: Arc::default() }
     }
 
-    /// Makes a large answer when there is room for it, off this thread.
+    /// Measures a read, waits for budget, and builds the response on a worker thread.
     pub async fn read<R: LargeRead>(
         &self,
         read: R,
@@ -139,15 +144,16 @@ impl ResponseBudget {
             return Err(Unanswered::TooLong { bytes });
         }
         let permit = self.enter(bytes).await?;
-        // The room goes with the work, which goes on if the client does not wait for it.
+        // The closure owns the permit, because it keeps running if the RPC is canceled.
         let made = self.off_thread(move || (read.make(), permit)).await?;
         let (made, permit) = made;
         let (answer, encoded_bytes) = made?;
         Ok((answer, self.settle(permit, encoded_bytes)))
     }
 
-    /// Does work that may look at any number of keys when it is its turn. Whoever works does not
-    /// wait for room.
+    /// Runs an expensive read on a worker thread, waiting if too many are already running.
+    ///
+    /// `work` holds a worker slot, so it must not wait for budget.
     pub async fn off_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -160,28 +166,27 @@ impl ResponseBudget {
             work()
         });
         done.await.map_err(|error| {
-            log::error!("a read has failed", "error" => error.to_string());
+            log::error!("a read failed on a worker thread", "error" => error.to_string());
             Error::Stopped
         })
     }
 
-    /// Bytes of the room.
+    /// Returns the size of the budget in bytes.
     pub fn max_bytes(&self) -> usize {
         self.all as usize * UNIT_BYTES
     }
 
-    /// Bytes that are taken.
+    /// Returns the number of bytes currently reserved.
     pub fn used_bytes(&self) -> usize {
         (self.all as usize).saturating_sub(self.units.available_permits()) * UNIT_BYTES
     }
 
-    /// Returns true for an answer that needs room.
+    /// Returns whether a response of `bytes` needs a reservation.
     pub fn is_large(bytes: usize) -> bool {
         bytes >= INLINE.bytes
     }
 
-    /// Waits for room for an answer of so many bytes. Meanwhile answers that nobody takes are given
-    /// up.
+    /// Waits for `bytes` of budget. While waiting, aborts responses whose clients have stalled.
     pub async fn enter(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
         let units = self.units_of(bytes);
         let mut entered = pin!(Arc::clone(&self.units).acquire_many_owned(units));
@@ -203,17 +208,17 @@ impl ResponseBudget {
         }
     }
 
-    /// The same, if there is room at once.
+    /// Takes `bytes` of budget if they are available immediately.
     pub fn try_enter(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         if bytes > self.max_bytes() {
-            // It has to go alone, if it is not too long to go at all.
+            // Leave it to `read`, which rejects an oversized response or runs it alone.
             return None;
         }
-        // None is free while others wait, so nobody is overtaken.
+        // The semaphore is fair, so this cannot overtake a waiting read.
         Arc::clone(&self.units).try_acquire_many_owned(self.units_of(bytes)).ok()
     }
 
-    /// Gives back what an answer of exactly so many bytes does not need.
+    /// Shrinks `permit` to the response's actual size of `bytes`, and returns it as a reservation.
     pub fn settle(&self, mut permit: OwnedSemaphorePermit, bytes: usize) -> Reservation {
         let needed = self.units_of(bytes) as usize;
         drop(permit.num_permits().checked_sub(needed).and_then(|excess| permit.split(excess)));
@@ -225,21 +230,21 @@ impl ResponseBudget {
     }
 }
 
-/// The answers that are leaving. Each has a lock of its own, because it is made into bytes under
-/// that.
+/// The registry of large responses that are being sent. Each response has its own lock, because its
+/// body is polled while that lock is held.
 #[derive(Debug, Default)]
 struct Leaving(Mutex<Vec<Weak<Answer>>>);
 
-/// An answer that is leaving; nothing when it was given up.
+/// A shared response that is being sent; `None` once it has been aborted.
 type Answer = Mutex<Option<Leaver>>;
 
-/// What is left of an answer.
+/// The unsent part of a large response.
 #[derive(Debug)]
 struct Leaver {
     body: Body,
-    /// What is left of the frame in hand.
+    /// The unsent bytes of the current frame.
     rest: Bytes,
-    /// When something of it was last taken.
+    /// When the connection last polled the response for data.
     taken: Instant,
     _room: Arc<OwnedSemaphorePermit>,
 }
@@ -251,12 +256,12 @@ impl Leaving {
         answers.push(Arc::downgrade(answer));
     }
 
-    /// Gives up answers of which nothing was taken for long, counted from `since` at the earliest:
-    /// before that, nobody waited.
+    /// Aborts the responses that have stalled for `STALL_MAX`. Time before `since`, when the caller
+    /// started waiting, does not count.
     fn give_up_stalled(&self, since: Instant, now: Instant) {
         let answers: Vec<_> = self.lock().iter().filter_map(Weak::upgrade).collect();
         let stalled = answers.iter().filter(|answer| {
-            // What is locked is being taken.
+            // A locked response is being polled, so it is not stalled.
             answer.try_lock().is_ok_and(|mut answer| {
                 let taken = answer.as_ref().map_or(now, |leaver| leaver.taken.max(since));
                 let is_stalled = now.saturating_duration_since(taken) >= STALL_MAX;
@@ -265,16 +270,17 @@ impl Leaving {
         });
         let count = stalled.count();
         if count > 0 {
-            log::warn!("gave up large answers that their clients do not take", "answers" => count);
+            log::warn!("aborted large responses because their clients stopped reading", "answers" => count);
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Weak<Answer>>> {
-        self.0.lock().expect("nothing panics while it is locked")
+        self.0.lock().expect("no code panics while holding this lock")
     }
 }
 
-/// Lets a response that holds room leave in pieces, and gives the room back behind the last one.
+/// Wraps the body of a response that has a reservation, so that it is sent in small chunks and can
+/// be aborted. The reservation is released when the body is dropped.
 pub fn pace(mut response: Response<Body>) -> Response<Body> {
     let Some(Reservation { permit, leaving }) = response.extensions_mut().remove::<Reservation>()
     else {
@@ -288,8 +294,8 @@ pub fn pace(mut response: Response<Body>) -> Response<Body> {
     })
 }
 
-/// The body of an answer that is leaving. The bytes are not in it alone, so that they can be given
-/// up while the connection waits for its client and does not look at the body.
+/// The HTTP body of a large response. The connection does not poll it while the client is stalled,
+/// so its state is shared with the registry, which can then free it.
 struct Pieces(Arc<Answer>);
 
 impl HttpBody for Pieces {
@@ -300,7 +306,7 @@ impl HttpBody for Pieces {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut answer = self.0.lock().expect("an answer that panicked is not taken again");
+        let mut answer = self.0.lock().expect("a body is not polled after a panic");
         match answer.as_mut() {
             Some(leaver) => leaver.poll_frame(context),
             None => Poll::Ready(Some(Err(given_up()))),
@@ -330,10 +336,12 @@ impl Leaver {
     }
 }
 
-/// How the stream of an answer that was given up ends: with a reset that clients of gRPC read as
-/// an exhausted resource.
+/// Returns the error of an aborted response: a stream reset that gRPC clients report as
+/// `ResourceExhausted`.
 fn given_up() -> Status {
-    let mut status = Status::resource_exhausted("etcdserver: the answer was not taken in time");
+    let mut status = Status::resource_exhausted(
+        "etcdserver: response aborted because the client stopped reading",
+    );
     status.set_source(Arc::new(h2::Error::from(h2::Reason::ENHANCE_YOUR_CALM)));
     status
 }

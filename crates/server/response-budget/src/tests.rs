@@ -8,7 +8,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 #[test]
-fn what_does_not_fit_waits_and_is_refused_at_last() {
+fn read_that_does_not_fit_waits_then_times_out() {
     block_on(async {
         let room = ResponseBudget::new(10 << 20);
         let first = room.enter(6 << 20).await.unwrap();
@@ -19,7 +19,7 @@ fn what_does_not_fit_waits_and_is_refused_at_last() {
 }
 
 #[test]
-fn an_answer_larger_than_the_room_goes_alone() {
+fn response_larger_than_the_budget_takes_all_of_it() {
     block_on(async {
         let room = ResponseBudget::new(10 << 20);
         let held = room.enter(1 << 40).await.unwrap();
@@ -32,7 +32,7 @@ fn an_answer_larger_than_the_room_goes_alone() {
 }
 
 #[test]
-fn an_answer_smaller_than_expected_gives_back_the_rest() {
+fn smaller_response_releases_the_excess_budget() {
     block_on(async {
         let room = ResponseBudget::new(10 << 20);
         let held = room.enter(8 << 20).await.unwrap();
@@ -40,13 +40,13 @@ fn an_answer_smaller_than_expected_gives_back_the_rest() {
         assert_eq!(room.units.available_permits(), 8 << 10);
         let other = held.clone();
         drop(held);
-        assert_eq!(room.units.available_permits(), 8 << 10, "all copies hold it together");
+        assert_eq!(room.units.available_permits(), 8 << 10, "clones share the reservation");
         drop(other);
         assert_eq!(room.units.available_permits(), 10 << 10);
     });
 }
 
-/// A read of so many bytes, which must not be made if it is too long.
+/// A read of the given size, which panics if it is built despite being oversized.
 struct Long(usize);
 
 impl LargeRead for Long {
@@ -62,14 +62,14 @@ impl LargeRead for Long {
     }
 }
 
-/// 25 ranges of 60 MB in one transaction that only reads were one answer: 3.9 GB until it was
-/// encoded, and the end of a member with less memory.
+/// A read-only transaction with 25 ranges of 60 MB needs 3.9 GB to encode, which would crash a
+/// member with less memory.
 #[test]
-fn an_answer_that_no_member_can_make_is_refused_before_it_is_read() {
+fn oversized_response_is_rejected_before_it_is_built() {
     block_on(async {
         let room = ResponseBudget::new(10 << 20);
         let (_, held) = room.read(Long(ANSWER_BYTES_MAX)).await.unwrap();
-        assert_eq!(room.units.available_permits(), 0, "it goes alone");
+        assert_eq!(room.units.available_permits(), 0, "the response takes the whole budget");
         drop(held);
         let bytes = 25 * (60 << 20);
         let refused = room.read(Long(bytes)).await.unwrap_err();
@@ -81,9 +81,9 @@ fn an_answer_that_no_member_can_make_is_refused_before_it_is_read() {
     });
 }
 
-/// Large reads are looked at a few at a time, and whoever waits for a turn holds no room.
+/// Only a few large reads run at once, and a read waiting to be measured holds no budget.
 #[test]
-fn large_reads_take_turns() {
+fn concurrent_large_reads_are_limited() {
     block_on(async {
         let room = ResponseBudget::new(10 << 20);
         let turns = Arc::clone(&room.reading).acquire_many_owned(READING_MAX as u32).await.unwrap();
@@ -95,10 +95,10 @@ fn large_reads_take_turns() {
     });
 }
 
-/// The room was given back when the response had been handed to the connection, which kept all of
-/// it for a client that read nothing.
+/// If the reservation were released when the connection takes the response, a client that reads
+/// nothing could hold that memory uncounted.
 #[test]
-fn an_answer_leaves_in_pieces_and_holds_its_room_until_the_last() {
+fn response_is_chunked_and_holds_its_budget_until_dropped() {
     block_on(async {
         let room = ResponseBudget::new(10 << 20);
         let held = room.enter(1 << 20).await.unwrap();
@@ -133,22 +133,22 @@ async fn take(body: &mut Body) -> Option<Result<usize, Status>> {
     Some(frame.map(|frame| frame.into_data().unwrap().len()))
 }
 
-/// A few clients that stopped reading in the midst of large answers kept all the room for ever, and
-/// everybody else was refused.
+/// A few clients that stop reading in the middle of large responses must not hold the whole budget
+/// forever.
 #[test]
-fn an_answer_that_nobody_takes_is_given_up_when_others_wait() {
+fn stalled_response_is_aborted_when_others_wait() {
     block_on(async {
         let room = ResponseBudget::new(10 << 20);
         let mut frozen = paced(&room, room.enter(6 << 20).await.unwrap(), 6 << 20);
         assert_eq!(take(&mut frozen).await.unwrap().unwrap(), PIECE_BYTES);
         tokio::time::sleep(100 * STALL_MAX).await;
-        assert_eq!(room.units.available_permits(), 4 << 10, "nobody else wants the room");
+        assert_eq!(room.units.available_permits(), 4 << 10, "no other read is waiting");
         let began = Instant::now();
         let other = room.enter(6 << 20).await.unwrap();
-        assert_eq!(began.elapsed(), STALL_MAX, "it has its time from when somebody waits");
+        assert_eq!(began.elapsed(), STALL_MAX, "the timeout starts when a read waits");
         let status = take(&mut frozen).await.unwrap().unwrap_err();
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-        assert_eq!(room.units.available_permits(), 4 << 10, "it is given back once");
+        assert_eq!(room.units.available_permits(), 4 << 10, "the budget is released only once");
         drop((frozen, other));
         assert_eq!(room.units.available_permits(), 10 << 10);
         assert!(room.leaving.lock().iter().all(|answer| answer.strong_count() == 0));
@@ -156,7 +156,7 @@ fn an_answer_that_nobody_takes_is_given_up_when_others_wait() {
 }
 
 #[test]
-fn an_answer_that_is_taken_slowly_is_not_given_up() {
+fn slowly_read_response_is_not_aborted() {
     block_on(async {
         let room = ResponseBudget::new(10 << 20);
         let mut slow = paced(&room, room.enter(6 << 20).await.unwrap(), 6 << 20);
@@ -176,9 +176,9 @@ fn an_answer_that_is_taken_slowly_is_not_given_up() {
     });
 }
 
-/// What is being made is not the client's fault, however long it takes.
+/// The time spent building a response does not count as a client stall.
 #[test]
-fn an_answer_that_has_not_begun_to_leave_is_not_given_up() {
+fn response_being_built_is_not_aborted() {
     block_on(async {
         let room = ResponseBudget::new(10 << 20);
         let made = room.enter(6 << 20).await.unwrap();
@@ -188,10 +188,10 @@ fn an_answer_that_has_not_begun_to_leave_is_not_given_up() {
     });
 }
 
-/// An answer that was given up ends with a reset that gRPC reads as an exhausted resource, and the
-/// connection goes on.
+/// An aborted response resets its stream with a code that gRPC reports as `ResourceExhausted`. The
+/// connection stays open.
 #[test]
-fn the_stream_of_an_answer_that_was_given_up_is_reset() {
+fn aborted_response_resets_its_stream() {
     block_on(async {
         const BYTES: usize = 2 << 20;
         let room = Arc::new(ResponseBudget::new(BYTES));
@@ -215,9 +215,9 @@ fn the_stream_of_an_answer_that_was_given_up_is_reset() {
         let (frozen, _) = client.send_request(get(), true).unwrap();
         let mut frozen = frozen.await.unwrap().into_body();
         let (other, _) = client.send_request(get(), true).unwrap();
-        assert_eq!(other.await.unwrap().status(), 200, "it has the room now");
+        assert_eq!(other.await.unwrap().status(), 200, "the second request got the budget");
         let reset = loop {
-            match frozen.data().await.expect("the body does not just end") {
+            match frozen.data().await.expect("the stream ends with a reset") {
                 Ok(data) => frozen.flow_control().release_capacity(data.len()).unwrap(),
                 Err(error) => break error,
             }

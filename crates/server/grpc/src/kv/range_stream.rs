@@ -1,9 +1,9 @@
-//! RangeStream: a range in chunks, all at the revision of the first.
+//! The `RangeStream` RPC: sends a range in chunks, all read at the same revision.
 //!
-//! The chunk size starts small, so that the first keys leave at once, and then follows the bytes
-//! that the last chunk had. Memory is one chunk, whatever the range: a chunk ends before the key
-//! that would make it longer than twice the size of a request. Keys behind the limit are counted
-//! once, for the last chunk.
+//! The first chunk is small so that it is sent quickly, and each later chunk's key count adapts to
+//! the size of the previous chunk. Only one chunk is in memory at a time, and a chunk stops before
+//! the key that would take it past twice the maximum request size. Keys beyond the request's limit
+//! are counted once, for the last chunk.
 
 use std::sync::Arc;
 
@@ -19,17 +19,17 @@ use tonic::Status;
 use super::large::look;
 use quoin_response_budget::{INLINE, ResponseBudget};
 
-/// Keys in the first chunk.
+/// The maximum number of keys in the first chunk.
 const FIRST_CHUNK_KEYS: i64 = 10;
 
-/// The chunks of one range. The header and `count` are in the last one only, and `more` if the
-/// limit cut something.
+/// Produces the chunks of one range. Only the last chunk carries the header, `count` and `more`.
 pub(super) struct Chunks {
     member: Arc<Member>,
-    /// It does not move, so a request for the latest revision stays one.
+    /// The view is fixed, so a request for the latest revision reads the same revision in every
+    /// chunk.
     view: Arc<View>,
     request: RangeRequest,
-    /// Keys still wanted.
+    /// The number of keys that remain before the request's limit is reached.
     wanted: i64,
     chunk_keys: i64,
     sent: i64,
@@ -39,13 +39,13 @@ pub(super) struct Chunks {
 type Item = Result<RangeStreamResponse, Status>;
 
 impl Chunks {
-    /// The chunks of a checked range as seen in a view.
+    /// Prepares to read a validated range request from `view`.
     pub(super) fn new(member: Arc<Member>, view: Arc<View>, request: RangeRequest) -> Self {
         let wanted = if request.limit > 0 { request.limit } else { i64::MAX };
         Self { member, view, request, wanted, chunk_keys: FIRST_CHUNK_KEYS, sent: 0, done: false }
     }
 
-    /// Makes one chunk after another, when the client takes it.
+    /// Returns a stream that reads each chunk only when the client is ready for it.
     pub(super) fn stream(self, room: Arc<ResponseBudget>) -> impl Stream<Item = Item> + Send {
         stream::unfold(Some(self), move |chunks| {
             let room = Arc::clone(&room);
@@ -53,12 +53,12 @@ impl Chunks {
         })
     }
 
-    /// The next chunk, and what comes behind it: nothing behind the last one or an error.
+    /// Returns the next chunk and the state to continue from. The state is `None` after an error.
     async fn next(mut self, room: &ResponseBudget) -> Option<(Item, Option<Self>)> {
         if self.done {
             return None;
         }
-        // The bytes of a chunk are bounded; the keys that are passed over or counted are not.
+        // A chunk already limits its bytes, but not the number of keys that it skips or counts.
         let mut bound = Bound { bytes: usize::MAX, ..INLINE };
         let mut chunk = self.chunk(&mut bound);
         if matches!(chunk, Ok(None)) {
@@ -80,7 +80,8 @@ impl Chunks {
         Some((Ok(RangeStreamResponse { range_response: Some(response) }), Some(self)))
     }
 
-    /// Makes a chunk, unless that takes more than is left of the bound. It may be made again.
+    /// Reads the next chunk, or returns `None` if that would exceed `bound`. The read can then be
+    /// retried with a larger bound.
     fn chunk(&mut self, bound: &mut Bound) -> Result<Option<RangeResponse>, Error> {
         let Self { view, request, .. } = self;
         if request.count_only {
@@ -95,7 +96,7 @@ impl Chunks {
         if page.more && keys < self.wanted {
             return Ok(Some(RangeResponse { kvs: page.kvs, ..RangeResponse::default() }));
         }
-        // The answer counts the keys behind its limit as well.
+        // `count` includes the keys beyond the request's limit.
         let count = RangeRequest { count_only: true, ..request.clone() };
         page.count = match page.more {
             false => keys,
@@ -113,8 +114,8 @@ impl Chunks {
         response
     }
 
-    /// Moves the start behind the last key of a chunk, and the chunk size towards the size of a
-    /// request.
+    /// Advances the start key past a sent chunk, and adjusts the key count so that chunks approach
+    /// the maximum request size.
     fn sent(&mut self, response: &RangeResponse) {
         self.done = response.header.is_some();
         let Some(last) = response.kvs.last() else { return };

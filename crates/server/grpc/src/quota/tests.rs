@@ -13,7 +13,7 @@ fn operation(request: Operation) -> RequestOp {
 }
 
 #[test]
-fn costs_are_those_of_etcd() {
+fn costs_match_etcd() {
     assert_eq!(put_cost(&put(100)), 256 + 3 + 100);
     let nested = TxnRequest {
         failure: vec![operation(Operation::RequestPut(put(1000)))],
@@ -34,7 +34,7 @@ fn stored(bytes: usize) -> impl Fn() -> StoreSize {
 }
 
 #[test]
-fn a_write_must_leave_the_store_below_the_quota() {
+fn write_must_leave_the_store_below_the_quota() {
     let quota = Quota::new(1000);
     assert_eq!(quota.try_charge(100, stored(900)), Err(Shortage::Full));
     assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a rejected write is not charged");
@@ -42,9 +42,10 @@ fn a_write_must_leave_the_store_below_the_quota() {
     assert_eq!(quota.try_charge(99, stored(900)), Ok(()), "a finished write is not charged");
 }
 
-/// Compare-and-swaps that stored nothing raised NOSPACE on an empty store while in flight.
+/// In-flight compare-and-swaps that end up storing nothing must not raise NOSPACE on an empty
+/// store.
 #[tokio::test(start_paused = true)]
-async fn a_write_waits_for_the_outcome_of_those_in_flight() {
+async fn write_waits_for_the_outcome_of_in_flight_writes() {
     for (size_after, expected) in [(0, Ok(())), (600, Err(Shortage::Full))] {
         let (quota, size) = (Quota::new(1000), std::cell::Cell::new(0));
         assert_eq!(quota.try_charge(600, stored(0)), Ok(()));
@@ -72,17 +73,17 @@ async fn waiting_is_bounded_and_never_reports_a_full_store() {
 }
 
 #[test]
-fn what_costs_nothing_always_fits() {
+fn zero_cost_write_always_fits() {
     assert_eq!(Quota::new(1000).try_charge(0, stored(5000)), Ok(()));
 }
 
 #[test]
-fn less_than_zero_is_no_quota() {
+fn negative_quota_is_disabled() {
     assert_eq!(Quota::new(-5).try_charge(i64::MAX, stored(usize::MAX)), Ok(()));
 }
 
 #[test]
-fn warnings_come_one_after_the_other_and_go_again() {
+fn warning_thresholds_follow_the_store_size() {
     let reached = |quota: &Quota, size| quota.warnings(size).map(|(_, reached)| reached);
     let quota = Quota::new(1000);
     assert_eq!(quota.warnings(0).map(|(percent, _)| percent), [75, 85, 95]);
@@ -100,7 +101,7 @@ fn warnings_come_one_after_the_other_and_go_again() {
 }
 
 #[test]
-fn there_is_room_again_only_well_below_the_quota() {
+fn auto_disarm_requires_usage_well_below_the_quota() {
     assert_eq!([899, 900].map(|size| Quota::new(1000).has_room(size)), [true, false]);
     assert!(Quota::new(-1).has_room(usize::MAX));
 }

@@ -9,7 +9,7 @@ fn put(key: &'static str, value: &str) -> PutRequest {
 }
 
 #[test]
-fn a_put_is_shown_without_its_value() {
+fn put_is_logged_without_its_value() {
     let request = put("k", "secret");
     let described = describe(&Operation::RequestPut(request.clone()), None);
     let content = "key:\"k\" value_size:6 lease:5 prev_kv:true ".to_owned();
@@ -17,7 +17,7 @@ fn a_put_is_shown_without_its_value() {
 }
 
 #[test]
-fn a_transaction_is_shown_as_far_as_it_fits() {
+fn long_transaction_is_truncated() {
     let operation = |request| RequestOp { request: Some(request) };
     let range = RangeRequest { key: "k".into(), ..Default::default() };
     let delete = DeleteRangeRequest { key: "d".into(), prev_kv: true, ..Default::default() };
@@ -56,7 +56,7 @@ fn a_transaction_is_shown_as_far_as_it_fits() {
     assert_eq!(describe(&request, None).bytes, 0);
 }
 
-/// An overloaded member wrote a line for every request, hundreds of megabytes in a few minutes.
+/// Without sampling, an overloaded member would log hundreds of megabytes in a few minutes.
 #[test]
 fn slow_calls_are_sampled() {
     let since = Instant::now();

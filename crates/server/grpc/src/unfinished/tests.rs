@@ -5,10 +5,10 @@ use super::*;
 
 const MIB: usize = 1 << 20;
 
-/// One client began 300 requests of 2.4 MB each on one connection and finished none: that took
-/// 720 MB, for as long as the client liked.
+/// Without a budget, one connection with 300 incomplete 2.4 MB requests would hold 720 MB
+/// indefinitely.
 #[test]
-fn unfinished_requests_are_bounded_on_a_connection_and_in_all() {
+fn partial_requests_are_bounded_per_connection_and_process() {
     let all = Arc::new(Unfinished::new(2 * MIB));
     let connection = all.connection();
     let mut charges: Vec<Charge> = (0..300).map(|_| connection.charge()).collect();
@@ -17,7 +17,7 @@ fn unfinished_requests_are_bounded_on_a_connection_and_in_all() {
     assert_eq!(codes, vec![Code::ResourceExhausted; 300 - CONNECTION_BYTES_MAX / MIB]);
     assert_eq!(all.refused(), codes.len() as u64);
 
-    // A refused request is dropped, and what it held is free; others go on where there is room.
+    // Dropping the rejected requests frees their bytes. Other connections use the remaining budget.
     charges.truncate(CONNECTION_BYTES_MAX / MIB);
     assert_eq!(all.bytes(), CONNECTION_BYTES_MAX);
     let others: Vec<_> = (0..8)
@@ -35,20 +35,20 @@ fn unfinished_requests_are_bounded_on_a_connection_and_in_all() {
     assert_eq!(all.bytes(), all.max_bytes());
     drop(others);
     charges[0].clear();
-    assert!(charges[1].add(MIB).is_ok(), "a request that is whole gives its place to others");
+    assert!(charges[1].add(MIB).is_ok(), "a complete request frees its budget");
     drop(charges);
     assert_eq!(all.bytes(), 0);
 }
 
 #[test]
-fn the_largest_request_always_has_a_place() {
+fn largest_request_always_fits() {
     let all = Arc::new(Unfinished::new(500 * MIB));
     assert!(all.connection().charge().add(500 * MIB).is_ok());
 }
 
-/// The bodies of the v2 API, of 1 MB each, were held by nobody's account and without a deadline.
+/// Plain HTTP bodies, such as the v2 API's 1 MB requests, also need a budget and a timeout.
 #[tokio::test(start_paused = true)]
-async fn a_body_is_counted_while_it_is_there_and_must_end_in_time() {
+async fn http_body_is_charged_until_dropped_and_times_out() {
     let all = Arc::new(Unfinished::new(2 * MIB));
     let connection = all.connection();
     let part = || Ok::<_, Status>(Frame::data(Bytes::from(vec![7; 40 * MIB])));
@@ -65,7 +65,7 @@ async fn a_body_is_counted_while_it_is_there_and_must_end_in_time() {
     assert_eq!(all.bytes(), 40 * MIB);
 
     let late = first.frame().await.unwrap().unwrap_err();
-    assert_eq!(late.to_string(), "the request was not finished in time");
+    assert_eq!(late.to_string(), "timed out waiting for the rest of the request");
     drop(first);
     assert_eq!(all.bytes(), 0);
 }

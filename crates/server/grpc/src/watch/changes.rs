@@ -1,6 +1,7 @@
-//! The changes of keys, for handlers that wait for one: a watch stream that no client sees.
+//! An internal watch stream, for handlers that wait for keys to change.
 //!
-//! Not here: whether the client may know these keys. Whoever follows them has read them first.
+//! No permissions are checked here. A handler must read the keys as its caller before it watches
+//! them.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,28 +17,29 @@ use super::shard::{Shard, StreamId};
 use crate::Reply;
 use crate::framing::{PREFIX_BYTES, message_bytes};
 
-/// A stream of its own, which ends when this is dropped.
+/// An internal watch stream, closed on drop.
 #[derive(Debug)]
 pub(crate) struct Changes {
     shard: Arc<Shard>,
     id: StreamId,
-    /// What has come of the next message.
+    /// Response bytes that have not been decoded yet.
     arrived: BytesMut,
 }
 
-/// Which keys are followed, and from which revision on.
+/// A key or range to watch, and the revision to start from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Followed<'a> {
     pub(crate) key: &'a [u8],
-    /// Empty for a single key.
+    /// The range end; empty to watch a single key.
     pub(crate) end: &'a [u8],
     pub(crate) from: i64,
-    /// Only deletions count.
+    /// Whether to report only deletions.
     pub(crate) deletions: bool,
 }
 
 impl Changes {
-    /// Follows each of these. If a leader is required, the stream ends soon after that is lost.
+    /// Opens a stream with one watcher per element of `followed`. If `requires_leader` is set, the
+    /// stream fails soon after the member loses its leader.
     pub(crate) fn of(
         shard: &Arc<Shard>,
         followed: &[Followed<'_>],
@@ -60,7 +62,7 @@ impl Changes {
         Ok(changes)
     }
 
-    /// Returns the next response, or why there will be none.
+    /// Returns the next watch response, or the status that closed the stream.
     pub(crate) async fn next(&mut self) -> Reply<WatchResponse> {
         loop {
             let whole = message_bytes(&self.arrived).filter(|bytes| *bytes <= self.arrived.len());

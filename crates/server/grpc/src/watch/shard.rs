@@ -1,11 +1,11 @@
-//! A shard: the watch streams of one network thread, and the task that brings them new views and
-//! says whose turn it is to catch up.
+//! The watch streams of one network thread, and the task that publishes new views to them and
+//! schedules their catch-up.
 //!
-//! The lock is only contended if connections ever move between threads; it is never held across
-//! an `await`.
+//! Streams and the task run on the same thread, so the lock is contended only by metrics and
+//! inspection requests. It is never held across an `await`.
 //!
-//! A hub that panics is thrown away, because one of its invariants broke. Its streams are ended
-//! with an error after which clients begin again where they were, and a new hub serves them.
+//! A panic in the hub means that one of its invariants broke, so the hub is replaced. Its streams
+//! fail with `Unavailable`, and clients resume their watches on the new hub.
 
 use std::collections::hash_map::RandomState;
 use std::collections::{BTreeMap, VecDeque};
@@ -27,23 +27,23 @@ use tonic::{Code, Status};
 
 use crate::preflight::LEADERLESS_MAX;
 
-/// Bytes that a response may have beyond the largest request before it is fragmented, as in etcd.
+/// A response is fragmented if it exceeds the maximum request size by more than this, as in etcd.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
-/// The time between progress notifications when none is configured.
+/// The default interval between progress notifications.
 const PROGRESS_PERIOD_DEFAULT: Duration = Duration::from_secs(600);
-/// The shortest time that can be configured.
+/// The minimum interval between progress notifications.
 pub const PROGRESS_PERIOD_MIN: Duration = Duration::from_millis(100);
-/// How the streams of a hub end that panicked.
-const HUB_BROKE: &str = "etcdserver: watch failed, begin again";
+/// The error message for the streams of a hub that panicked.
+const HUB_BROKE: &str = "etcdserver: watch failed, retry";
 
-/// The watch streams of one thread.
+/// The watch hub and streams of one network thread.
 #[derive(Debug)]
 pub struct Shard {
     member: Arc<Member>,
     notifier: Arc<ViewNotifier>,
     progress_period: Duration,
     election_timeout: Duration,
-    /// Told when a stream waits for its turn to catch up.
+    /// Notified when a stream is added to the catch-up queue.
     catch_up_wanted: Notify,
     streams: Mutex<Streams>,
     /// The shards of all network threads of the member.
@@ -54,33 +54,33 @@ pub struct Shard {
 struct Streams {
     options: WatchOptions,
     hub: WatchHub,
-    /// How many hubs there were before this one.
+    /// Incremented each time the hub is replaced after a panic.
     generation: u64,
     served: BTreeMap<StreamId, Served>,
-    /// Streams that wait for their turn to catch up with a slice, each once.
+    /// The streams waiting to run one slice of catch-up, in order and without duplicates.
     catch_up_queue: VecDeque<StreamId>,
     is_stopped: bool,
 }
 
-/// A stream of this hub, or of one before it.
+/// Identifies a stream. The generation keeps a stream of a replaced hub from aliasing a new stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StreamId {
     generation: u64,
     stream: WatchStreamId,
 }
 
-/// What the shard knows of a stream that the hub does not.
+/// The shard's own state for a stream, which survives a replacement of the hub.
 #[derive(Debug)]
 struct Served {
     waker: Option<Waker>,
     requires_leader: bool,
     waits_to_catch_up: bool,
-    /// Why the stream ends.
+    /// The stream's final status, once the shard has terminated it.
     ended: Option<Status>,
 }
 
 impl Shard {
-    /// A shard without streams.
+    /// Creates a shard with no streams.
     pub fn new(member: &Arc<Member>, config: &Config) -> Self {
         let options = WatchOptions {
             cluster_id: member.cluster_id,
@@ -114,7 +114,7 @@ impl Shard {
         }
     }
 
-    /// Makes the shard of another network thread.
+    /// Creates and registers the shard of another network thread.
     pub fn add_sibling(&self, config: &Config) -> Arc<Self> {
         let siblings = Arc::clone(&self.siblings);
         let shard = Arc::new(Self { siblings, ..Self::new(&self.member, config) });
@@ -122,36 +122,37 @@ impl Shard {
         shard
     }
 
-    /// The shards that [`Self::add_sibling`] has made and that are still in use.
+    /// Returns the live shards created by [`Self::add_sibling`].
     pub fn siblings(&self) -> Vec<Arc<Self>> {
         let siblings = self.siblings.lock().unwrap_or_else(PoisonError::into_inner);
         siblings.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// `key` and `range_end` of up to `limit` watchers.
+    /// Returns the `key` and `range_end` of up to `limit` watchers.
     pub(crate) fn watched_ranges(&self, limit: usize) -> Vec<(Bytes, Bytes)> {
         let ranges = self.with_hub(|streams| streams.hub.watched_ranges().take(limit).collect());
         ranges.unwrap_or_default()
     }
 
-    /// What bounds each shard.
+    /// Returns the resource limits that apply to each shard.
     pub fn limits() -> WatchLimits {
         WatchLimits::default()
     }
 
-    /// Counts what there is. It waits for the thread of this shard, for no longer than a slice.
+    /// Returns the hub's statistics. Blocks for at most one slice of work on the shard's thread.
     pub fn stats(&self) -> WatchStats {
         self.with_hub(|streams| streams.hub.stats()).unwrap_or_default()
     }
 
-    /// Takes note of a stream that broke. Clients that go away are no failure.
+    /// Counts a stream failure in the metrics, unless the client canceled the stream.
     pub(super) fn stream_failed(&self, status: &Status) {
         if status.code() != Code::Cancelled {
             self.member.metrics.requests.watch_stream_failures.add(1);
         }
     }
 
-    /// Brings new views to the streams until the stop, which ends them.
+    /// Dispatches new views and schedules catch-up until the member stops, then terminates all
+    /// streams.
     pub async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
         let mut election = tokio::time::interval(self.election_timeout.max(PROGRESS_PERIOD_MIN));
         let mut leaderless = 0;
@@ -173,7 +174,7 @@ impl Shard {
         streams.end(&Error::Stopped.into(), |_| true);
     }
 
-    /// Dispatches the newest view in slices, between which the streams can send.
+    /// Dispatches the latest view's events in slices, yielding in between so that streams can send.
     async fn dispatch(&self) {
         loop {
             let more = self.with_hub(|streams| {
@@ -189,8 +190,10 @@ impl Shard {
         }
     }
 
-    /// Lets one stream catch up with a slice, and everything else have its turn before the next.
-    /// Streams that woke themselves would be run again and again before the sockets are looked at.
+    /// Wakes one stream to run a slice of catch-up, then yields before scheduling the next stream.
+    ///
+    /// If the streams woke themselves, the runtime would run them repeatedly before polling for
+    /// I/O.
     async fn wake_next_catch_up(&self) {
         let is_last = {
             let mut streams = self.lock();
@@ -208,7 +211,7 @@ impl Shard {
         }
     }
 
-    /// Opens a stream, unless the member stops.
+    /// Opens a stream. Fails if the member is shutting down.
     pub(super) fn open(&self, requires_leader: bool) -> Result<StreamId, Status> {
         let opened = self.with_hub(|streams| {
             if streams.is_stopped {
@@ -225,7 +228,7 @@ impl Shard {
         opened.unwrap_or_else(|| Err(Status::unavailable(HUB_BROKE)))
     }
 
-    /// Ends a stream.
+    /// Closes a stream and removes its watchers.
     pub(super) fn close(&self, id: StreamId) {
         self.on_stream(id, |streams, stream| streams.hub.close(stream));
         let mut streams = self.lock();
@@ -237,14 +240,14 @@ impl Shard {
         }
     }
 
-    /// Returns the time between two progress notifications of a stream: up to a tenth more than
-    /// configured, so that streams that began together are not all told together.
+    /// Returns a progress notification interval for a new stream. Up to 10% jitter is added, so
+    /// that streams opened together are not all notified at once.
     pub(super) fn progress_period(&self) -> Duration {
         let tenth = u64::try_from(self.progress_period.as_nanos() / 10).unwrap_or(u64::MAX);
         self.progress_period + Duration::from_nanos(random() % tenth.max(1))
     }
 
-    /// Returns true if the answer to one more request can wait.
+    /// Returns whether the stream's queue can hold the response to one more request.
     pub(super) fn has_room(&self, id: StreamId) -> bool {
         self.on_stream(id, |streams, stream| streams.hub.has_room(stream)).unwrap_or(false)
     }
@@ -256,7 +259,7 @@ impl Shard {
         });
     }
 
-    /// Answers that a watcher was not created, and why.
+    /// Queues a response that rejects a create request with `reason`.
     pub(super) fn refuse(&self, id: StreamId, reason: &str) {
         self.on_stream(id, |streams, stream| {
             self.bring_view(streams);
@@ -268,7 +271,7 @@ impl Shard {
         self.on_stream(id, |streams, stream| streams.hub.notify_progress(stream));
     }
 
-    /// Returns the next bytes of a stream, or why it ends.
+    /// Polls for a stream's next response bytes. An error is the stream's final status.
     pub(super) fn poll_responses(
         &self,
         id: StreamId,
@@ -283,7 +286,7 @@ impl Shard {
         });
         let mut streams = self.lock();
         let Streams { served, catch_up_queue, .. } = &mut *streams;
-        let stream = served.get_mut(&id).expect("a stream is served until it is closed");
+        let stream = served.get_mut(&id).expect("a stream stays registered until it is closed");
         if let Some(status) = &stream.ended {
             return Poll::Ready(Err(status.clone()));
         }
@@ -300,7 +303,7 @@ impl Shard {
         Poll::Pending
     }
 
-    /// Does something with a stream, unless its hub is gone.
+    /// Runs `work` on a stream. Returns `None` if the stream's hub was replaced or `work` panics.
     fn on_stream<T>(
         &self,
         id: StreamId,
@@ -311,14 +314,14 @@ impl Shard {
         })?
     }
 
-    /// Does something with the hub. If that panics there is a new one.
+    /// Runs `work` with the hub locked. If it panics, replaces the hub and returns `None`.
     fn with_hub<T>(&self, work: impl FnOnce(&mut Streams) -> T) -> Option<T> {
         let mut streams = self.lock();
-        // What is broken is not looked at again.
+        // This is unwind safe, because a hub that panicked is discarded without being read.
         match catch_unwind(AssertUnwindSafe(|| work(&mut streams))) {
             Ok(done) => Some(done),
             Err(_) => {
-                log::error!("a watch hub panicked; its streams end, and clients begin again",
+                log::error!("a watch hub panicked; closing its streams so that clients reconnect",
                     "streams" => streams.served.len());
                 streams.replace_hub();
                 None
@@ -328,7 +331,8 @@ impl Shard {
 
     fn bring_view(&self, streams: &mut Streams) {
         streams.hub.set_term(self.member.term());
-        // In this order: what has passed before this view is there to be taken.
+        // Load the view first: all pre-compaction views older than it are then already queued in
+        // the notifier, so none is skipped.
         let view = self.member.view();
         for passed in self.notifier.take_pre_compaction_views() {
             streams.hub.publish(passed);
@@ -337,13 +341,14 @@ impl Shard {
     }
 
     fn lock(&self) -> MutexGuard<'_, Streams> {
-        // A hub that panicked is replaced before the lock is free.
+        // Poisoning can be ignored, because a hub that panicked is replaced before the lock is
+        // released.
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Streams {
-    /// Wakes the streams that have something to do.
+    /// Wakes the streams that the hub reports as ready.
     fn wake_ready(&mut self) {
         for stream in self.hub.take_ready() {
             let id = StreamId { generation: self.generation, stream };
@@ -352,14 +357,14 @@ impl Streams {
         }
     }
 
-    /// Begins with a new hub, after the streams of this one have ended.
+    /// Terminates all streams and replaces the hub with an empty one.
     fn replace_hub(&mut self) {
         self.end(&Status::unavailable(HUB_BROKE), |_| true);
         self.generation += 1;
         self.hub = WatchHub::new(self.options);
     }
 
-    /// Ends some streams.
+    /// Terminates the streams selected by `which` with `status`, and wakes them.
     fn end(&mut self, status: &Status, which: impl Fn(&Served) -> bool) {
         for stream in self.served.values_mut().filter(|stream| which(stream)) {
             stream.ended.get_or_insert_with(|| status.clone());
@@ -368,7 +373,7 @@ impl Streams {
     }
 }
 
-/// Returns a number that nobody can guess.
+/// Returns an unpredictable random number.
 fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }

@@ -1,4 +1,4 @@
-//! Reading requests: however they are cut up, and how a body may end.
+//! Tests of reading watch requests from split, empty and malformed bodies.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -29,7 +29,7 @@ fn framed(flag: u8, message: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Reads all requests of a body that comes in these pieces.
+/// Reads all requests from a body that arrives in the given chunks.
 fn read(pieces: Vec<Bytes>) -> (Vec<WatchRequest>, Result<(), Status>) {
     let frames = pieces.into_iter().map(|piece| Ok::<_, Status>(Frame::data(piece)));
     let mut body = pin!(StreamBody::new(tokio_stream::iter(frames)));
@@ -40,32 +40,32 @@ fn read(pieces: Vec<Bytes>) -> (Vec<WatchRequest>, Result<(), Status>) {
             Poll::Ready(Some(Ok(request))) => read.push(request),
             Poll::Ready(Some(Err(status))) => return (read, Err(status)),
             Poll::Ready(None) => return (read, Ok(())),
-            // The iterator pauses now and then.
+            // `tokio_stream::iter` yields periodically.
             Poll::Pending => {}
         }
     }
 }
 
 #[tokio::test]
-async fn requests_come_in_any_pieces() {
+async fn requests_are_decoded_for_any_chunk_size() {
     let whole: Vec<u8> =
         (1..5).flat_map(|id| framed(0, &request(id).encode_to_vec()).to_vec()).collect();
     for length in 1..whole.len() {
         let pieces = whole.chunks(length).map(Bytes::copy_from_slice).collect();
         let (requests, end) = read(pieces);
-        assert_eq!(requests, (1..5).map(request).collect::<Vec<_>>(), "pieces of {length}");
+        assert_eq!(requests, (1..5).map(request).collect::<Vec<_>>(), "chunks of {length}");
         assert!(end.is_ok());
     }
 }
 
 #[test]
-fn a_client_may_close_its_side_without_a_word() {
+fn client_may_half_close_without_a_request() {
     let (requests, end) = read(Vec::new());
     assert!(requests.is_empty() && end.is_ok());
 }
 
 #[tokio::test]
-async fn what_is_no_request_ends_the_stream() {
+async fn malformed_request_fails_the_stream() {
     let cases = [
         (framed(0, &[0xff, 0xff]), Code::Internal),
         (framed(1, &[]), Code::Internal),

@@ -1,4 +1,4 @@
-//! Hubs that panic.
+//! Tests of the recovery from a panic in the hub.
 
 use std::task::Waker;
 
@@ -31,12 +31,13 @@ fn poll(shard: &Shard, id: StreamId) -> Poll<Result<Bytes, Status>> {
     shard.poll_responses(id, &mut Context::from_waker(Waker::noop()))
 }
 
-/// After a panic in a hub its streams were never woken again, and said nothing for ever; whoever
-/// touched the hub next, to show metrics or to open another stream, panicked as well.
+/// After a panic in the hub, its streams must fail instead of hanging, and later users of the
+/// shard, such as metrics and new streams, must not panic.
 #[test]
-fn the_streams_of_a_hub_that_panicked_end_and_others_begin() {
+fn hub_panic_fails_its_streams_and_allows_new_ones() {
     let shard = shard();
-    let old: Vec<StreamId> = (0..3).map(|_| shard.open(false).expect("the member runs")).collect();
+    let old: Vec<StreamId> =
+        (0..3).map(|_| shard.open(false).expect("the member is running")).collect();
     shard.request(old[0], create());
     assert!(matches!(poll(&shard, old[0]), Poll::Ready(Ok(_))));
     for id in &old {
@@ -44,14 +45,14 @@ fn the_streams_of_a_hub_that_panicked_end_and_others_begin() {
     }
     assert_eq!(shard.with_hub(|_| -> usize { panic!("an invariant broke") }), None);
 
-    let new = shard.open(false).expect("there is a new hub");
+    let new = shard.open(false).expect("the hub was replaced");
     shard.request(new, create());
     assert!(matches!(poll(&shard, new), Poll::Ready(Ok(_))));
-    // The old streams have nothing to do with the new hub, whatever their numbers.
+    // Old streams must not affect the new hub, even if their IDs collide with new ones.
     shard.request(old[0], create());
     assert!(!shard.has_room(old[0]));
     for id in old {
-        let Poll::Ready(Err(status)) = poll(&shard, id) else { panic!("{id:?} says nothing") };
+        let Poll::Ready(Err(status)) = poll(&shard, id) else { panic!("{id:?} did not fail") };
         assert_eq!((status.code(), status.message()), (Code::Unavailable, HUB_BROKE));
         shard.close(id);
     }
