@@ -1,19 +1,18 @@
-//! The audit log: one line of JSON for each request of a client.
+//! The audit log: one line of JSON per client request.
 //!
 //! ```json
 //! {"ts":"2026-01-02T15:04:05.000006Z","op":"Put","remote":"10.0.0.7:51234","key":"a",
 //!  "user":"alice","revision":7,"result":"OK"}
 //! ```
 //!
-//! The thread that serves a request fills a [`Record`] and appends it to the `queue`. One thread
-//! moves the queue to the file (`writer`). A process has one audit log, as it has one logger.
+//! The thread that serves a request fills in a [`Record`] and appends it to the `queue`. A
+//! dedicated thread drains the queue to the file (`writer`). The audit log is process-wide, like
+//! the logger. Callers decide which fields to record.
 //!
 //! Invariants:
-//! - No request waits for the file.
-//! - Lines are in the order in which their records ended.
-//! - Where records were lost, the next line says how many.
-//!
-//! Not here: what is recorded of which request.
+//! - Requests never block on file I/O.
+//! - Lines appear in the order in which their records were completed.
+//! - If records are lost, the next line reports how many.
 
 mod queue;
 mod record;
@@ -36,12 +35,12 @@ use queue::Queue;
 pub use record::Record;
 use writer::Writer;
 
-/// How long a process that stops waits for the last lines to be written.
+/// Maximum time that shutdown waits for the queued lines to be written.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 static QUEUE: OnceLock<Queue> = OnceLock::new();
 
-/// The open audit log of this process. Dropping it writes what is left.
+/// Handle to the process-wide audit log. Dropping it flushes the queued records.
 #[derive(Debug)]
 pub struct AuditLog {
     queue: &'static Queue,
@@ -49,12 +48,12 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the file and starts the thread that writes it. Call it once.
+    /// Opens the log file and spawns the writer thread. Call at most once per process.
     ///
     /// # Errors
-    /// If the file cannot be opened or the thread cannot be started.
+    /// Fails if the file cannot be opened or the thread cannot be spawned.
     pub fn open(path: &Path, mut rotation: Rotation) -> io::Result<Self> {
-        // A pipe, or a link such as /dev/stdout, is not ours to rename.
+        // Rotation renames the file, so disable it for pipes and for symlinks such as /dev/stdout.
         if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
             rotation.max_bytes = u64::MAX;
         }
@@ -79,23 +78,23 @@ impl Drop for AuditLog {
         Record::begin(self.queue, "AuditStop", None).end("OK");
         self.queue.close();
         if self.closed.recv_timeout(CLOSE_WAIT_MAX).is_err() {
-            log::warn!("stopped before the audit log was written to its end");
+            log::warn!("timed out flushing the audit log at shutdown");
         }
     }
 }
 
-/// Begins the record of a request, if this process has an audit log.
+/// Starts the record of a request. Returns `None` if audit logging is disabled.
 #[inline]
 pub fn begin(operation: &str, remote: Option<SocketAddr>) -> Option<Record> {
     QUEUE.get().map(|queue| Record::begin(queue, operation, remote))
 }
 
-/// Returns what became of the records so far.
+/// Returns the number of records submitted and lost so far.
 pub fn counts() -> Counts {
     QUEUE.get().map(Queue::counts).unwrap_or_default()
 }
 
-/// Whether a crash or a full disk has cut off the last line of a file.
+/// Returns whether the file's last line is incomplete, as after a crash or a full disk.
 fn ends_within_line(path: &Path) -> io::Result<bool> {
     let Some(offset) = fs::metadata(path)?.len().checked_sub(1) else { return Ok(false) };
     let mut last = [0];

@@ -1,6 +1,7 @@
-//! The lines that wait for the file, in one buffer that all threads append to.
+//! The queue of unwritten audit lines: a single buffer that all threads append to.
 //!
-//! The lock gives the lines their order. It is held to read the clock and to copy one line.
+//! The mutex determines the order of the lines. It is held only to read the clock and copy one
+//! line.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,23 +9,24 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-/// Bytes of lines that may wait. The writer holds at most as many again.
+/// Maximum size of the queue. The batch that the writer is writing can be equally large.
 pub(crate) const QUEUED_BYTES_MAX: usize = 32 << 20;
-/// Bytes at which the writer is woken early, while they are still in the processor's cache.
+/// Queue size that wakes the writer early, while the data is still in the CPU cache.
 pub(crate) const BATCH_BYTES: usize = 256 << 10;
-/// How long a line waits otherwise, which is what a `kill -9` can lose.
+/// Flush interval when no batch fills up. A `kill -9` can lose this much of the log.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What became of the records.
+/// Counters of audit records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// All records, including the lost ones.
+    /// Total number of records, including lost records.
     pub records: u64,
-    /// Records that the queue had no room for, or that could not be written.
+    /// Records lost because the queue was full or the write failed.
     pub lost: u64,
 }
 
-/// Aligned so that its lock shares no cache line with what every request only reads.
+/// Buffer of unwritten lines. Cache-line aligned to avoid false sharing between the mutex and the
+/// read-only data that every request accesses.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct Queue {
@@ -35,7 +37,7 @@ pub(crate) struct Queue {
 #[derive(Debug, Default)]
 struct State {
     lines: Vec<u8>,
-    /// Records that came after `lines` was full.
+    /// Number of records dropped since `lines` filled up.
     dropped: u64,
     counts: Counts,
     timestamps: Timestamps,
@@ -47,7 +49,7 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends a line, given as what follows its time.
+    /// Appends a line made of the current timestamp and `fields`. Drops it if the queue is full.
     pub(crate) fn push(&self, fields: &[u8]) {
         let mut state = self.lock();
         let State { lines, dropped, counts, timestamps, .. } = &mut *state;
@@ -67,21 +69,23 @@ impl Queue {
         }
     }
 
-    /// Waits until it is time to write. Returns false once the queue is closed.
+    /// Blocks until a batch is full or the flush interval elapses. Returns false once the queue is
+    /// closed.
     pub(crate) fn wait(&self) -> bool {
         let is_early = |state: &mut State| state.lines.len() < BATCH_BYTES && !state.is_closed;
         let waited = self.due.wait_timeout_while(self.lock(), WRITE_INTERVAL, is_early);
         !waited.unwrap_or_else(PoisonError::into_inner).0.is_closed
     }
 
-    /// Exchanges the lines for an empty buffer. Returns how many records were dropped after them.
+    /// Swaps the queued lines with `empty`. Returns the number of records dropped after those
+    /// lines.
     pub(crate) fn take(&self, empty: &mut Vec<u8>) -> u64 {
         let mut state = self.lock();
         std::mem::swap(&mut state.lines, empty);
         std::mem::take(&mut state.dropped)
     }
 
-    /// Counts records that were taken and could not be written.
+    /// Counts dequeued records as lost after a failed write.
     pub(crate) fn count_lost(&self, records: u64) {
         self.lock().counts.lost += records;
     }
@@ -96,7 +100,7 @@ impl Queue {
     }
 }
 
-/// Writes times in UTC. The calendar is consulted once a second.
+/// Formats UTC timestamps. Caches the date and time, so they are formatted once per second.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps {
     second: Option<u64>,
@@ -104,7 +108,7 @@ pub(crate) struct Timestamps {
 }
 
 impl Timestamps {
-    /// Appends the opening brace of a line and its field `ts`.
+    /// Appends the opening brace of a line and the `ts` field.
     pub(crate) fn begin_line(&mut self, lines: &mut Vec<u8>, now: SystemTime) {
         let since_epoch = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         if self.second != Some(since_epoch.as_secs()) {
@@ -114,7 +118,7 @@ impl Timestamps {
         }
         lines.extend_from_slice(b"{\"ts\":\"");
         lines.extend_from_slice(self.up_to_second.as_bytes());
-        // The leading 1 keeps the zeros after it.
+        // Zero-pad to six digits: add a leading 1, then skip it.
         let micros = 1_000_000 + since_epoch.subsec_micros();
         lines.extend_from_slice(&itoa::Buffer::new().format(micros).as_bytes()[1..]);
         lines.extend_from_slice(b"Z\",");

@@ -1,8 +1,8 @@
-//! One record, written as JSON field by field.
+//! Builds the JSON of one audit record, field by field.
 //!
-//! This runs for every request, so the usual record takes one allocation and no `std::fmt`.
+//! This code runs for every request, so a typical record needs one allocation and no `std::fmt`.
 //!
-//! Invariant: whatever a client sends, a record is one line of valid JSON of bounded length.
+//! Invariant: for any client input, a record is one line of valid JSON of bounded length.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -13,27 +13,27 @@ use quoin_gocompat::json_string;
 
 use crate::queue::Queue;
 
-/// Bytes of a key or a name that are recorded.
+/// Keys and names are truncated to this length.
 pub(crate) const TEXT_BYTES_MAX: usize = 1 << 10;
-/// The length of a record from which its lists take no more items. No request of the default size
-/// reaches it, or a client could choose what is left out.
+/// Record size at which lists stop accepting items. A request within the default size limit must
+/// never reach it; otherwise a client could hide operations behind padding.
 pub(crate) const RECORD_BYTES_MAX: usize = 16 << 20;
-/// Bytes of lists that are kept of a request that was refused.
+/// Maximum total size of the lists in the record of a rejected request. Larger lists are dropped.
 const REFUSED_LIST_BYTES_MAX: usize = 4 << 10;
-/// The length of a record from which text is written as base64 if that is shorter. An escape takes
-/// up to six bytes for one.
+/// Record size beyond which text is base64-encoded if that is shorter than JSON escaping, which can
+/// expand one byte to six.
 const ESCAPED_BYTES_MAX: usize = 16 << 10;
-/// Most records fit in this.
+/// Initial buffer capacity, enough for most records.
 const USUAL_BYTES: usize = 256;
 
-/// The record of a request that is being served. If it is dropped before [`Record::end`], the
-/// client has gone, and it is logged with the result `Abandoned`.
+/// The audit record of an in-flight request. Dropping it without calling [`Record::end`] means that
+/// the client disconnected, and logs the result `Abandoned`.
 #[derive(Debug)]
 pub struct Record {
     queue: &'static Queue,
-    /// The fields, each followed by a comma. Empty once the record has ended.
+    /// The JSON fields so far, each followed by a comma. Empty once the record is submitted.
     json: Vec<u8>,
-    /// From the first list to the end of the last.
+    /// Byte range in `json` from the start of the first list to the end of the last.
     lists: Range<usize>,
     has_user: bool,
 }
@@ -65,15 +65,15 @@ impl Record {
         record
     }
 
-    /// Adds a key or a name, unless it is empty. Bytes that are not UTF-8 become `NAME_base64`. Of
-    /// a long text only the beginning is recorded, and its length as `NAME_length`.
+    /// Adds a string field, unless `text` is empty. Non-UTF-8 text is written as `NAME_base64`.
+    /// Long text is truncated, and its full length is written as `NAME_length`.
     #[inline]
     pub fn text(&mut self, name: &'static str, text: impl AsRef<[u8]>) -> &mut Self {
         let text = text.as_ref();
         if text.is_empty() {
             return self;
         }
-        // Without an early exit, the compiler checks many bytes at once.
+        // No short-circuiting, so that the compiler can vectorize the loop.
         let is_plain = |all: bool, byte: &u8| {
             all & (b' '..=b'~').contains(byte) & (*byte != b'"') & (*byte != b'\\')
         };
@@ -114,12 +114,12 @@ impl Record {
         self.text("user", name)
     }
 
-    /// Whether the record names a user.
+    /// Returns whether a user has been recorded.
     pub fn has_user(&self) -> bool {
         self.has_user
     }
 
-    /// Adds an empty list, where its absence would mean something else.
+    /// Adds an empty list. Use it when an empty list and an absent field have different meanings.
     pub fn empty_list(&mut self, name: &'static str) -> &mut Self {
         self.field(name, "[]");
         self
@@ -134,8 +134,8 @@ impl Record {
         self
     }
 
-    /// Adds the ID of a lease or a member, unless it is 0. It is hexadecimal, as `etcdctl` shows
-    /// it; readers of JSON would round a number of this size.
+    /// Adds a lease or member ID, unless it is 0. The ID is written as a hex string, as `etcdctl`
+    /// prints it, because JSON parsers would round a 64-bit number.
     #[inline]
     pub fn id(&mut self, name: &'static str, id: u64) -> &mut Self {
         if id == 0 { self } else { self.text(name, format!("{id:x}")) }
@@ -147,8 +147,8 @@ impl Record {
         self
     }
 
-    /// Adds a list of objects, unless it is empty. Items for which the record is too long are
-    /// replaced by one with their number as `omitted`.
+    /// Adds a list of objects, unless it is empty. Once the record reaches its size limit, the
+    /// remaining items are replaced by a single `omitted` count.
     pub fn list<T>(
         &mut self,
         name: &'static str,
@@ -175,8 +175,8 @@ impl Record {
         self
     }
 
-    /// Leaves out long lists, for a request that had no effect. Anybody can send such requests, and
-    /// must not push the other records out of the files with few of them.
+    /// Drops long lists from the record of a request that had no effect. Any client can send such
+    /// requests, and a few of them must not be able to rotate other records out of the log.
     pub fn shorten(&mut self) {
         if self.lists.len() > REFUSED_LIST_BYTES_MAX {
             self.json.drain(std::mem::take(&mut self.lists));
@@ -184,7 +184,7 @@ impl Record {
         }
     }
 
-    /// Ends the record and queues it for the file.
+    /// Adds the result and queues the record for writing.
     pub fn end(mut self, result: &str) {
         self.submit(result);
     }
@@ -223,8 +223,8 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         if !self.json.is_empty() {
-            // Only transactions have lists, and one that was proposed is ended with its outcome
-            // whether or not its client waits.
+            // The request had no effect: only transactions have lists, and a proposed transaction
+            // is always recorded with its outcome, even if the client disconnects.
             self.shorten();
             self.submit("Abandoned");
         }

@@ -15,7 +15,7 @@ fn queue() -> &'static Queue {
     Box::leak(Box::default())
 }
 
-/// The lines without their times; null for one that is not JSON.
+/// Parses each line and strips its timestamp. A line that is not JSON becomes null.
 fn parse(bytes: &[u8]) -> Vec<Value> {
     let parse = |line| {
         let mut value: Value = serde_json::from_str(line).ok()?;
@@ -32,7 +32,7 @@ fn written(queue: &Queue) -> Vec<u8> {
 }
 
 #[test]
-fn a_record_has_its_fields_also_if_it_is_dropped() {
+fn completed_and_dropped_records_are_written() {
     let queue = queue();
     let mut record = Record::begin(queue, "Txn", "10.0.200.7:80".parse().ok());
     record.list("success", &["a", ""], |record, key| {
@@ -50,7 +50,7 @@ fn a_record_has_its_fields_also_if_it_is_dropped() {
 }
 
 #[test]
-fn no_byte_of_a_key_breaks_the_line() {
+fn any_key_byte_yields_valid_json() {
     let queue = queue();
     for byte in 0..=u8::MAX {
         Record::begin(queue, "Put", None).text("key", [byte]);
@@ -64,7 +64,7 @@ fn no_byte_of_a_key_breaks_the_line() {
 }
 
 #[test]
-fn what_is_too_long_is_cut_and_says_so() {
+fn oversized_keys_and_lists_are_truncated_and_marked() {
     let (queue, key) = (queue(), "k".repeat(5000));
     let mut record = Record::begin(queue, "Txn", None);
     record.list("success", &[(); 20_000], |record, ()| {
@@ -79,10 +79,10 @@ fn what_is_too_long_is_cut_and_says_so() {
     assert_eq!(last["omitted"], 20_000 - items.len());
 }
 
-/// Escapes are six times as long as their bytes. Comparisons of 185 kB filled a record, and the
-/// deletion after them was only counted.
+/// JSON escapes expand a byte sixfold, so 185 kB of compares could fill a record and hide the
+/// delete that follows them.
 #[test]
-fn padding_hides_no_operation_and_is_dropped_from_a_refusal() {
+fn padding_hides_no_operation_and_is_dropped_on_rejection() {
     let queue = queue();
     for is_refused in [false, true] {
         let mut record = Record::begin(queue, "Txn", None);
@@ -101,10 +101,10 @@ fn padding_hides_no_operation_and_is_dropped_from_a_refusal() {
     assert_eq!(lines[1], json!({"op": "Txn", "user": "ann", "shortened": true, "result": "any"}));
 }
 
-/// Anybody could name a token that the member would wait for, and leave. A few hundred of such
-/// records pushed all others out of the files.
+/// Any client can send a token that makes the member wait, then disconnect. A few hundred such
+/// records must not rotate all other records out of the log.
 #[test]
-fn padding_is_dropped_from_a_request_that_was_abandoned() {
+fn padding_is_dropped_from_abandoned_request() {
     let queue = queue();
     Record::begin(queue, "Txn", None).list("compare", &[[1; 1024]; 128], |record, key| {
         record.text("key", key);
@@ -114,7 +114,7 @@ fn padding_is_dropped_from_a_request_that_was_abandoned() {
 }
 
 #[test]
-fn times_have_six_digits_and_follow_the_second() {
+fn timestamps_are_zero_padded_and_roll_over() {
     let mut timestamps = Timestamps::default();
     for (micros, text) in [(42, "00.000042"), (999_999, "00.999999"), (1_000_000, "01.000000")] {
         let mut line = Vec::new();
@@ -124,7 +124,7 @@ fn times_have_six_digits_and_follow_the_second() {
 }
 
 #[test]
-fn a_full_queue_drops_records_and_the_file_says_how_many() {
+fn full_queue_drops_records_and_logs_their_count() {
     let queue = queue();
     let quarter = format!("\"key\":\"{}\"}}\n", "k".repeat(QUEUED_BYTES_MAX / 4));
     (0..7).for_each(|_| queue.push(quarter.as_bytes()));
@@ -152,10 +152,10 @@ impl Write for &Disk {
 }
 
 #[test]
-fn after_a_full_disk_the_gap_is_reported_in_its_place() {
+fn gap_after_full_disk_is_reported_in_order() {
     let (queue, disk) = (queue(), Disk::default());
     let mut writer = Writer::new(&disk, false);
-    // There is room for a line and a half, then for nothing, then for all.
+    // The disk has space for a line and a half, then for nothing, then for everything.
     for (free, operations) in [(90, &["a", "b", "c"][..]), (0, &["d"]), (1000, &["e"])] {
         disk.free.set(free);
         operations.iter().for_each(|operation| Record::begin(queue, operation, None).end("OK"));
@@ -168,7 +168,7 @@ fn after_a_full_disk_the_gap_is_reported_in_its_place() {
 }
 
 #[test]
-fn escapes_do_not_multiply_a_large_record() {
+fn escaping_does_not_inflate_large_record() {
     let queue = queue();
     let mut record = Record::begin(queue, "Txn", None);
     record.list("success", &[[1; 1023]; 1000], |record, key| {
@@ -180,9 +180,10 @@ fn escapes_do_not_multiply_a_large_record() {
     assert_eq!(parse(&file)[0]["success"][999]["key_base64"], "AQEB".repeat(341));
 }
 
-/// After `rm audit.log`, records went to the deleted file and were not counted as lost.
+/// After `rm audit.log`, records must go to a new file or be counted as lost, never silently to the
+/// deleted file.
 #[test]
-fn records_follow_the_path_or_are_counted_as_lost() {
+fn moved_file_is_reopened_or_records_count_as_lost() {
     let dir = std::env::temp_dir().join(format!("quoin-audit-moved-{}", std::process::id()));
     let path = dir.join("audit.log");
     let rotation = Rotation {
@@ -197,7 +198,7 @@ fn records_follow_the_path_or_are_counted_as_lost() {
     let mut record = |operation| {
         Record::begin(queue, operation, None).end("OK");
         writer.drain(queue);
-        // An idle pass must not report a gap into a deleted file.
+        // A drain with no records must not write the gap marker to the deleted file.
         writer.drain(queue);
     };
     let operations = |path: &Path| -> Vec<Value> {

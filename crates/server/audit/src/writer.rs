@@ -1,6 +1,6 @@
-//! Moves lines from the queue to the file, and accounts for those that do not get there.
+//! Drains the queue to the audit log file and accounts for lost records.
 //!
-//! The file is never synced: that would compete with the Raft log for the disk.
+//! The file is never synced, because that would compete with the WAL for the disk.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant, SystemTime};
@@ -9,10 +9,10 @@ use quoin_log::{self as log, RotatedFile};
 
 use crate::queue::{BATCH_BYTES, Queue, Timestamps};
 
-/// The time between two warnings about lost records.
+/// Minimum interval between warnings about lost records.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where lines are written.
+/// Destination of audit lines.
 pub(crate) trait Output: Write {
     /// See [`RotatedFile::reopen_if_moved`].
     fn reopen_if_moved(&mut self) -> io::Result<bool> {
@@ -29,11 +29,12 @@ impl Output for RotatedFile {
 pub(crate) struct Writer<W> {
     file: W,
     batch: Vec<u8>,
-    /// The file ends within a line.
+    /// Whether the file's last line is incomplete.
     is_torn: bool,
-    /// The open file is deleted, so a gap must not be reported there.
+    /// Whether the open file was deleted and reopening failed. Gap markers must not be written to
+    /// it.
     is_deleted: bool,
-    /// Lost records that the file does not mention yet.
+    /// Number of lost records not yet reported in the file.
     unreported: u64,
     warned_at: Option<Instant>,
 }
@@ -43,13 +44,13 @@ impl<W: Output> Writer<W> {
         Self { file, batch: Vec::new(), is_torn, is_deleted: false, unreported: 0, warned_at: None }
     }
 
-    /// Writes all that waits.
+    /// Writes all queued lines.
     pub(crate) fn drain(&mut self, queue: &Queue) {
         let mut batch = std::mem::take(&mut self.batch);
         let dropped = queue.take(&mut batch);
         let mut rest = &batch[..];
         let opened = if rest.is_empty() { Ok(()) } else { self.follow_path() };
-        // No record may follow a gap before the gap is reported.
+        // Write the gap marker first, so that no record follows an unreported gap.
         if let Err(error) =
             opened.and_then(|()| self.report_gap()).and_then(|()| self.write(&mut rest))
         {
@@ -58,8 +59,8 @@ impl<W: Output> Writer<W> {
             self.lose(unwritten, &error.to_string());
         }
         if dropped > 0 {
-            self.lose(dropped, "the file is written more slowly than requests arrive");
-            // If this fails, the next batch tries again.
+            self.lose(dropped, "requests arrive faster than the audit log can be written");
+            // On failure, the next batch retries.
             self.report_gap().ok();
         }
         batch.clear();
@@ -71,12 +72,12 @@ impl<W: Output> Writer<W> {
         self.unreported += records;
         if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
-            log::warn!("lost records of the audit log",
+            log::warn!("lost audit log records",
                 "records" => self.unreported, "error" => reason.to_owned());
         }
     }
 
-    /// Continues in a new file if the open one is no longer at its path.
+    /// Reopens the log if the open file was renamed or deleted.
     fn follow_path(&mut self) -> io::Result<()> {
         let reopened = self.file.reopen_if_moved();
         self.is_deleted = reopened.is_err();
@@ -95,7 +96,7 @@ impl<W: Output> Writer<W> {
         self.write(&mut &line[..])
     }
 
-    /// Ends a line that was cut off, and says how many records are missing.
+    /// Terminates an incomplete last line, then writes an `AuditLost` marker if records were lost.
     fn report_gap(&mut self) -> io::Result<()> {
         if self.is_deleted {
             return Ok(());
@@ -110,10 +111,11 @@ impl<W: Output> Writer<W> {
         Ok(())
     }
 
-    /// Writes lines, and leaves in `rest` what it could not.
+    /// Writes the lines in `rest`. On error, `rest` holds the unwritten bytes.
     fn write(&mut self, rest: &mut &[u8]) -> io::Result<()> {
         while !rest.is_empty() {
-            // The file is rotated between writes, so each is short and ends with a line.
+            // Rotation happens between writes, so keep each write short and end it at a line
+            // boundary.
             let newline = rest.iter().skip(BATCH_BYTES).position(|byte| *byte == b'\n');
             let end = newline.map_or(rest.len(), |offset| BATCH_BYTES + offset + 1);
             match self.file.write(&rest[..end]) {

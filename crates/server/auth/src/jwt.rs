@@ -1,14 +1,14 @@
-//! Signed tokens: JSON that names a user and a revision, in the form of RFC 7519.
+//! JWT auth tokens (RFC 7519) that carry a user name and an auth revision.
 //!
-//! | part | content, as base64 of URLs without padding |
+//! | part | content, as unpadded base64url |
 //! |---|---|
-//! | 1 | the method, `{"alg":"ES256","typ":"JWT"}` |
-//! | 2 | `exp` (seconds since the epoch), `revision`, `username` |
-//! | 3 | the signature over the first two and the point between them |
+//! | 1 | header, `{"alg":"ES256","typ":"JWT"}` |
+//! | 2 | claims: `exp` (Unix time in seconds), `revision`, `username` |
+//! | 3 | signature over the first two parts and the dot between them |
 //!
-//! Invariant: the method is that of the settings, whatever a token says.
+//! Invariant: only the configured signing method is accepted, regardless of the token's `alg`.
 //!
-//! Tokens may come from elsewhere if they are signed by the key of the settings.
+//! Externally issued tokens are accepted if they are signed with the configured key.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
@@ -26,10 +26,10 @@ use serde_json::{Map, Value, json};
 use crate::INVALID_OPTIONS;
 use crate::keys::Key;
 
-/// How long a token lives if the settings do not say, as in etcd.
+/// Token lifetime if the `ttl` option is not set, as in etcd.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
-/// Tokens whose signature is known to be right. A client shows the same one again and again.
+/// Capacity of the cache of verified tokens. Clients send the same token with every request.
 const KNOWN_MAX: usize = 4096;
 const OPTIONS: [&str; 4] = ["priv-key", "pub-key", "sign-method", "ttl"];
 
@@ -38,15 +38,15 @@ pub(crate) struct SignedTokens {
     method: String,
     key: Key,
     ttl: Duration,
-    /// By their SHA-256.
+    /// Cache of verified tokens, keyed by the token's SHA-256.
     known: Mutex<HashMap<[u8; 32], Claims>>,
 }
 
-/// What a token says.
+/// The claims of a verified token.
 #[derive(Clone, Debug)]
 struct Claims {
     user: RequestUser,
-    /// Seconds since the epoch, if the token names them.
+    /// The `exp` claim as Unix time in seconds, if present.
     expires_at: Option<f64>,
     begins_at: Option<f64>,
 }
@@ -81,7 +81,7 @@ impl SignedTokens {
         Ok(Self { method, key, ttl, known: Mutex::default() })
     }
 
-    /// Makes a token.
+    /// Issues a signed token for `user` at the given auth revision.
     pub(crate) fn token(&self, user: &str, revision: u64) -> Result<String, Error> {
         let expires_at = seconds_since_epoch() + self.ttl.as_secs_f64();
         let header = json!({ "alg": self.method, "typ": "JWT" });
@@ -92,7 +92,8 @@ impl SignedTokens {
         Ok(format!("{content}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// Returns whose token it is, if it is signed and its time has come and not passed.
+    /// Returns the token's user if the signature is valid and the current time is within `nbf` and
+    /// `exp`.
     pub(crate) fn user_of(&self, token: &str) -> Option<RequestUser> {
         let code: [u8; 32] = digest(&SHA256, token.as_bytes()).as_ref().try_into().ok()?;
         let lock = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -140,11 +141,11 @@ fn object(part: &str) -> Option<Map<String, Value>> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
-/// Returns a time that a token names, or that it names none; nothing if it is not a number.
+/// Reads a time claim. Returns `Some(None)` if it is absent and `None` if it is not a number.
 fn time(claims: &Map<String, Value>, name: &str) -> Option<Option<f64>> {
     match claims.get(name) {
         None => Some(None),
-        // As in etcd, nothing and zero are the same.
+        // As in etcd, zero means absent.
         Some(value) => value.as_f64().map(|time| Some(time).filter(|time| *time != 0.0)),
     }
 }

@@ -1,8 +1,8 @@
-//! The keys of signed tokens, with the methods of RFC 7518 that etcd has.
+//! JWT signing keys, for the RFC 7518 algorithms that etcd supports.
 //!
-//! A private key signs and verifies, a public one only verifies. Files are PEM, and may have the
-//! forms that etcd reads: PKCS #1, PKCS #8, SEC 1, and a certificate for a public key. For `HS..`
-//! the file is the secret itself.
+//! A private key signs and verifies; a public key only verifies. Key files are PEM in any format
+//! that etcd reads: PKCS #1, PKCS #8, SEC 1, or a certificate for a public key. For the `HS*`
+//! algorithms, the file's content is the secret.
 
 use std::fmt;
 
@@ -15,11 +15,11 @@ use aws_lc_rs::signature::{
 use quoin_gocompat::pem_blocks;
 use quoin_tls::key_of_certificate;
 
-/// What etcd says of missing keys, and of two that are not a pair.
+/// etcd's error messages for a missing key and for a mismatched key pair.
 const MISSING: &str = "auth: missing key data";
 const MISMATCH: &str = "auth: public and private keys don't match";
 
-/// A key with its method.
+/// A JWT key, bound to its algorithm.
 pub(crate) enum Key {
     Hmac(Box<hmac::Key>),
     Pair { private: Option<PrivateKey>, public: ParsedPublicKey },
@@ -31,7 +31,7 @@ pub(crate) enum PrivateKey {
     Ed25519(Ed25519KeyPair),
 }
 
-/// How a private key is read, and how it signs.
+/// The signature algorithm, which also determines how the private key is parsed.
 #[derive(Clone, Copy)]
 enum Signing {
     Rsa(&'static dyn RsaEncoding),
@@ -40,7 +40,7 @@ enum Signing {
 }
 
 impl Key {
-    /// Reads the keys for a method. Returns nothing if there is no such method.
+    /// Parses the keys for the signing method `method`. Returns `None` if the method is unknown.
     pub(crate) fn new(
         method: &str,
         private: Option<&[u8]>,
@@ -107,7 +107,7 @@ impl Key {
         if is_mismatch { Err(MISMATCH.to_owned()) } else { Ok(key) }
     }
 
-    /// Returns the signature of a text; nothing if there is only a public key.
+    /// Signs `text`. Returns `None` if only a public key is configured.
     pub(crate) fn sign(&self, text: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Hmac(key) => Some(hmac::sign(key, text).as_ref().to_vec()),
@@ -115,7 +115,7 @@ impl Key {
         }
     }
 
-    /// Whether a signature is that of a text.
+    /// Returns whether `given` is a valid signature of `text`.
     pub(crate) fn verify(&self, text: &[u8], given: &[u8]) -> bool {
         match self {
             Self::Hmac(key) => hmac::verify(key, text, given).is_ok(),
@@ -171,7 +171,7 @@ impl PrivateKey {
     }
 }
 
-/// Returns the first key in a file. As in etcd, its label does not matter.
+/// Returns the DER bytes of the first key in a PEM file. As in etcd, any PEM label is accepted.
 fn pem(file: &[u8]) -> Result<Vec<u8>, String> {
     let key = pem_blocks(file).into_iter().find(|block| block.label != "EC PARAMETERS");
     let missing = || "invalid key: Key must be a PEM encoded PKCS1 or PKCS8 key".to_owned();
@@ -180,7 +180,7 @@ fn pem(file: &[u8]) -> Result<Vec<u8>, String> {
 
 impl fmt::Debug for Key {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Nothing of a secret.
+        // Never print key material.
         formatter.write_str("Key")
     }
 }

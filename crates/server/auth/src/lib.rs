@@ -1,11 +1,11 @@
-//! Who a client is: passwords, and the tokens that are given for them.
+//! Client authentication: password checks and auth tokens.
 //!
-//! A user shows its password once and gets a token, which stands in each request from then on. What
-//! a token is depends on `--auth-token`: a random text that each member remembers for a while
-//! (`simple`), or a text that says whose it is and is signed (`jwt`, with its keys in `keys`).
-//! Passwords are hashed and compared in `passwords`.
+//! A client sends its password once, receives a token, and includes that token in each later
+//! request. `--auth-token` selects the token type: a random string that every member stores for a
+//! limited time (`simple`), or a signed token that names its user (`jwt`, with the keys in `keys`).
+//! `passwords` hashes and verifies passwords.
 //!
-//! Not here: users and roles, and what they may do (`quoin_store`); how a request brings its token.
+//! See `quoin_store` for users, roles and permissions.
 
 mod jwt;
 mod keys;
@@ -24,38 +24,38 @@ use jwt::SignedTokens;
 use passwords::Passwords;
 use simple::SimpleTokens;
 
-/// How tokens and passwords are made.
+/// Token and password hashing settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings<'a> {
-    /// The kind of tokens and its options, as in `--auth-token`.
+    /// The token type and its options, as given in `--auth-token`.
     pub tokens: &'a str,
-    /// How long a simple token lives that nobody uses.
+    /// Idle time after which a simple token expires.
     pub token_ttl: Duration,
-    /// The work that the hash of a password takes.
+    /// The bcrypt cost factor for new password hashes.
     pub bcrypt_cost: usize,
 }
 
-/// Knows clients by their passwords and tokens.
+/// Authenticates clients by password or token.
 #[derive(Debug)]
 pub struct Authenticator {
     tokens: Tokens,
     passwords: Passwords,
 }
 
-/// The kinds of tokens.
+/// The configured token provider.
 #[derive(Debug)]
 enum Tokens {
     Simple(SimpleTokens),
     Signed(Box<SignedTokens>),
-    /// Nobody gets one.
+    /// No tokens are issued or accepted.
     None,
 }
 
 impl Authenticator {
-    /// Reads the settings, and the keys that they name.
+    /// Parses the settings and loads the key files that they name.
     ///
     /// # Errors
-    /// Returns etcd's words if etcd would not start with them.
+    /// Returns etcd's error message for settings that etcd would reject at startup.
     pub fn new(settings: Settings<'_>) -> Result<Self, String> {
         let (kind, options) = parts(settings.tokens).ok_or(INVALID_OPTIONS)?;
         let tokens = match kind {
@@ -70,11 +70,11 @@ impl Authenticator {
         Ok(Self { tokens, passwords: Passwords::new(settings.bcrypt_cost) })
     }
 
-    /// Returns whose token this is, at the present revision of users and roles or at that which the
-    /// token names.
+    /// Returns the token's user and auth revision: the current revision for a simple token, or the
+    /// `revision` claim for a JWT.
     ///
     /// # Errors
-    /// If the token is not one, or has ended.
+    /// Fails if the token is invalid or expired.
     pub fn user_of(&self, token: &str, auth: &Auth) -> Result<RequestUser, Error> {
         let found = match &self.tokens {
             Tokens::Simple(tokens) => tokens
@@ -86,7 +86,8 @@ impl Authenticator {
         found.ok_or(Error::InvalidAuthToken)
     }
 
-    /// Whether this member need not wait to know a token, which may be none all the same.
+    /// Returns whether this member can validate `token` without waiting for apply to catch up. Does
+    /// not imply that the token is valid.
     pub fn knows(&self, token: &str) -> bool {
         match &self.tokens {
             Tokens::Simple(tokens) => tokens.knows(token),
@@ -94,8 +95,8 @@ impl Authenticator {
         }
     }
 
-    /// Returns the entry that gave a token, if the token says it: a member that has not applied it
-    /// does not know the token yet.
+    /// Returns the index of the log entry that issued a simple token, or `None` for other tokens. A
+    /// member cannot validate the token until it has applied that entry.
     pub fn entry_of(&self, token: &str) -> Option<u64> {
         match &self.tokens {
             Tokens::Simple(_) => simple::entry_of(token),
@@ -103,11 +104,10 @@ impl Authenticator {
         }
     }
 
-    /// Checks the password of a user. Returns the revision of users and roles at which it was
-    /// right.
+    /// Verifies a user's password. Returns the auth revision at which it was verified.
     ///
     /// # Errors
-    /// If it is wrong. That there is no such user is not said, and takes as long to find out.
+    /// Fails if the password is wrong. An unknown user gets the same error after the same delay.
     pub async fn check_password(
         &self,
         auth: &Auth,
@@ -121,19 +121,19 @@ impl Authenticator {
         Ok(auth.revision())
     }
 
-    /// Hashes a new password, in the form that an entry has.
+    /// Hashes a new password and returns the hash as log entries store it: bcrypt, in base64.
     ///
     /// # Errors
-    /// If it is too long, or others wait for theirs.
+    /// Fails if the password is too long or the wait for a hashing permit times out.
     pub async fn hash(&self, password: &str) -> Result<String, Error> {
         self.passwords.hash(password).await
     }
 
-    /// Returns a new beginning for a token. Each member adds the same to it when the entry is
-    /// applied that carries it.
+    /// Generates the random prefix of a new simple token; empty for other token types. The prefix
+    /// is replicated in a log entry, from which every member derives the same token.
     ///
     /// # Errors
-    /// If the system has no random numbers.
+    /// Fails if the system's random number generator fails.
     pub fn new_prefix(&self) -> Result<String, Error> {
         match &self.tokens {
             Tokens::Simple(_) => simple::new_prefix().ok_or(Error::AuthFailed),
@@ -141,11 +141,11 @@ impl Authenticator {
         }
     }
 
-    /// Returns the token of a user whose entry was applied at an index, at a revision of users and
-    /// roles.
+    /// Returns the token for a login by `user` that was applied at log index `index` and auth
+    /// revision `revision`.
     ///
     /// # Errors
-    /// If this member has no key to sign one.
+    /// Fails if this member has no signing key.
     pub fn token(
         &self,
         user: &str,
@@ -160,7 +160,7 @@ impl Authenticator {
         }
     }
 
-    /// Takes note of what an entry did to users and roles, and says it in the log.
+    /// Logs an applied auth change and updates the simple token table accordingly.
     pub fn changed(&self, change: AuthChange) {
         if let Some(line) = lines::of(&change) {
             log::write(&line);
@@ -186,10 +186,11 @@ impl Authenticator {
     }
 }
 
-/// What etcd says of settings that it cannot read.
+/// etcd's error message for an invalid `--auth-token` value.
 const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
-/// Splits the setting into the kind and its options, each of which may come once.
+/// Splits `--auth-token` into the token type and its options. Returns `None` if an option is
+/// malformed or repeated.
 fn parts(setting: &str) -> Option<(&str, BTreeMap<&str, &str>)> {
     let mut parts = setting.split(',');
     let kind = parts.next()?;

@@ -1,4 +1,4 @@
-//! What changed about users and roles, as log lines with etcd's texts and fields.
+//! Log records for auth changes, with etcd's messages and field names.
 
 use quoin_api::authpb::Permission;
 use quoin_api::authpb::permission::Type;
@@ -9,7 +9,8 @@ fn name_of(permission: &Permission) -> &'static str {
     Type::try_from(permission.perm_type).map_or("", |kind| kind.as_str_name())
 }
 
-/// Returns the line about a change; there is none about tokens, nor about a new state.
+/// Returns the log record for `change`. Logins and replacements of the whole auth state are not
+/// logged.
 pub(crate) fn of(change: &AuthChange) -> Option<Record> {
     Some(match change {
         AuthChange::Authenticated { .. } | AuthChange::Replaced => return None,

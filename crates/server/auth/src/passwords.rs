@@ -1,11 +1,11 @@
-//! Passwords: hashed with bcrypt, which takes a processor for a tenth of a second.
+//! Password hashing with bcrypt, which costs about 100 ms of CPU time per hash.
 //!
 //! Invariants:
-//! - That work is done on threads for it, a few at a time, and nobody waits for it without end.
-//! - A wrong password and a user that does not exist take the same time and get the same answer.
+//! - Hashing runs on blocking threads, with bounded concurrency and a bounded wait.
+//! - A wrong password and an unknown user take the same time and return the same error.
 //!
-//! The password that was right last is known again by a code that is made with a key of this
-//! process, so that thousands of clients can come back at once.
+//! Each user's last verified password is cached as an HMAC under a per-process key, so that
+//! thousands of clients can reconnect at once.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,16 +21,16 @@ use quoin_log as log;
 use quoin_store::Password;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Costs that bcrypt knows, and the one that counts instead of others, as in etcd.
+/// The valid bcrypt costs. As in etcd, any other value falls back to `COST_DEFAULT`.
 const COSTS: std::ops::RangeInclusive<usize> = 4..=31;
 const COST_DEFAULT: u32 = 10;
-/// Bytes of a password, as in etcd.
+/// Maximum password length, as in etcd.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// How long a client may wait until others' passwords are hashed.
+/// Maximum time that a request waits for a hashing permit.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Users whose last right password is known again.
+/// Maximum number of users in the verified password cache.
 const KNOWN_MAX: usize = 1 << 16;
-/// The rest of a hash that no password has, behind its cost.
+/// Salt and digest of a dummy bcrypt hash that matches no password. Used for unknown users.
 const NOBODY: &str = "abcdefghijklmnopqrstuuABCDEFGHIJKLMNOPQRSTUVWXYZabcde";
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(crate) struct Passwords {
     known: Option<Known>,
 }
 
-/// The last right password of each user.
+/// Cache of each user's last verified password.
 #[derive(Debug)]
 struct Known {
     key: hmac::Key,
@@ -49,7 +49,7 @@ struct Known {
 
 #[derive(Debug)]
 struct Right {
-    /// The hash for which the password was right.
+    /// The bcrypt hash that the password was verified against.
     hash: Vec<u8>,
     code: hmac::Tag,
 }
@@ -66,13 +66,14 @@ impl Passwords {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok();
         Self {
             cost: known_cost.unwrap_or(COST_DEFAULT),
-            // The other half is for those who have a token.
+            // Leave half of the CPUs for already authenticated clients.
             turns: Arc::new(Semaphore::new((processors / 2).max(1))),
             known: key.map(|key| Known { key, by_user: Mutex::default() }),
         }
     }
 
-    /// Checks what a user shows.
+    /// Verifies `password` against the stored credential `expected`, which is `None` for an unknown
+    /// user.
     pub(crate) async fn check(
         &self,
         expected: Option<Password>,
@@ -89,12 +90,13 @@ impl Passwords {
             return Ok(());
         }
         let turn = self.turn().await?;
-        // After a restart all clients of a user arrive while the first one's password is hashed.
+        // Check the cache again: after a restart, all clients of a user queue up while the first
+        // one's password is being verified.
         if is_known() {
             return Ok(());
         }
         let (given, text) = (password.to_owned(), String::from_utf8(hash.clone()));
-        // What is no hash was not made for any password.
+        // A malformed hash matches no password.
         let verify = move || text.is_ok_and(|text| bcrypt::verify(given, &text).unwrap_or(false));
         if !in_turn(&turn, verify).await? {
             log::info!("invalid password", "user-name" => name.to_owned());
@@ -106,7 +108,7 @@ impl Passwords {
         Ok(())
     }
 
-    /// Hashes a new password, in the form that an entry has.
+    /// Hashes a new password and returns the hash as log entries store it: bcrypt, in base64.
     pub(crate) async fn hash(&self, password: &str) -> Result<String, Error> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Error::PasswordTooLong);
@@ -125,7 +127,7 @@ impl Passwords {
     }
 }
 
-/// The right to hash. It passes on when both the work and its caller are done.
+/// A permit to run bcrypt. It is released once both the blocking task and its caller have finished.
 type Turn = Arc<OwnedSemaphorePermit>;
 
 async fn in_turn<T: Send + 'static>(
@@ -134,7 +136,7 @@ async fn in_turn<T: Send + 'static>(
 ) -> Result<T, Error> {
     let turn = Arc::clone(turn);
     let done = tokio::task::spawn_blocking(move || {
-        // It goes on if the client does not wait for it.
+        // Hold the permit here, because the work continues even if the request is canceled.
         let _turn = turn;
         work()
     });
@@ -163,12 +165,12 @@ impl Known {
 mod tests {
     use super::*;
 
-    /// Whoever was waiting when a password became known had it hashed again: of a thousand clients
-    /// that came back at once, most timed out.
+    /// Requests that queue for a permit while their password gets cached must skip bcrypt.
+    /// Otherwise most of a thousand clients that reconnect at once time out.
     #[tokio::test]
-    async fn a_password_that_becomes_known_during_the_wait_is_not_hashed() {
+    async fn password_cached_while_waiting_is_not_hashed_again() {
         let passwords = Passwords { turns: Arc::new(Semaphore::new(0)), ..Passwords::new(4) };
-        // No password has this hash, so one that passes was not hashed.
+        // No password matches this hash, so a successful check must have come from the cache.
         let hash = || b"no hash".to_vec();
         let check = |password| passwords.check(Some(Password::Hash(hash().into())), "u", password);
         let first = async {

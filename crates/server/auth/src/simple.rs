@@ -1,11 +1,11 @@
-//! Simple tokens: random texts that each member remembers, and forgets when nobody uses them.
+//! Simple tokens: random strings that every member stores until they expire from disuse.
 //!
-//! The entry that gives a token carries its random beginning, so that all members know it. Behind a
-//! point stands the number of the entry before that one, by which a member that lags can see that
-//! it must wait.
+//! A token has the form `<prefix>.<index>`. The log entry that issues it carries the random prefix,
+//! so all members learn it. The index is that of the preceding entry, and lets a lagging member
+//! detect that it must wait for apply.
 //!
-//! Invariant: tokens are bounded in number. If there are too many some are forgotten, and their
-//! clients authenticate again.
+//! Invariant: the number of tokens is bounded. At the limit, tokens are evicted and their clients
+//! must authenticate again.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 
-/// The letters of a token, and how many it has, as in etcd.
+/// The alphabet and length of a token prefix, as in etcd.
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const PREFIX_LETTERS: usize = 16;
-/// Tokens that are remembered.
+/// Maximum number of stored tokens.
 const TOKENS_MAX: usize = 1 << 18;
-/// How long a token lives if the setting is nothing, as in etcd.
+/// Token lifetime if the configured TTL is zero, as in etcd.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
-/// How often tokens that have ended are looked for.
+/// Minimum interval between sweeps for expired tokens.
 const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -31,8 +31,8 @@ pub(crate) struct SimpleTokens {
 
 #[derive(Debug)]
 struct Table {
-    /// By their random beginnings. The hash of a text says nothing about its letters, nor does the
-    /// time that a look takes.
+    /// Tokens by prefix. Lookup time depends on the key's hash, so it does not leak the characters
+    /// of a valid prefix.
     by_prefix: HashMap<String, Token>,
     swept: Instant,
 }
@@ -51,24 +51,26 @@ impl SimpleTokens {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        // A table of tokens is whole whatever its last user did.
+        // Ignore poisoning: a panic cannot leave the table inconsistent.
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn insert(&self, prefix: String, user: String) {
-        // A member with signed tokens gives none of these, and anybody could show an empty one.
+        // A member that issues JWTs proposes an empty prefix. Never store it: any client could
+        // guess it.
         if prefix.is_empty() {
             return;
         }
         let now = Instant::now();
         let mut table = self.lock();
-        // Not also when it is full: every login would look at all of them on the consensus thread.
+        // Sweep on a timer only. Sweeping whenever the table is full would make every login scan
+        // all tokens on the consensus thread.
         if now >= table.swept + SWEEP_PERIOD {
             table.by_prefix.retain(|_, token| token.due > now);
             table.swept = now;
         }
         if table.by_prefix.len() >= TOKENS_MAX {
-            // Any of them: which comes first is random.
+            // Evict an arbitrary token; the iteration order is random.
             let first = table.by_prefix.keys().next().cloned();
             first.and_then(|prefix| table.by_prefix.remove(&prefix));
         }
@@ -79,10 +81,10 @@ impl SimpleTokens {
         split(token).is_none_or(|(prefix, _)| self.lock().by_prefix.contains_key(prefix))
     }
 
-    /// Returns whose token it is, and lets it live on.
+    /// Returns the token's user and resets the token's TTL.
     pub(crate) fn user_of(&self, token: &str) -> Option<String> {
-        // Members of etcd 3.4 number the same entry otherwise, and the beginning alone is as hard
-        // to guess, so the number does not count.
+        // Ignore the index: etcd 3.4 members derive a different one for the same entry, and the
+        // prefix alone is just as hard to guess.
         let (prefix, _) = split(token)?;
         let now = Instant::now();
         let mut table = self.lock();
@@ -100,14 +102,14 @@ impl SimpleTokens {
     }
 }
 
-/// Returns a new beginning, if the system has random numbers.
+/// Generates a random token prefix. Returns `None` if the random number generator fails.
 pub(crate) fn new_prefix() -> Option<String> {
     let random = SystemRandom::new();
     let mut prefix = String::with_capacity(PREFIX_LETTERS);
     let mut bytes = [0; 2 * PREFIX_LETTERS];
     while prefix.len() < PREFIX_LETTERS {
         random.fill(&mut bytes).ok()?;
-        // Bytes beyond the last whole round would make some letters more likely.
+        // Avoid modulo bias: reject bytes beyond the last whole multiple of 52.
         let fair = bytes.iter().map(|byte| usize::from(*byte)).filter(|byte| *byte < 4 * 52);
         let left = PREFIX_LETTERS - prefix.len();
         prefix.extend(fair.take(left).map(|byte| char::from(LETTERS[byte % 52])));
@@ -115,12 +117,12 @@ pub(crate) fn new_prefix() -> Option<String> {
     Some(prefix)
 }
 
-/// Returns the token that an entry at an index gave.
+/// Returns the token issued by the log entry at `index`.
 pub(crate) fn token(prefix: &str, index: u64) -> String {
     format!("{prefix}.{}", index.saturating_sub(1))
 }
 
-/// Returns the entry that gave a token, if it has the form of one.
+/// Returns the index of the log entry that issued `token`, or `None` if the token is malformed.
 pub(crate) fn entry_of(token: &str) -> Option<u64> {
     split(token).map(|(_, before)| before.saturating_add(1))
 }

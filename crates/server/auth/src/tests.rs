@@ -18,7 +18,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     runtime.unwrap().block_on(future)
 }
 
-/// Users with the password `secret`, and one without a password, with authentication on.
+/// Returns a store with auth enabled, two users with the password `secret`, and one user without a
+/// password.
 fn store(authenticator: &Authenticator) -> Store {
     let mut store = Store::new();
     let mut apply = |request: InternalRaftRequest| {
@@ -45,12 +46,12 @@ fn store(authenticator: &Authenticator) -> Store {
 }
 
 #[test]
-fn only_the_right_password_counts() {
+fn only_correct_password_is_accepted() {
     let authenticator = Authenticator::new(SIMPLE).unwrap();
     let store = store(&authenticator);
     let check =
         |name, password| block_on(authenticator.check_password(store.auth(), name, password));
-    // The second time it is known again, and must be told from others all the same.
+    // The second round hits the password cache, which must still reject wrong passwords.
     for _ in 0..2 {
         assert_eq!(check("alice", "secret"), Ok(store.auth().revision()));
         assert_eq!(check("alice", "secret "), Err(Error::AuthFailed));
@@ -65,9 +66,9 @@ fn only_the_right_password_counts() {
     assert_eq!(long, Err(Error::PasswordTooLong));
 }
 
-/// Who does not exist was refused at once, and so anybody could learn who does.
+/// Rejecting unknown users faster would let any client enumerate user names by timing.
 #[test]
-fn a_user_that_does_not_exist_takes_as_long() {
+fn unknown_user_takes_as_long_as_wrong_password() {
     let settings = Settings { bcrypt_cost: 7, ..SIMPLE };
     let authenticator = Authenticator::new(settings).unwrap();
     let store = store(&authenticator);
@@ -84,7 +85,7 @@ fn a_user_that_does_not_exist_takes_as_long() {
 }
 
 #[test]
-fn a_simple_token_is_known_until_it_ends() {
+fn simple_token_is_valid_until_expired_or_revoked() {
     let authenticator = Authenticator::new(SIMPLE).unwrap();
     let store = store(&authenticator);
     let prefix = authenticator.new_prefix().unwrap();
@@ -100,7 +101,7 @@ fn a_simple_token_is_known_until_it_ends() {
         let (user, token_prefix) = ("alice".to_owned(), prefix.clone());
         authenticator.changed(AuthChange::Authenticated { user, token_prefix, index: 9 });
     };
-    // A member with signed tokens gives an empty beginning. `.8` was that user then.
+    // A member that issues JWTs proposes an empty prefix. `.8` must not authenticate as that user.
     let (user, token_prefix) = ("root".to_owned(), String::new());
     authenticator.changed(AuthChange::Authenticated { user, token_prefix, index: 9 });
     give();
@@ -116,7 +117,7 @@ fn a_simple_token_is_known_until_it_ends() {
     assert!(user_of(&token).is_err());
     give();
     std::thread::sleep(Duration::from_millis(60));
-    assert!(user_of(&token).is_err(), "nobody has used it");
+    assert!(user_of(&token).is_err(), "an idle token must expire");
 }
 
 #[test]
@@ -132,9 +133,9 @@ fn settings_are_checked_as_in_etcd() {
     assert_eq!(check("jwt,sign-method=HS256"), Err("auth: missing key data".to_owned()));
 }
 
-/// A token that named no method, or another one than the settings, was taken by some libraries.
+/// Some JWT libraries accept a token whose `alg` is `none` or differs from the configured method.
 #[test]
-fn a_signed_token_has_the_method_of_the_settings() {
+fn jwt_must_use_configured_signing_method() {
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
@@ -158,5 +159,5 @@ fn a_signed_token_has_the_method_of_the_settings() {
         }
     }
     std::thread::sleep(Duration::from_millis(2000));
-    assert_eq!(user_of(&token), Err(Error::InvalidAuthToken), "its time has passed");
+    assert_eq!(user_of(&token), Err(Error::InvalidAuthToken), "the token must have expired");
 }

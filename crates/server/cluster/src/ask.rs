@@ -1,4 +1,4 @@
-//! Short questions to another member's peer port, outside of the Raft transport.
+//! One-off HTTP requests to another member's peer port, outside the Raft transport.
 
 use std::time::Duration;
 
@@ -10,44 +10,44 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quoin_peer::Dialer;
 
-/// How long a question may take.
+/// Timeout of a `GET` request, including the dial.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The bytes that an answer may have.
+/// Maximum size of a response body.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// What a member answers that has no such path.
+/// Error text for a peer that does not serve the requested path.
 pub(crate) const UNKNOWN_PATH: &str = "unexpected status 404";
 
-/// A successful answer.
+/// A successful HTTP response from a peer.
 #[derive(Debug)]
 pub struct Answer {
-    /// Its headers.
+    /// The response headers.
     pub headers: HeaderMap,
-    /// Its body.
+    /// The response body.
     pub body: Bytes,
 }
 
 impl Answer {
-    /// Whether a header has this ID. Behind a URL that was known there may be another member by
-    /// now, or another cluster.
+    /// Returns whether `header` holds `id` in hex. Callers check this because a known URL may since
+    /// have been taken over by another member or cluster.
     pub(crate) fn names(&self, header: &HeaderName, id: u64) -> bool {
         self.headers.get(header).is_some_and(|value| value == &format!("{id:x}"))
     }
 }
 
-/// Puts an ID into a header of an answer, where [`Answer::names`] finds it.
+/// Sets a response header to `id` in hex, the format that [`Answer::names`] checks.
 pub(crate) fn set_id(response: &mut Response<String>, header: HeaderName, id: u64) {
     if let Ok(value) = HeaderValue::from_str(&format!("{id:x}")) {
         response.headers_mut().insert(header, value);
     }
 }
 
-/// Returns the answer to `GET <url><path>` if it is a successful one.
+/// Sends `GET <url><path>`. Returns `None` on any error or non-2xx status.
 pub async fn get(dialer: &Dialer, url: &str, path: &str) -> Option<Answer> {
     try_get(dialer, url, path).await.ok()
 }
 
-/// The same, or why there is none, in Go's words.
+/// Sends `GET <url><path>`. Returns an error in Go's format on any failure or non-2xx status.
 pub(crate) async fn try_get(dialer: &Dialer, url: &str, path: &str) -> Result<Answer, String> {
     let answer = ask(dialer, url, bare(Method::GET, path), ANSWER_TIMEOUT).await;
     let answer = answer.and_then(|(status, answer)| match status.is_success() {
@@ -57,7 +57,7 @@ pub(crate) async fn try_get(dialer: &Dialer, url: &str, path: &str) -> Result<An
     answer.map_err(|reason| format!("Get \"{url}{path}\": {reason}"))
 }
 
-/// Returns status and body of the answer to a request.
+/// Sends `request` to `url` and returns the response's status and body.
 pub(crate) async fn send(
     dialer: &Dialer,
     url: &str,
@@ -68,10 +68,10 @@ pub(crate) async fn send(
     Ok((status, answer.body))
 }
 
-/// A request without a body.
+/// Builds a request with an empty body.
 pub(crate) fn bare(method: Method, path: &str) -> Request<Full<Bytes>> {
     let request = Request::builder().method(method).uri(path).body(Full::default());
-    request.expect("the paths of the protocol are URIs")
+    request.expect("peer API paths are valid URIs")
 }
 
 async fn ask(
@@ -91,7 +91,7 @@ async fn exchange(
 ) -> Result<(StatusCode, Answer), String> {
     let stream = dialer.connect(url).await.map_err(|error| error.to_string())?;
     let authority = match url.split_once("://") {
-        // What is the path of a socket may be no host.
+        // A Unix socket path may not be a valid `Host` value.
         Some(("http" | "https", authority)) => authority,
         Some(_) | None => "localhost",
     };
@@ -123,7 +123,7 @@ pub(crate) mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    /// Answers so many questions with the same, and returns the URL.
+    /// Starts a server that replies to `questions` requests with `response`, and returns its URL.
     pub(crate) async fn serve(response: &Response<String>, questions: usize) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

@@ -1,10 +1,8 @@
-//! Changes of the members that an operator asks for.
+//! Membership changes requested by an operator: add, remove, update and promote.
 //!
-//! The order is etcd's: first whether the cluster survives the change (`quorum`), as far as this
-//! member sees; then the entry. Whether the change is still valid is decided where it is applied,
-//! because another one may have been made in between.
-//!
-//! Not here: the forms of requests and responses, and what a change does to the store.
+//! The steps follow etcd. This member first checks, from its local view, that the change preserves
+//! quorum (`quorum`), and then proposes it. Apply validates the change again, because another
+//! change may have been committed in between.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,18 +21,18 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::promotion;
 use crate::quorum::{self, Voter};
 
-/// How long a member must have been connected to be counted on, as in etcd.
+/// Minimum time that a peer must have been connected to count as healthy, as in etcd.
 const HEALTHY_SINCE: Duration = Duration::from_secs(5);
-/// How often a transfer of leadership looks whether it has happened.
+/// Interval for polling whether a leadership transfer has completed.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
-/// The pause before the leader is asked again.
+/// Delay before retrying a request that is forwarded to the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How often a member looks for deferred learners.
+/// Interval between checks for deferred learners.
 const DEFERRED_POLL: Duration = Duration::from_millis(200);
-/// How often a leader looks for learners to promote.
+/// Interval at which the leader checks for learners to promote.
 const AUTO_PROMOTE_PERIOD: Duration = Duration::from_secs(1);
 
-/// What the log says of a change that the cluster may not survive.
+/// Log messages for a membership change that is rejected because it endangers quorum.
 struct RefusalTexts {
     not_enough_started: &'static str,
     unhealthy: &'static str,
@@ -52,11 +50,11 @@ const REMOVE_REFUSED: RefusalTexts = RefusalTexts {
 };
 const PROMOTE_REFUSED: RefusalTexts = RefusalTexts {
     not_enough_started: "rejecting member promote request; not enough healthy members",
-    // Only the leader promotes, and it is connected to a quorum.
+    // Only the leader promotes, and a leader is connected to a quorum, so this case does not occur.
     unhealthy: "rejecting member promote request; not enough healthy members",
 };
 
-/// Carries out changes of members, whoever asks for them.
+/// Performs membership changes on behalf of all APIs.
 #[derive(Clone)]
 pub struct MemberChanges {
     member: Arc<Member>,
@@ -64,7 +62,7 @@ pub struct MemberChanges {
     is_strict: bool,
     max_learners: usize,
     election_timeout: Duration,
-    /// How long the leader may be looked for.
+    /// Time limit for forwarding a request to the leader, including retries.
     patience: Duration,
 }
 
@@ -75,8 +73,8 @@ impl std::fmt::Debug for MemberChanges {
 }
 
 impl MemberChanges {
-    /// Changes that are proposed by `member`. Those that only the leader can make are passed on to
-    /// it, for as long as `patience` lasts.
+    /// Creates a handler that proposes changes through `member`. Leader-only changes are forwarded
+    /// to the leader and retried for up to `patience`.
     pub fn new(
         member: Arc<Member>,
         transport: Arc<Transport>,
@@ -89,10 +87,11 @@ impl MemberChanges {
         Self { member, transport, is_strict, max_learners, election_timeout, patience }
     }
 
-    /// Adds a member at these URLs, which has not started yet. Returns it, and all members.
+    /// Adds an unstarted member with the given peer URLs. Returns the new member and the updated
+    /// member list.
     ///
     /// # Errors
-    /// If the cluster may not survive it, or the change is not valid.
+    /// Fails if the change is invalid or endangers quorum.
     pub async fn add(
         &self,
         peer_urls: Vec<String>,
@@ -119,7 +118,8 @@ impl MemberChanges {
     /// Admits the learners that etcd members accepted under a `--max-learners` above the default
     /// and that apply deferred. etcd rejects the repeated addition as a duplicate. Never returns.
     pub async fn admit_deferred_learners(self) {
-        // Each is judged once: a learner that was over the limit must not appear when a slot frees.
+        // Evaluate each learner only once, so that one that was over the limit is not admitted
+        // later, when a slot becomes free.
         let mut judged = BTreeSet::new();
         loop {
             sleep(DEFERRED_POLL).await;
@@ -148,13 +148,14 @@ impl MemberChanges {
         Ok(())
     }
 
-    /// Removes a member for good. Returns those that stay.
+    /// Permanently removes a member. Returns the remaining members.
     ///
     /// # Errors
-    /// As [`Self::add`].
+    /// Same as [`Self::add`].
     pub async fn remove(&self, id: u64) -> Result<Vec<store::Member>, Error> {
         let voters = self.voters();
-        // Without a voter nothing could ever be changed again.
+        // Always check the removal of the last voter: a cluster without voters can never commit
+        // again.
         let is_last = matches!(voters[..], [voter] if voter.id == id);
         let is_learner = self.member.view().membership().member(id).is_some_and(|it| it.is_learner);
         if is_last || (self.is_strict && !is_learner) {
@@ -168,10 +169,10 @@ impl MemberChanges {
         self.propose(&MemberChange::Remove(id)).await
     }
 
-    /// Tells the cluster where a member can be reached from now on. Returns all members.
+    /// Changes a member's peer URLs. Returns the updated member list.
     ///
     /// # Errors
-    /// If the change is not valid.
+    /// Fails if the change is invalid.
     pub async fn update(
         &self,
         id: u64,
@@ -180,12 +181,13 @@ impl MemberChanges {
         self.propose(&MemberChange::Update { id, peer_urls }).await
     }
 
-    /// Makes a learner a voter. Only the leader knows whether it is ready, so it is asked if this
-    /// member does not lead, with the token of the client: etcd asks for it once more. Returns all
-    /// members.
+    /// Promotes a learner to a voter. Returns the updated member list.
+    ///
+    /// Only the leader knows whether the learner has caught up, so a follower forwards the request.
+    /// It includes the client's token, because an etcd leader authenticates the request again.
     ///
     /// # Errors
-    /// As [`Self::add`], and if the learner has not caught up.
+    /// Same as [`Self::add`]. Also fails if the learner has not caught up.
     pub async fn promote(&self, id: u64, token: Option<&str>) -> Result<Vec<store::Member>, Error> {
         let give_up = Instant::now() + self.patience;
         loop {
@@ -209,7 +211,8 @@ impl MemberChanges {
         }
     }
 
-    /// Promotes each learner that has caught up, whenever this member leads. Never ends.
+    /// Periodically promotes learners that have caught up, while this member is the leader. Never
+    /// returns.
     pub async fn auto_promote(self) {
         loop {
             sleep(AUTO_PROMOTE_PERIOD).await;
@@ -217,7 +220,8 @@ impl MemberChanges {
                 continue;
             }
             for id in self.connected_learners() {
-                // Consensus refuses one that is still behind, which is no failure here.
+                // The proposal is rejected while the learner is still behind, which is expected
+                // here.
                 if self.propose(&MemberChange::Promote(id)).await.is_ok() {
                     self.member.metrics.consensus.learners_promoted.add(1);
                     log::info!("promoted a learner that has caught up",
@@ -227,15 +231,16 @@ impl MemberChanges {
         }
     }
 
-    /// The learners that run. One that caught up and then stopped must not become a voter: in a
-    /// cluster of one, that would end the quorum.
+    /// Returns the learners that have started and are connected. A learner that caught up and then
+    /// stopped must not be promoted: in a single-voter cluster, that would lose quorum.
     fn connected_learners(&self) -> Vec<u64> {
         let view = self.member.view();
         let started = view.membership().members().filter(|it| it.is_learner && !it.name.is_empty());
         started.map(|learner| learner.id).filter(|id| self.is_connected(*id)).collect()
     }
 
-    /// Promotes if this member leads; else it is refused with [`Error::NotLeader`].
+    /// Promotes the learner without forwarding. Returns [`Error::NotLeader`] unless this member is
+    /// the leader.
     pub(crate) async fn promote_here(&self, id: u64) -> Result<Vec<store::Member>, Error> {
         if !self.member.is_leader() {
             return Err(Error::NotLeader);
@@ -258,8 +263,8 @@ impl MemberChanges {
     }
 
     async fn propose(&self, change: &MemberChange) -> Result<Vec<store::Member>, Error> {
-        // A leader takes no change before it has applied an entry of its own term. After an
-        // election that is soon, and whoever can read knows that it has happened.
+        // A new leader rejects membership changes until it has applied an entry of its own term. A
+        // linearizable read waits for that, which takes little time after an election.
         self.member.linearize().await?;
         let applied =
             self.member.change_members(change).await.map_err(|failure| match failure {
@@ -272,8 +277,9 @@ impl MemberChanges {
         }
     }
 
-    /// Has another voter lead before the leader is removed. A leader that applied its own removal
-    /// and failed before the others knew could leave them waiting for its vote.
+    /// Transfers leadership to another voter before the leader is removed. If a leader applied its
+    /// own removal and crashed before the followers learned of the commit, they could be stuck
+    /// waiting for its vote.
     async fn replace_leader(&self) {
         let own = self.member.id;
         let target = if self.member.is_leader() {
@@ -285,13 +291,14 @@ impl MemberChanges {
         };
         let Some(target) = target else { return };
         let moved = async {
-            // If there is no room for it, the leader hands over when it is removed.
+            // Best effort: if the input queue is full, the leader transfers leadership when it is
+            // removed.
             self.member.input(Input::TransferLeader(NodeId(target))).ok();
             while self.member.leader() != target {
                 sleep(TRANSFER_POLL).await;
             }
         };
-        // The same holds if it takes too long.
+        // The same fallback applies on timeout.
         timeout(self.election_timeout, moved).await.ok();
     }
 

@@ -1,17 +1,17 @@
-//! Whether all members have the same data: they compare hashes, as etcd does.
+//! etcd-compatible corruption checks, which compare KV hashes between members.
 //!
-//! | check | who | what | if it differs |
+//! | check | run by | hash compared | on mismatch |
 //! |---|---|---|---|
-//! | `InitialCorruptCheck` | a member that starts | its newest revision | it does not start |
-//! | `--corrupt-check-time` | the leader, for ever | the newest revision | alarm CORRUPT |
-//! | `CompactHashCheck` | the leader, for ever | what compactions left | alarm CORRUPT |
+//! | `InitialCorruptCheck` | a starting member | at its latest revision | startup fails |
+//! | `--corrupt-check-time` | the leader, periodically | at the latest revision | CORRUPT alarm |
+//! | `CompactHashCheck` | the leader, periodically | computed at a compaction | CORRUPT alarm |
 //!
-//! Beside these, members of this program compare their states all the time (`states`).
+//! In addition, quoin members continuously compare their state hashes (`states`).
 //!
-//! A member that is silent, behind or ahead is passed over: only a hash of the same revisions says
-//! anything.
+//! Members that are unreachable, behind or ahead are skipped, because hashes are comparable only
+//! over the same revision range.
 //!
-//! Not here: what the alarm refuses (the store decides that), how members are asked (`hash_kv`).
+//! See `hash_kv` for the peer request. The store decides which requests the alarm blocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,19 +28,19 @@ use quoin_store::{HashKv, Membership, View};
 
 use crate::hash_kv::{self, PeerHash};
 
-/// The others by ID, and what each answered.
+/// The ID of each peer, with the result of requesting its hash.
 type Hashes = Vec<(u64, Result<PeerHash, Error>)>;
 
-/// Who is compared with whom.
+/// Compares this member's KV hashes with those of its peers.
 #[derive(Clone, Debug)]
 pub struct Comparison {
-    /// The ID of this member.
+    /// The local member ID.
     pub id: u64,
-    /// The ID of its cluster.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// How the others are asked.
+    /// Dialer for the hash requests.
     pub dialer: Dialer,
-    /// How long each may take.
+    /// Timeout of each hash request.
     pub timeout: Duration,
 }
 
@@ -55,10 +55,10 @@ impl Comparison {
         join_all(asked).await
     }
 
-    /// Compares what a member has with the others before it serves.
+    /// Runs the initial corruption check, before this member serves clients.
     ///
     /// # Errors
-    /// Returns etcd's text if one of them has something else.
+    /// Returns etcd's error message if a peer has a different hash for the same revision range.
     pub async fn check_start(&self, view: Arc<View>) -> Result<(), String> {
         let local = format!("{:x}", self.id);
         log::info!("starting initial corruption check", "local-member-id" => &local,
@@ -81,7 +81,7 @@ impl Comparison {
                     "cannot fetch hash from remote peer; local member is behind"
                 }
                 Err(Error::ClusterIdMismatch) => "cluster ID mismatch",
-                // It has been logged.
+                // The request failure is already logged.
                 Err(_) => continue,
             };
             log::write(&record!(Warn, text, "local-member-id" => &local,
@@ -97,7 +97,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Compares the newest revision of all members every `period` while this one leads. Never ends.
+    /// Compares all members' hashes at the latest revision every `period`, while this member is the
+    /// leader. Never returns.
     pub async fn watch_data(self, member: Arc<Member>, period: Duration) {
         loop {
             tokio::time::sleep(period).await;
@@ -113,7 +114,8 @@ impl Comparison {
         let (before, view) = member.hash_kv(0).await?;
         let answers = self.ask(view.membership(), before.hash_revision).await;
         drop(view);
-        // Whatever another member had when it was asked, this one has it after this.
+        // After a linearizable read, this member has applied every revision that a peer can have
+        // reported.
         member.linearize().await?;
         let view = member.view();
         let compacted = view.compact_revision();
@@ -128,7 +130,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Compares what compactions left behind every `period` while this member leads. Never ends.
+    /// Compares all members' compaction hashes every `period`, while this member is the leader.
+    /// Never returns.
     pub async fn watch_compactions(self, member: Arc<Member>, period: Duration) {
         let mut last_checked = 0;
         loop {
@@ -139,7 +142,8 @@ impl Comparison {
         }
     }
 
-    /// Looks for the newest compaction of which all members have the hash. Returns its revision.
+    /// Checks the compaction hashes after `last_checked`, newest first, until one gives a
+    /// conclusive result. Returns the latest revision on which all members are known to agree.
     async fn check_compactions(&self, member: &Member, last_checked: i64) -> i64 {
         log::info!("starting compact hash check", "local-member-id" => format!("{:x}", self.id),
             "timeout" => self.timeout);
@@ -184,15 +188,15 @@ impl Comparison {
     }
 }
 
-/// Raises the alarm for a member, or for the whole cluster if that is 0. Writes are refused from
-/// then on.
+/// Raises the CORRUPT alarm for `member_id`, or for the whole cluster if it is 0. The cluster then
+/// rejects writes.
 pub(crate) async fn raise_alarm(member: &Member, member_id: u64) {
     if let Err(error) = change_alarm(member, member_id, AlarmAction::Activate).await {
         log::warn!("failed to raise an alarm", "error" => error.to_string());
     }
 }
 
-/// Clears the alarm for a member. Returns false if that failed.
+/// Clears the CORRUPT alarm for `member_id`. Returns false on failure.
 pub(crate) async fn clear_alarm(member: &Member, member_id: u64) -> bool {
     let cleared = change_alarm(member, member_id, AlarmAction::Deactivate).await;
     match &cleared {
@@ -203,7 +207,7 @@ pub(crate) async fn clear_alarm(member: &Member, member_id: u64) -> bool {
     cleared.is_ok()
 }
 
-/// Whether the alarm is raised for a member.
+/// Returns whether the CORRUPT alarm is active for `member_id`.
 pub(crate) fn has_alarm(member: &Member, member_id: u64) -> bool {
     let alarms = member.view().alarms(AlarmType::Corrupt);
     alarms.iter().any(|alarm| alarm.member_id == member_id)
@@ -216,8 +220,9 @@ async fn change_alarm(member: &Member, member_id: u64, action: AlarmAction) -> R
     member.propose(request).await.map(drop)
 }
 
-/// Returns the first member whose data cannot be right, if the leader's is, and why. `before` is
-/// the leader's hash before the answers; `compacted` and `revision` are its revisions after them.
+/// Returns the first peer whose response is inconsistent with the leader's data, and the reason.
+/// `before` is the leader's hash from before the requests; `compacted` and `revision` are its
+/// compact and current revisions after them.
 fn first_suspect(
     before: HashKv,
     compacted: i64,
@@ -241,15 +246,16 @@ fn first_suspect(
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// All members have the same.
+    /// All members have the same hash.
     Same,
-    /// Those who answered have, and not all did.
+    /// The comparable hashes match, but some peers provided none.
     Unknown,
-    /// These members differ from the majority; 0 if there is none.
+    /// The IDs of the members that differ from the majority, or the single ID 0 if there is no
+    /// majority.
     Different(Vec<u64>),
 }
 
-/// Compares the hashes of one compaction.
+/// Compares the local hash of one compaction with the peers' hashes.
 fn compare(own: u64, hash: HashKv, answers: &Hashes) -> Verdict {
     let mut members = BTreeMap::from([(hash.hash, vec![own])]);
     let mut is_complete = true;
@@ -290,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn the_majority_is_right() {
+    fn members_that_differ_from_majority_are_reported() {
         let (same, other, third) = (answer(7, 5, 9), answer(8, 5, 9), answer(9, 5, 9));
         let (behind, silent) = (answer(8, 4, 9), Err(Error::Unhealthy));
         for (given, expected) in [
@@ -311,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_revisions_are_compared() {
+    fn only_matching_revision_ranges_are_compared() {
         let check = |given, expected| {
             let found = first_suspect(OWN, OWN.compact_revision, 10, &answers(&[given]));
             assert_eq!(found.is_some(), expected, "{given:?}");
@@ -324,9 +330,9 @@ mod tests {
         check(Err(Error::Compacted), false);
     }
 
-    /// The story of every tool that finds a member with other data: it must not serve.
+    /// A member whose data differs from its peers' must not serve clients.
     #[tokio::test]
-    async fn a_member_with_other_data_does_not_start() {
+    async fn initial_check_fails_on_hash_mismatch() {
         let hash = Store::new().view().hash_kv(0).unwrap();
         for (answered, is_same) in [(hash.hash, true), (hash.hash ^ 1, false)] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

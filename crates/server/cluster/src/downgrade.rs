@@ -1,11 +1,12 @@
-//! Downgrades: the cluster's version goes down by one minor version, and then its members can be
-//! replaced one by one by older ones.
+//! Cluster downgrade: lowers the cluster version by one minor version, so that members can be
+//! replaced one at a time with an older release.
 //!
-//! While a downgrade is under way the leader lowers the version (`publish`) and raises it no more.
-//! It ends when every member says that it is of the older version, or when an operator cancels it.
-//! Ours say the etcd that they are like, so a cluster of ours stays as it was told until then.
+//! During a downgrade the leader lowers the cluster version (`publish`) and does not raise it
+//! again. The downgrade completes when every member reports the target version, or stops when an
+//! operator cancels it. quoin members report the etcd version that they emulate, so an all-quoin
+//! cluster stays in the downgrade until then.
 //!
-//! Not here: what the version allows (`peer_versions`).
+//! See `peer_versions` for the features that each version allows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,37 +26,39 @@ use tokio::time::Instant;
 use crate::ask;
 use crate::peer_versions::{Others, PeerVersions, minor};
 
-/// Where members ask whether the cluster is being downgraded.
+/// Peer endpoint that reports whether a downgrade is in progress.
 pub(crate) const PATH: &str = "/downgrade/enabled";
-/// The first etcd that knows the entry which begins a downgrade. An older one would end by it.
+/// The first etcd version that supports the downgrade log entry. Older versions crash when they
+/// apply it.
 const KNOWN_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 5, patch: 0 };
-/// How often a member looks whether the cluster has reached the version that it is to go to.
+/// Interval for polling whether the cluster version has reached the downgrade target.
 const POLL: Duration = Duration::from_millis(500);
 
-/// Returns the version that a downgrade goes to, if one is under way.
+/// Returns the target version of the downgrade in progress, if any.
 pub(crate) fn target(membership: &Membership) -> Option<ClusterVersion> {
     minor(membership.downgrade().target_version.as_deref()?)
 }
 
-/// Whether a member of one version can be replaced by one of the other: it is one minor version
-/// older.
+/// Returns whether `older` is exactly one minor version below `newer`, which makes it a valid
+/// downgrade target.
 pub(crate) fn is_one_below(older: ClusterVersion, newer: ClusterVersion) -> bool {
-    // The numbers are those of a client or a peer: the next one may not exist.
+    // The numbers come from a client or a peer, so `older.minor + 1` could overflow.
     older.major == newer.major && newer.minor.checked_sub(1) == Some(older.minor)
 }
 
-/// Checks that the cluster can go to a version, `3.6` or `3.6.0`. Returns its version now, as text.
+/// Checks that the cluster can be downgraded to `wanted`, such as `3.6` or `3.6.0`. Returns the
+/// current cluster version.
 ///
 /// # Errors
-/// Returns etcd's reason.
+/// Returns the same errors as etcd.
 pub async fn validate(member: &Member, wanted: &str) -> Result<String, Error> {
     check(member, parse(wanted)?).await
 }
 
-/// Begins a downgrade. Returns the cluster's version as it was before.
+/// Starts a downgrade. Returns the cluster version from before the downgrade.
 ///
 /// # Errors
-/// As [`validate`], and if the entry is not committed in time.
+/// Same as [`validate`]. Also fails if the proposal times out.
 pub async fn enable(member: &Member, wanted: &str) -> Result<String, Error> {
     let wanted = parse(wanted)?;
     let begun = async {
@@ -69,8 +72,8 @@ pub async fn enable(member: &Member, wanted: &str) -> Result<String, Error> {
     })
 }
 
-/// Ends a downgrade that is not complete. As in etcd, whoever asks is not told of a failure.
-/// Returns the cluster's version.
+/// Cancels the downgrade in progress and returns the cluster version. As in etcd, a failure is
+/// logged but not returned.
 pub async fn cancel(member: &Member) -> String {
     let cancelled = async {
         member.linearize().await?;
@@ -94,7 +97,7 @@ async fn check(member: &Member, wanted: ClusterVersion) -> Result<String, Error>
     if member.view().membership().version().is_none() {
         return Err(Error::ClusterVersionUnavailable);
     }
-    // This member may not have heard yet of a downgrade that another one has begun.
+    // Catch up first: another member may have just started a downgrade.
     member.linearize().await?;
     let view = member.view();
     let version = view.membership().version().ok_or(Error::ClusterVersionUnavailable)?;
@@ -117,8 +120,9 @@ fn text(version: ClusterVersion) -> String {
     format!("{}.{}", version.major, version.minor)
 }
 
-/// Says when older members can come, and ends the downgrade when all are older. The leader looks
-/// every `period`, never if that is zero. Never ends.
+/// Monitors a downgrade: logs when the cluster is ready for older members, and completes the
+/// downgrade once all members run the target version. The leader checks for completion every
+/// `period`; zero disables that check. Never returns.
 pub async fn watch(peer_versions: Arc<PeerVersions>, period: Duration) {
     let member = &peer_versions.member;
     let mut announced = None;
@@ -153,20 +157,21 @@ pub async fn watch(peer_versions: Arc<PeerVersions>, period: Duration) {
     }
 }
 
-/// Whether every member is of the older version. One that is silent may not be.
+/// Returns whether every member runs the target version. An unreachable member makes this false.
 fn is_complete(target: ClusterVersion, own: Option<ClusterVersion>, others: &Others) -> bool {
     let others = others.values().map(|program| program.map(|program| program.version));
     std::iter::once(own).chain(others).all(|version| version == Some(target))
 }
 
-/// Tells another member whether the cluster is being downgraded.
+/// Handles a peer's `GET /downgrade/enabled`, which reports whether a downgrade is in progress.
 pub(crate) async fn answer(member: &Member, method: &Method) -> Response<String> {
     if method != Method::GET {
         return wrong_method(Method::GET);
     }
     let confirmed = match member.is_whole() {
         true => member.linearize().await,
-        // Who asks wants to know whether the cluster can count on this member (`rebuild`).
+        // `rebuild` uses this endpoint as a health check, so a member that is rebuilding, or about
+        // to, must fail it.
         false => Err(Error::Unhealthy),
     };
     let mut response = match confirmed {
@@ -195,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_one_minor_version() {
+    fn target_must_be_one_minor_version_below() {
         for text in ["3.6", "3.6.0", "3.6.9", "3.6.0-rc.1"] {
             assert_eq!(parse(text), Ok(version(6)), "{text}");
         }
@@ -204,13 +209,13 @@ mod tests {
         }
         assert!(is_one_below(version(6), version(7)));
         assert!(!is_one_below(version(7), version(7)) && !is_one_below(version(5), version(7)));
-        // An entry with this version ended every member that led, one after the other.
+        // An overflow on this version would crash each successive leader.
         assert!(!is_one_below(version(u64::MAX), version(7)));
         assert!(!is_one_below(version(u64::MAX), version(0)));
     }
 
     #[test]
-    fn a_downgrade_ends_when_all_are_older() {
+    fn downgrade_completes_when_all_members_run_target() {
         let member = |minor| Some(Program { version: version(minor), is_ours: false });
         let check = |own, others: &[Option<Program>]| {
             let others = (1..).zip(others.iter().copied()).collect();

@@ -1,7 +1,7 @@
-//! Hashes of the data of members: `GET /members/hashkv` on the peer port, with etcd's codes and
-//! texts in both directions.
+//! Client and server of `GET /members/hashkv` on the peer port, with etcd's status codes and
+//! messages.
 //!
-//! Not here: what a difference means (`corruption`), and how a hash is computed.
+//! See `corruption` for how the hashes are compared.
 
 use std::time::Duration;
 
@@ -21,20 +21,20 @@ use crate::ask;
 
 pub(crate) const PATH: &str = "/members/hashkv";
 const MISMATCH: &str = "cluster ID mismatch";
-/// How etcd calls these among its own.
+/// etcd's internal mvcc error messages, which peers match on.
 const COMPACTED: &str = "mvcc: required revision has been compacted";
 const FUTURE: &str = "mvcc: required revision is a future revision";
-/// Bytes of a question, which is one number.
+/// Maximum size of the request body, which holds a single number.
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 
-/// What a member is asked.
+/// The JSON body of a hash request.
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
 struct Question {
     revision: i64,
 }
 
-/// What it answers. As in Go, a number that is missing is zero.
+/// The JSON body of a hash response. As in Go, an omitted number means zero.
 #[derive(Serialize, Deserialize, Default)]
 #[serde(default)]
 struct Answer {
@@ -58,20 +58,20 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
     *number == T::default()
 }
 
-/// The hash of another member.
+/// The KV hash reported by a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeerHash {
     pub(crate) hash: u32,
     pub(crate) compact_revision: i64,
-    /// Its newest revision.
+    /// The peer's current revision.
     pub(crate) revision: i64,
 }
 
-/// Asks a member for the hash of its changes up to a revision.
+/// Requests a peer's KV hash up to `revision`, trying each of its peer URLs in turn.
 ///
 /// # Errors
-/// [`Error::Compacted`], [`Error::FutureRevision`] or [`Error::ClusterIdMismatch`] if the member
-/// says so. Others if it says nothing that helps, which is logged.
+/// Returns [`Error::Compacted`], [`Error::FutureRevision`] or [`Error::ClusterIdMismatch`] if the
+/// peer reports that error, and `Error::Unhealthy` for any other failure. Each failure is logged.
 pub(crate) async fn ask(
     dialer: &Dialer,
     cluster_id: u64,
@@ -100,10 +100,11 @@ async fn ask_at(
     revision: i64,
     within: Duration,
 ) -> Result<PeerHash, (Error, String)> {
-    let question = serde_json::to_vec(&Question { revision }).expect("a number has a JSON form");
+    let question =
+        serde_json::to_vec(&Question { revision }).expect("an integer serializes to JSON");
     let request = Request::get(PATH).header(CONTENT_TYPE, "application/json");
     let request = request.header(CLUSTER_ID, format!("{cluster_id:x}"));
-    let request = request.body(Full::from(question)).expect("the headers are plain texts");
+    let request = request.body(Full::from(question)).expect("the header values are ASCII");
     let unknown = |reason: String| (Error::Unhealthy, reason);
     let (status, body) = ask::send(dialer, url, request, within).await.map_err(unknown)?;
     if status == StatusCode::OK {
@@ -122,7 +123,7 @@ async fn ask_at(
     Err((error.map_or(Error::Unhealthy, |(_, error)| error), format!("{status}: {text}")))
 }
 
-/// Answers another member.
+/// Handles a peer's `GET /members/hashkv` request.
 pub(crate) async fn answer<B>(member: &Member, request: Request<B>) -> Response<String>
 where
     B: Body<Data = Bytes>,
@@ -137,7 +138,7 @@ where
         return plain_text(StatusCode::PRECONDITION_FAILED, MISMATCH);
     }
     let body = Limited::new(request.into_body(), QUESTION_BYTES_MAX).collect();
-    // A question without its end would hold its place among the connections of peers.
+    // Without a timeout, an unfinished request body would hold a peer connection permit forever.
     let Ok(Ok(body)) = tokio::time::timeout(limits::IO_DEADLINE, body).await else {
         return plain_text(StatusCode::BAD_REQUEST, "error reading body");
     };
@@ -169,7 +170,7 @@ where
 fn write(hash: HashKv, revision: i64) -> String {
     let HashKv { hash, compact_revision, hash_revision } = hash;
     let answer = Answer { header: Header { revision }, hash, compact_revision, hash_revision };
-    serde_json::to_string(&answer).expect("numbers have a JSON form")
+    serde_json::to_string(&answer).expect("integers serialize to JSON")
 }
 
 #[cfg(test)]
@@ -177,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_written_as_go_writes_them() {
+    fn hash_response_matches_go_json() {
         let hash = HashKv { hash: 7, compact_revision: -1, hash_revision: 3 };
         let text = r#"{"header":{"revision":4},"hash":7,"compact_revision":-1,"hash_revision":3}"#;
         assert_eq!(write(hash, 4), text);

@@ -1,9 +1,10 @@
-//! Joining a cluster that has added this member: its members say who it is there.
+//! Joins an existing cluster that has already added this member, by fetching the member and cluster
+//! IDs from the other members.
 //!
-//! The member begins with an empty log, and the leader sends everything. Until it has learned of
-//! its own addition that way, it knows the others only from `--initial-cluster`.
+//! The member starts with an empty log and receives everything from the leader. Until it has
+//! applied its own addition, it knows its peers only from `--initial-cluster`.
 //!
-//! Not here: the log (`quoin_node`), and whom consensus listens to (`unknown_senders`).
+//! See `unknown_senders` for how it accepts Raft messages in the meantime.
 
 use quoin_api::error::Error;
 use quoin_config::{Config, InitialCluster, Url, texts, version};
@@ -18,23 +19,24 @@ use crate::listed::read_members;
 use crate::peer_versions::{UNDECIDED, minor};
 use crate::{ask, downgrade, publish};
 
-/// What a member says about the version of its cluster.
+/// The cluster version in a peer's `/version` response.
 #[derive(Deserialize)]
 struct Versions {
     etcdcluster: String,
 }
 
-/// A cluster as one of its members describes it.
+/// A cluster's ID and members, as reported by one of its members.
 pub(crate) struct Existing {
     pub(crate) id: u64,
     pub(crate) members: Vec<Member>,
 }
 
-/// Asks the members of `--initial-cluster` who this member is. `resolve` turns the host of a URL
-/// into an address.
+/// Fetches this member's ID and the cluster ID from the peers in `--initial-cluster`. `resolve`
+/// resolves a URL's host to an address.
 ///
 /// # Errors
-/// Returns etcd's text if they do not answer, or if it is not a member that can work there.
+/// Returns etcd's error message if no peer responds, or if this member's URLs, version or learner
+/// limit do not fit the cluster.
 pub async fn identify(
     config: &Config,
     dialer: &Dialer,
@@ -57,8 +59,8 @@ pub async fn identify(
     Ok(Metadata { node: NodeId(own), cluster: existing.id })
 }
 
-/// Returns the peer URLs of the others in `--initial-cluster`, in the order in which they are
-/// asked.
+/// Returns the peer URLs of the other members in `--initial-cluster`, sorted in the order in which
+/// they are tried.
 pub fn contacts(config: &Config) -> Vec<String> {
     let cluster = config.initial_cluster().unwrap_or_default().0;
     let others = cluster.iter().filter(|(name, _)| **name != config.name);
@@ -67,7 +69,7 @@ pub fn contacts(config: &Config) -> Vec<String> {
     urls
 }
 
-/// Returns what the first of these URLs says that answers.
+/// Returns the cluster description from the first URL that responds.
 async fn existing_cluster(dialer: &Dialer, urls: &[String]) -> Result<Existing, &'static str> {
     for url in urls {
         match describe_by(dialer, url).await {
@@ -87,10 +89,11 @@ pub(crate) async fn describe_by(dialer: &Dialer, url: &str) -> Result<Existing, 
     let members = read_members(&answer.body).map_err(|error| error.to_string())?;
     let id = answer.headers.get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-    Ok(Existing { id: id.ok_or("the cluster has no ID")?, members })
+    Ok(Existing { id: id.ok_or("the response has no valid cluster ID header")?, members })
 }
 
-/// Finds each member in `--initial-cluster` by its URLs. Returns the ID of the one with this name.
+/// Matches every cluster member to an `--initial-cluster` entry by its peer URLs. Returns the ID of
+/// the member that matches `name`.
 fn own_id(
     cluster: &InitialCluster,
     name: &str,
@@ -117,7 +120,7 @@ fn own_id(
     own.ok_or_else(|| format!("no member has the URLs of {name}"))
 }
 
-/// Writes a cluster as Go prints it.
+/// Formats a cluster as etcd prints it in error messages.
 fn describe(existing: &Existing) -> String {
     let member = |member: &Member| {
         format!(
@@ -132,18 +135,19 @@ fn describe(existing: &Existing) -> String {
     format!("{{ClusterID:{:x} Members:[{}] RemovedMemberIDs:[]}}", existing.id, members.join(" "))
 }
 
-/// Returns true if one of the members runs in a cluster version that this release knows, and none
-/// in another one.
+/// Returns whether at least one peer reports a cluster version that this release supports, and no
+/// peer reports an unsupported one.
 async fn is_compatible(dialer: &Dialer, others: impl Iterator<Item = &Member>) -> bool {
     let others: Vec<&Member> = others.collect();
     let mut newest = minor(version::ETCD_VERSION);
     if is_downgraded(dialer, &others).await {
-        // This member may be one of those for whom it is.
+        // During a downgrade, this member may be an older replacement, so allow one more minor
+        // version.
         newest = newest.map(|newest| ClusterVersion { minor: newest.minor + 1, ..newest });
     }
     let mut is_known = false;
     for member in others {
-        // It may be down, or the cluster may have no version yet.
+        // The peer may be down, or the cluster version may not be decided yet.
         let Some(version) = cluster_version(dialer, member).await else { continue };
         if version < UNDECIDED || newest < Some(version) {
             let text = match version < UNDECIDED {
@@ -159,10 +163,10 @@ async fn is_compatible(dialer: &Dialer, others: impl Iterator<Item = &Member>) -
     is_known
 }
 
-/// Returns true if the cluster is on its way to an older version.
+/// Returns whether a cluster downgrade is in progress.
 async fn is_downgraded(dialer: &Dialer, others: &[&Member]) -> bool {
     for url in others.iter().flat_map(|other| &other.peer_urls) {
-        // Whoever answers has looked at what a majority knows.
+        // One response is enough, because the peer serves it with a linearizable read.
         if let Ok(answer) = ask::try_get(dialer, url, downgrade::PATH).await {
             return answer.body == "true";
         }
@@ -200,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_finds_itself_by_its_urls() {
+    fn local_id_is_found_by_peer_urls() {
         let (a, b) = (member(1, "http://10.0.0.1:1"), member(2, "http://10.0.0.2:1"));
         check(&[a.clone(), b], Ok(2));
         check(std::slice::from_ref(&a), Err("member count is unequal"));
@@ -212,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_described_as_go_prints_it() {
+    fn cluster_description_matches_go_format() {
         let existing = Existing { id: 0xab, members: vec![member(0xc, "http://a:1")] };
         assert_eq!(
             describe(&existing),

@@ -1,10 +1,11 @@
-//! Questions about leases: answered here while this member leads, else asked of the leader.
+//! Lease keep-alive and time-to-live requests: served locally on the leader, forwarded by
+//! followers.
 //!
-//! Only the leader counts the time of leases, so a follower passes questions on, over the peers'
-//! HTTP as etcd does, and tries again while the leader is unknown, cannot be reached or has just
-//! changed. Asking twice does no harm: a renewal renews again.
+//! Only the leader tracks lease deadlines. As in etcd, a follower forwards requests over peer HTTP,
+//! and retries while the leader is unknown, unreachable or has just changed. Retries are safe
+//! because renewal is idempotent.
 //!
-//! Not here: when a lease ends (`node`), the form of the question between peers (`peer`).
+//! See `node` for lease expiry and `peer` for the wire format.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,26 +17,27 @@ use quoin_peer::{LeaseQuestion, LeaseRefusal, Transport};
 use quoin_runtime::{Member, error_of};
 use tokio::time::{Instant, sleep};
 
-/// The pause before a question is asked again, as in etcd.
+/// Delay between retries, as in etcd.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A way to the leader for questions about leases.
+/// Routes lease requests to the leader.
 #[derive(Clone)]
 pub struct Leases {
     member: Arc<Member>,
     transport: Arc<Transport>,
-    /// How long a question may be asked again and again.
+    /// Time limit for retrying a request.
     patience: Duration,
 }
 
 impl Leases {
-    /// Questions go to the leader over `transport`, for as long as `patience` lasts.
+    /// Creates a router that forwards requests over `transport` and retries them for up to
+    /// `patience`.
     pub fn new(member: Arc<Member>, transport: Arc<Transport>, patience: Duration) -> Self {
         Self { member, transport, patience }
     }
 
-    /// Asks the leader, whoever that is. Returns nothing if there is no such lease. Of the answer
-    /// the header is not filled.
+    /// Executes a lease request on the current leader. Returns `None` if the lease does not exist.
+    /// The response header is left unset.
     pub async fn ask(
         &self,
         question: LeaseQuestion,
@@ -65,8 +67,8 @@ impl Leases {
         }
     }
 
-    /// Lists the leases that this member knows. The leader begins with the one that ends first;
-    /// the others know no time and list by ID.
+    /// Returns the IDs of the leases on this member. The leader sorts them by expiry; followers
+    /// have no deadlines and sort by ID.
     pub async fn list(&self) -> Result<Vec<i64>, Error> {
         match self.member.list_leases().await {
             Ok(leases) => Ok(leases.to_vec()),
@@ -84,7 +86,7 @@ impl std::fmt::Debug for Leases {
     }
 }
 
-/// Answers a question about a lease if this member leads.
+/// Executes a lease request locally. Fails unless this member is the leader.
 async fn answer(
     member: &Member,
     question: LeaseQuestion,
@@ -102,7 +104,7 @@ async fn answer(
         LeaseQuestion::Time { .. } => time.left_s,
     };
     let keys = if wants_keys {
-        // The view is at least as new as the answer; the lease may have ended since.
+        // The view can be newer than the TTL lookup above, so the lease may have expired since.
         let Some(lease) = member.view().lease(id) else { return Ok(None) };
         lease.keys().map(Into::into).collect()
     } else {
@@ -111,7 +113,7 @@ async fn answer(
     Ok(Some(LeaseTimeToLiveResponse { header: None, id, ttl, granted_ttl: time.granted_s, keys }))
 }
 
-/// Answers a question about a lease that another member passed on.
+/// Handles a lease request that a follower forwarded.
 pub(crate) async fn answer_peer(
     member: &Member,
     question: LeaseQuestion,

@@ -1,18 +1,24 @@
-//! What members have to do with each other beside consensus: who they are, what they run, who
-//! leads.
+//! Coordination between members outside of Raft: membership, versions, leader forwarding and
+//! consistency checks.
 //!
-//! It joins the consensus thread (`quoin-runtime`) to the peers (`quoin-peer`): [`Peers`] is what
-//! the one sends to and what the other delivers to. In reading order: `peers` (that),
-//! `unknown_senders` (senders that are no members as far as this one knows), [`PeerVersions`] (what
-//! the other members run), [`publish`] (what a member says about itself), [`Leases`] (questions for
-//! the leader), [`MemberChanges`] (members that come, change and go), [`join`] (how this one
-//! comes), `quorum` (whether the cluster survives that), `promotion` (what only the leader can do),
-//! `listed` (members as JSON), [`Comparison`] (whether all have the same data), `hash_kv` (their
-//! hashes), [`states`] (the same all the time and at no cost), [`downgrade`] (an older version for
-//! the cluster), [`rebuild`] (whether the others can do without this member), [`ask`] (short
-//! questions over HTTP).
+//! [`Peers`] connects the consensus thread (`quoin-runtime`) to the peer transport (`quoin-peer`).
+//! In reading order:
 //!
-//! Not here: the protocol between peers, what a message means, and clients.
+//! - `peers`: outgoing and incoming Raft messages and snapshots.
+//! - `unknown_senders`: messages from senders that are not in the local membership.
+//! - [`PeerVersions`]: the server version of each peer.
+//! - [`publish`]: publishing member attributes and the cluster version.
+//! - [`Leases`]: forwarding lease requests to the leader.
+//! - [`MemberChanges`]: adding, updating, promoting and removing members.
+//! - [`join`]: joining an existing cluster.
+//! - `quorum`: checks that a membership change preserves quorum.
+//! - `promotion`: forwarding learner promotion to the leader.
+//! - `listed`: the member list as JSON.
+//! - [`Comparison`] and `hash_kv`: etcd's corruption checks.
+//! - [`states`]: quoin's cheap, continuous state hash check.
+//! - [`downgrade`]: cluster downgrade.
+//! - [`rebuild`]: deciding when a corrupted member can safely be rebuilt.
+//! - [`ask`]: one-off HTTP requests to peers.
 
 pub mod ask;
 mod changes;

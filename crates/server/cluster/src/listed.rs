@@ -1,4 +1,4 @@
-//! Members as the peer port lists them: JSON as Go writes it.
+//! The JSON member list of the peer port, in the format of etcd's Go encoder.
 
 use quoin_store::Member;
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 struct Listed {
     id: u64,
-    /// Go writes `null` for a list that was never set.
+    /// Go encodes a nil slice as `null`.
     #[serde(rename = "peerURLs")]
     peer_urls: Option<Vec<String>>,
     #[serde(rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
@@ -18,20 +18,20 @@ struct Listed {
     client_urls: Vec<String>,
 }
 
-/// Writes a list of members.
+/// Encodes a member list as JSON.
 pub(crate) fn write<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
     let listed = members.into_iter().cloned().map(|member| {
         let Member { id, peer_urls, is_learner, name, client_urls } = member;
         Listed { id, peer_urls: Some(peer_urls), is_learner, name, client_urls }
     });
     let listed: Vec<Listed> = listed.collect();
-    serde_json::to_string(&listed).expect("numbers and strings have a JSON form")
+    serde_json::to_string(&listed).expect("a member list serializes to JSON")
 }
 
-/// Reads what another member has written.
+/// Decodes a peer's JSON member list.
 ///
 /// # Errors
-/// If it is no such list.
+/// Fails if `json` is not a valid member list.
 pub fn read_members(json: &[u8]) -> Result<Vec<Member>, serde_json::Error> {
     let listed: Vec<Listed> = serde_json::from_slice(json)?;
     let member = |listed: Listed| {
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_what_go_writes_and_can_be_read() {
+    fn member_list_round_trips_in_go_format() {
         let first = r#"{"id":1,"peerURLs":["http://a:1"],"name":"a","clientURLs":["http://a:2"]}"#;
         let second = r#"{"id":2,"peerURLs":["http://b:1"],"isLearner":true}"#;
         let text = format!("[{first},{second}]");

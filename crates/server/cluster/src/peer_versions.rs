@@ -1,18 +1,17 @@
-//! Which program each other member runs: the etcd version that it says, and whether it is ours.
+//! Tracks each peer's reported etcd version, and whether the peer is quoin or etcd.
 //!
-//! Releases of etcd differ in the entries that they can apply, and one that meets an entry that it
-//! does not know ends. So a member looks who is there before it proposes such an entry:
+//! etcd releases differ in the log entries that they can apply, and crash on an unsupported entry.
+//! A member therefore checks its peers' versions before it proposes one of these:
 //!
-//! | entry | etcd 3.4 | 3.5 | 3.6 | 3.7 | ours |
+//! | entry | etcd 3.4 | 3.5 | 3.6 | 3.7 | quoin |
 //! |---|---|---|---|---|---|
-//! | a member's attributes or the cluster version, as a v2 request | yes | yes | yes | ends | yes |
-//! | the same as a Raft request of its own | ends | yes | yes | yes | yes |
-//! | another v2 request, of a client | yes | yes | ends | ends | yes |
+//! | member attributes or cluster version, as a v2 request | ok | ok | ok | crash | ok |
+//! | the same, as an `InternalRaftRequest` | crash | ok | ok | ok | ok |
+//! | a client's v2 request | ok | ok | crash | crash | ok |
 //!
-//! Ours says the version of an etcd too; what tells it apart is a header that an etcd does not
-//! have.
+//! quoin also reports an etcd version, and identifies itself with an extra response header.
 //!
-//! Not here: proposing, and when members are asked (`publish`).
+//! See `publish` for when peers are polled.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -31,69 +30,71 @@ use serde::{Deserialize, Serialize};
 
 use crate::ask;
 
-/// A cluster from here on has no member that needs v2 requests to learn of members and the version.
+/// From this cluster version on, no member needs v2 requests for member attributes or the cluster
+/// version.
 const RAFT_REQUESTS_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 5, patch: 0 };
-/// The first etcd that ends when it meets a v2 request of a client.
+/// The first etcd version that crashes when it applies a client's v2 request.
 const V2_CLIENTS_UNTIL: ClusterVersion = ClusterVersion { major: 3, minor: 6, patch: 0 };
-/// The first etcd that ends when it meets any v2 request.
+/// The first etcd version that crashes when it applies any v2 request.
 const V2_REQUESTS_UNTIL: ClusterVersion = ClusterVersion { major: 3, minor: 7, patch: 0 };
-/// The version of a cluster whose members have not all been seen yet, as in etcd.
+/// The cluster version used until all members have reported their versions, as in etcd.
 pub(crate) const UNDECIDED: ClusterVersion = ClusterVersion { major: 3, minor: 0, patch: 0 };
 
-/// How long a v2 request waits for members that were not heard of to say what they run.
+/// Maximum time that a v2 request waits for peers of unknown version to report it.
 const HEARD_MAX: Duration = Duration::from_secs(2);
-/// How soon a request asks again for a member that was not heard of.
+/// Minimum interval between version polls on behalf of waiting v2 requests.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// What a member runs.
+/// The server version and implementation that a peer runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Program {
-    /// The etcd version that it says, without its patch release.
+    /// The reported etcd version, with the patch number set to zero.
     pub(crate) version: ClusterVersion,
-    /// Whether it is ours, with the v2 API.
+    /// Whether the peer is quoin, which supports the v2 API at any reported version.
     pub(crate) is_ours: bool,
 }
 
-/// In which form a member publishes itself or the cluster version.
+/// The type of log entry used to publish member attributes or the cluster version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// As a request of the v2 API.
+    /// A v2 API request.
     V2Request,
-    /// As a Raft request of its own.
+    /// An `InternalRaftRequest`.
     RaftRequest,
 }
 
-/// The other members by ID, and what each of them runs if that is known.
+/// The version of each peer, by member ID. `None` if unknown.
 pub(crate) type Others = BTreeMap<u64, Option<Program>>;
 
-/// Why a v2 request of a client must not be proposed.
+/// The reason why a client's v2 request must not be proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// What the client is told.
+    /// The error message for the client.
     pub reason: String,
-    /// Only because a member was not heard of yet, which may be one that can apply it.
+    /// Whether the only obstacle is a peer of unknown version, which may turn out to support v2
+    /// requests.
     pub is_unheard: bool,
 }
 
-/// The last answers of all members that were ever asked.
+/// Cache of the version that each peer last reported.
 #[derive(Debug)]
 pub struct PeerVersions {
-    /// The member that asks.
+    /// The local member.
     pub member: Arc<Member>,
     dialer: Dialer,
     known: Mutex<BTreeMap<u64, Program>>,
-    /// Held by the request that asks for all that wait.
+    /// Held by the one request that polls the peers on behalf of all waiting requests.
     asking: tokio::sync::Mutex<()>,
 }
 
 impl PeerVersions {
-    /// Nobody was asked yet.
+    /// Creates an empty cache.
     pub fn new(member: Arc<Member>, dialer: Dialer) -> Self {
         Self { member, dialer, known: Mutex::default(), asking: tokio::sync::Mutex::default() }
     }
 
-    /// Asks all other members at once. Returns who they are and what they answered now. Who does
-    /// not answer is logged if that is asked for, as the leader of etcd logs it.
+    /// Polls all peers concurrently, updates the cache, and returns this round's results. If `logs`
+    /// is set, logs unreachable peers as an etcd leader does.
     pub(crate) async fn ask(&self, logs: bool) -> Others {
         let view = self.member.view();
         let others = view.membership().members().filter(|other| other.id != self.member.id);
@@ -101,14 +102,14 @@ impl PeerVersions {
             others.map(async |other| (other.id, program_of(&self.dialer, other, logs).await));
         let answers: Others = join_all(answers).await.into_iter().collect();
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        // Members that were removed are forgotten, one that does not answer is not.
+        // Forget removed members, but keep the last version of unreachable ones.
         known.retain(|id, _| answers.contains_key(id));
         known.extend(answers.iter().filter_map(|(id, program)| Some((*id, (*program)?))));
         answers
     }
 
-    /// Asks the others on behalf of a request that waits for one that was not heard of. One request
-    /// asks at a time, and not again before [`ASK_AGAIN`].
+    /// Polls the peers for a request that is blocked on a peer of unknown version. Polls run one at
+    /// a time, at least [`ASK_AGAIN`] apart.
     async fn ask_in_turn(&self) {
         let _turn = self.asking.lock().await;
         let is_unheard = || self.last_known().values().any(Option::is_none);
@@ -120,7 +121,7 @@ impl PeerVersions {
         }
     }
 
-    /// Returns the other members with what each of them last answered.
+    /// Returns the last reported version of each current peer.
     pub(crate) fn last_known(&self) -> Others {
         let view = self.member.peek();
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -128,19 +129,19 @@ impl PeerVersions {
         others.map(|other| (other.id, known.get(&other.id).copied())).collect()
     }
 
-    /// Returns why a v2 request must not be proposed now: some member cannot apply it, and would
-    /// end.
+    /// Returns the reason to reject client v2 requests, if a member may crash when it applies one.
+    /// Uses cached versions only.
     pub fn refusal(&self) -> Option<Refusal> {
         let view = self.member.peek();
         let others = self.last_known();
         v2_refusal(view.membership().version(), view.v2().is_used(), &others)
     }
 
-    /// Returns the same for a request of a client, as the text for it. Members that start together
-    /// may serve before they have heard what the others run, so those are asked, and waited for a
-    /// little.
+    /// Returns the error message for a client's v2 request if a member may be unable to apply it.
+    /// Members that start together can serve before they know each other's versions, so this polls
+    /// peers of unknown version and waits briefly for them.
     pub async fn refusal_heard(&self) -> Option<String> {
-        // Usually nothing is in the way, and no time has to be measured.
+        // Fast path: nothing blocks the request, so skip the timer.
         self.refusal()?;
         let heard = async {
             loop {
@@ -158,13 +159,13 @@ impl PeerVersions {
     }
 }
 
-/// Returns the form that every member can apply if the version of the cluster alone tells it.
+/// Returns the entry type that all members can apply, if the cluster version alone determines it.
 pub(crate) fn form_by_version(version: Option<ClusterVersion>) -> Option<Form> {
     version.is_some_and(|version| version >= RAFT_REQUESTS_SINCE).then_some(Form::RaftRequest)
 }
 
-/// Returns the form that every member can apply; none if that cannot be told before the cluster
-/// has a version or all others have answered.
+/// Returns the entry type that all members can apply. Returns `None` if that is unknown until the
+/// cluster version is decided or all peers have responded.
 pub(crate) fn form(version: Option<ClusterVersion>, others: &Others) -> Option<Form> {
     if let Some(form) = form_by_version(version) {
         return Some(form);
@@ -177,24 +178,24 @@ pub(crate) fn form(version: Option<ClusterVersion>, others: &Others) -> Option<F
         return Some(Form::V2Request);
     }
     match version {
-        // It has been decided, by a member that needs the old form and may come back.
+        // The cluster version was held below 3.5 by a member that needs v2 requests and may return.
         Some(version) if version > UNDECIDED => Some(Form::V2Request),
-        // A cluster that is being founded. A member that has not come yet would be the first to
-        // need the old form, and one of etcd 3.7 would end by it.
+        // The cluster is bootstrapping. No known member needs v2 requests, and a missing member
+        // could be etcd 3.7, which crashes on them.
         Some(_) => Some(Form::RaftRequest),
         None => others.values().all(Option::is_some).then_some(Form::RaftRequest),
     }
 }
 
-/// Returns why a v2 request of a client must not be proposed, if some member cannot apply it or may
-/// not be able to.
+/// Returns the reason to reject a client's v2 request if a member cannot, or might not be able to,
+/// apply it.
 pub(crate) fn v2_refusal(
     version: Option<ClusterVersion>,
     is_used: bool,
     others: &Others,
 ) -> Option<Refusal> {
-    // A cluster below this version may have members that are not heard of for a while, and each of
-    // those who made it so can apply v2 requests. Where some were applied already, all could.
+    // Assume that unreachable peers support v2 requests in two cases: the cluster version is below
+    // 3.6, which members that support them decided, or the cluster has already applied some.
     let trusts = is_used || version.is_some_and(|version| version < V2_CLIENTS_UNTIL);
     let refused = |id: u64, what: &dyn Display| {
         format!(
@@ -205,7 +206,7 @@ pub(crate) fn v2_refusal(
     for (id, program) in others {
         match program {
             Some(program) if program.is_ours || program.version < V2_CLIENTS_UNTIL => {}
-            // No answer of another member could change this one.
+            // This rejection is final: no other peer's version can change it.
             Some(program) => {
                 return Some(Refusal { reason: refused(*id, program), is_unheard: false });
             }
@@ -223,14 +224,14 @@ impl Display for Program {
     }
 }
 
-/// What a member says about its version, as far as others look at it.
+/// The server version in a peer's `/version` response.
 #[derive(Deserialize)]
 struct Answer {
     etcdserver: String,
 }
 
-/// Returns what a member runs, if it answers at one of its URLs. All are asked at once, because one
-/// that is silent would hold up the next.
+/// Fetches a peer's version, or returns `None` if it is unreachable. Tries all of its URLs
+/// concurrently, so that an unresponsive URL does not delay the others.
 async fn program_of(dialer: &Dialer, other: &StoredMember, logs: bool) -> Option<Program> {
     let id = format!("{:x}", other.id);
     let ask = async |url: &String| (url.clone(), ask::try_get(dialer, url, "/version").await);
@@ -258,7 +259,7 @@ async fn program_of(dialer: &Dialer, other: &StoredMember, logs: bool) -> Option
     None
 }
 
-/// What `/version` says.
+/// The JSON body of the `/version` response.
 #[derive(Serialize)]
 struct Versions {
     etcdserver: String,
@@ -274,11 +275,11 @@ pub fn versions(member: &Member) -> String {
         etcdcluster: cluster.map_or_else(|| "not_decided".to_owned(), |it| it.to_string()),
         storage: storage_version(&member.view()).unwrap_or_else(|| "unknown".to_owned()),
     };
-    serde_json::to_string(&versions).expect("three strings have a JSON form")
+    serde_json::to_string(&versions).expect("strings serialize to JSON")
 }
 
-/// Returns the version of the stored form as etcd finds it: from 3.6 on it follows the cluster's
-/// and is written down; below, a store that has applied an entry is taken for one of 3.5.
+/// Returns the storage version as etcd reports it. From 3.6 on, it is persisted and follows the
+/// cluster version. Below 3.6, any store that has applied an entry counts as 3.5.
 pub fn storage_version(view: &View) -> Option<String> {
     const WRITTEN_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 6, patch: 0 };
     match view.membership().version() {
@@ -289,7 +290,8 @@ pub fn storage_version(view: &View) -> Option<String> {
     }
 }
 
-/// Returns the cluster version that a server version allows: patch releases do not count.
+/// Parses a server version into the cluster version that it allows, which ignores the patch number
+/// and any suffix.
 pub(crate) fn minor(version: &str) -> Option<ClusterVersion> {
     let release = version.split(['-', '+']).next()?;
     let version: ClusterVersion = release.parse().ok()?;
@@ -302,7 +304,8 @@ mod tests {
 
     const OURS: Option<&str> = Some("ours");
 
-    /// Members with IDs from 1 on; `ours`, a version of etcd, or one that never answered.
+    /// Builds peers with IDs from 1. Each is `ours` (quoin), an etcd version, or `None` (never
+    /// responded).
     fn others(peer_versions: &[Option<&str>]) -> Others {
         let program = |text: &str| match text {
             "ours" => Program { version: minor("3.7.1").expect("a version"), is_ours: true },
@@ -321,15 +324,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_of_3_4_is_published_to_by_v2_requests() {
+    fn cluster_of_3_4_publishes_with_v2_requests() {
         let (old, new) = (Some(Form::V2Request), Some(Form::RaftRequest));
         let v34 = Some("3.4.0");
         check_form(v34, &[Some("3.4.23"), Some("3.4.23")], old);
         check_form(v34, &[OURS, Some("3.4.23")], old);
-        // Who does not answer may be the etcd 3.4 that keeps the cluster where it is.
+        // The unreachable peer may be the etcd 3.4 that holds the cluster version down.
         check_form(v34, &[OURS, None], old);
-        // Also the step to a later version, at which an etcd 3.4 that comes back ends in good
-        // order.
+        // The upgrade to a later cluster version also uses a v2 request, so that a returning etcd
+        // 3.4 can apply it and exit cleanly.
         check_form(v34, &[OURS, OURS], old);
         check_form(v34, &[OURS, Some("3.6.14")], old);
         check_form(v34, &[OURS, Some("3.7.1")], new);
@@ -338,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_asks_its_members_first() {
+    fn new_cluster_picks_entry_type_from_peer_versions() {
         let (old, new) = (Some(Form::V2Request), Some(Form::RaftRequest));
         check_form(None, &[], new);
         check_form(None, &[OURS, OURS], new);
@@ -346,7 +349,7 @@ mod tests {
         check_form(None, &[None, Some("3.4.23")], old);
         check_form(None, &[None, Some("3.7.1")], new);
         check_form(None, &[OURS, None], None);
-        // Founded although a member was missing.
+        // The cluster was bootstrapped while a member was missing.
         check_form(Some("3.0.0"), &[OURS, None], new);
         check_form(Some("3.0.0"), &[None, Some("3.4.23")], old);
     }
@@ -370,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_requests_wait_for_every_member_that_cannot_apply_them() {
+    fn v2_requests_are_rejected_unless_all_members_support_them() {
         let v37 = Some("3.7.0");
         for is_used in [false, true] {
             check_refusal(v37, is_used, &[], None);
@@ -380,7 +383,7 @@ mod tests {
             check_refusal(v37, is_used, &[OURS, Some("3.7.1")], Some("2 (etcd 3.7)"));
             check_refusal(Some("3.4.0"), is_used, &[Some("3.6.14"), None], Some("1 (etcd 3.6)"));
             check_refusal(None, is_used, &[Some("3.6.14")], Some("1 (etcd 3.6)"));
-            // Those who were not heard of.
+            // Peers of unknown version.
             check_refusal(Some("3.5.0"), is_used, &[OURS, None], None);
             let unknown = Some("2 (of unknown version)").filter(|_| !is_used);
             check_refusal(v37, is_used, &[OURS, None], unknown);
@@ -389,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_read_as_etcd_writes_them() {
+    fn etcd_version_strings_are_parsed() {
         for text in ["3.7.1", "3.7.0-rc.0", "3.7.9+git"] {
             assert_eq!(minor(text), "3.7.0".parse().ok(), "{text}");
         }

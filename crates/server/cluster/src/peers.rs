@@ -1,6 +1,6 @@
-//! The member and its peers: what goes out through the transport, and what comes in.
+//! Connects the local member to the peer transport: sends and receives Raft messages and snapshots.
 //!
-//! Not here: the protocol between peers (`peer`), and what a message means (`node`).
+//! See `peer` for the wire protocol and `node` for message handling.
 
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -34,38 +34,43 @@ use crate::send_rate::SendRate;
 use crate::unknown_senders::UnknownSenders;
 use crate::{downgrade, hash_kv, lease, listed, promotion, states};
 
-/// Chunks of a snapshot that may wait for the network, and for the disk at the other end.
+/// Capacity of the snapshot chunk channels: to the network on the sender, to the disk on the
+/// receiver.
 const SNAPSHOT_CHUNKS: usize = 16;
-/// Bytes of proposals in one message to the leader, unless a single one has more.
+/// Maximum proposal bytes per message forwarded to the leader. A larger proposal is sent alone.
 const PROPOSALS_BYTES: usize = 1 << 20;
-/// The pause before a report that found the queue full is made again.
+/// Delay before retrying a snapshot status report when the input queue is full.
 const REPORT_PAUSE: Duration = Duration::from_millis(10);
 
-/// How long a removed member can still hear this one, as long as a removed etcd lives on.
+/// How long connections to a removed member stay open. A removed etcd keeps running for the same
+/// time.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// What the consensus thread sends to, and what the transport delivers to.
+/// Adapter between the consensus thread and the peer transport, in both directions.
 pub struct Peers {
     pub(crate) member: Arc<Member>,
     pub(crate) fs: Arc<dyn FileSystem>,
     pub(crate) dir: DataDir,
-    /// Set once, as soon as the transport exists; nothing is sent before the first turn.
+    /// Set once the transport exists. No message is sent before the consensus thread first runs.
     transport: Mutex<Option<Arc<Transport>>>,
-    /// For those who ask this member to promote a learner; set together with the transport.
+    /// Serves forwarded learner promotions. Set together with `transport`.
     changes: OnceLock<MemberChanges>,
     snapshot_rate: SendRate,
     runtime: Handle,
-    /// Held from the arrival of a snapshot until the log names it or it was refused: all of them
-    /// are written to the same file, and only one may lie beside the checkpoints.
+    /// Allows one incoming snapshot at a time, because all are written to the same file and only
+    /// one may be staged next to the checkpoints. The permit is held until the log records the
+    /// snapshot or it is rejected.
     receiving: Arc<Semaphore>,
     unknown_senders: UnknownSenders,
-    /// Told when this member must stop because it was removed.
+    /// Notified when this member has been removed from the cluster and must stop.
     pub removed: Arc<Notify>,
 }
 
 impl Peers {
-    /// The peers of a member whose files are in `dir`. Nothing is sent before [`Self::connect`].
-    /// `contacts` are peer URLs of others that the operator named, and `dialer` connects to them.
+    /// Creates the adapter for a member whose data directory is `dir`. Messages are dropped until
+    /// [`Self::connect`] is called.
+    ///
+    /// `contacts` are the peer URLs that the operator configured, and `dialer` connects to them.
     pub fn new(
         member: Arc<Member>,
         fs: Arc<dyn FileSystem>,
@@ -93,8 +98,8 @@ impl Peers {
         }
     }
 
-    /// Gives the transport that carries messages from now on, with the known members as peers, and
-    /// the way in which they may change the members.
+    /// Attaches the transport and registers the current members as its peers. `changes` serves the
+    /// learner promotions that peers forward.
     pub fn connect(&self, transport: Arc<Transport>, changes: MemberChanges) {
         self.changes.get_or_init(|| changes);
         *self.transport.lock().unwrap_or_else(PoisonError::into_inner) = Some(transport);
@@ -125,8 +130,8 @@ impl PeerNetwork for Peers {
         let (member, runtime) = (Arc::clone(&self.member), self.runtime.clone());
         let mut rate = self.snapshot_rate;
         self.runtime.spawn_blocking(move || {
-            // The receiver gives up when it hears nothing, so the transfer begins only when the
-            // bytes can flow.
+            // Prepare the export before starting the transfer, because the receiver times out on an
+            // idle connection.
             let export = match checkpoint.export() {
                 Ok(export) => export,
                 Err(error) => {
@@ -138,7 +143,7 @@ impl PeerNetwork for Peers {
             let (sender, receiver) = mpsc::channel::<io::Result<Bytes>>(SNAPSHOT_CHUNKS);
             let source = Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver));
             transport.send_snapshot(to, wire::encode(message), source);
-            // However the transfer is broken off, the transport reports it.
+            // The transport reports any aborted transfer, so the early returns need not.
             for chunk in export {
                 let mut chunk = match chunk {
                     Ok(chunk) => chunk,
@@ -172,8 +177,8 @@ impl PeerNetwork for Peers {
             view.membership().members().filter(|other| other.id != self.member.id).collect();
         for id in transport.peers() {
             if !wanted.iter().any(|other| other.id == id) {
-                // What tells it of its removal may still wait to be sent, and a client of it for
-                // the answer.
+                // Delay the disconnect: the messages that inform the peer of its removal may still
+                // be queued, and one of its clients may be waiting for the response.
                 let transport = Arc::clone(&transport);
                 self.runtime.spawn(async move {
                     tokio::time::sleep(FAREWELL).await;
@@ -200,13 +205,14 @@ impl PeerNetwork for Peers {
     }
 
     fn snapshots_settled(&self, count: usize) {
-        // Each holds the permit that was forgotten when it was handed to consensus.
+        // Return the permits that were leaked when these snapshots were handed to the consensus
+        // thread.
         self.receiving.add_permits(count);
     }
 }
 
 /// Splits forwarded proposals into messages of about [`PROPOSALS_BYTES`], so that a heartbeat never
-/// waits for more than one of them to be sent. Each proposal is for itself.
+/// waits behind more than one such message. Proposals are independent, so splitting is safe.
 fn split(message: raftpb::Message) -> Vec<raftpb::Message> {
     if message.r#type() != raftpb::MessageType::MsgProp || message.entries.len() < 2 {
         return vec![message];
@@ -249,7 +255,7 @@ impl Inbound for Peers {
             let permit = permit.map_err(|_| "another snapshot is being received".to_owned())?;
             let message = wire::decode(header).map_err(|error| error.to_string())?;
             let Body::Snapshot(snapshot) = &message.body else {
-                return Err("a state without a snapshot message".to_owned());
+                return Err("the snapshot transfer has no snapshot message".to_owned());
             };
             let announced = wire::announced(snapshot);
             let (peers, from) = (&member.metrics.peers, message.from.0);
@@ -266,14 +272,15 @@ impl Inbound for Peers {
                 id.discard(fs.as_ref(), &store_dir);
                 return Err(error.to_string());
             }
-            // It comes back when the log thread has settled what becomes of the state.
+            // `snapshots_settled` returns the permit once the log thread has adopted or discarded
+            // the snapshot.
             permit.forget();
             Ok(())
         })
     }
 
     fn unreachable(&self, peer: u64) {
-        // Raft finds out by itself if this is lost.
+        // Best effort: Raft also detects an unreachable peer by itself.
         self.member.input(Input::Unreachable(NodeId(peer))).ok();
     }
 
@@ -334,10 +341,10 @@ impl Inbound for Peers {
     }
 }
 
-/// Tells consensus how sending a snapshot ended.
+/// Reports the result of a snapshot transfer to Raft.
 fn report_snapshot(runtime: &Handle, member: Arc<Member>, peer: u64, ok: bool) {
     member.metrics.peers.snapshot_ends(peer, Direction::Sent, ok);
-    // Nothing else goes to that peer until consensus knows, so this must not get lost.
+    // Retry until the report is queued: Raft pauses replication to the peer until it arrives.
     runtime.spawn(async move {
         while let Err(Error::TooManyRequests) = member.input(Input::SnapshotSent(NodeId(peer), ok))
         {
@@ -346,16 +353,18 @@ fn report_snapshot(runtime: &Handle, member: Arc<Member>, peer: u64, ok: bool) {
     });
 }
 
-/// A piece of a snapshot that arrives.
+/// An item of an incoming snapshot stream.
 enum Piece {
     Chunk(Bytes),
-    /// The body ended as it should. If this does not come, the transfer was broken off.
+    /// The body is complete. If the channel closes without this, the transfer was aborted.
     End,
 }
 
-/// Writes the database that a leader sends to a file and makes a checkpoint of it, as boot does
-/// with the database of an etcd. The permit is kept until that is done, even if nobody waits any
-/// more, and comes back with the state, of which somebody must say then what becomes of it.
+/// Writes the leader's snapshot to a file and converts it to a checkpoint, as startup does with an
+/// etcd database.
+///
+/// The blocking task holds `permit` until it finishes, even if this future is dropped. The permit
+/// is returned with the store, which the caller must then adopt or discard.
 async fn receive(
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
@@ -377,7 +386,7 @@ async fn receive(
         Ok::<_, ReceiveError>(None)
     });
     while let Some(chunk) = body.next_chunk().await.map_err(|error| error.to_string())? {
-        // A writer that has ended says why below.
+        // The writer failed. Its error is returned below.
         if sender.send(Piece::Chunk(chunk)).await.is_err() {
             break;
         }
@@ -385,7 +394,7 @@ async fn receive(
     sender.send(Piece::End).await.ok();
     let written = writer.await.map_err(|error| error.to_string())?;
     let store = written.map_err(|error| error.to_string())?;
-    store.ok_or_else(|| "the transfer was broken off".to_owned())
+    store.ok_or_else(|| "the snapshot transfer was aborted".to_owned())
 }
 
 #[cfg(test)]
@@ -394,8 +403,8 @@ mod tests {
 
     use super::*;
 
-    /// A follower with 64 MiB of proposals sent them as one message, and the leader's heartbeats
-    /// had no answer until all of it was through.
+    /// A follower that forwards 64 MiB of proposals as one message delays its heartbeat responses
+    /// until the whole message is sent.
     #[test]
     fn forwarded_proposals_are_split() {
         let sizes = [10, PROPOSALS_BYTES - 10, 1, 3 * PROPOSALS_BYTES, 5, 6];
@@ -412,7 +421,7 @@ mod tests {
             [vec![10, PROPOSALS_BYTES - 10], vec![1], vec![3 * PROPOSALS_BYTES], vec![5, 6]];
         assert_eq!(sent, expected);
         assert!(parts.iter().all(|part| (part.to, part.from, part.r#type) == (1, 2, kind)));
-        // The entries of an append belong together.
+        // Appends are never split.
         let append = Message { r#type: MessageType::MsgApp.into(), ..message };
         assert_eq!(split(append.clone()), [append]);
     }

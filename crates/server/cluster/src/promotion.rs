@@ -1,7 +1,7 @@
-//! Promotions that a follower passes on to the leader: `POST /members/promote/<id>` on the peer
-//! port, with etcd's codes and texts in both directions.
+//! Client and server of `POST /members/promote/<id>` on the peer port, which forwards a learner
+//! promotion to the leader. Status codes and messages are etcd's.
 //!
-//! Not here: whether the learner is ready (`changes`).
+//! See `changes` for the checks that precede a promotion.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use crate::changes::MemberChanges;
 use crate::{ask, listed};
 
 const PATH: &str = "/members/promote/";
-/// How etcd calls a member that does not exist, among its own.
+/// etcd's internal error message for an unknown member.
 const NOT_FOUND: &str = "membership: ID not found";
-/// The same for one that votes already.
+/// etcd's internal error message for a member that is already a voter.
 const NOT_LEARNER: &str = "membership: can only promote a learner member";
 
-/// Asks the member at a URL to promote a learner, for a client that has this token. Returns nothing
-/// if another try may have another outcome.
+/// Asks the member at `url` to promote learner `id`, passing on the client's auth token. Returns
+/// `None` if the failure is retryable.
 pub(crate) async fn ask(
     dialer: &Dialer,
     url: &str,
@@ -31,7 +31,7 @@ pub(crate) async fn ask(
     within: Duration,
 ) -> Option<Result<Vec<Member>, Error>> {
     let mut request = ask::bare(Method::POST, &format!("{PATH}{id}"));
-    // What cannot be written in a header is no token that a member gave.
+    // A token that is not a valid header value cannot have been issued by a member, so omit it.
     if let Some(Ok(token)) = token.map(HeaderValue::from_str) {
         request.headers_mut().insert(AUTHORIZATION, token);
     }
@@ -40,7 +40,8 @@ pub(crate) async fn ask(
     match status {
         StatusCode::OK => listed::read_members(&body).ok().map(Ok),
         StatusCode::NOT_FOUND => Some(Err(Error::MemberNotFound)),
-        // Both have one status, and one text is the beginning of the other.
+        // These two errors share a status, and one message is a prefix of the other, so check the
+        // longer one first.
         StatusCode::PRECONDITION_FAILED if text.contains(Error::LearnerNotReady.message()) => {
             Some(Err(Error::LearnerNotReady))
         }
@@ -51,8 +52,8 @@ pub(crate) async fn ask(
     }
 }
 
-/// Answers a request to the peer port that is not the transport's. None comes before `changes` can
-/// be made.
+/// Handles a forwarded promotion. Returns `None` if the path does not match. Responds with status
+/// 500 if `changes` is not available yet.
 pub(crate) async fn answer<B>(
     changes: Option<MemberChanges>,
     cluster_id: u64,
@@ -75,7 +76,7 @@ pub(crate) async fn answer<B>(
 }
 
 async fn promote(changes: &MemberChanges, id: u64) -> Response<String> {
-    // It is not passed on: members that disagree on who leads would ask each other in circles.
+    // Never forward again: members that disagree about the leader would forward in a loop.
     let error = match changes.promote_here(id).await {
         Ok(members) => return json(listed::write(&members) + "\n"),
         Err(error) => error,
@@ -98,7 +99,7 @@ fn json(text: String) -> Response<String> {
     response
 }
 
-/// An error that whoever asks need not know: it tries again.
+/// Returns a generic 500 response, which makes the forwarding member retry.
 fn failed() -> Response<String> {
     let mut response = json(r#"{"message":"Internal Server Error"}"#.to_owned());
     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
@@ -112,21 +113,21 @@ mod tests {
 
     use super::*;
 
-    /// With authentication on, an etcd that leads refused every promotion that came through a
-    /// member of ours, because it looks for the token of the client.
+    /// With auth enabled, an etcd leader rejects a forwarded promotion that lacks the client's
+    /// token.
     #[tokio::test]
-    async fn the_leader_learns_the_token_of_the_client() {
+    async fn forwarded_promotion_carries_client_token() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        let url = format!("http://{}", listener.local_addr().expect("the listener is bound"));
         let leader = tokio::spawn(async move {
-            let (mut stream, _) = listener.accept().await.expect("a member asks");
+            let (mut stream, _) = listener.accept().await.expect("the follower connects");
             let mut head = Vec::new();
             while !head.ends_with(b"\r\n\r\n") {
-                head.push(stream.read_u8().await.expect("there is a head"));
+                head.push(stream.read_u8().await.expect("the request head arrives"));
             }
             let answer = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n";
-            stream.write_all(answer).await.expect("the member listens");
-            String::from_utf8(head).expect("it is text").to_lowercase()
+            stream.write_all(answer).await.expect("the connection is open");
+            String::from_utf8(head).expect("the request head is UTF-8").to_lowercase()
         });
         let dialer = Dialer::default();
         let outcome = ask(&dialer, &url, 7, Some("Secret.5"), Duration::from_secs(10)).await;

@@ -1,8 +1,8 @@
-//! What a member says about itself and about the cluster's version, through the log.
+//! Publishes member attributes and the cluster version through the Raft log.
 //!
-//! Every member publishes its name and client URLs once it runs. The leader keeps the cluster
-//! version at the lowest version that any member runs, so that no member meets an entry that it
-//! does not know. Both are written in a form that every member can apply (`peer_versions`).
+//! Every member publishes its name and client URLs at startup. The leader keeps the cluster version
+//! at the lowest version that any member runs, so that no member receives an entry that it cannot
+//! apply. Both use an entry type that all members support (`peer_versions`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,21 +21,21 @@ use tokio::time::Instant;
 use crate::downgrade;
 use crate::peer_versions::{self, Form, Others, PeerVersions, UNDECIDED};
 
-/// How often every member asks the others for their versions, as the leader of etcd does.
+/// Interval at which every member polls its peers' versions. In etcd, only the leader does this.
 const VERSION_POLL: Duration = Duration::from_secs(4);
-/// How often a member that starts looks for the first cluster version, and for how long. A leader
-/// asks everybody first, who may take 2 s to be silent.
+/// Poll interval and time limit (below) of a starting member's wait for the initial cluster
+/// version. The leader first polls all peers, which takes 2 s if one is unreachable.
 const DECISION_POLL: Duration = Duration::from_millis(10);
 const DECISION_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The same while some member has never answered, or the cluster has no version yet.
+/// Version poll interval while a peer has never responded or the cluster version is undecided.
 const EARLY_POLL: Duration = Duration::from_millis(500);
-/// How soon a member that has become leader notices that.
+/// Interval for checking whether this member has become the leader.
 const LEADER_POLL: Duration = Duration::from_millis(100);
-/// The pause after a failed attempt to publish.
+/// Delay before retrying a failed publish.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Publishes this member's name and client URLs; tries until it has succeeded.
-/// `timeout` is how long an attempt may take, for the log.
+/// Publishes this member's name and client URLs, retrying until it succeeds. `timeout` is the limit
+/// of one attempt and is used only in log messages.
 pub async fn attributes(
     peer_versions: &PeerVersions,
     name: &str,
@@ -68,17 +68,17 @@ pub async fn attributes(
     log::write(&published.with("publish-timeout", timeout));
 }
 
-/// Waits until the log has said that this member was added, as it does soon after a member has
-/// joined. Before that it knows neither the cluster's version nor who the others are, and could
-/// publish in a form that ends one of them.
+/// Waits until this member has applied its own addition, which happens soon after it joins. Until
+/// then it knows neither its peers nor the cluster version, and could publish an entry that crashes
+/// a peer.
 async fn know_oneself(member: &Member) {
     while member.peek().membership().member(member.id).is_none() {
         tokio::time::sleep(DECISION_POLL).await;
     }
 }
 
-/// Returns the form in which every member can apply what this one publishes, as far as that can be
-/// told now.
+/// Returns the entry type that all members can apply, polling the peers if needed. Returns `None`
+/// if it is still unknown.
 async fn form(peer_versions: &PeerVersions) -> Option<Form> {
     let member = &peer_versions.member;
     let version = || member.view().membership().version();
@@ -87,14 +87,14 @@ async fn form(peer_versions: &PeerVersions) -> Option<Form> {
     }
     let others = peer_versions.ask(false).await;
     if peer_versions::form(version(), &others).is_none() {
-        // A cluster that is being founded while a member is silent gets its version soon, and what
-        // the others said is as good then.
+        // A cluster that bootstraps with an unreachable member decides its version soon. Wait for
+        // that, then reuse the poll results.
         decided_version(member).await;
     }
     peer_versions::form(version(), &others)
 }
 
-/// Returns what a member says about itself, as Go prints it.
+/// Formats member attributes as etcd prints them.
 pub(crate) fn attributes_text(name: &str, client_urls: &[String]) -> String {
     format!("{{Name:{name} ClientURLs:[{}]}}", client_urls.join(" "))
 }
@@ -123,28 +123,27 @@ async fn propose_attributes(
     }
 }
 
-/// Waits until the cluster has a version, so that a client that comes when this member is ready
-/// finds one. A new cluster has none for a moment; a cluster that cannot decide is served all the
-/// same.
+/// Waits until the cluster version is decided, so that clients see one as soon as this member is
+/// ready. A new cluster briefly has none. The wait is bounded, so the member also serves if no
+/// version is decided.
 pub async fn decided_version(member: &Member) {
     let decided = async {
         while member.view().membership().version().is_none() {
             tokio::time::sleep(DECISION_POLL).await;
         }
     };
-    // A cluster that cannot decide must not keep clients waiting for ever.
     tokio::time::timeout(DECISION_WAIT_MAX, decided).await.ok();
 }
 
-/// Keeps what is known of the other members up to date and, while this member leads, the cluster
-/// version. Never ends.
+/// Polls the peers' versions and, while this member is the leader, updates the cluster version.
+/// Never returns.
 pub async fn cluster_version(peer_versions: Arc<PeerVersions>) {
     let member = &peer_versions.member;
     let mut led = false;
     let (mut next_poll, mut next_log) = (Instant::now(), Instant::now());
     loop {
         let leads = member.is_leader();
-        // A new leader decides at once: a new cluster has no version before.
+        // A new leader polls immediately, because a new cluster has no version until it does.
         if Instant::now() >= next_poll || (leads && !led) {
             let logs = leads && Instant::now() >= next_log;
             let others = peer_versions.ask(logs).await;
@@ -174,7 +173,8 @@ async fn raise_version(member: &Member, others: &Others) {
         (view.membership().version(), downgrade::target(view.membership()))
     };
     let Some(wanted) = wanted_version(current, lowest_version(others), target) else { return };
-    // A new cluster whose members have not all come cannot wait for them.
+    // A new cluster cannot wait for members that have not started, so fall back to the v3 entry
+    // type.
     let form = peer_versions::form(current.or(Some(wanted)), others).unwrap_or(Form::RaftRequest);
     let text = format!("{}.{}", wanted.major, wanted.minor);
     log_intent(form, current, &text);
@@ -184,7 +184,7 @@ async fn raise_version(member: &Member, others: &Others) {
             log::info!("cluster version is updated", "cluster-version" => text)
         }
         Ok(Ok(other)) => {
-            log::warn!("cluster version was answered", "reply" => format!("{other:?}"))
+            log::warn!("unexpected reply to a cluster version update", "reply" => format!("{other:?}"))
         }
         Ok(Err(error)) | Err(error) => {
             log::warn!("failed to update cluster version", "error" => error.to_string());
@@ -227,8 +227,8 @@ async fn propose_version(
     }
 }
 
-/// Returns the version that a cluster should get, if it is another one. `lowest` is that of all
-/// members, if all answered, and `target` that of a downgrade.
+/// Returns the new cluster version, or `None` if it should not change. `lowest` is the lowest
+/// version among all members, if all responded. `target` is the target of a downgrade in progress.
 fn wanted_version(
     current: Option<ClusterVersion>,
     lowest: Option<ClusterVersion>,
@@ -239,7 +239,8 @@ fn wanted_version(
         (Some(current), lowest) => (current, lowest?),
     };
     match target {
-        // Members that are older already came when the cluster had the version of the target.
+        // If a member already runs the older version, the cluster version was lowered before it
+        // joined.
         Some(target) => {
             let is_next = |newer| downgrade::is_one_below(target, newer);
             (is_next(current) && is_next(lowest)).then_some(target)
@@ -248,7 +249,7 @@ fn wanted_version(
     }
 }
 
-/// Returns the lowest version of all members, or nothing if one did not answer.
+/// Returns the lowest version among all members, or `None` if a peer did not respond.
 fn lowest_version(others: &Others) -> Option<ClusterVersion> {
     let mut lowest = peer_versions::minor(version::ETCD_VERSION)?;
     for program in others.values() {
@@ -257,7 +258,7 @@ fn lowest_version(others: &Others) -> Option<ClusterVersion> {
     Some(lowest)
 }
 
-/// A request that sets a file of the v2 store, whatever was there before.
+/// Builds a v2 request that unconditionally sets `path` to `value`.
 fn v2_put(path: String, value: String) -> V2Request {
     V2Request {
         method: "PUT".to_owned(),
@@ -285,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_follows_the_members_and_a_downgrade() {
+    fn cluster_version_follows_members_and_downgrade() {
         let version = |minor| ClusterVersion { major: 3, minor, patch: 0 };
         let check = |current: Option<u64>, lowest: Option<u64>, target: Option<u64>, expected| {
             let [current, lowest, target] = [current, lowest, target].map(|it| it.map(version));
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_are_written_as_go_writes_them() {
+    fn attributes_match_go_json() {
         let urls = ["http://a:2379".to_owned(), "http://b:2379".to_owned()];
         let json = attributes_json;
         assert_eq!(

@@ -1,20 +1,20 @@
-//! Whether a cluster survives a change of its voters, by etcd's rules.
+//! Checks that a membership change preserves quorum, using etcd's rules.
 //!
-//! A change needs a majority to be committed, and afterwards there must be one again. A member that
-//! has never started, or is not connected, is none on whom a majority could count.
+//! A change needs a majority to commit, and a majority of the new configuration must be available
+//! afterward. Members that have never started or are not connected do not count toward it.
 //!
-//! Not here: asking for the change (`changes`), and switching the rules off
-//! (`--strict-reconfig-check`).
+//! `changes` runs these checks if `--strict-reconfig-check` is on.
 
 use quoin_api::error::Error;
 
-/// A voter as the member that is asked sees it.
+/// The state of a voter, as seen by the local member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Voter {
     pub(crate) id: u64,
-    /// It has published its name.
+    /// Whether the voter has published its name.
     pub(crate) is_started: bool,
-    /// It has been connected for a while, or is the one that is asked.
+    /// Whether the voter is the local member, or has been connected long enough to count as
+    /// healthy.
     pub(crate) is_connected: bool,
 }
 
@@ -30,10 +30,10 @@ fn connected(voters: &[Voter]) -> usize {
     voters.iter().filter(|voter| voter.is_connected).count()
 }
 
-/// Checks that a member may be added. It counts as one that is down.
+/// Checks that adding a member preserves quorum. The new member counts as down.
 pub(crate) fn check_add(voters: &[Voter], is_learner: bool) -> Result<(), Error> {
     let after = quorum(voters.len() + 1);
-    // Nothing could grow from one member otherwise.
+    // Exempt single-member clusters, which otherwise could never grow.
     let is_alone = voters.len() == 1;
     let has_started = started(voters) >= after || (is_alone && started(voters) == 1);
     if !is_learner && !has_started {
@@ -45,8 +45,8 @@ pub(crate) fn check_add(voters: &[Voter], is_learner: bool) -> Result<(), Error>
     Ok(())
 }
 
-/// Checks that a voter may be removed. `is_down` says that it is not connected at all: it can only
-/// be missed by a majority that it was counted for.
+/// Checks that removing voter `id` preserves quorum. `is_down` means that the voter is
+/// disconnected; removing it cannot reduce the active quorum, so the connectivity check is skipped.
 pub(crate) fn check_remove(voters: &[Voter], id: u64, is_down: bool) -> Result<(), Error> {
     let others: Vec<&Voter> = voters.iter().filter(|voter| voter.id != id).collect();
     if started(others.iter().copied()) < quorum(others.len()) {
@@ -59,7 +59,8 @@ pub(crate) fn check_remove(voters: &[Voter], id: u64, is_down: bool) -> Result<(
     Ok(())
 }
 
-/// Checks that a learner may become a voter. It has started, or it could not be in sync.
+/// Checks that promoting a learner preserves quorum. The learner counts as started, since it must
+/// be in sync.
 pub(crate) fn check_promote(voters: &[Voter]) -> Result<(), Error> {
     let is_enough = started(voters) + 1 >= quorum(voters.len() + 1);
     if is_enough { Ok(()) } else { Err(Error::MemberNotEnoughStarted) }
@@ -69,7 +70,7 @@ pub(crate) fn check_promote(voters: &[Voter]) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    /// Voters with IDs from 1 on: `c` is connected, `s` has started and is not, `n` has never
+    /// Builds voters with IDs from 1: `c` is connected, `s` is started but disconnected, `n` never
     /// started.
     fn voters(states: &str) -> Vec<Voter> {
         let voter =
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_counts_as_one_that_is_down() {
+    fn added_member_counts_as_down() {
         let check = |states: &str, is_learner, expected| {
             assert_eq!(check_add(&voters(states), is_learner).err(), expected, "{states}");
         };
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_stay_must_be_a_majority() {
+    fn remaining_voters_must_form_quorum() {
         let check = |states: &str, id: u64, is_down, expected| {
             let found = check_remove(&voters(states), id, is_down);
             assert_eq!(found.err(), expected, "{states} without {id}");
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_becomes_a_voter_counts() {
+    fn promoted_learner_counts_as_started() {
         assert_eq!(check_promote(&voters("c")), Ok(()));
         assert_eq!(check_promote(&voters("cn")), Ok(()));
         assert_eq!(check_promote(&voters("cnn")), Err(Error::MemberNotEnoughStarted));

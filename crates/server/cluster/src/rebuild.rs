@@ -1,11 +1,12 @@
-//! Whether the cluster can do without this member, whose files are damaged.
+//! Decides whether a corrupted member can be rebuilt without the cluster losing quorum.
 //!
-//! That must be known before its data are given up: a member that is refilled gives no vote until
-//! that is done, and if the others needed it, nobody could ever lead again. So a majority of the
-//! voters must be whole without it: they serve linearizable reads, and neither are they refilled
-//! nor about to be. Two members that want to be rebuilt at once do not count on each other.
+//! The check must pass before the member discards its data. A rebuilding member cannot vote, so if
+//! the others needed its vote, no leader could ever be elected again. The other healthy voters must
+//! therefore form a majority of all voters. A healthy voter serves linearizable reads and is
+//! neither rebuilding nor about to. Two members that want to rebuild at the same time do not count
+//! each other as healthy.
 //!
-//! Not here: what is given up, and how it comes back (`quoin_node::recover::rebuild`).
+//! See `quoin_node::recover::rebuild` for the rebuild itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,22 +24,25 @@ use crate::corruption::{clear_alarm, has_alarm};
 use crate::join::{Existing, describe_by};
 use crate::{Peers, ask, downgrade};
 
-/// How long the others may take. Members that lost power together start together, and one of them
-/// may have to be rebuilt first.
+/// Maximum wait for the other members to become healthy. Members that lost power together restart
+/// together, and one of them may have to be rebuilt first.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// The pause between two rounds of questions.
+/// Delay between rounds of health checks.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Members wait for different times after they were in each other's way: up to so many pauses.
+/// Number of backoff slots. A member waits `id % TURNS` extra pauses between attempts, so that two
+/// corrupted members do not keep blocking each other.
 const TURNS: u64 = 7;
 
 /// The longest time between two leadership transfers of a corrupted member. The time doubles up to
 /// this, so that two corrupted members do not keep the cluster busy with transfers.
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(64);
 
-/// Returns once the others are known to do without this member. `urls` are peer URLs of them.
+/// Waits until the other voters form a healthy majority without this member. `urls` are their peer
+/// URLs.
 ///
 /// # Errors
-/// Returns a text for the operator if they do not, or if this member was removed.
+/// Returns a message for the operator if they cannot form a majority, if the wait times out, or if
+/// this member was removed.
 pub async fn others_go_on(dialer: &Dialer, urls: &[String], own: &Metadata) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     let mut has_told = false;
@@ -46,7 +50,8 @@ pub async fn others_go_on(dialer: &Dialer, urls: &[String], own: &Metadata) -> R
         for url in urls {
             let Ok(existing) = describe_by(dialer, url).await else { continue };
             if let Err(reason) = check_listed(&existing, own) {
-                // A member that is being refilled itself knows nobody yet.
+                // Trust the member list only if the peer is healthy: a rebuilding peer's list is
+                // still empty.
                 if is_whole(dialer, url, existing.id).await {
                     return Err(reason);
                 }
@@ -56,7 +61,7 @@ pub async fn others_go_on(dialer: &Dialer, urls: &[String], own: &Metadata) -> R
             let others = voters.iter().filter(|voter| voter.id != own.node.0).count();
             if others <= voters.len() / 2 {
                 return Err(format!(
-                    "the other {others} of {} voters are no majority",
+                    "the other {others} of {} voters do not form a majority",
                     voters.len()
                 ));
             }
@@ -64,29 +69,31 @@ pub async fn others_go_on(dialer: &Dialer, urls: &[String], own: &Metadata) -> R
             if whole.len() > voters.len() / 2 {
                 return Ok(());
             }
-            // One answer is enough: it names all members.
+            // One response is enough, because it lists all members.
             break;
         }
         if !has_told {
             has_told = true;
-            log::warn!("the other members cannot do without this one yet",
+            log::warn!("waiting for the other members to form a healthy quorum before rebuilding",
                 "local-member-id" => format!("{:x}", own.node.0));
         }
         if Instant::now() >= deadline {
-            return Err("the other members cannot do without this one".to_owned());
+            return Err("the other members do not form a healthy quorum".to_owned());
         }
         sleep(PAUSE).await;
     }
 }
 
-/// Waits for damage that is found while the member runs. A leader hands over first. A member that
-/// the others can do without starts again to be rebuilt, if it `can_rebuild`; otherwise it serves
-/// what is intact. Never returns.
+/// Handles corruption that is detected at runtime. Never returns.
+///
+/// A corrupted leader first transfers leadership. If `can_rebuild` is set and the other voters form
+/// a healthy majority, the member restarts to be rebuilt. Otherwise it keeps serving its intact
+/// data.
 pub async fn watch(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     let Peers { member, fs, dir, .. } = &*peers;
     let own = Metadata { node: NodeId(member.id), cluster: member.cluster_id };
     let (mut has_told, mut transfers) = (false, Transfers::default());
-    // Once: what is raised after that has another reason.
+    // Clear the alarm only once after a rebuild: any later alarm has a different cause.
     let mut may_have_alarm = true;
     loop {
         sleep(PAUSE).await;
@@ -98,9 +105,10 @@ pub async fn watch(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
         let voters: Vec<&Described> = voters(view.membership().members()).collect();
         let mut whole = whole_others(&dialer, &voters, &own).await;
         if can_rebuild && whole.len() > voters.len() / 2 {
-            // One of them may ask the same at the same time, and must not count on this member from
-            // here on. Not earlier: a member that is needed would keep another damaged one, which
-            // is down, from coming back.
+            // Announce the rebuild, then check again: a peer may be running the same check and must
+            // not count on this member from now on. Announcing before the first check would let a
+            // member that is needed for quorum block the rebuild of another corrupted member that
+            // is down.
             member.damage.set_leaving(true);
             whole = whole_others(&dialer, &voters, &own).await;
         }
@@ -121,8 +129,8 @@ pub async fn watch(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
             }
             Some(_) | None => {
                 has_told = true;
-                log::error!("found damage; what it concerns is not served, and the other members \
-                             cannot do without this one", "error" => reason);
+                log::error!("found corruption; the affected data is not served, and the other \
+                    members lack the quorum for a rebuild", "error" => reason);
             }
         }
         member.damage.set_leaving(false);
@@ -130,7 +138,7 @@ pub async fn watch(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
     }
 }
 
-/// The leadership transfers of a corrupted member.
+/// Backoff state of a corrupted leader's leadership transfers.
 #[derive(Default)]
 struct Transfers {
     count: u32,
@@ -142,7 +150,8 @@ impl Transfers {
         self.not_before.is_none_or(|at| now >= at)
     }
 
-    /// Takes the candidates in turn, since one of them may be corrupted too.
+    /// Picks the next transfer target and doubles the backoff. Rotates through the candidates,
+    /// because one of them may also be corrupted.
     fn next_target(&mut self, candidates: &[u64], now: Instant) -> u64 {
         let target = candidates[self.count as usize % candidates.len()];
         self.count = self.count.saturating_add(1);
@@ -152,11 +161,11 @@ impl Transfers {
     }
 }
 
-/// Clears the alarm that was raised for this member before it was rebuilt: all that it has came
-/// from the others, so it has what they have. Returns false if that must be tried again.
+/// Clears the CORRUPT alarm raised for this member before its rebuild. All of its data now comes
+/// from its peers, so it is consistent with them. Returns false if the caller should retry.
 async fn is_alarm_over(peers: &Peers) -> bool {
     let Peers { member, fs, dir, .. } = peers;
-    // The entry that raised it may not be applied here yet.
+    // Catch up first: the entry that raised the alarm may not be applied locally yet.
     if member.linearize().await.is_err() {
         return false;
     }
@@ -164,7 +173,7 @@ async fn is_alarm_over(peers: &Peers) -> bool {
         return false;
     }
     if let Err(error) = forget_alarm(fs.as_ref(), dir) {
-        log::warn!("failed to remove the mark of a rebuild", "error" => error.to_string());
+        log::warn!("failed to remove the rebuild marker", "error" => error.to_string());
     }
     true
 }
@@ -175,7 +184,7 @@ fn voters<'a>(
     members.into_iter().filter(|member| !member.is_learner)
 }
 
-/// Returns the IDs of the other voters that are whole and have a leader.
+/// Returns the IDs of the other voters that are healthy and have a leader.
 async fn whole_others(dialer: &Dialer, voters: &[&Described], own: &Metadata) -> Vec<u64> {
     let mut whole = Vec::new();
     for voter in voters.iter().filter(|voter| voter.id != own.node.0) {
@@ -189,11 +198,13 @@ async fn whole_others(dialer: &Dialer, voters: &[&Described], own: &Metadata) ->
     whole
 }
 
-/// Whether the member behind a peer URL is of this cluster and has its data, its vote and a leader.
+/// Returns whether the member at `url` belongs to `cluster`, has its data, can vote, and has a
+/// leader.
 async fn is_whole(dialer: &Dialer, url: &str, cluster: u64) -> bool {
     match ask::try_get(dialer, url, downgrade::PATH).await {
         Ok(answer) => answer.names(&CLUSTER_ID, cluster),
-        // An etcd 3.4 cannot be asked that. It answers, so it serves.
+        // etcd 3.4 lacks this endpoint. Treat it as healthy if it responds with the right cluster
+        // ID.
         Err(reason) if reason.contains(ask::UNKNOWN_PATH) => {
             describe_by(dialer, url).await.is_ok_and(|existing| existing.id == cluster)
         }
@@ -203,7 +214,10 @@ async fn is_whole(dialer: &Dialer, url: &str, cluster: u64) -> bool {
 
 fn check_listed(existing: &Existing, own: &Metadata) -> Result<(), String> {
     if existing.id != own.cluster {
-        return Err(format!("the others are the cluster {:x}, not {:x}", existing.id, own.cluster));
+        return Err(format!(
+            "the peers belong to cluster {:x}, not {:x}",
+            existing.id, own.cluster
+        ));
     }
     let is_listed = existing.members.iter().any(|member| member.id == own.node.0);
     if is_listed { Ok(()) } else { Err("this member was removed from the cluster".to_owned()) }
@@ -216,10 +230,10 @@ mod tests {
     use super::*;
     use crate::ask::tests::serve;
 
-    /// A member counted on one of another cluster that had come to the address of a member, and
-    /// would have given up the last copy of its data.
+    /// If another cluster's member takes over a peer's address and is counted as healthy, this
+    /// member could discard the last copy of its data.
     #[tokio::test]
-    async fn only_members_of_the_same_cluster_count() {
+    async fn peer_of_another_cluster_is_not_healthy() {
         for (status, body) in [(StatusCode::OK, "false"), (StatusCode::NOT_FOUND, "")] {
             let response = Response::builder().status(status).header(CLUSTER_ID, "1f");
             let url = serve(&response.body(body.to_owned()).unwrap(), 9).await;
@@ -228,10 +242,10 @@ mod tests {
         }
     }
 
-    /// A corrupted leader transferred leadership once per process. When it was elected again, a
-    /// member that needed a snapshot waited forever.
+    /// A corrupted leader that is reelected must transfer leadership again. Otherwise a member that
+    /// needs a snapshot waits forever.
     #[test]
-    fn leadership_is_transferred_again_and_to_each_candidate() {
+    fn leadership_transfer_repeats_and_rotates_targets() {
         let (mut transfers, mut now) = (Transfers::default(), Instant::now());
         for round in 0..100 {
             assert!(transfers.is_due(now));
@@ -242,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_member_of_the_same_cluster_is_rebuilt() {
+    fn rebuild_requires_membership_in_same_cluster() {
         let members = vec![Described { id: 3, ..Described::default() }];
         let existing = Existing { id: 7, members };
         let own = |node, cluster| Metadata { node: NodeId(node), cluster };
