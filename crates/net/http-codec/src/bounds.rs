@@ -1,35 +1,37 @@
-//! What one connection may ask for, over time.
+//! Per-connection size limits and frame rate limits.
 //!
-//! Some frames cost the server more than the client: a stream that is opened and reset at once, a
-//! frame that makes us reset a stream, settings that change every stream's window, frames that
-//! change nothing. Each kind has an allowance that fills again with time; who uses it up is asked
-//! to calm down, and the connection ends. Pings have rules of their own (`keep_alive`).
+//! Some frames cost the server more than the client: streams that are opened and immediately reset,
+//! frames that force the server to reset a stream, SETTINGS that change every stream's window, and
+//! no-op frames. Each kind draws from its own token bucket. A client that empties a bucket gets
+//! ENHANCE_YOUR_CALM and the connection closes. PINGs have separate rules (`keep_alive`).
 //!
-//! Every other frame costs no more than a small request does, whatever is open on the connection.
-//! Frames for streams that have just ended are among them: honest clients send as many as calls.
+//! Any other frame costs no more than a small request, regardless of how many streams are open.
+//! That includes frames for recently closed streams, which well-behaved clients send about once per
+//! RPC.
 
-/// Bytes and streams that a connection may hold at one time.
+/// Resource limits of one HTTP/2 connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Streams that may be open at one time.
+    /// Maximum number of concurrent streams.
     pub streams_max: u32,
-    /// Bytes that a client may send on a stream before the application has taken them.
+    /// Receive window of each stream: the bytes that a client may send before the application
+    /// consumes them.
     pub stream_window: u32,
-    /// The same for all streams of the connection together.
+    /// Receive window of the connection, shared by all streams.
     pub connection_window: u32,
-    /// Bytes of one header block, compressed.
+    /// Maximum compressed size of a header block.
     pub header_block_bytes: usize,
-    /// Bytes of one header block, decompressed, with 32 for each field.
+    /// Maximum decompressed size of a header block, counting 32 bytes of overhead per field.
     pub header_list_bytes: usize,
-    /// Bytes of output that wait before streams must wait.
+    /// Output buffer size at which streams must wait before adding more.
     pub output_bytes: usize,
-    /// Bytes of answers that wait for the client's windows, or for the output.
+    /// Maximum response bytes queued behind flow control or a full output buffer.
     pub waiting_bytes: usize,
-    /// How long the rest of a preface, a frame or a header block may take to arrive.
+    /// Time limit for receiving the remainder of a partial preface, frame or header block.
     pub rest_time_ms: u64,
 }
 
-/// An allowance that fills again with time.
+/// A token bucket.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     left: u32,
@@ -43,11 +45,11 @@ impl Allowance {
         Self { left: capacity, capacity, per_second, filled_ms: 0 }
     }
 
-    /// Uses one. Returns false if there is none left.
+    /// Takes one token. Returns false if the bucket is empty.
     pub(crate) fn take(&mut self, now_ms: u64) -> bool {
         let passed_ms = now_ms.saturating_sub(self.filled_ms);
         let more = passed_ms.saturating_mul(u64::from(self.per_second)) / 1000;
-        // Time is only used up when it gave something, so that no part of a second is lost.
+        // Advance the refill time only when a token is added, so that short intervals accumulate.
         if more > 0 {
             let more = u32::try_from(more).unwrap_or(u32::MAX);
             self.left = self.left.saturating_add(more).min(self.capacity);
@@ -59,27 +61,27 @@ impl Allowance {
     }
 }
 
-/// The allowances of one connection.
+/// The token buckets of one connection, one per kind of costly frame.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowances {
-    /// Streams that the client resets before they ended (CVE-2023-44487).
+    /// Streams that the client resets before they complete (rapid reset, CVE-2023-44487).
     pub(crate) client_resets: Allowance,
-    /// Streams that we reset because the client broke a rule (CVE-2025-8671).
+    /// Streams that the server resets because of a client's protocol violation (CVE-2025-8671).
     pub(crate) our_resets: Allowance,
-    /// Settings, each of which may change all windows (CVE-2019-9515).
+    /// SETTINGS frames, each of which can change every stream's window (CVE-2019-9515).
     pub(crate) settings: Allowance,
-    /// Frames that change nothing, such as DATA without content that is not the last of its
-    /// stream (CVE-2019-9518), priorities, and frames of unknown types.
+    /// No-op frames, such as empty DATA without END_STREAM (CVE-2019-9518), PRIORITY, and unknown
+    /// frame types.
     pub(crate) idle_frames: Allowance,
 }
 
 impl Default for Allowances {
     fn default() -> Self {
         Self {
-            // A client that gives up thousands of watches and calls at once is no attacker.
+            // A legitimate client may cancel thousands of watches and RPCs at once.
             client_resets: Allowance::new(20_000, 2_000),
             our_resets: Allowance::new(1_000, 100),
-            // Clients that measure their windows change them a few times.
+            // Clients that tune their windows dynamically change them a few times.
             settings: Allowance::new(100, 1),
             idle_frames: Allowance::new(1_000, 100),
         }
@@ -91,14 +93,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_allowance_fills_with_time() {
+    fn token_bucket_refills_over_time() {
         let mut allowance = Allowance::new(3, 2);
         assert_eq!([0; 4].map(|now| allowance.take(now)), [true, true, true, false]);
         assert!(!allowance.take(499));
         assert!(allowance.take(500));
         assert!(!allowance.take(999));
         assert_eq!([100_000; 4].map(|now| allowance.take(now)), [true, true, true, false]);
-        // A clock that goes back gives nothing and takes nothing.
+        // A clock that moves backward neither adds nor removes tokens.
         assert!(!allowance.take(0));
     }
 }

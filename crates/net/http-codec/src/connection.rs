@@ -1,16 +1,16 @@
-//! The server's side of one connection: it is given what the socket received and what the
-//! application answers, and says what to send.
+//! The server side of an HTTP/2 connection, as a state machine without I/O. It consumes received
+//! bytes and the application's responses, and produces the bytes to send. The caller passes the
+//! current time.
 //!
 //! Invariants:
-//! - Every request that was reported ends in exactly one of: its answer, a reset by us, an
-//!   [`Event::Reset`].
-//! - Bytes that the client sent and the application has not taken are at most the window of the
-//!   connection; output that waits is at most [`Limits::output_bytes`], one frame, and the answers
-//!   to the frames of one read; data that waits for a window is at most [`Limits::waiting_bytes`],
-//!   except what many streams share.
-//! - A connection error is the last thing a connection says.
-//!
-//! Not here: sockets, clocks (time is an argument), what a request means.
+//! - Every reported request finishes with exactly one of: its response, a reset by the server, or
+//!   an [`Event::Reset`].
+//! - Request data that the application has not consumed is bounded by the connection window.
+//! - Buffered output is bounded by [`Limits::output_bytes`], plus one frame, plus the replies to
+//!   the frames of one read.
+//! - Response data blocked on flow control is bounded by [`Limits::waiting_bytes`], not counting
+//!   buffers that many streams share.
+//! - No frame is sent after a connection error.
 
 mod control;
 mod receive;
@@ -33,91 +33,93 @@ use crate::streams::{Past, Streams};
 use whole::EncodedEnvelope;
 pub use whole::Envelope;
 
-/// Settings by their number on the wire (RFC 9113, section 6.5.2).
+/// SETTINGS identifiers (RFC 9113, section 6.5.2).
 pub(crate) const HEADER_TABLE_SIZE: u16 = 1;
 pub(crate) const ENABLE_PUSH: u16 = 2;
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 pub(crate) const INITIAL_WINDOW_SIZE: u16 = 4;
 pub(crate) const MAX_FRAME_SIZE: u16 = 5;
 const MAX_HEADER_LIST_SIZE: u16 = 6;
-/// The content of our own PINGs, which are told from nothing else by it.
+/// Payload of the server's keepalive PINGs. The value is arbitrary.
 const PING: [u8; 8] = *b"are you?";
 
-/// What came from the client. Bytes are those of the input.
+/// An event caused by client input. Byte slices borrow from the input buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// A request begins.
+    /// The client started a request.
     Request {
-        /// Its number, by which it is answered.
+        /// The stream ID, which is used to respond.
         stream: u32,
-        /// What it says before its body.
+        /// The request headers.
         head: Arc<Head>,
-        /// It has no body.
+        /// Whether the request has no body.
         is_end: bool,
     },
-    /// The next part of a body. It counts against the windows until it is released.
+    /// A chunk of a request body. It counts against the flow control windows until the application
+    /// releases it.
     Data {
-        /// The request.
+        /// The stream ID.
         stream: u32,
-        /// The bytes; may be empty at the end.
+        /// The chunk. The final chunk may be empty.
         bytes: &'a [u8],
-        /// The body ends here.
+        /// Whether this is the final chunk of the body.
         is_end: bool,
     },
-    /// The request is over before it was answered: it needs no answer any more.
+    /// The stream was reset before its response completed, so no response is needed.
     Reset {
-        /// The request.
+        /// The stream ID.
         stream: u32,
-        /// The reason on the wire, ours or the client's.
+        /// The RST_STREAM error code, sent by either side.
         code: u32,
     },
 }
 
-/// How far the opening of a connection has come.
+/// Progress of the HTTP/2 connection handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Opening {
-    /// The preface is not there yet.
+    /// Waiting for the client preface.
     Preface,
-    /// The first frame is not there yet.
+    /// Waiting for the client's first SETTINGS frame.
     Settings,
     Done,
 }
 
-/// What the client said that it accepts.
+/// The client's SETTINGS values.
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     initial_window: u32,
     max_frame: u32,
 }
 
-/// A header block that continues in the next frame.
+/// A partial header block that awaits CONTINUATION frames.
 #[derive(Debug)]
 struct OpenBlock {
     stream: u32,
     ends_stream: bool,
     depends_on_itself: bool,
     block: Vec<u8>,
-    /// Frames it came in so far.
+    /// Number of frames received for this block so far.
     frames: usize,
 }
 
-/// A header block of a response that was encoded once.
+/// A cached encoding of a response header block.
 #[derive(Debug)]
 struct Prepared {
-    /// The table that it was encoded against.
+    /// Generation of the HPACK table that the block was encoded against.
     generation: u64,
     status: Option<u16>,
     fields: HeaderMap,
     block: Vec<u8>,
 }
 
-/// The server's side of a connection.
+/// The server side of an HTTP/2 connection.
 #[derive(Debug)]
 pub struct Connection {
     limits: Limits,
     opening: Opening,
     decoder: Decoder,
-    /// Blocks seen under the present state of the decoder's table, which they left as it was.
+    /// Cache of decoded request header blocks. Holds only blocks that were decoded against the
+    /// current HPACK table and did not modify it.
     known_heads: Vec<(Vec<u8>, Arc<Head>)>,
     encoder: Encoder,
     prepared: Vec<Prepared>,
@@ -125,43 +127,43 @@ pub struct Connection {
     peer: Peer,
     streams: Streams,
     open_block: Option<OpenBlock>,
-    /// Bytes we may send on the connection.
+    /// Connection-level send window.
     send_window: i64,
-    /// Bytes the client may send on the connection.
+    /// Connection-level receive window.
     receive_window: u32,
-    /// Bytes taken by the application that the client was not told of.
+    /// Bytes that the application has consumed but that no WINDOW_UPDATE has returned yet.
     unreturned: u32,
-    /// Streams with something to send, in the order in which they get their turn. Some have ended.
+    /// Round-robin queue of streams with data to send. May contain closed streams.
     line: VecDeque<u32>,
-    /// Streams for which the application was told to wait, and whose data has left. What they wait
-    /// for now is room in the output.
+    /// Backpressured streams whose queued data has been written. They now wait only for space in
+    /// the output buffer.
     drained: VecDeque<u32>,
     output: Output,
-    /// Bytes of answers that are not in the output yet.
+    /// Response bytes that are queued on streams and not yet in the output buffer.
     waiting_bytes: usize,
     allowances: Allowances,
     keep_alive: KeepAlive,
-    /// When the client began something that is not whole yet.
+    /// Time at which the current partial preface, frame or header block started to arrive.
     unfinished_ms: Option<u64>,
-    /// The highest stream that is still served, once we take no more.
+    /// The highest stream ID that is still served. Set once graceful shutdown starts.
     last_stream: Option<u32>,
-    /// Nothing is said any more after what is in the output.
+    /// Whether the connection has failed, so that no more frames are added to the output.
     is_over: bool,
 }
 
 impl Connection {
-    /// A new connection, whose first frame is ready to be sent.
+    /// Creates a connection, with the server's SETTINGS frame already in the output buffer.
     pub fn new(limits: Limits, times: KeepAliveTimes, now_ms: u64) -> Self {
         let mut output = Output::default();
         let header_list = u32::try_from(limits.header_list_bytes).unwrap_or(u32::MAX);
         let mut settings =
             vec![(INITIAL_WINDOW_SIZE, limits.stream_window), (MAX_HEADER_LIST_SIZE, header_list)];
-        // As in etcd, what has no bound is not mentioned.
+        // As in etcd, do not advertise the setting if streams are unlimited.
         if limits.streams_max < u32::MAX {
             settings.push((MAX_CONCURRENT_STREAMS, limits.streams_max));
         }
         frame::write_settings(output.buffer(), &settings);
-        // The window of the connection has a default that settings do not change.
+        // SETTINGS cannot change the connection window, so enlarge it with WINDOW_UPDATE.
         let more = limits.connection_window.saturating_sub(DEFAULT_WINDOW);
         if more > 0 {
             frame::write_window_update(output.buffer(), 0, more);
@@ -192,54 +194,56 @@ impl Connection {
         }
     }
 
-    /// Whether the client's opening is complete.
+    /// Returns whether the client's preface and first SETTINGS frame have been received.
     pub fn is_open(&self) -> bool {
         self.opening == Opening::Done
     }
 
-    /// Whether nothing is left to do but to send the output and close.
+    /// Returns whether the connection is finished, so the caller should flush the output and close
+    /// the socket.
     pub fn is_over(&self) -> bool {
         self.is_over || (self.last_stream.is_some() && self.streams.count() == 0)
     }
 
-    /// Whether a client still waits for an answer of which nothing was sent.
+    /// Returns whether `stream` is open and no part of its response has been sent.
     pub fn is_awaited(&mut self, stream: u32) -> bool {
         self.streams.get(stream).is_some_and(|stream| !stream.has_head)
     }
 
-    /// Requests that are under way.
+    /// Returns the number of open streams.
     pub fn open_streams(&self) -> usize {
         self.streams.count()
     }
 
-    /// What is to be sent.
+    /// Returns the bytes to write to the socket.
     pub fn output(&self) -> &Output {
         &self.output
     }
 
-    /// Bytes of answers that wait for the client's windows, or for the output.
+    /// Returns the number of response bytes queued behind flow control or a full output buffer.
     pub fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }
 
-    /// Changes how many there may be. What waits already is kept.
+    /// Sets the limit on queued response bytes. Data that is already queued is kept.
     pub fn set_waiting_max(&mut self, bytes: usize) {
         self.limits.waiting_bytes = bytes;
     }
 
-    /// Whether so much waits to be sent that nothing should be read before it has left.
+    /// Returns whether the output buffer is full. The caller should stop reading until it drains.
     pub fn is_output_full(&self) -> bool {
         self.output.len() >= self.limits.output_bytes
     }
 
-    /// Tells that the first `count` bytes of the output were sent, and puts there what waited for
-    /// room.
+    /// Marks the first `count` bytes of the output as written, and refills the buffer from the
+    /// streams' queued data.
     pub fn advance_output(&mut self, count: usize) {
         self.output.advance(count);
         self.pump();
     }
 
-    /// Takes no further requests; those that came are still answered.
+    /// Starts a graceful shutdown: sends GOAWAY and accepts no new streams. Open streams are still
+    /// served.
     pub fn shut_down(&mut self) {
         if self.last_stream.is_none() && !self.is_over {
             self.last_stream = Some(self.streams.highest());
@@ -247,7 +251,7 @@ impl Connection {
         }
     }
 
-    /// When [`Self::tick`] is to be called at the latest.
+    /// Returns the latest time at which [`Self::tick`] must be called.
     pub fn deadline_ms(&self) -> Option<u64> {
         let rest = self.rest_deadline_ms();
         rest.into_iter().chain(self.keep_alive.deadline_ms()).min()
@@ -257,14 +261,15 @@ impl Connection {
         Some(self.unfinished_ms?.saturating_add(self.limits.rest_time_ms))
     }
 
-    /// Does what is due at this time.
+    /// Runs expired timers, which may send a keepalive PING.
     ///
     /// # Errors
-    /// The client gave no sign of life, or does not finish what it began. Nothing more is sent.
+    /// Fails if the keepalive times out or the client stalls in the middle of a preface, frame or
+    /// header block. No further frames are sent.
     pub fn tick(&mut self, now_ms: u64) -> Result<(), ConnectionError> {
         if self.rest_deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms) {
             self.is_over = true;
-            let reason = "the client did not finish what it began to send";
+            let reason = "timed out waiting for the rest of a preface, frame or header block";
             return Err(ConnectionError::new(Code::NoError, reason));
         }
         match self.keep_alive.due(now_ms) {
@@ -275,12 +280,12 @@ impl Connection {
             }
             Due::GiveUp => {
                 self.is_over = true;
-                Err(ConnectionError::new(Code::NoError, "the client gives no sign of life"))
+                Err(ConnectionError::new(Code::NoError, "keepalive ping timed out"))
             }
         }
     }
 
-    /// Writes the last frame of the connection.
+    /// Sends GOAWAY for `error` as the final frame, and returns `error`.
     fn fail(&mut self, error: ConnectionError) -> ConnectionError {
         self.write_go_away(error.code, error.reason.as_bytes());
         self.is_over = true;
@@ -289,7 +294,7 @@ impl Connection {
 
     fn write_go_away(&mut self, code: Code, reason: &[u8]) {
         let mut payload = Vec::with_capacity(8 + reason.len());
-        // Clients retry every stream above this one, so it covers all that were dispatched. A
+        // Clients retry every stream above this ID, so it must cover all dispatched streams. A
         // second GOAWAY must not raise it.
         let last_stream = self.last_stream.unwrap_or(self.streams.highest());
         payload.extend_from_slice(&last_stream.to_be_bytes());
@@ -298,7 +303,7 @@ impl Connection {
         frame::write_frame(self.output.buffer(), Kind::GoAway, 0, 0, &payload);
     }
 
-    /// Ends a stream from our side. The window of what nobody will take is given back.
+    /// Closes a stream and returns its unconsumed request bytes to the connection window.
     fn drop_stream(&mut self, id: u32, past: Past) {
         if let Some(stream) = self.streams.close(id, past) {
             self.waiting_bytes -= stream.waiting_bytes();

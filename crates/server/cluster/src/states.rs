@@ -1,21 +1,23 @@
-//! Whether all members have the same state: each compares a hash of its own with those of the
-//! others, every few seconds.
+//! Continuous consistency check: every few seconds, each member compares its state hashes with
+//! those of its peers.
 //!
-//! Members that have applied the same entries have the same state, and so the same hash after each
-//! entry at which they take one. They ask each other for these: `GET /quoin/states/2` on the peer
-//! port, which an etcd does not have and is not asked for again. The number is that of the hash, so
-//! that a release with another one is not asked either. An answer names member and cluster in its
-//! headers and has a line for each entry, the oldest first: its index and the hash of the state
-//! after it, in hexadecimal digits.
+//! Members that have applied the same entries have the same state, and so the same hash at every
+//! index at which they record one. They fetch each other's hashes with `GET /quoin/states/2` on the
+//! peer port. The number is the version of the hash function. etcd, and quoin releases with another
+//! hash version, respond with 404 and are then skipped for a while. A response carries the member
+//! and cluster IDs in its headers and has one line per recorded index, oldest first: the index and
+//! the state hash after that entry, both in hex.
 //!
-//! A member that differs from a majority of the voters raises the alarm CORRUPT for itself, as
-//! etcd's check does for it, and is rebuilt from the others, once, if they can do without it
-//! ([`rebuild`](crate::rebuild)). Then it clears the alarm. It keeps its old files, because the
-//! majority may be the one that lost data. If no majority can agree, nobody knows
-//! who is right: the leader raises the alarm for all, and an operator decides. As long as a voter
-//! that is silent could still decide it, they wait for that one.
+//! A member that differs from a majority of the voters raises the CORRUPT alarm for itself, as
+//! etcd's check would. If the others have a quorum without it, it is rebuilt from them, at most
+//! once ([`rebuild`](crate::rebuild)), and then clears the alarm. It keeps its old files, because
+//! the majority may be the side that lost data.
 //!
-//! Not here: what the hash covers (`quoin_store`).
+//! If no majority can agree, the correct state is unknown: the leader raises the alarm for the
+//! whole cluster, and an operator must decide. While an unreachable voter could still complete a
+//! majority, the members wait for it.
+//!
+//! See `quoin_store` for what the hash covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -34,30 +36,31 @@ use tokio::time::sleep;
 use crate::ask;
 use crate::corruption::{has_alarm, raise_alarm};
 
-/// Where a member is asked, before the number of the hash.
+/// Path prefix of the endpoint. The hash version follows it.
 const PATH: &str = "/quoin/states/";
 
-/// Rounds after which a member is asked again that did not know the question: it may be another
-/// program by then.
+/// Number of rounds for which a peer that responded with 404 is skipped. It may have been upgraded
+/// by then.
 const UNAWARE_ROUNDS: u32 = 60;
 
-/// The hashes of members by their IDs, each with the oldest entry first.
+/// The recent state hashes of each member, by member ID, oldest first.
 type States = BTreeMap<u64, Vec<StatePoint>>;
 
-/// What a comparison says.
+/// The result of comparing the members' state hashes.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// Nothing, or nothing that is not the same.
+    /// No mismatch was found, or there was nothing to compare.
     Same,
-    /// After this entry, these differ from a majority.
+    /// At this log index, the listed members differ from the majority.
     Minority(u64, Vec<u64>),
-    /// After this entry the members differ, and no majority can agree.
+    /// At this log index, the members differ and no majority is possible.
     Split(u64),
-    /// After this entry the members differ, and voters whose hash is missing decide who is right.
+    /// At this log index, the members differ, and voters whose hash is missing could still complete
+    /// a majority.
     Open(u64),
 }
 
-/// Compares the state of this member with those of the others every `period`. Never ends.
+/// Compares this member's state hashes with its peers' every `period`. Never returns.
 pub async fn watch(member: Arc<Member>, dialer: Dialer, period: Duration) {
     let mut unaware: BTreeMap<u64, u32> = BTreeMap::new();
     let mut compared = 0;
@@ -89,7 +92,8 @@ pub async fn watch(member: Arc<Member>, dialer: Dialer, period: Duration) {
                 Answer::None => {}
             }
         }
-        // Last, so that it reaches as far as those of the others.
+        // Read the local hashes last, so that they are at least as recent as the peers' where
+        // possible.
         states.insert(member.id, member.state_points.recent());
         let voters = view.membership().members().filter(|other| !other.is_learner);
         let voters = voters.map(|voter| voter.id).collect();
@@ -97,8 +101,8 @@ pub async fn watch(member: Arc<Member>, dialer: Dialer, period: Duration) {
             Verdict::Same => (compared, has_told) = (newest, false),
             Verdict::Open(entry) if !has_told => {
                 has_told = true;
-                log::warn!("members have different states; a voter that is silent decides which of \
-                            them is right", "applied-index" => entry);
+                log::warn!("members have different states; waiting for an unresponsive voter to \
+                    decide the majority", "applied-index" => entry);
             }
             Verdict::Open(_) => {}
             Verdict::Minority(entry, ids) => report(&member, entry, ids).await,
@@ -112,29 +116,31 @@ pub async fn watch(member: Arc<Member>, dialer: Dialer, period: Duration) {
     }
 }
 
-/// Says who differs from the majority after an entry, and does what this member has to do about it.
+/// Logs the members that differ from the majority at log index `entry` and raises their alarms. If
+/// this member is among them, also requests its rebuild.
 async fn report(member: &Member, entry: u64, members: Vec<u64>) {
     for id in members {
         let is_known = has_alarm(member, id);
         if !is_known {
-            log::error!("found a member whose state is not that of the majority",
+            log::error!("found a member whose state differs from the majority",
                 "local-member-id" => format!("{:x}", member.id),
                 "differing-member-id" => format!("{id:x}"), "applied-index" => entry);
         }
         if id == member.id {
-            // Before it begins again: from then on it cannot say anything.
+            // Raise the alarm first: once this member restarts for the rebuild, it cannot propose.
             if !is_known {
                 raise_alarm(member, id).await;
             }
             if !member.damage.was_rebuilt() {
                 member.damage.report(format!(
-                    "the state after entry {entry} is not the one that a majority of the members \
-                     has; {DIVERGED}"
+                    "the state after entry {entry} differs from that of the majority of \
+                     members; {DIVERGED}"
                 ));
             } else if !is_known {
-                // Whatever made it differ is still there, and would do so again and again.
-                log::error!("this member was rebuilt and has another state again; compare its \
-                             settings with those of the others",
+                // Do not rebuild twice: the cause of the divergence persists, so rebuilds would
+                // loop.
+                log::error!("this member diverged again after a rebuild; compare its settings \
+                    with those of the other members",
                     "local-member-id" => format!("{id:x}"));
             }
         } else if member.is_leader() && !is_known {
@@ -143,7 +149,7 @@ async fn report(member: &Member, entry: u64, members: Vec<u64>) {
     }
 }
 
-/// Compares the members after the newest entry of which most of them have a hash.
+/// Compares the members' hashes at the latest log index that the most members have recorded.
 fn compare(states: &States, voters: &BTreeSet<u64>) -> Verdict {
     let Some(index) = newest_common(states) else { return Verdict::Same };
     let mut groups: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
@@ -171,7 +177,7 @@ fn compare(states: &States, voters: &BTreeSet<u64>) -> Verdict {
     Verdict::Minority(index, groups.into_values().flatten().collect())
 }
 
-/// Returns the newest of the entries of which the most members have a hash.
+/// Returns the log index for which the most members have a hash, preferring the latest.
 fn newest_common(states: &States) -> Option<u64> {
     let mut holders: BTreeMap<u64, usize> = BTreeMap::new();
     for point in states.values().flatten() {
@@ -188,7 +194,7 @@ fn find(points: &[StatePoint], index: u64) -> Option<u64> {
 
 enum Answer {
     States(Vec<StatePoint>),
-    /// It does not know the question.
+    /// The peer does not serve this endpoint.
     Unaware,
     None,
 }
@@ -206,19 +212,20 @@ async fn ask_states(dialer: &Dialer, cluster: u64, other: &Described) -> (u64, A
             Err(reason) if reason.contains(ask::UNKNOWN_PATH) => {
                 return (other.id, Answer::Unaware);
             }
-            // Whoever else is behind the URL has a right to another state.
+            // Unreachable, or the URL belongs to another member or cluster, whose state may
+            // legitimately differ.
             Ok(_) | Err(_) => {}
         }
     }
     (other.id, Answer::None)
 }
 
-/// Whether a path is that of the question.
+/// Returns whether `path` is the state hash endpoint for this release's hash version.
 pub(crate) fn is_path(path: &str) -> bool {
     path.strip_prefix(PATH).is_some_and(|version| version == STATE_HASH_VERSION.to_string())
 }
 
-/// Answers another member.
+/// Handles a peer's request for this member's recent state hashes.
 pub(crate) fn answer(member: &Member, method: &Method) -> Response<String> {
     if method != Method::GET {
         return wrong_method(Method::GET);
@@ -236,22 +243,22 @@ fn respond(cluster: u64, member: u64, points: &[StatePoint]) -> Response<String>
 fn write(points: &[StatePoint]) -> String {
     let mut text = String::new();
     for StatePoint { index, state } in points {
-        writeln!(text, "{index:x} {state:x}").expect("a string takes all");
+        writeln!(text, "{index:x} {state:x}").expect("writing to a String cannot fail");
     }
     text
 }
 
-/// Reads what another member wrote; none if it is anything else.
+/// Parses a peer's list of state hashes. Returns `None` if it is malformed.
 fn read(text: &[u8]) -> Option<Vec<StatePoint>> {
     let number = |digits| u64::from_str_radix(digits, 16).ok();
     let mut points: Vec<StatePoint> = Vec::new();
-    // The body of a plain answer ends with an empty line.
+    // `plain_text` appends a newline, so the body has a trailing empty line.
     let lines = std::str::from_utf8(text).ok()?.lines().filter(|line| !line.is_empty());
     for line in lines {
         let mut numbers = line.split(' ').map(number);
         let mut next = || numbers.next().flatten();
         let point = StatePoint { index: next()?, state: next()? };
-        // They are searched by their order.
+        // Indexes must be strictly increasing, because lookups use binary search.
         if points.last().is_some_and(|last| last.index >= point.index) {
             return None;
         }
@@ -275,30 +282,30 @@ mod tests {
     }
 
     #[test]
-    fn the_minority_is_found_after_the_newest_common_entry() {
+    fn minority_is_found_at_latest_common_index() {
         let (same, other) = (points(1..9, 7), points(3..10, 7));
         assert_eq!(verdict(&[same.clone(), other.clone()]), Verdict::Same);
         let wrong = points(2..12, 6);
         let minority = Verdict::Minority(8, vec![3]);
         assert_eq!(verdict(&[same.clone(), other.clone(), wrong.clone()]), minority);
         assert_eq!(verdict(&[same.clone(), wrong]), Verdict::Split(8));
-        // A member that is far behind has no say, and neither has one that is silent.
+        // Members that are far behind or unreachable are ignored.
         assert_eq!(verdict(&[same.clone(), other, points(0..2, 6)]), Verdict::Same);
         assert_eq!(verdict(&[same, Vec::new(), Vec::new()]), Verdict::Same);
         assert_eq!(verdict(&[]), Verdict::Same);
     }
 
-    /// In a rolling upgrade the third member cannot be asked, or has no hash yet. Two that differed
-    /// stopped the whole cluster, although it would have said who is right.
+    /// During a rolling upgrade, the third member may be unreachable or have no hash yet. Two
+    /// members that differ must wait for it, not raise the cluster-wide alarm.
     #[test]
-    fn a_silent_voter_may_decide() {
+    fn missing_voter_leaves_comparison_undecided() {
         let (one, other, silent) = (points(1..9, 7), points(1..9, 6), Vec::new());
         let open = Verdict::Open(8);
         assert_eq!(verdict(&[one.clone(), other.clone(), silent.clone()]), open);
         let third = points(1..9, 5);
         let split = Verdict::Split(8);
         assert_eq!(verdict(&[one.clone(), other.clone(), third.clone()]), split);
-        // Of five, three must agree.
+        // With five voters, three must agree.
         let five = |fourth| [one.clone(), one.clone(), other.clone(), fourth, silent.clone()];
         assert_eq!(verdict(&five(third)), open);
         assert_eq!(verdict(&five(other.clone())), open);
@@ -307,9 +314,9 @@ mod tests {
         assert_eq!(verdict(&spread), split);
     }
 
-    /// The addresses of a member went to another cluster, whose state is another one.
+    /// Scenario: another cluster, with a different state, has taken over a member's address.
     #[tokio::test]
-    async fn only_the_member_that_was_asked_is_heard() {
+    async fn response_from_wrong_member_or_cluster_is_ignored() {
         for (cluster, member, is_heard) in [(0x7a, 0x2b, true), (8, 0x2b, false), (0x7a, 3, false)]
         {
             let url = serve(&respond(cluster, member, &points(1..9, 7)), 1).await;
@@ -324,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_members_write_is_read() {
+    fn hash_list_round_trips_and_malformed_input_is_rejected() {
         let whole = points(1..9, 7);
         let body = plain_text(StatusCode::OK, &write(&whole)).into_body();
         assert_eq!(read(body.as_bytes()), Some(whole));

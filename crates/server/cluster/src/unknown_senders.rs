@@ -1,17 +1,16 @@
-//! Senders that are no members as far as this one knows: the members are asked.
+//! Verifies senders of Raft messages that are not in the local membership.
 //!
-//! A member that was away may have missed that others joined, and one of them may lead now. It
-//! would never catch up if it did not listen to that leader. So it asks the members that it knows,
-//! and listens to whom one of them lists.
+//! A member that was down may have missed the addition of other members, one of which may now be
+//! the leader. If it ignored that leader, it would never catch up. It therefore fetches the member
+//! lists of the peers that it knows, and accepts any sender that one of them lists.
 //!
 //! Invariants:
-//! - One round of questions at a time, and a pause between two: whoever can send us messages cannot
-//!   make us send many.
-//! - Only answers from addresses of members count. A member that has just joined knows none, so the
-//!   addresses count that its operator named (`--initial-cluster`), until it has learned that it is
-//!   a member.
+//! - Only one lookup runs at a time, with a pause between lookups, so a sender cannot amplify its
+//!   messages into many requests.
+//! - Only responses from members' addresses are trusted. A joining member knows none, so it trusts
+//!   the `--initial-cluster` addresses until it has applied its own addition.
 //!
-//! Not here: whom consensus listens to (`quoin_node`).
+//! See `quoin_node` for how Raft messages are filtered by sender.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,16 +26,16 @@ use tokio::runtime::Handle;
 use crate::ask;
 use crate::listed::read_members;
 
-/// The pause between two rounds of questions.
+/// Minimum interval between lookups.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Senders that a member has confirmed, as many as consensus remembers.
+/// Maximum number of confirmed senders. Matches the limit of the consensus thread.
 const CONFIRMED_MAX: usize = 32;
 
-/// What was asked and answered about unknown senders.
+/// Rate-limits lookups of unknown senders and caches the confirmed ones.
 #[derive(Debug)]
 pub(crate) struct UnknownSenders {
     state: Arc<Mutex<State>>,
-    /// The peer URLs that the operator named.
+    /// The peer URLs that the operator configured.
     contacts: Arc<[String]>,
     dialer: Dialer,
     runtime: Handle,
@@ -45,7 +44,7 @@ pub(crate) struct UnknownSenders {
 #[derive(Debug, Default)]
 struct State {
     confirmed: BTreeSet<u64>,
-    /// When the next round may begin; none while one is under way.
+    /// When the next lookup may start.
     next: Next,
 }
 
@@ -62,12 +61,13 @@ impl UnknownSenders {
         Self { state: Arc::default(), contacts: contacts.into(), dialer, runtime }
     }
 
-    /// Returns true if a member has listed this sender.
+    /// Returns whether a peer has confirmed that `sender` is a member.
     pub(crate) fn is_confirmed(&self, sender: u64) -> bool {
         locked(&self.state).confirmed.contains(&sender)
     }
 
-    /// Asks the members whether this sender is one, unless they are being asked already.
+    /// Starts a background lookup of `sender` in the peers' member lists, unless a lookup is
+    /// running or finished recently.
     pub(crate) fn ask(&self, member: &Arc<Member>, sender: u64) {
         let mut state = locked(&self.state);
         match state.next {
@@ -82,11 +82,11 @@ impl UnknownSenders {
             let is_listed = is_listed(&member, &dialer, &contacts, sender).await;
             let id = format!("{sender:x}");
             if is_listed {
-                log::info!("listening to a sender that a member lists", "sender-id" => id);
+                log::info!("accepting messages from a sender that a peer lists as a member", "sender-id" => id);
             } else {
-                log::warn!("ignored messages of a sender that is no member", "sender-id" => id);
+                log::warn!("ignored messages from a sender that is not a member", "sender-id" => id);
             }
-            // If the queue is full, the sender is heard of again.
+            // If the input queue is full, the sender's next message triggers another lookup.
             let is_heard =
                 is_listed && member.input(Input::SenderConfirmed(NodeId(sender))).is_ok();
             let mut state = locked(&state);
@@ -98,7 +98,8 @@ impl UnknownSenders {
     }
 }
 
-/// Asks one member after the other. A sender that was removed is not asked about.
+/// Returns whether any peer lists `sender` as a member, querying the peers sequentially. Returns
+/// false at once for a removed member.
 async fn is_listed(member: &Member, dialer: &Dialer, contacts: &[String], sender: u64) -> bool {
     let view = member.view();
     let membership: &Membership = view.membership();
@@ -118,7 +119,7 @@ async fn is_listed(member: &Member, dialer: &Dialer, contacts: &[String], sender
     false
 }
 
-/// Takes a lock. What it guards is replaced whole, so a panic elsewhere does not spoil it.
+/// Locks `state`, ignoring poisoning: no update can leave it inconsistent.
 fn locked(state: &Mutex<State>) -> std::sync::MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }

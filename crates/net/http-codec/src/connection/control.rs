@@ -1,4 +1,4 @@
-//! Frames about the connection and its windows: SETTINGS, PING, WINDOW_UPDATE.
+//! Handles the control frames: SETTINGS, PING and WINDOW_UPDATE.
 
 use super::receive::{Received, calm};
 use super::{Connection, ENABLE_PUSH, HEADER_TABLE_SIZE, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE};
@@ -7,9 +7,10 @@ use crate::frame::{self, ACK, DEFAULT_MAX_FRAME, FrameHeader, Kind, MAX_31_BIT};
 use crate::keep_alive::TOO_MANY_PINGS;
 use crate::streams::Past;
 
-/// The highest value of MAX_FRAME_SIZE.
+/// The largest valid MAX_FRAME_SIZE.
 const MAX_24_BIT: u32 = 0x00ff_ffff;
-/// The largest frame we make, whatever the client would take: others wait for their turn behind it.
+/// Upper bound on outgoing frames, even if the client accepts more, because a large frame delays
+/// other streams.
 const OWN_FRAME_MAX: u32 = 64 << 10;
 
 impl Connection {
@@ -25,31 +26,31 @@ impl Connection {
         if header.has(ACK) {
             return match payload {
                 [] => self.pass_over(now_ms),
-                _ => Err(ConnectionError::frame_size("SETTINGS that acknowledges with content")),
+                _ => Err(ConnectionError::frame_size("SETTINGS ACK with a payload")),
             };
         }
         if !self.allowances.settings.take(now_ms) {
-            return Err(calm("too many changes of settings"));
+            return Err(calm("too many SETTINGS frames"));
         }
         let settings = frame::settings(payload)
-            .map_err(|_| ConnectionError::frame_size("SETTINGS of a broken length"))?;
+            .map_err(|_| ConnectionError::frame_size("SETTINGS with an invalid length"))?;
         let mut initial_window = None;
         for (identifier, value) in settings {
             match identifier {
                 HEADER_TABLE_SIZE => self.encoder.set_table_bytes(value as usize),
                 ENABLE_PUSH if value > 1 => {
-                    return Err(ConnectionError::protocol("ENABLE_PUSH that is no yes or no"));
+                    return Err(ConnectionError::protocol("invalid ENABLE_PUSH value"));
                 }
                 INITIAL_WINDOW_SIZE if value > MAX_31_BIT => return Err(too_large_a_window()),
                 INITIAL_WINDOW_SIZE => initial_window = Some(value),
                 MAX_FRAME_SIZE if !(DEFAULT_MAX_FRAME..=MAX_24_BIT).contains(&value) => {
-                    return Err(ConnectionError::protocol("a frame size out of its bounds"));
+                    return Err(ConnectionError::protocol("MAX_FRAME_SIZE out of range"));
                 }
                 MAX_FRAME_SIZE => self.peer.max_frame = value.min(OWN_FRAME_MAX),
                 _ => {}
             }
         }
-        // Once for all streams: one frame may name the setting thousands of times.
+        // Update the streams only once: a single frame can repeat the setting thousands of times.
         if let Some(window) = initial_window {
             self.set_initial_window(window)?;
         }
@@ -58,7 +59,8 @@ impl Connection {
         Ok(())
     }
 
-    /// The windows of all open streams change by as much as the initial one.
+    /// Applies a new INITIAL_WINDOW_SIZE by adjusting every open stream's send window by the
+    /// difference.
     fn set_initial_window(&mut self, window: u32) -> Result<(), ConnectionError> {
         let change = i64::from(window) - i64::from(self.peer.initial_window);
         self.peer.initial_window = window;
@@ -86,7 +88,7 @@ impl Connection {
             return Err(ConnectionError::protocol("PING on a stream"));
         }
         if payload.len() != 8 {
-            return Err(ConnectionError::frame_size("PING of a broken length"));
+            return Err(ConnectionError::frame_size("PING with an invalid length"));
         }
         if header.has(ACK) {
             return self.pass_over(now_ms);
@@ -105,16 +107,16 @@ impl Connection {
         now_ms: u64,
     ) -> Received<'a> {
         let increment = frame::number(payload)
-            .map_err(|_| ConnectionError::frame_size("WINDOW_UPDATE of a broken length"))?;
+            .map_err(|_| ConnectionError::frame_size("WINDOW_UPDATE with an invalid length"))?;
         let increment = i64::from(increment & MAX_31_BIT);
         let id = header.stream;
         if id == 0 {
             self.send_window += increment;
             if increment == 0 {
-                return Err(ConnectionError::protocol("WINDOW_UPDATE by nothing"));
+                return Err(ConnectionError::protocol("WINDOW_UPDATE with a zero increment"));
             }
             if self.send_window > i64::from(MAX_31_BIT) {
-                let reason = "the window of the connection is too large";
+                let reason = "connection window overflow";
                 return Err(ConnectionError::new(Code::FlowControl, reason));
             }
             self.pump();
@@ -122,9 +124,7 @@ impl Connection {
         }
         let Some(stream) = self.streams.get(id) else {
             return match self.streams.past(id) {
-                Past::Idle => {
-                    Err(ConnectionError::protocol("WINDOW_UPDATE on a stream that is not open"))
-                }
+                Past::Idle => Err(ConnectionError::protocol("WINDOW_UPDATE on an idle stream")),
                 Past::Ended | Past::Reset | Past::Forgotten => Ok(None),
             };
         };
@@ -142,5 +142,5 @@ impl Connection {
 }
 
 fn too_large_a_window() -> ConnectionError {
-    ConnectionError::new(Code::FlowControl, "a window that is too large")
+    ConnectionError::new(Code::FlowControl, "stream window too large")
 }
