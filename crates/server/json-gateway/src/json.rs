@@ -1,36 +1,35 @@
-//! The tokens of a JSON value of which a scanner has seen that it is one, and where they stand.
+//! Tokenizes a JSON value that the scanner has already validated, and tracks positions for errors.
 //!
-//! Strings are held to stricter rules than the scanner has: what is not Unicode is refused, in the
-//! words of Go's `protojson`.
+//! String rules are stricter than the scanner's: invalid Unicode is rejected with the error
+//! messages of Go's `protojson`.
 
 use std::borrow::Cow;
 
 use quoin_gocompat::{quote, read_json_escape};
 
-/// Reads the tokens of one value. Commas and colons are passed over.
+/// A tokenizer for one JSON value. Skips commas and colons.
 #[derive(Debug)]
 pub(crate) struct Tokens<'a> {
     text: &'a [u8],
     at: usize,
 }
 
-/// A bracket, a string, a number or a word.
+/// A bracket, string, number or literal (`true`, `false`, `null`).
 #[derive(Clone, Debug)]
 pub(crate) struct Token<'a> {
     start: usize,
-    /// As it is written; empty behind the last.
+    /// The token's source text; empty at the end of the input.
     pub(crate) raw: &'a str,
-    /// What a string says.
+    /// The unescaped contents, if the token is a string.
     pub(crate) text: Option<Cow<'a, str>>,
 }
 
 impl<'a> Tokens<'a> {
-    /// The tokens of a value; positions are counted from its first byte that is no blank.
+    /// Creates a tokenizer. Positions count from the first non-whitespace byte.
     pub(crate) fn new(text: &'a [u8]) -> Self {
         Self { text: text.trim_ascii_start(), at: 0 }
     }
 
-    /// Returns the next token.
     pub(crate) fn next(&mut self) -> Result<Token<'a>, String> {
         let between = |byte: &&u8| b" \t\r\n,:".contains(byte);
         self.at += self.rest().iter().take_while(between).count();
@@ -48,12 +47,12 @@ impl<'a> Tokens<'a> {
         Ok(Token { start, raw, text })
     }
 
-    /// Lets a token come again.
+    /// Rewinds so that `token` is the next token again.
     pub(crate) fn put_back(&mut self, token: &Token<'_>) {
         self.at = token.start;
     }
 
-    /// Passes over the next value, which may be nested as deep as a text may be.
+    /// Skips the next value without recursion, so any nesting depth is safe.
     pub(crate) fn skip_value(&mut self) -> Result<(), String> {
         let mut open = 0_usize;
         loop {
@@ -61,7 +60,7 @@ impl<'a> Tokens<'a> {
                 "{" | "[" => open += 1,
                 "}" | "]" => open = open.saturating_sub(1),
                 "" => return Ok(()),
-                // A name is passed over like a value: the end of the object comes behind both.
+                // Object keys need no special case: only the bracket depth matters.
                 _ => {}
             }
             if open == 0 {
@@ -70,12 +69,12 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    /// Returns the text for a token that has no place where it stands.
+    /// Formats the syntax error for an unexpected token.
     pub(crate) fn unexpected(&self, token: &Token<'_>) -> String {
         self.syntax_error(token.start, &format!("unexpected token {}", token.raw))
     }
 
-    /// Returns a text about a token with the place at which it stands.
+    /// Formats an error message with the line and column of `token`.
     pub(crate) fn error(&self, token: &Token<'_>, text: &str) -> String {
         format!("proto: ({}): {text}", self.place(token.start))
     }
@@ -99,7 +98,8 @@ impl<'a> Tokens<'a> {
         self.text.get(self.at..).unwrap_or_default()
     }
 
-    /// Reads a string behind its first quote. Returns how long it is, with the last one.
+    /// Parses a string, starting after its opening quote. Returns the source length, including the
+    /// closing quote, and the unescaped contents.
     fn string(&self, rest: &'a [u8]) -> Result<(usize, Cow<'a, str>), String> {
         let mut text = Cow::Borrowed("");
         let mut at = 0;
@@ -108,7 +108,7 @@ impl<'a> Tokens<'a> {
             let plain = rest[at..].iter().position(special).unwrap_or(rest.len() - at);
             let part = std::str::from_utf8(&rest[at..at + plain])
                 .map_err(|_| self.syntax_error(self.at, "invalid UTF-8 in string"))?;
-            // Nothing is copied where nothing is escaped, which is nearly everywhere.
+            // Borrows instead of copying if the string has no escapes, which is the common case.
             text += part;
             at += plain;
             if rest.get(at) != Some(&b'\\') {
@@ -120,7 +120,7 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    /// Reads what begins with a backslash. Returns how long it is.
+    /// Parses an escape sequence. Returns its length and the character.
     fn escape(&self, rest: &[u8]) -> Result<(usize, char), String> {
         const LENGTH: usize = r"\u0000".len();
         if let Some((length, Some(character))) = read_json_escape(rest) {
@@ -132,7 +132,7 @@ impl<'a> Tokens<'a> {
     }
 }
 
-/// Whether a byte can be a part of a number or a word, or spoils one.
+/// Returns whether `byte` continues a number or literal token, validly or not.
 pub(crate) fn is_in_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-+._".contains(&byte)
 }

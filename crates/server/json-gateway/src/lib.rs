@@ -1,17 +1,16 @@
-//! The JSON gateway of etcd as a value: paths and JSON in, messages of gRPC out, and back.
+//! etcd's JSON gateway without I/O: converts paths and JSON to gRPC messages, and responses back to
+//! JSON.
 //!
-//! The rules are those of Go's `protojson` and of grpc-gateway, with which etcd is built: which
-//! spellings count, what is passed over, and the words for what is not.
+//! Accepted spellings, ignored input and error messages match Go's `protojson` and grpc-gateway,
+//! which etcd uses. The caller handles connections and headers.
 //!
-//! In reading order: [`Method`] (which path is which call), `request` with `json` (JSON into
-//! messages), `response` (messages into JSON), `status` (how a call failed).
+//! In reading order: [`Method`] (routes), `request` and `json` (JSON to protobuf), `response`
+//! (protobuf to JSON), `status` (errors).
 //!
 //! Invariants:
-//! - A request is read once from front to end, whatever it says, and takes about as many bytes as
-//!   its text.
-//! - A response is written as it comes; a value that is not whole is all that is held of it.
-//!
-//! Not here: connections, headers, what a call means.
+//! - A request is converted in one pass, regardless of content, and needs about as much memory as
+//!   its JSON text.
+//! - A response is converted as its bytes arrive. At most one incomplete value is buffered.
 
 mod json;
 mod method;
@@ -25,9 +24,9 @@ pub use request::{Refused, RequestReader};
 pub use response::{MalformedResponse, ResponseWriter};
 pub use status::{http_status, status_json, stream_error_json};
 
-/// How deep messages may be nested, as in the decoder of gRPC requests.
+/// Maximum nesting depth of messages; the same as in the gRPC request decoder.
 const DEPTH_MAX: usize = 100;
-/// Bytes of the prefix that gRPC has before each message: whether it is compressed, and its length.
+/// Size of the gRPC message prefix: a compression flag and a length.
 pub const PREFIX_BYTES: usize = 5;
 
 #[cfg(test)]

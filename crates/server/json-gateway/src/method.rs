@@ -7,7 +7,7 @@ use prost_reflect::{DescriptorPool, MessageDescriptor};
 use quoin_api::SERVICES;
 use quoin_api::rpc::{Rpc, Streaming};
 
-/// A call that has a path.
+/// A gRPC method that the gateway exposes.
 #[derive(Debug)]
 pub struct Method {
     rpc: Rpc,
@@ -16,7 +16,7 @@ pub struct Method {
 }
 
 static METHODS: LazyLock<BTreeMap<&'static str, Method>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(SERVICES).expect("the generator writes what can be read");
+    let pool = DescriptorPool::decode(SERVICES).expect("the generated descriptor set is valid");
     let mut methods = BTreeMap::new();
     for rpc in Rpc::ALL {
         for route in rpc.http_routes() {
@@ -31,22 +31,22 @@ static METHODS: LazyLock<BTreeMap<&'static str, Method>> = LazyLock::new(|| {
 });
 
 impl Method {
-    /// Returns the call at a path that is decoded and clean.
+    /// Returns the method for `path`, which must be percent-decoded and normalized.
     pub fn at(path: &[u8]) -> Option<&'static Self> {
         METHODS.get(std::str::from_utf8(path).ok()?)
     }
 
-    /// Every path, and the call there.
+    /// Returns every gateway path with its method.
     pub fn all() -> impl Iterator<Item = (String, &'static Self)> {
         METHODS.iter().map(|(path, method)| ((*path).to_owned(), method))
     }
 
-    /// Returns the path that the call has in gRPC.
+    /// Returns the method's gRPC path, such as `/etcdserverpb.KV/Range`.
     pub fn grpc_path(&self) -> &'static str {
         self.rpc.path()
     }
 
-    /// Returns who may send more than one message.
+    /// Returns the method's streaming mode.
     pub fn streaming(&self) -> Streaming {
         self.rpc.streaming()
     }

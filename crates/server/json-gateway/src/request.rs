@@ -1,8 +1,8 @@
-//! JSON into messages: `{"key":"Zm9v","limit":"5"}` and the bytes of a `RangeRequest`.
+//! Converts JSON requests to protobuf, such as `{"key":"Zm9v","limit":"5"}` to an encoded
+//! `RangeRequest`.
 //!
-//! Names count as they are in the protocol file and in camel case, numbers also as strings, values
-//! of enums by name or number. `null` is as good as nothing, and fields that are unknown are passed
-//! over, as are unknown names of values.
+//! Fields may use their `.proto` name or camel case. Numbers may be quoted, and enum values may be
+//! names or numbers. `null` means absent. Unknown fields and unknown enum names are ignored.
 
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -16,53 +16,54 @@ use thiserror::Error;
 use crate::json::{Token, Tokens, is_in_word};
 use crate::{DEPTH_MAX, Method, PREFIX_BYTES};
 
-/// How deep a text may be nested, as in Go.
+/// Maximum JSON nesting depth, as in Go.
 const JSON_DEPTH_MAX: usize = 10_000;
 
-/// Why a text is no request, in the words of Go's `encoding/json` and `protojson`.
+/// An invalid JSON request. The message matches Go's `encoding/json` or `protojson`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{0}")]
 pub struct Refused(String);
 
-/// Reads requests, which are JSON values one behind the other, from a text that comes in pieces.
+/// Incrementally parses a sequence of JSON requests from input that arrives in chunks.
 #[derive(Debug)]
 pub struct RequestReader {
     method: &'static Method,
     scanner: JsonScanner,
-    /// What belongs to values that are not handed on yet.
+    /// Buffered input that has not yet been returned as a request.
     text: BytesMut,
-    /// How much of it the scanner has seen.
+    /// Number of bytes of `text` that the scanner has consumed.
     scanned: usize,
 }
 
 impl RequestReader {
-    /// A reader for the requests of a call.
+    /// Creates a reader for the requests of `method`.
     pub fn new(method: &'static Method) -> Self {
         let scanner = JsonScanner::new(JSON_DEPTH_MAX);
         Self { method, scanner, text: BytesMut::new(), scanned: 0 }
     }
 
-    /// Takes the next part of the text.
+    /// Appends a chunk of input.
     pub fn push(&mut self, text: &[u8]) {
         self.text.extend_from_slice(text);
     }
 
-    /// Returns how many bytes wait for others.
+    /// Returns the number of buffered bytes that have not yet been returned as a request.
     pub fn held_bytes(&self) -> usize {
         self.text.len()
     }
 
-    /// Returns the next request as gRPC has it, behind its prefix. Nothing if it is not here as a
-    /// whole.
+    /// Returns the next request as a length-prefixed gRPC message, or `None` if more input is
+    /// needed.
     ///
     /// # Errors
-    /// Returns why there is none. What follows cannot be read then.
+    /// Fails if the request is invalid. The rest of the input cannot be read after an error.
     pub fn next_request(&mut self) -> Result<Option<Vec<u8>>, Refused> {
         let length = self.scanner.scan(&self.text[self.scanned..]).map_err(Refused)?;
         match length {
             Some(length) => self.take(self.scanned + length).map(Some),
             None => {
-                // Blanks between two requests do not wait for the rest of anything.
+                // Discard whitespace between requests so that it does not count as a partial
+                // request.
                 if self.scanner.end() == JsonEnd::Blank {
                     self.text.clear();
                 }
@@ -72,10 +73,11 @@ impl RequestReader {
         }
     }
 
-    /// Returns the last request, when nothing more comes: a number may end here, and nowhere else.
+    /// Returns the final request, if any, at the end of the input. Only a bare number needs the end
+    /// of the input to be complete.
     ///
     /// # Errors
-    /// Returns why there is none although something stands there.
+    /// Fails if the remaining input is truncated or invalid.
     pub fn last_request(&mut self) -> Result<Option<Vec<u8>>, Refused> {
         match self.scanner.end() {
             JsonEnd::Blank => Ok(None),
@@ -84,7 +86,7 @@ impl RequestReader {
         }
     }
 
-    /// Encodes the value that ends here.
+    /// Removes the first `length` buffered bytes and encodes them as a gRPC message.
     fn take(&mut self, length: usize) -> Result<Vec<u8>, Refused> {
         let value = self.text.split_to(length);
         self.scanner = JsonScanner::new(JSON_DEPTH_MAX);
@@ -99,7 +101,7 @@ impl RequestReader {
     }
 }
 
-/// Appends the message that the next value says.
+/// Encodes the next JSON value as `message` and appends it to `out`.
 fn write_message(
     tokens: &mut Tokens<'_>,
     message: &MessageDescriptor,
@@ -166,7 +168,7 @@ fn write_list(
     }
 }
 
-/// Appends a field with its key.
+/// Encodes one field value, with its protobuf key, and appends it to `out`.
 fn write_value(
     tokens: &mut Tokens<'_>,
     value: Token<'_>,
@@ -179,7 +181,7 @@ fn write_value(
         encode_key(field.number(), WireType::LengthDelimited, out);
         let start = out.len();
         write_message(tokens, &message, out, depth + 1)?;
-        // Few messages are so long that this moves more than some bytes.
+        // Inserting the length shifts the message body, which is usually short.
         let mut length = Vec::new();
         encode_varint((out.len() - start) as u64, &mut length);
         out.splice(start..start, length);
@@ -207,11 +209,11 @@ fn write_value(
     })
 }
 
-/// A value that is no message, as it is encoded.
+/// A non-message field value in its wire representation.
 enum Scalar {
     Number(u64),
     Bytes(Vec<u8>),
-    /// The name of a value that the enum does not have.
+    /// An unknown enum name, which is ignored.
     Nothing,
 }
 
@@ -224,7 +226,7 @@ fn scalar(value: &Token<'_>, field: &FieldDescriptor) -> Option<Scalar> {
         };
         integer(raw)
     };
-    // Negative numbers take 64 bits, whatever their type.
+    // Protobuf sign-extends negative numbers to 64 bits, even for `int32`.
     let signed = |number: i64| Scalar::Number(number.cast_unsigned());
     match field.kind() {
         Kind::Bool => match value.raw {
@@ -245,7 +247,7 @@ fn scalar(value: &Token<'_>, field: &FieldDescriptor) -> Option<Scalar> {
         },
         Kind::String => text.map(|text| Scalar::Bytes(text.as_bytes().to_vec())),
         Kind::Bytes => decode_base64(text?).map(Scalar::Bytes),
-        // No request has them.
+        // No request has scalar fields of these types.
         Kind::Double
         | Kind::Float
         | Kind::Sint32
@@ -258,8 +260,8 @@ fn scalar(value: &Token<'_>, field: &FieldDescriptor) -> Option<Scalar> {
     }
 }
 
-/// Returns the number with which a string begins. A letter or a digit behind it spoils it, as does
-/// a blank around it all.
+/// Returns the number at the start of a quoted value. Returns `None` if a letter or digit follows
+/// the number, or if `text` has leading or trailing whitespace.
 fn number_in_text(text: &str) -> Option<&str> {
     if text.trim() != text {
         return None;
@@ -275,9 +277,10 @@ fn number_in_text(text: &str) -> Option<&str> {
     is_whole.then_some(number)
 }
 
-/// Returns the integer that a number is, however it is written: `10e-1` is 1.
+/// Parses a JSON number in any notation as an integer: `10e-1` is 1. Returns `None` if the number
+/// is not integral.
 fn integer(number: &str) -> Option<i128> {
-    /// Digits of the largest number that has 64 bits.
+    /// Number of decimal digits in `u64::MAX`.
     const DIGITS_MAX: usize = 20;
     let (is_negative, number) = match number.strip_prefix('-') {
         Some(number) => (true, number),
@@ -309,7 +312,7 @@ fn integer(number: &str) -> Option<i128> {
     Some(if is_negative { -value } else { value })
 }
 
-/// Decodes either alphabet, with or without padding.
+/// Decodes standard or URL-safe base64, with or without padding.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
     const fn engine(alphabet: &Alphabet, padding: DecodePaddingMode) -> GeneralPurpose {
         let config = GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
@@ -330,7 +333,7 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
     engine.decode(text).ok()
 }
 
-/// Returns the name of a type in protocol files.
+/// Returns the `.proto` name of a field type, for error messages.
 fn kind_name(kind: &Kind) -> &'static str {
     match kind {
         Kind::Bool => "bool",

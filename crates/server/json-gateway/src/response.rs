@@ -1,10 +1,10 @@
-//! Messages into JSON: names as in the protocol file, 64-bit numbers as strings, bytes in base64,
-//! and nothing of what has its default.
+//! Converts protobuf responses to JSON. Uses `.proto` field names, quotes 64-bit numbers, encodes
+//! bytes in base64 and omits default values.
 //!
-//! A response may have hundreds of MiB, so it is written as its bytes come, without a copy of what
-//! it says in between.
+//! A response can be hundreds of MiB, so it is converted as its bytes arrive, without decoding it
+//! into a message first.
 //!
-//! Invariant: what is held is less than one value and its key.
+//! Invariant: at most one incomplete field, with its key, is buffered.
 
 use std::io::Write as _;
 
@@ -18,47 +18,46 @@ use thiserror::Error;
 
 use crate::{DEPTH_MAX, Method, PREFIX_BYTES, Streaming};
 
-/// Bytes that are no response of their call.
+/// The input is not a valid response of the method.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[error("malformed response")]
 pub struct MalformedResponse;
 
-/// Writes the responses of a call, which are messages of gRPC behind their prefixes. Those of a
-/// stream stand on lines of their own, as `{"result":...}`.
+/// Incrementally converts length-prefixed gRPC responses to JSON. Each response of a stream is
+/// written on its own line as `{"result":...}`.
 #[derive(Debug)]
 pub struct ResponseWriter {
     message: MessageDescriptor,
     is_stream: bool,
-    /// What has arrived and is not written.
+    /// Input that has not been converted yet.
     input: BytesMut,
-    /// The messages around the present place, the outermost first.
+    /// The stack of open messages, outermost first.
     levels: Vec<Level>,
 }
 
-/// A message of which the beginning is written.
+/// A message whose JSON object is still open.
 #[derive(Debug)]
 struct Level {
     message: MessageDescriptor,
-    /// Bytes of it that are not written.
+    /// Bytes of the message that remain to be converted.
     left: usize,
     has_fields: bool,
-    /// The field whose list is open.
+    /// The number of the repeated field whose JSON array is open.
     list: Option<u32>,
 }
 
-/// A key, and what follows it.
+/// A protobuf field key and the size of the value after it.
 #[derive(Clone, Copy, Debug)]
 struct Key {
     field: u32,
-    /// Bytes of the key, and of the length behind it.
+    /// Size of the key plus the length prefix, if any.
     bytes: usize,
-    /// Bytes of the value.
     value_bytes: usize,
     has_length: bool,
 }
 
 impl ResponseWriter {
-    /// A writer for the responses of a call.
+    /// Creates a writer for the responses of `method`.
     pub fn new(method: &Method) -> Self {
         Self {
             message: method.response.clone(),
@@ -68,22 +67,23 @@ impl ResponseWriter {
         }
     }
 
-    /// Takes the next bytes of the call, and appends what they say.
+    /// Consumes the next chunk of gRPC bytes and appends the resulting JSON to `out`.
     ///
     /// # Errors
-    /// If they are no response.
+    /// Fails if the bytes are not a valid response.
     pub fn write(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), MalformedResponse> {
         self.input.extend_from_slice(bytes);
         while self.step(out)? {}
         Ok(())
     }
 
-    /// Whether all that has come was written.
+    /// Returns whether all input has been converted and no response is incomplete.
     pub fn is_whole(&self) -> bool {
         self.levels.is_empty() && self.input.is_empty()
     }
 
-    /// Goes on by a message or a value. Returns false if it has not come as a whole.
+    /// Converts one scalar field, or opens or closes one message. Returns false if more input is
+    /// needed.
     fn step(&mut self, out: &mut Vec<u8>) -> Result<bool, MalformedResponse> {
         let depth = self.levels.len();
         let Some(level) = self.levels.last_mut() else { return Ok(self.begin(out)) };
@@ -117,7 +117,7 @@ impl ResponseWriter {
         level.left = left;
         let value = self.input.split_to(bytes).freeze().slice(key.bytes..);
         let value = if key.has_length { Scalar::Bytes(value) } else { Scalar::number(&value)? };
-        // A field of a later release is passed over.
+        // Skips default values and unknown fields, which a newer release may send.
         if let Some(field) = field.filter(|field| !value.is_default_of(field)) {
             level.begin_value(&field, out);
             value.write(&field.kind(), out)?;
@@ -125,7 +125,7 @@ impl ResponseWriter {
         Ok(true)
     }
 
-    /// Begins a response, if its prefix is here.
+    /// Starts a response. Returns false if its gRPC prefix has not fully arrived.
     fn begin(&mut self, out: &mut Vec<u8>) -> bool {
         let Some(&[_, length @ ..]) = self.input.first_chunk::<PREFIX_BYTES>() else {
             return false;
@@ -155,7 +155,8 @@ impl ResponseWriter {
 }
 
 impl Level {
-    /// Writes what stands before a value: the name of its field, unless its list is open.
+    /// Writes the punctuation and field name before a value. Omits the name if the field's array is
+    /// already open.
     fn begin_value(&mut self, field: &FieldDescriptor, out: &mut Vec<u8>) {
         let continues = self.list == Some(field.number());
         if !continues && self.list.take().is_some() {
@@ -178,7 +179,7 @@ impl Level {
 }
 
 impl Key {
-    /// Reads a key. Nothing if more bytes must come.
+    /// Parses a field key. Returns `None` if more input is needed.
     fn read(bytes: &[u8]) -> Result<Option<Self>, MalformedResponse> {
         let Some((key, key_bytes)) = read_varint(bytes)? else { return Ok(None) };
         let field = u32::try_from(key >> 3).map_err(|_| MalformedResponse)?;
@@ -203,9 +204,9 @@ impl Key {
     }
 }
 
-/// Returns a number and how many bytes it takes. Nothing if more bytes must come.
+/// Parses a varint and returns its value and length, or `None` if more input is needed.
 fn read_varint(bytes: &[u8]) -> Result<Option<(u64, usize)>, MalformedResponse> {
-    /// Bytes that 64 bits take.
+    /// Maximum length of a 64-bit varint.
     const BYTES_MAX: usize = 10;
     let mut length = 0;
     let number = varint::read(|| {
@@ -218,19 +219,19 @@ fn read_varint(bytes: &[u8]) -> Result<Option<(u64, usize)>, MalformedResponse> 
     Ok(Some((number.ok_or(MalformedResponse)?, length)))
 }
 
-/// A value that is no message.
+/// A non-message field value.
 enum Scalar {
     Number(u64),
     Bytes(Bytes),
 }
 
 impl Scalar {
-    /// Reads a number. Those of a fixed length, which no response has, are as good as zero.
+    /// Parses a varint value. Fixed-width numbers are not supported; no response contains them.
     fn number(bytes: &[u8]) -> Result<Self, MalformedResponse> {
         Ok(Self::Number(read_varint(bytes)?.map_or(0, |(number, _)| number)))
     }
 
-    /// Whether the field is as good as missing.
+    /// Returns whether this is the default value of `field`, which the JSON omits.
     fn is_default_of(&self, field: &FieldDescriptor) -> bool {
         let is_zero = match self {
             Self::Number(number) => *number == 0,
@@ -242,7 +243,7 @@ impl Scalar {
     fn write(&self, kind: &Kind, out: &mut Vec<u8>) -> Result<(), MalformedResponse> {
         let written = match (self, kind) {
             (Self::Number(number), Kind::Bool) => write!(out, "{}", *number != 0),
-            // 32 bits are a number in JSON, 64 bits are not: many readers keep 53 of them.
+            // 64-bit integers are quoted because many JSON parsers keep only 53 bits.
             (Self::Number(number), Kind::Int32) => write!(out, "{}", *number as i32),
             (Self::Number(number), Kind::Uint32) => write!(out, "{}", *number as u32),
             (Self::Number(number), Kind::Int64) => write!(out, "\"{}\"", number.cast_signed()),
@@ -261,7 +262,7 @@ impl Scalar {
             }
             _ => return Err(MalformedResponse),
         };
-        written.expect("a vector takes everything");
+        written.expect("writing to a Vec cannot fail");
         Ok(())
     }
 }
@@ -271,6 +272,6 @@ fn write_base64(bytes: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
     let written = BASE64_STANDARD.encode_slice(bytes, &mut out[start..]);
-    out.truncate(start + written.expect("there is room for four letters for three bytes"));
+    out.truncate(start + written.expect("the buffer was sized for the base64 output"));
     out.push(b'"');
 }

@@ -1,12 +1,12 @@
-//! How a call failed, in JSON and as a status of HTTP.
+//! Converts gRPC errors to HTTP status codes and JSON bodies.
 
 use quoin_gocompat::json_string;
 
-/// Returns the status of HTTP for a code of gRPC.
+/// Returns the HTTP status for a gRPC status code.
 pub fn http_status(code: i32) -> u16 {
     match code {
         0 => 200,
-        // The client has closed the request.
+        // Canceled: "client closed request".
         1 => 499,
         // Invalid argument, failed precondition, out of range.
         3 | 9 | 11 => 400,
@@ -19,12 +19,12 @@ pub fn http_status(code: i32) -> u16 {
         12 => 501,
         14 => 503,
         16 => 401,
-        // Unknown, internal, data loss, and what nobody knows.
+        // Unknown, internal, data loss and unrecognized codes.
         _ => 500,
     }
 }
 
-/// Returns the body of a call that failed.
+/// Returns the JSON body for a failed unary RPC.
 pub fn status_json(code: i32, message: &str) -> String {
     let mut fields = Vec::new();
     if code != 0 {
@@ -36,7 +36,7 @@ pub fn status_json(code: i32, message: &str) -> String {
     format!("{{{}}}", fields.join(","))
 }
 
-/// Returns the last line of a stream that failed.
+/// Returns the final JSON line of a failed stream.
 pub fn stream_error_json(code: i32, message: &str) -> String {
     format!("{{\"error\":{}}}\n", status_json(code, message))
 }

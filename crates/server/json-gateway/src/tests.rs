@@ -1,4 +1,4 @@
-//! Requests and responses against what etcd 3.7.1 made of them.
+//! Checks request and response conversion against results recorded from etcd 3.7.1.
 
 use std::collections::BTreeSet;
 
@@ -20,10 +20,10 @@ use super::*;
 
 fn method(path: &str) -> &'static Method {
     let path = format!("/v3/{path}");
-    Method::at(path.as_bytes()).unwrap_or_else(|| panic!("{path} is no path"))
+    Method::at(path.as_bytes()).unwrap_or_else(|| panic!("{path} is not a gateway path"))
 }
 
-/// The requests in a text that comes in pieces of this length, without their prefixes.
+/// Parses `text` in chunks of `piece` bytes and returns the requests without their gRPC prefixes.
 fn read(path: &str, text: &[u8], piece: usize) -> Result<Vec<Vec<u8>>, String> {
     let mut reader = RequestReader::new(method(path));
     let mut requests = Vec::new();
@@ -44,14 +44,17 @@ fn read(path: &str, text: &[u8], piece: usize) -> Result<Vec<Vec<u8>>, String> {
 
 fn one<T: prost::Message + Default>(path: &str, text: &str) -> T {
     let requests = read(path, text.as_bytes(), usize::MAX).unwrap_or_else(|it| panic!("{it}"));
-    assert_eq!(requests, read(path, text.as_bytes(), 1).expect("it is the same text"));
+    assert_eq!(
+        requests,
+        read(path, text.as_bytes(), 1).expect("chunking does not change the result")
+    );
     let [request] = &requests[..] else { panic!("{text} is not one request") };
-    T::decode(&request[..]).expect("what is written can be read")
+    T::decode(&request[..]).expect("the encoded request decodes")
 }
 
-/// Every call has the types that are written and read here.
+/// Every method uses only field types that the converters support.
 #[test]
-fn every_path_has_a_call_with_types_that_are_known() {
+fn every_method_uses_only_supported_field_types() {
     fn check(message: &MessageDescriptor, is_response: bool, seen: &mut BTreeSet<String>) {
         if !seen.insert(message.full_name().to_owned()) {
             return;
@@ -62,7 +65,7 @@ fn every_path_has_a_call_with_types_that_are_known() {
                     check(&inner, is_response, seen);
                     !field.is_map()
                 }
-                // Numbers in lists stand together without keys, which is not read here.
+                // Repeated numbers are packed, which the response writer does not support.
                 Kind::Bool
                 | Kind::Int32
                 | Kind::Int64
@@ -72,7 +75,7 @@ fn every_path_has_a_call_with_types_that_are_known() {
                 Kind::String | Kind::Bytes => true,
                 _ => false,
             };
-            assert!(is_known, "{} has a type that is not known", field.full_name());
+            assert!(is_known, "{} has an unsupported type", field.full_name());
         }
     }
     assert_eq!(Method::all().count(), 51);
@@ -89,7 +92,7 @@ fn every_path_has_a_call_with_types_that_are_known() {
 }
 
 #[test]
-fn requests_are_read_in_every_spelling() {
+fn requests_accept_all_protojson_spellings() {
     let range = |limit, text: &str| {
         let found = one::<RangeRequest>("kv/range", text);
         let key = "a".into();
@@ -127,9 +130,9 @@ fn requests_are_read_in_every_spelling() {
     assert_eq!((alarm.action(), alarm.alarm), (AlarmAction::Activate, 77));
 }
 
-/// The texts are those of etcd 3.7.1; in some of its builds, another blank follows `proto:`.
+/// The messages are etcd 3.7.1's. Some etcd builds use a different space character after `proto:`.
 #[test]
-fn what_is_no_request_is_refused_in_the_words_of_etcd() {
+fn invalid_requests_fail_with_etcd_messages() {
     for (path, text, reason) in [
         ("kv/range", "{", "unexpected EOF"),
         ("kv/range", "{\"key\":\"YQ==\"", "unexpected EOF"),
@@ -192,7 +195,7 @@ fn what_is_no_request_is_refused_in_the_words_of_etcd() {
 }
 
 #[test]
-fn values_are_refused_as_by_etcd() {
+fn invalid_values_fail_with_etcd_messages() {
     let numbers =
         ["1.5", "9223372036854775808", "\"5x\"", "\"05\"", "\" 5\"", "\"\"", "\"+8\"", "1E400"];
     let others = ["true", "\"1e400\"", "\"0x5\"", "\"5e\"", "\"-\"", "\"null\""];
@@ -209,7 +212,7 @@ fn values_are_refused_as_by_etcd() {
     assert_eq!(read("kv/range", b"{\"x\":\"\xff\"}", 1), Err(reason));
 }
 
-/// Each level of a message takes stack in every decoder that reads it after this one.
+/// Each nesting level uses stack in every downstream decoder.
 #[test]
 fn depth_is_bounded() {
     let nested = |depth: usize| {
@@ -227,20 +230,20 @@ fn depth_is_bounded() {
 }
 
 #[test]
-fn a_stream_has_requests_one_behind_the_other() {
+fn stream_body_holds_consecutive_requests() {
     let text = r#"{"create_request":{"key":"YQ=="}} {"progressRequest":{}}{}"#;
-    let requests = read("watch", text.as_bytes(), 5).expect("all are requests");
+    let requests = read("watch", text.as_bytes(), 5).expect("all requests are valid");
     let create = WatchCreateRequest { key: "a".into(), ..WatchCreateRequest::default() };
-    let first = WatchRequest::decode(&requests[0][..]).expect("what is written can be read");
+    let first = WatchRequest::decode(&requests[0][..]).expect("the encoded request decodes");
     assert_eq!(first.request_union, Some(RequestUnion::CreateRequest(create)));
     assert_eq!(requests.len(), 3);
     assert_eq!(read("watch", b" \n", 1), Ok(Vec::new()));
 }
 
-/// A watch whose client writes a line for each request ended after two minutes without another one:
-/// the end of the line counted as the beginning of the next request.
+/// A newline after a watch request must not count as the start of the next request. Otherwise an
+/// idle watch hits the two-minute timeout for partial requests.
 #[test]
-fn a_blank_between_requests_is_not_held() {
+fn whitespace_between_requests_is_not_buffered() {
     let mut reader = RequestReader::new(method("watch"));
     reader.push(b"{}\n");
     assert!(matches!(reader.next_request(), Ok(Some(_))));
@@ -249,19 +252,19 @@ fn a_blank_between_requests_is_not_held() {
     assert_eq!((reader.next_request(), reader.held_bytes()), (Ok(None), 2));
 }
 
-/// What is written of messages that come in pieces of this length.
+/// Converts `messages` to JSON, feeding the writer chunks of `piece` bytes.
 fn write(path: &str, messages: &[Vec<u8>], piece: usize) -> String {
     let mut writer = ResponseWriter::new(method(path));
     let framed = messages.iter().flat_map(|message| {
-        let length = u32::try_from(message.len()).expect("it is short").to_be_bytes();
+        let length = u32::try_from(message.len()).expect("the message is short").to_be_bytes();
         [&[0], &length[..], &message[..]].concat()
     });
     let mut out = Vec::new();
     for part in framed.collect::<Vec<u8>>().chunks(piece) {
-        writer.write(part, &mut out).expect("they are responses");
+        writer.write(part, &mut out).expect("the responses are valid");
     }
     assert!(writer.is_whole());
-    String::from_utf8(out).expect("JSON is text")
+    String::from_utf8(out).expect("the JSON is UTF-8")
 }
 
 fn check<T: prost::Message>(path: &str, messages: &[T], expected: &str) {
@@ -272,7 +275,7 @@ fn check<T: prost::Message>(path: &str, messages: &[T], expected: &str) {
 }
 
 #[test]
-fn responses_are_written_as_by_etcd() {
+fn responses_match_etcd() {
     let header = ResponseHeader {
         cluster_id: 14_841_639_068_965_178_418,
         member_id: 10_276_657_743_932_975_437,
@@ -321,17 +324,17 @@ fn responses_are_written_as_by_etcd() {
 }
 
 #[test]
-fn bytes_that_are_no_response_are_refused() {
+fn malformed_responses_are_rejected() {
     for message in [
-        // A header that is longer than its message, a number without an end, a group, a header
-        // that is a number.
+        // In order: a header longer than its message, a truncated varint, an overlong varint, a
+        // group, and a header encoded as a number.
         &[0x0a, 0x05, 0x08][..],
         &[0x18, 0xff],
         &[0x18, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
         &[0x0b, 0x00],
         &[0x08, 0x05],
     ] {
-        let length = u32::try_from(message.len()).expect("it is short").to_be_bytes();
+        let length = u32::try_from(message.len()).expect("the message is short").to_be_bytes();
         let framed = [&[0], &length[..], message].concat();
         let mut writer = ResponseWriter::new(method("kv/range"));
         let written = framed.iter().try_for_each(|byte| writer.write(&[*byte], &mut Vec::new()));
@@ -340,7 +343,7 @@ fn bytes_that_are_no_response_are_refused() {
 }
 
 #[test]
-fn failures_have_etcd_s_forms() {
+fn errors_match_etcd_format() {
     assert_eq!(status_json(3, "a \"b\""), r#"{"code":3,"message":"a \"b\""}"#);
     assert_eq!(status_json(2, ""), r#"{"code":2}"#);
     assert_eq!(stream_error_json(4, "x"), "{\"error\":{\"code\":4,\"message\":\"x\"}}\n");

@@ -1,45 +1,45 @@
-//! Durations as Go writes and reads them: `1h30m0s`, `3.5ms`.
+//! Parses and formats durations in Go's notation: `1h30m0s`, `3.5ms`.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::quote;
 
-/// A signed span of nanoseconds, written as Go writes it: `1h30m`, `300ms`, `0s`.
+/// Go's `time.Duration`: signed nanoseconds, written like `1h30m`, `300ms` or `0s`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoDuration(i64);
 
 impl GoDuration {
-    /// Returns a span of nanoseconds.
+    /// Creates a duration from nanoseconds.
     pub const fn from_nanos(nanos: i64) -> Self {
         Self(nanos)
     }
 
-    /// Returns a span of milliseconds, for constants.
+    /// Creates a duration from milliseconds. Intended for constants.
     pub const fn from_millis(millis: i64) -> Self {
         Self(millis * 1_000_000)
     }
 
-    /// Returns a span of seconds, for constants.
+    /// Creates a duration from seconds. Intended for constants.
     pub const fn from_secs(seconds: i64) -> Self {
         Self::from_millis(seconds * 1_000)
     }
 
-    /// Returns the nanoseconds.
+    /// Returns the duration in nanoseconds.
     pub const fn nanos(self) -> i64 {
         self.0
     }
 
-    /// Returns the span for use with the standard library; a negative span is none.
+    /// Converts to a `std::time::Duration`. A negative duration becomes zero.
     pub fn std(self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
     }
 
-    /// Reads `[-+]?([0-9]*(\.[0-9]*)?[unit])+`, or a bare zero.
+    /// Parses `[-+]?([0-9]*(\.[0-9]*)?[unit])+` or a bare zero, like Go's `time.ParseDuration`.
     ///
     /// # Errors
     ///
-    /// Returns Go's text for anything else, and for a span that does not fit.
+    /// Returns Go's error message if the syntax is invalid or the duration overflows.
     pub fn parse(text: &str) -> Result<Self, String> {
         let invalid = || format!("time: invalid duration {}", quote(text));
         let (negative, unsigned) = match text.strip_prefix('-') {
@@ -82,7 +82,7 @@ impl GoDuration {
 }
 
 impl From<Duration> for GoDuration {
-    /// Spans of more than 292 years end there.
+    /// Saturates at about 292 years.
     fn from(span: Duration) -> Self {
         Self(i64::try_from(span.as_nanos()).unwrap_or(i64::MAX))
     }
@@ -112,7 +112,7 @@ impl fmt::Display for GoDuration {
     }
 }
 
-/// Returns `value / 10^digits` without trailing zeros.
+/// Formats `value / 10^digits` without trailing zeros.
 fn decimal(value: u64, digits: usize) -> String {
     let scale = 10_u64.pow(digits as u32);
     let (whole, fraction) = (value / scale, value % scale);
@@ -131,7 +131,7 @@ fn digits(text: &str) -> (&str, &str) {
 fn unit_nanos(unit: &str) -> Option<i128> {
     let nanos = match unit {
         "ns" => 1,
-        // The micro sign and the Greek letter look the same.
+        // Go accepts both the micro sign and the Greek letter mu.
         "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
         "ms" => 1_000_000,
         "s" => 1_000_000_000,
@@ -142,8 +142,8 @@ fn unit_nanos(unit: &str) -> Option<i128> {
     Some(nanos)
 }
 
-/// Returns `whole.fraction` units in nanoseconds, cut off below one. Digits of the fraction that
-/// no unit can show are ignored.
+/// Converts `whole.fraction` units to nanoseconds, rounding down. Ignores fraction digits that are
+/// too small to matter in any unit.
 fn span_nanos(whole: &str, fraction: &str, unit_nanos: i128) -> Option<i128> {
     const FRACTION_DIGITS: usize = 18;
     let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_print_as_go_prints_them() {
+    fn durations_format_as_in_go() {
         let cases = [
             (0, "0s"),
             (7, "7ns"),

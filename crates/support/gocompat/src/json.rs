@@ -1,9 +1,9 @@
-//! Strings in JSON, with the escapes that Go chooses.
+//! JSON string encoding with Go's escapes.
 
 /// Bytes per block in the scan for plain text, which the compiler vectorizes.
 const PLAIN_BYTES: usize = 32;
 
-/// Writes a JSON string as Go's encoder does, which keeps it safe inside HTML.
+/// Encodes `bytes` as a JSON string like Go's `encoding/json`, including its HTML-safe escapes.
 pub fn json_string(bytes: &[u8]) -> String {
     let mut text = Vec::with_capacity(bytes.len() + 2);
     push_quoted(&mut text, bytes, true);

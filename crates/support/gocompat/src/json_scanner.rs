@@ -1,29 +1,31 @@
-//! JSON as a language: where a value ends, and why a text is none, in the words of Go's decoder.
+//! An incremental JSON syntax scanner that finds the end of a value and reports Go's error
+//! messages.
 //!
-//! The text may come in pieces that are cut anywhere, so the place in the grammar is a value and
-//! not a function that was called. What the value means is for whoever reads it after this.
+//! The input may be split at any byte, so the scanner is a state machine instead of a recursive
+//! parser. It only validates; the caller decodes the value.
 //!
-//! Invariant: memory grows with the depth of a value, which is bounded, and not with its length.
+//! Invariant: memory use depends on the nesting depth, which is bounded, and not on the input
+//! length.
 
 use crate::quote;
 
-/// Follows one value through a text.
+/// Validates one JSON value incrementally and finds its end.
 #[derive(Clone, Debug)]
 pub struct JsonScanner {
     state: State,
-    /// What is open around the present place, the outermost first.
+    /// The stack of open objects and arrays, outermost first.
     open: Vec<Open>,
     depth_max: usize,
 }
 
-/// How a text ends behind its last byte.
+/// The state of the scanned value at the end of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JsonEnd {
-    /// With a whole value.
+    /// The value is complete.
     Whole,
-    /// Before one has begun.
+    /// The input is empty or only whitespace.
     Blank,
-    /// In the middle of one.
+    /// The value is truncated.
     Cut,
 }
 
@@ -33,14 +35,14 @@ enum Open {
     Array,
 }
 
-/// What may come next.
+/// The input that the scanner expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// A value, or behind `[` the end of the array.
+    /// A value, or `]` directly after `[`.
     Value {
         may_end: bool,
     },
-    /// The name of a field, or behind `{` the end of the object.
+    /// An object key, or `}` directly after `{`.
     Name {
         may_end: bool,
     },
@@ -56,7 +58,7 @@ enum State {
         is_name: bool,
         missing: u8,
     },
-    /// A part of `true`, `false` or `null`: which, and how many of its letters have come.
+    /// The rest of `true`, `false` or `null`. `length` letters have been matched.
     Word {
         word: &'static str,
         length: usize,
@@ -64,7 +66,7 @@ enum State {
     Number(Number),
 }
 
-/// The last byte of a number so far.
+/// The kind of the last byte scanned in a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Number {
     Sign,
@@ -78,21 +80,21 @@ enum Number {
 }
 
 impl JsonScanner {
-    /// A scanner before its value, in which so many arrays and objects may be open at once.
+    /// Creates a scanner that allows arrays and objects to nest `depth_max` deep.
     pub fn new(depth_max: usize) -> Self {
         Self { state: State::Value { may_end: false }, open: Vec::new(), depth_max }
     }
 
-    /// Goes on with the next part of the text. Returns how many of its bytes belong to the value,
-    /// with the blanks before it, if it ends here; the scanner is done then.
+    /// Scans the next chunk. If the value is complete, returns how many bytes of this chunk it
+    /// occupies, including leading whitespace; the scanner must not be reused after that.
     ///
     /// # Errors
-    /// Returns Go's text for what cannot stand where it does.
+    /// Returns Go's error message for an invalid byte.
     pub fn scan(&mut self, text: &[u8]) -> Result<Option<usize>, String> {
         let mut at = 0;
         while let Some(&byte) = text.get(at) {
             if let State::Text { .. } = self.state {
-                // Nearly all bytes of a request are in strings.
+                // Fast path: most bytes of a request are inside strings.
                 let special = |byte: &u8| matches!(byte, b'"' | b'\\' | 0..b' ');
                 match text[at..].iter().position(special) {
                     Some(0) => {}
@@ -115,7 +117,7 @@ impl JsonScanner {
         Ok(None)
     }
 
-    /// Returns what the text is if nothing more comes.
+    /// Returns the state of the value, assuming that no more input follows.
     pub fn end(&self) -> JsonEnd {
         match self.state {
             State::AfterValue if self.open.is_empty() => JsonEnd::Whole,
@@ -125,12 +127,12 @@ impl JsonScanner {
         }
     }
 
-    /// Returns Go's text for a byte behind a text that should be one value.
+    /// Returns Go's error message for a trailing byte after the top-level value.
     pub fn unexpected_behind_value(byte: u8) -> String {
         invalid(byte, "after top-level value")
     }
 
-    /// Whether the value is a number that this byte is no part of.
+    /// Returns whether `byte` terminates a top-level number.
     fn ends_before(&self, byte: u8) -> bool {
         match self.state {
             State::Number(last) => {
@@ -226,7 +228,7 @@ impl JsonScanner {
 }
 
 impl Number {
-    /// Returns the place behind one more byte, if that belongs to the number.
+    /// Returns the state after `byte`, or `None` if `byte` does not continue the number.
     fn next(self, byte: u8) -> Option<Self> {
         match (self, byte) {
             (Self::Sign, b'0') => Some(Self::LeadingZero),
@@ -248,7 +250,7 @@ impl Number {
         matches!(self, Self::LeadingZero | Self::Digit | Self::FractionDigit | Self::ExponentDigit)
     }
 
-    /// Returns where something stands that is no digit and should be one.
+    /// Returns the context for Go's error message about a missing digit.
     fn place(self) -> &'static str {
         match self {
             Self::Point => "after decimal point in numeric literal",
@@ -276,7 +278,7 @@ fn invalid(byte: u8, place: &str) -> String {
     format!("invalid character {} {place}", quote_byte(byte))
 }
 
-/// Returns a byte in single quotes, as Go's decoder does.
+/// Formats a byte in single quotes, as Go's JSON decoder does.
 fn quote_byte(byte: u8) -> String {
     match byte {
         b'\'' => r"'\''".to_owned(),
@@ -292,7 +294,7 @@ fn quote_byte(byte: u8) -> String {
 mod tests {
     use super::*;
 
-    /// Scans a text in pieces of this length. Returns how much of it the value takes.
+    /// Scans `text` in chunks of `piece` bytes. Returns the bytes consumed and the final state.
     fn scan(text: &[u8], piece: usize) -> Result<(usize, JsonEnd), String> {
         let mut scanner = JsonScanner::new(500);
         let mut passed = 0;
@@ -306,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_ends_where_it_ends_however_it_is_cut() {
+    fn value_end_is_independent_of_chunking() {
         let whole = [
             " {\"a\" : [1, -0.5e+7 ,{ }, [\n] ,\"\\u00e9\\\"}\"], \"b\":null}|x",
             "\"a\\\\\"|\"",
@@ -317,7 +319,7 @@ mod tests {
             "[]|]",
         ];
         for text in whole {
-            let (value, rest) = text.split_once('|').expect("each says where it ends");
+            let (value, rest) = text.split_once('|').expect("each case marks the end of its value");
             let text = [value, rest].concat();
             for piece in 1..=text.len() {
                 let found = scan(text.as_bytes(), piece);
@@ -339,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_named_as_in_go() {
+    fn syntax_errors_match_go() {
         let check = |given: &str, reason: &str| {
             assert_eq!(scan(given.as_bytes(), 3), Err(reason.to_owned()), "{given}");
         };

@@ -1,13 +1,11 @@
-//! Go's notations: what operators write and read where etcd is a Go program.
+//! Go-compatible parsing and formatting, for input and output that must match etcd.
 //!
-//! Flags, environment variables and files are read as Go's standard library reads them, with its
-//! errors; texts, durations and sizes are shown as it shows them.
+//! Flags, environment variables and files are parsed as in Go's standard library, with the same
+//! error messages. Strings, durations and sizes are formatted as in Go.
 //!
 //! Invariants:
-//! - What is written here is read back here as the same value.
-//! - Any bytes can be shown; none cause a panic.
-//!
-//! Not here: which flags exist, log lines, what a JSON value means.
+//! - Formatted values parse back to the same value.
+//! - Formatting accepts arbitrary bytes and never panics.
 
 mod duration;
 mod flag;

@@ -1,24 +1,24 @@
-//! Numbers and truth values as Go reads them, with Go's errors.
+//! Parses integers and booleans like Go's `strconv`, with the same errors.
 
 use std::fmt;
 
 use crate::quote;
 
-/// How the digits of an integer are read.
+/// The base in which an integer is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Base {
-    /// Decimal digits alone.
+    /// Decimal digits only.
     Ten,
-    /// Hexadecimal digits alone.
+    /// Hexadecimal digits only, without a prefix.
     Sixteen,
-    /// As in Go's source: prefixes 0x, 0o, 0b and 0, underscores between digits.
+    /// Go literal syntax: the prefixes `0x`, `0o`, `0b` and `0`, and underscores between digits.
     Prefixed,
 }
 
-/// Why a text is no value, in the words of Go's `strconv`.
+/// A parse error that displays like Go's `strconv.NumError`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NumberError {
-    /// The function of Go that refuses it.
+    /// The `strconv` function named in the message.
     function: &'static str,
     text: String,
     reason: Reason,
@@ -31,7 +31,7 @@ enum Reason {
 }
 
 impl NumberError {
-    /// Returns the words of Go's package `flag`, which says less.
+    /// Returns the shorter message that Go's `flag` package prints for this error.
     pub fn flag_text(&self) -> &'static str {
         match self.reason {
             Reason::Syntax => "parse error",
@@ -50,22 +50,22 @@ impl fmt::Display for NumberError {
     }
 }
 
-/// Reads an unsigned integer that fits the type.
+/// Parses an unsigned integer, like `strconv.ParseUint`.
 ///
 /// # Errors
 ///
-/// Returns why the text is no such number. A sign is none of its digits.
+/// Fails if the syntax is invalid or the value does not fit in `T`. A sign is invalid.
 pub fn parse_uint<T: TryFrom<u64>>(text: &str, base: Base) -> Result<T, NumberError> {
     let refuse = |reason| NumberError { function: "ParseUint", text: text.to_owned(), reason };
     let value = magnitude(text, base).map_err(refuse)?;
     T::try_from(value).map_err(|_| refuse(Reason::Range))
 }
 
-/// Reads an integer that fits the type.
+/// Parses a signed integer, like `strconv.ParseInt`.
 ///
 /// # Errors
 ///
-/// Returns why the text is no such number.
+/// Fails if the syntax is invalid or the value does not fit in `T`.
 pub fn parse_int<T: TryFrom<i128>>(text: &str, base: Base) -> Result<T, NumberError> {
     let refuse = |reason| NumberError { function: "ParseInt", text: text.to_owned(), reason };
     let (is_negative, digits) = match text.strip_prefix('-') {
@@ -87,7 +87,7 @@ fn magnitude(text: &str, base: Base) -> Result<u64, Reason> {
     }
     let mut value: Option<u64> = Some(0);
     for character in digits.chars() {
-        // A wrong character counts before a number that is too large, wherever it stands.
+        // A syntax error at any position takes precedence over overflow.
         let digit = character.to_digit(radix).ok_or(Reason::Syntax)?;
         let shifted = value.and_then(|value| value.checked_mul(radix.into()));
         value = shifted.and_then(|shifted| shifted.checked_add(digit.into()));
@@ -95,7 +95,8 @@ fn magnitude(text: &str, base: Base) -> Result<u64, Reason> {
     value.ok_or(Reason::Range)
 }
 
-/// Takes prefix and underscores away; none if an underscore is not between digits.
+/// Strips the base prefix and underscores, and returns the radix and digits. Returns `None` if an
+/// underscore is misplaced.
 fn without_prefix(text: &str) -> Option<(u32, String)> {
     let lower = text.to_ascii_lowercase();
     let (radix, digits) = match lower.as_bytes() {
@@ -105,18 +106,18 @@ fn without_prefix(text: &str) -> Option<(u32, String)> {
         [b'0', _, ..] => (8, &lower[1..]),
         _ => (10, lower.as_str()),
     };
-    // An underscore may follow a prefix and may stand between digits, once each time.
+    // A single underscore is allowed after a prefix or between digits.
     let has_no_prefix = digits.len() == lower.len();
     let is_wrong =
         has_no_prefix && digits.starts_with('_') || digits.ends_with('_') || digits.contains("__");
     (!is_wrong).then(|| (radix, digits.replace('_', "")))
 }
 
-/// Reads one of the words that Go takes for a truth value.
+/// Parses a boolean, like `strconv.ParseBool`.
 ///
 /// # Errors
 ///
-/// Returns an error for every other word.
+/// Fails for any spelling that Go does not accept.
 pub fn parse_bool(text: &str) -> Result<bool, NumberError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -128,8 +129,8 @@ pub fn parse_bool(text: &str) -> Result<bool, NumberError> {
     }
 }
 
-/// Writes an ID with sixteen hexadecimal digits, or with a sign and fifteen if it is negative, as
-/// Go does. [`parse_int`] reads it back.
+/// Formats an ID like Go's `%016x`: 16 hex digits, or a minus sign and 15 digits. [`parse_int`]
+/// parses the result.
 pub fn id_text(id: i64) -> String {
     if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
 }
@@ -138,9 +139,10 @@ pub fn id_text(id: i64) -> String {
 mod tests {
     use super::*;
 
-    /// The ID -5 was written as fffffffffffffffb, which no command takes back.
+    /// A negative ID must not print in two's complement (`fffffffffffffffb`), which no command
+    /// accepts.
     #[test]
-    fn ids_are_written_as_in_go_and_read_back() {
+    fn ids_format_as_in_go_and_round_trip() {
         for (id, text) in [
             (5, "0000000000000005"),
             (0, "0000000000000000"),
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn truth_values() {
+    fn booleans_follow_go() {
         assert_eq!(parse_bool("T"), Ok(true));
         assert_eq!(parse_bool("0"), Ok(false));
         let error = parse_bool("yes").unwrap_err();

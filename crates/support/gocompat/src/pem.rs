@@ -1,6 +1,6 @@
-//! PEM files, read as leniently as Go's `encoding/pem` reads them.
+//! A PEM parser that is as lenient as Go's `encoding/pem`.
 //!
-//! Text between blocks is ignored, and so is a block that is incomplete or not valid base64.
+//! Ignores text between blocks, and skips blocks that are incomplete or not valid base64.
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn untidy_blocks_are_read_and_broken_ones_skipped() {
+    fn untidy_blocks_parse_and_broken_blocks_are_skipped() {
         let good = "-----BEGIN A-----\nYWJj\n-----END A-----";
         for text in [
             good,

@@ -1,12 +1,12 @@
-//! Quoted strings as Go's `%q` writes them.
+//! Quotes strings like Go's `%q`.
 //!
-//! Keys and values are bytes, not text: every function here takes any bytes and loses none.
+//! Keys and values are arbitrary bytes, so every function accepts invalid UTF-8 and loses no bytes.
 
 mod unquote;
 
 pub use unquote::{Quoted, split_quoted, unquote};
 
-/// Quotes bytes as `%q` does: what cannot be printed is escaped, bytes that are not UTF-8 too.
+/// Quotes bytes like Go's `%q`, escaping unprintable characters and invalid UTF-8.
 pub fn quote(text: impl AsRef<[u8]>) -> String {
     let mut quoted = String::from("\"");
     for chunk in text.as_ref().utf8_chunks() {
@@ -21,7 +21,8 @@ pub fn quote(text: impl AsRef<[u8]>) -> String {
     quoted
 }
 
-/// Returns a key or a name as it is, or quoted if a terminal would not show it as one line of text.
+/// Formats a key or name for one terminal line: unchanged if it is UTF-8 without control
+/// characters, and quoted otherwise.
 pub fn one_line(text: &[u8]) -> String {
     match str::from_utf8(text) {
         Ok(text) if !text.contains(is_control) => text.to_owned(),
@@ -45,7 +46,7 @@ pub fn escape_controls(text: &[u8]) -> String {
     escaped
 }
 
-/// Includes the Unicode controls that break a line or reverse the direction of text.
+/// Returns whether `c` is a control character, including Unicode line separators and bidi controls.
 fn is_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -69,13 +70,13 @@ fn quote_char(c: char, text: &mut String) {
     }
 }
 
-/// Returns whether a character outside ASCII is a letter, mark, number, punctuation or symbol.
+/// Returns whether a non-ASCII character is a letter, mark, number, punctuation or symbol.
 fn is_printable(c: char) -> bool {
-    // Behind another character only what cannot be printed is escaped, not combining marks.
+    // `escape_debug` escapes a combining mark only at the start of a string, hence the leading `a`.
     format!("a{c}").escape_debug().count() == 2
 }
 
-/// Writes every byte as `\x` and two hexadecimal digits.
+/// Formats every byte as `\x` and two hex digits.
 pub fn hex_escape(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
 }
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted() {
+    fn quote_follows_go() {
         assert_eq!(quote(b"v<>&\x01\xff"), r#""v<>&\x01\xff""#);
         assert_eq!(quote("\u{e9}\u{301}".as_bytes()), "\"\u{e9}\u{301}\"");
         assert_eq!(quote("\u{ad}\u{200b}\u{e0001}".as_bytes()), r#""\u00ad\u200b\U000e0001""#);

@@ -1,14 +1,14 @@
-//! Sizes for people, as etcd's tools and its log write them.
+//! Human-readable sizes, formatted as in etcd's tools and logs.
 
 const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
 
-/// Reads a size, with or without a unit: `512`, `16 kB`, `1.5GiB`, or `100Mi` as in Kubernetes.
-/// A fraction of a byte is dropped.
+/// Parses a size with an optional unit: `512`, `16 kB`, `1.5GiB`, or Kubernetes-style `100Mi`.
+/// Rounds down to whole bytes.
 pub fn parse_size(text: &str) -> Option<u64> {
     let unit = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
     let number = &text[..text.len() - unit.len()];
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    // In Kubernetes, `100m` is a tenth.
+    // Reject a bare `m`: in Kubernetes it means milli, so `100m` is 0.1.
     let unit = Some(unit.trim_start()).filter(|unit| *unit != "m")?.to_ascii_lowercase();
     let factor = match *unit.strip_suffix('b').unwrap_or(&unit).as_bytes() {
         [] if fraction.is_empty() => 1,
@@ -25,7 +25,7 @@ fn power(prefix: u8) -> Option<u32> {
     (1..).zip(*b"kmgtpe").find(|(_, letter)| *letter == prefix).map(|(power, _)| power)
 }
 
-/// Writes a size with a unit, to two digits: `16 kB`, `2.1 GB`.
+/// Formats a size with a decimal unit, and one decimal place below 10: `16 kB`, `2.1 GB`.
 pub fn size(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read() {
+    fn sizes_parse_with_and_without_units() {
         for (text, bytes) in [("0", 0), ("7B", 7), ("16 kB", 16_000), ("2gib", 2 << 30)] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes() {
+    fn sizes_format_as_in_etcd() {
         for (bytes, text) in [
             (0, "0 B"),
             (9, "9 B"),

@@ -1,10 +1,10 @@
-//! Errors of the operating system in Go's words, and small files that an operator names.
+//! Formats OS errors as Go does, and reads size-limited files that an operator specifies.
 
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-/// Returns the text of a system error as Go gives it: it begins in lower case and has no number.
+/// Formats an I/O error as Go does: a lowercase first letter and no error number.
 pub fn system_error(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or(&text);
@@ -15,8 +15,8 @@ pub fn system_error(error: &io::Error) -> String {
     }
 }
 
-/// Returns the text of an attempt to connect that failed. Go names the call of the system, if there
-/// was one: a name that nobody knows is not an error of the connection.
+/// Formats a dial error as Go does. Only errors from the system call get the `connect:` prefix; a
+/// failed name lookup does not.
 pub fn connect_text(error: &io::Error) -> String {
     let text = system_error(error);
     if error.raw_os_error().is_some() { format!("connect: {text}") } else { text }
@@ -25,14 +25,14 @@ pub fn connect_text(error: &io::Error) -> String {
 /// Reads a whole file.
 ///
 /// # Errors
-/// If it cannot be read, or has more than `bytes_max` bytes.
+/// Fails if the file is unreadable or larger than `bytes_max`.
 pub fn read_file(path: impl AsRef<Path>, bytes_max: u64) -> io::Result<Vec<u8>> {
     let too_large = || io::Error::other(format!("file is larger than {bytes_max} bytes"));
     let file = File::open(path)?;
     if file.metadata()?.len() > bytes_max {
         return Err(too_large());
     }
-    // Pipes and devices have no length.
+    // Pipes and devices report no length, so the read needs its own limit.
     let mut bytes = Vec::new();
     file.take(bytes_max + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max { Err(too_large()) } else { Ok(bytes) }
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn system_errors_read_as_in_go() {
+    fn system_errors_format_as_in_go() {
         let error = io::Error::from_raw_os_error(2);
         assert_eq!(system_error(&error), "no such file or directory");
         assert_eq!(system_error(&io::Error::other("Closed")), "closed");

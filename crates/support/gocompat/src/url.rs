@@ -1,28 +1,28 @@
-//! The URLs of listeners and members: `http`, `https`, `unix` and `unixs`, with etcd's checks and
-//! Go's error texts.
+//! Listener and member URLs (`http`, `https`, `unix`, `unixs`), with etcd's validation and Go's
+//! error messages.
 //!
-//! A URL keeps the text it was given, apart from the case of its scheme, because members compare
-//! and hash these texts.
+//! A URL keeps its original text, except that the scheme is lowercased, because members compare and
+//! hash the text.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use crate::quote;
 
-/// How a URL is reached.
+/// The transport that a URL specifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
     /// TCP.
     Http,
     /// TLS over TCP.
     Https,
-    /// A socket in the file system.
+    /// A Unix domain socket.
     Unix,
-    /// TLS over a socket in the file system.
+    /// TLS over a Unix domain socket.
     Unixs,
 }
 
-/// A URL of a listener or a member. Two are equal, and ordered, as their texts are.
+/// A listener or member URL. Equality and ordering compare the text.
 #[derive(Clone, Debug)]
 pub struct Url {
     text: String,
@@ -32,11 +32,11 @@ pub struct Url {
 }
 
 impl Url {
-    /// Reads one URL; surrounding blanks are dropped.
+    /// Parses a URL, ignoring surrounding whitespace.
     ///
     /// # Errors
     ///
-    /// Returns Go's text for a malformed URL, and etcd's for one that is of no use as an address.
+    /// Returns Go's message for a malformed URL, and etcd's for a URL that is not a usable address.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let parts = UrlParts::checked(text).map_err(|reason| {
@@ -64,12 +64,12 @@ impl Url {
         Ok(Self { text, scheme, authority: parts.authority.into(), path: parts.path.into() })
     }
 
-    /// Reads a comma-separated list and sorts it, as etcd does: members of one URL list compare
-    /// equal in any order.
+    /// Parses a comma-separated list and sorts it, as etcd does, so that lists compare equal
+    /// regardless of order.
     ///
     /// # Errors
     ///
-    /// Returns the text of the first URL that is refused.
+    /// Returns the error of the first invalid URL.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         let urls: Result<Vec<Self>, String> = text.split(',').map(Self::parse).collect();
         let mut urls = urls?;
@@ -77,27 +77,27 @@ impl Url {
         Ok(urls)
     }
 
-    /// Returns how the URL is reached.
+    /// Returns the scheme.
     pub fn scheme(&self) -> Scheme {
         self.scheme
     }
 
-    /// Returns whether the URL is reached through TLS.
+    /// Returns whether the scheme uses TLS.
     pub fn is_tls(&self) -> bool {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
 
-    /// Returns whether the URL is a socket in the file system.
+    /// Returns whether the URL names a Unix domain socket.
     pub fn is_unix(&self) -> bool {
         matches!(self.scheme, Scheme::Unix | Scheme::Unixs)
     }
 
-    /// Returns the URL as it was given.
+    /// Returns the URL's text.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// Returns host and port as they were given, for instance `[::1]:2379`.
+    /// Returns the host and port as written, such as `[::1]:2379`.
     pub fn host_port(&self) -> String {
         self.authority.clone()
     }
@@ -107,29 +107,29 @@ impl Url {
         split_port(&self.authority).map_or(self.authority.as_str(), |(host, _)| host)
     }
 
-    /// Returns the digits of the port; they may be missing.
+    /// Returns the port as written; it may be empty.
     pub fn port_text(&self) -> &str {
         split_port(&self.authority).map_or("", |(_, port)| port)
     }
 
-    /// Returns the port, unless it is missing or too large.
+    /// Returns the port, or `None` if it is missing or out of range.
     pub fn port(&self) -> Option<u16> {
         self.port_text().parse().ok()
     }
 
-    /// Returns the path of a socket in the file system, relative or absolute. etcd takes the
-    /// authority for its beginning: `unix://localhost:2379` is the file `localhost:2379`, and so is
-    /// `unix:localhost:2379`.
+    /// Returns the Unix socket path, relative or absolute. As in etcd, the authority is the start
+    /// of the path: `unix://localhost:2379` and `unix:localhost:2379` both name the file
+    /// `localhost:2379`.
     pub fn socket_path(&self) -> String {
         format!("{}{}", self.authority, self.path)
     }
 
-    /// Returns where a listener binds: host and port, or the path of a socket.
+    /// Returns the address to bind: the host and port, or the Unix socket path.
     pub fn address(&self) -> String {
         if self.is_unix() { self.socket_path() } else { self.host_port() }
     }
 
-    /// Returns the same scheme at another host and port.
+    /// Returns a URL with the same scheme and a different host and port.
     #[must_use]
     pub fn with_authority(&self, authority: String) -> Self {
         let scheme = match self.scheme {
@@ -142,11 +142,11 @@ impl Url {
         Self { text, scheme: self.scheme, authority, path: String::new() }
     }
 
-    /// Checks that a listener can bind the URL, which it does to an address, not to a name.
+    /// Checks that a listener can bind the URL: a TCP host must be an IP address or `localhost`.
     ///
     /// # Errors
     ///
-    /// Returns the text of etcd if it cannot.
+    /// Returns etcd's message for any other host.
     pub fn check_bindable(&self) -> Result<(), String> {
         let host = self.host();
         if self.is_unix() || host == "localhost" || host.parse::<IpAddr>().is_ok() {
@@ -155,11 +155,11 @@ impl Url {
         Err(format!("expected IP in URL for binding ({self})"))
     }
 
-    /// Checks that others can be told to connect to the URL.
+    /// Checks that the URL can be advertised: a TCP URL needs a host.
     ///
     /// # Errors
     ///
-    /// Returns the text of etcd if they cannot.
+    /// Returns etcd's message if the host is empty.
     pub fn check_reachable(&self) -> Result<(), String> {
         if !self.is_unix() && self.host().is_empty() {
             return Err(format!("unexpected empty host ({self})"));
@@ -194,7 +194,7 @@ impl Ord for Url {
     }
 }
 
-/// Returns host and port of `host:port` or `[host]:port`. The port may be empty.
+/// Splits `host:port` or `[host]:port`. The port may be empty.
 fn split_port(authority: &str) -> Option<(&str, &str)> {
     let (host, port) = authority.rsplit_once(':')?;
     match host.strip_prefix('[') {
@@ -265,7 +265,7 @@ pub fn split_fragment(text: &str) -> Result<(&str, &str), String> {
     Ok(text.split_once('#').unwrap_or((text, "")))
 }
 
-/// Splits `scheme:rest`; what does not begin like a scheme has none.
+/// Splits `scheme:rest`. The scheme is empty if the text does not start with a valid one.
 fn split_scheme(text: &str) -> Result<(String, &str), String> {
     for (position, character) in text.char_indices() {
         match character {
@@ -297,7 +297,7 @@ fn check_authority(authority: &str) -> Result<(), String> {
     if let Some(colon) = authority.find(':') {
         check_port(&authority[colon..])?;
     }
-    // A host may be escaped, but not its plain characters, so no escape at all is needed here.
+    // Go allows percent-encoding in a host only for non-ASCII bytes. This parser allows none.
     if let Some(escape) = authority.find('%') {
         let escape: String = authority[escape..].chars().take(3).collect();
         return Err(format!("invalid URL escape {}", quote(&escape)));
@@ -308,7 +308,7 @@ fn check_authority(authority: &str) -> Result<(), String> {
     }
 }
 
-/// Checks what follows a host: nothing, or a colon and digits.
+/// Checks that the text after a host is empty, or a colon and digits.
 fn check_port(after: &str) -> Result<(), String> {
     let digits = after.strip_prefix(':');
     if after.is_empty() || digits.is_some_and(|port| port.chars().all(|c| c.is_ascii_digit())) {
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_with_the_texts_of_etcd() {
+    fn invalid_urls_fail_with_etcd_messages() {
         let form = "URL address does not have the form \"host:port\": ";
         let scheme = "URL scheme must be http, https, unix, or unixs: ";
         for text in ["http://1.2.3.4", "http:a:1", "http://[::1]"] {
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_apart_what_etcd_accepts() {
+    fn parses_urls_that_etcd_accepts() {
         let cases = [
             (" http://a:1 ", "http://a:1", "a", Some(1)),
             ("HTTPS://A:02", "https://A:02", "A", Some(2)),
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_path_begins_with_the_authority() {
+    fn socket_path_starts_with_the_authority() {
         let cases = [
             ("unix://a:1", "a:1"),
             ("unix:a:1", "a:1"),

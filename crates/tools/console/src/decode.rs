@@ -1,7 +1,7 @@
-//! `POST /console/decode`: a value of Kubernetes in, YAML out.
+//! `POST /console/decode`: converts a stored Kubernetes value to YAML.
 //!
-//! The page sends a value that it has already been allowed to read, so no user is needed. In return
-//! anybody who reaches the port can call this, and the bounds are tight: one thread, and a few
+//! The page sends a value that it has already read, so the endpoint needs no authentication.
+//! Because any client that reaches the port can call it, the limits are tight: one thread and a few
 //! small requests at a time.
 
 use bytes::Bytes;
@@ -12,12 +12,12 @@ use tonic::Status;
 
 use crate::message::{BoxError, read_body};
 
-/// The largest value; `page/value.js` has the same number. While it is decoded, a crafted value
-/// takes some hundred times its size.
+/// Maximum size of a value; `page/value.js` has the same limit. Decoding a crafted value takes a
+/// few hundred times its size in memory.
 const VALUE_BYTES_MAX: usize = 64 << 10;
-/// The largest response.
+/// Maximum size of a response.
 const YAML_BYTES_MAX: usize = 2 << 20;
-/// Requests between their first byte and the last byte of their response.
+/// Maximum number of concurrent requests. A request counts until its response is fully sent.
 const REQUESTS_MAX: usize = 8;
 
 static REQUESTS: Semaphore = Semaphore::const_new(REQUESTS_MAX);
@@ -35,7 +35,7 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-/// Returns the YAML for the value in a request body.
+/// Converts the Kubernetes value in the request body to YAML.
 pub(crate) async fn handle<B>(body: B) -> Result<Bytes, Status>
 where
     B: HttpBody<Data = Bytes>,
@@ -45,7 +45,7 @@ where
     let permit = REQUESTS.try_acquire().map_err(busy)?;
     let value = read_body(body, VALUE_BYTES_MAX).await?;
     let turn = DECODER.acquire().await;
-    // The thread owns both permits: it keeps running if the client goes away.
+    // The blocking task owns both permits because it keeps running if the client disconnects.
     let decoded = tokio::task::spawn_blocking(move || {
         let _turn = turn;
         let yaml = to_yaml(&value).map_err(Status::invalid_argument)?;
@@ -57,7 +57,7 @@ where
 fn to_yaml(value: &[u8]) -> Result<String, String> {
     let content = quoin_kubernetes::open(value).map_err(|refusal| refusal.to_string())?;
     let Content::Object { node, has_unknown_fields } = content else {
-        return Err("the value is not an object of Kubernetes".to_owned());
+        return Err("the value is not a Kubernetes object".to_owned());
     };
     let mut yaml = node.to_yaml();
     if yaml.len() > YAML_BYTES_MAX {
@@ -81,9 +81,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_responses_and_their_number_are_bounded() {
+    async fn request_size_response_size_and_concurrency_are_limited() {
         let large = format!(r#"{{"a":"{}"}}"#, "x".repeat(VALUE_BYTES_MAX));
-        // Short, but each of its items is indented by 180 columns.
+        // The input is short, but the YAML indents each item by 180 columns.
         let deep = format!("{}[{}1]{}", r#"{"a":"#.repeat(90), "1,".repeat(20_000), "}".repeat(90));
         for refused in [&large, &deep, "text", "k8s\0\n"] {
             assert_eq!(decode(refused).await, Err(Code::InvalidArgument));

@@ -1,6 +1,6 @@
-//! The files of the page, embedded in the program exactly as they are written.
+//! The console's static files, embedded unmodified in the binary.
 
-/// A file of the page.
+/// An embedded static file.
 pub(crate) struct File {
     name: &'static str,
     pub(crate) text: &'static str,
@@ -17,7 +17,7 @@ impl File {
     }
 }
 
-/// Returns the file with this path below `/console/`.
+/// Returns the file at `name`, a path relative to `/console/`.
 pub(crate) fn find(name: &str) -> Option<&'static File> {
     let name = if name.is_empty() { "index.html" } else { name };
     FILES.iter().find(|file| file.name == name)

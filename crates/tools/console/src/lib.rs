@@ -1,14 +1,13 @@
-//! The web console: one page that shows a cluster.
+//! The web console: a single-page UI for a cluster.
 //!
-//! The page (the folder `page/`, starting at `main.js`) is an ordinary client of the JSON gateway
-//! and of `/metrics`. A member only hands out its files ([`handle`]) and decodes the Kubernetes
-//! values that the page sends (`decode`). [`Remote`] serves the same page for another cluster.
+//! The page (`page/`, entry point `main.js`) is an ordinary client of the JSON gateway and of
+//! `/metrics`, so the cluster enforces all permissions. A member only serves the static files
+//! ([`handle`]) and decodes the Kubernetes values that the page sends (`decode`). [`Remote`] serves
+//! the same page locally for a remote cluster.
 //!
 //! Invariants:
-//! - Nothing below `/console/` reads the store, so nothing there needs a user.
-//! - The content security policy allows no other host, no inline code and no HTML made of strings.
-//!
-//! Not here: who may read or write a key. The cluster decides that.
+//! - No path under `/console/` reads the store, so none requires authentication.
+//! - The content security policy forbids other hosts, inline code and HTML built from strings.
 
 mod decode;
 mod files;
@@ -27,23 +26,23 @@ use message::{BoxError, JSON, TEXT, refuse, respond};
 
 pub use remote::{Endpoint, Remote};
 
-/// What the page needs to know about the program that serves it.
+/// Settings that the server passes to the page.
 #[derive(Debug, Default, Serialize)]
 pub struct Settings {
     /// Whether the page offers to change keys and to revoke leases.
     pub writable: bool,
     /// The endpoints to choose from; empty if a member serves the page.
     pub endpoints: Vec<String>,
-    /// The user that calls are made as until somebody signs in; empty if there is none.
+    /// The user that calls run as until the operator signs in on the page; empty if there is none.
     pub user: String,
 }
 
-/// Whether [`handle`] is responsible for a path.
+/// Returns whether [`handle`] serves `path`.
 pub fn owns(path: &[u8]) -> bool {
     path == b"/console" || path.starts_with(b"/console/")
 }
 
-/// Responds to a request for a path of the console.
+/// Handles a request for a console path.
 pub async fn handle<B>(settings: &Settings, request: Request<B>) -> Response<Body>
 where
     B: HttpBody<Data = Bytes>,
@@ -51,7 +50,8 @@ where
 {
     let (head, body) = request.into_parts();
     let Some(name) = head.uri.path().strip_prefix("/console/") else {
-        // Relative, like every URL of the page, so that a reverse proxy may add a prefix.
+        // The redirect is relative, like every URL in the page, so a reverse proxy can add a
+        // prefix.
         let mut response = empty(StatusCode::TEMPORARY_REDIRECT);
         response.headers_mut().insert(LOCATION, HeaderValue::from_static("console/"));
         return response;
@@ -63,7 +63,7 @@ where
         },
         ("decode", _) => wrong_method("POST"),
         ("settings", Method::GET | Method::HEAD) => {
-            respond(JSON, serde_json::to_vec(settings).expect("strings have a JSON form"))
+            respond(JSON, serde_json::to_vec(settings).expect("settings serialize to JSON"))
         }
         (_, Method::GET | Method::HEAD) => match files::find(name) {
             Some(file) => respond(file.content_type(), file.text),

@@ -1,4 +1,4 @@
-//! Bounded request bodies, and responses with the console's security headers.
+//! Reads size-limited request bodies and builds responses with the console's security headers.
 
 use std::time::Duration;
 
@@ -15,16 +15,17 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
-/// How long a request body may take to arrive.
+/// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// With Trusted Types required and no policy allowed, the browser refuses `innerHTML` and its
-/// relatives: a key or a value cannot become markup even by a mistake in the page.
+/// The content security policy. It requires Trusted Types and allows no Trusted Types policy, so
+/// the browser rejects `innerHTML` and similar sinks. Even a bug in the page cannot turn a key or
+/// value into markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// Returns a successful response.
+/// Builds a 200 response with the security headers.
 pub(crate) fn respond(content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
     Response::builder()
         .header("content-type", content_type)
@@ -32,13 +33,14 @@ pub(crate) fn respond(content_type: &'static str, body: impl Into<Bytes>) -> Res
         .header("x-content-type-options", "nosniff")
         .header("cross-origin-resource-policy", "same-origin")
         .header("referrer-policy", "same-origin")
-        // Values must not reach the browser's disk, and an upgrade must not mix old and new files.
+        // Keeps values out of the browser's disk cache and avoids mixing old and new files after an
+        // upgrade.
         .header("cache-control", "no-store")
         .body(Body::new(Full::new(body.into())))
         .expect("the headers are constants")
 }
 
-/// Returns a failure in the form of the JSON gateway, so that the page has one form to read.
+/// Builds an error response in the JSON gateway's format, so the page parses only one format.
 pub(crate) fn refuse(status: &Status) -> Response<Body> {
     let code = status.code().into();
     let mut response = respond(JSON, status_json(code, status.message()));
@@ -46,7 +48,7 @@ pub(crate) fn refuse(status: &Status) -> Response<Body> {
     response
 }
 
-/// Reads a whole request body.
+/// Reads a whole request body, failing if it exceeds `bytes_max` or arrives too slowly.
 pub(crate) async fn read_body<B>(body: B, bytes_max: usize) -> Result<Vec<u8>, Status>
 where
     B: HttpBody<Data = Bytes>,
@@ -56,7 +58,7 @@ where
         let (mut body, mut whole) = (std::pin::pin!(body), Vec::new());
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Status::cancelled(error.into().to_string()))?;
-            // Copied, because a small frame may keep a large buffer of the connection alive.
+            // Copy the data: a small frame can keep a large connection buffer alive.
             whole.extend_from_slice(&frame.into_data().unwrap_or_default());
             if whole.len() > bytes_max {
                 let message = format!("the request is larger than {bytes_max} bytes");

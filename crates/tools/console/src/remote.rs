@@ -1,7 +1,8 @@
-//! `etcdctl console`: a local HTTP server that shows the page for a remote cluster.
+//! `etcdctl console`: a local HTTP server that serves the console for a remote cluster.
 //!
-//! It acts with the operator's certificate and password, so `guard` admits only the page that the
-//! operator opened, and `upstream` passes on only the calls that the page needs.
+//! The server uses the operator's certificate and password. `guard` therefore admits only requests
+//! from the page that the operator opened, and `upstream` forwards only the RPCs that the page
+//! needs.
 
 mod guard;
 mod upstream;
@@ -30,16 +31,16 @@ use upstream::Upstream;
 
 pub use upstream::Endpoint;
 
-/// Connections that are served at once; further ones wait. A browser opens six.
+/// Maximum number of concurrent connections; further ones wait. A browser opens six.
 const CONNECTIONS_MAX: usize = 64;
-/// How long a connection may stay open without sending the head of a request.
+/// Timeout for a connection to send the headers of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause after a failed accept, which usually means that no file descriptor is free.
+/// Delay after a failed accept, which usually means that file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The header with the position of the endpoint that a request is for.
+/// The request header that selects the target endpoint by its index.
 const ENDPOINT: &str = "x-console-endpoint";
 
-/// The console of a remote cluster.
+/// A local console server for a remote cluster.
 pub struct Remote {
     settings: Settings,
     secret: Secret,
@@ -47,10 +48,10 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// Begins to connect to the endpoints, each with `options`.
+    /// Creates the server and starts connecting to each endpoint with `options`.
     ///
     /// # Errors
-    /// If the options are wrong, or the system has no random numbers.
+    /// Fails if the options are invalid or the system's random number generator fails.
     pub fn new(endpoints: &[Endpoint], options: &Options, writable: bool) -> io::Result<Self> {
         let upstreams = endpoints.iter().map(|endpoint| Upstream::connect(endpoint, options));
         let upstreams = upstreams.collect::<Result<_, _>>().map_err(io::Error::other)?;
@@ -63,13 +64,13 @@ impl Remote {
         Ok(Self { settings, secret: Secret::generate()?, upstreams })
     }
 
-    /// Returns the link that opens the page. The secret is in the fragment, which browsers send
-    /// nowhere.
+    /// Returns the URL that opens the console. The secret is in the fragment, which browsers never
+    /// send.
     pub fn link(&self, address: SocketAddr) -> String {
         format!("http://{address}/console/#secret={}", self.secret.as_str())
     }
 
-    /// Serves until the process ends.
+    /// Serves connections until the process exits.
     pub async fn serve(self, listener: TcpListener) -> Infallible {
         let remote = Arc::new(self);
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
@@ -88,7 +89,8 @@ impl Remote {
                 });
                 let mut server = http1::Builder::new();
                 server.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-                // Browsers drop connections all the time, and the page reports what it misses.
+                // Ignore errors: browsers drop connections routinely, and the page reports failed
+                // requests.
                 server.serve_connection(TokioIo::new(stream), service).await.ok();
             });
         }
@@ -97,7 +99,8 @@ impl Remote {
     async fn handle(&self, request: Request<Incoming>) -> Result<Response<Body>, Status> {
         let (path, headers) = (request.uri().path(), request.headers());
         guard::check_site(headers)?;
-        // The browser loads the files before the page can read the secret from its link.
+        // Static files need no secret: the browser loads them before the page can read it from the
+        // URL.
         if path.strip_prefix("/console/").and_then(files::find).is_none() {
             self.secret.check(headers)?;
         }

@@ -1,16 +1,15 @@
-//! `etcd grpc-proxy start`: calls of many clients, brought together for a cluster.
+//! `etcd grpc-proxy start`: a gRPC proxy that coalesces the RPCs of many clients to a cluster.
 //!
-//! In reading order: `command`, `settings`, `start` (from the flags to listeners), `serve`
-//! (connections), `pages` (metrics and health), `calls` (which method), `keys` and `cache` (reads
-//! and writes), `watch`, `broadcasts` and `outbox` (watches), `renewals` (leases), `members` (what
-//! clients are told of proxies), `namespace`, `upstream` (the client of the cluster), `proxy` (what
-//! connections share).
+//! In reading order: `command`, `settings`, `start` (startup), `serve` (connections), `pages`
+//! (metrics and health), `calls` (RPC dispatch), `keys` and `cache` (reads and writes), `watch`,
+//! `broadcasts` and `outbox` (watches), `renewals` (lease keep-alives), `members` (the advertised
+//! member list), `namespace`, `upstream` (the cluster client), `proxy` (shared state).
 //!
 //! Invariants:
-//! - The cluster sees each call with the token of its client, and decides what it may do.
-//! - What waits is bounded: connections, calls, bytes of messages, responses that nobody takes.
+//! - The proxy forwards each RPC with the client's token, and the cluster authorizes it.
+//! - Connections, RPCs, buffered message bytes and unread responses are all bounded.
 //!
-//! Not here: the TCP gateway (`quoin-proxy`), the JSON gateway, members.
+//! See `quoin-proxy` for the TCP gateway.
 
 mod broadcasts;
 mod cache;
@@ -40,10 +39,10 @@ use quoin_log::{Level, LogSettings, Logger};
 
 pub use command::ROOT;
 
-/// Does what the arguments of `etcd` ask for, of which the first is `grpc-proxy`. A proxy runs
-/// until a signal ends the process. `on_ready` is called once it listens.
+/// Runs `etcd grpc-proxy`; the first argument must be `grpc-proxy`. The proxy runs until a signal
+/// terminates the process, and calls `on_ready` once it is listening.
 ///
-/// Call it before the first thread, as the time in log lines needs it.
+/// Must be called before any thread is spawned; log timestamps depend on that.
 pub fn run(arguments: Vec<Argument>, on_ready: impl FnOnce()) -> ExitCode {
     program::run_server(&ROOT, arguments, |flags| {
         let level = if flags.bool("debug") { Level::Debug } else { Level::Info };

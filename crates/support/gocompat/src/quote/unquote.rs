@@ -1,15 +1,15 @@
-//! Quoted strings as Go's source writes them, read back into bytes.
+//! Parses Go string literals into bytes.
 
-/// A quoted string at the beginning of a text, and what follows it.
+/// A parsed string literal and the input after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quoted<'a> {
-    /// What the string holds.
+    /// The unescaped contents.
     pub value: Vec<u8>,
-    /// What stands behind it.
+    /// The input after the closing quote.
     pub rest: &'a [u8],
 }
 
-/// Reads the quoted string that `text` begins with, in double quotes or in backticks.
+/// Parses the double-quoted or backquoted string at the start of `text`.
 pub fn split_quoted(text: &[u8]) -> Option<Quoted<'_>> {
     let (&mark, inside) = text.split_first()?;
     let mut end = 0;
@@ -28,7 +28,7 @@ pub fn split_quoted(text: &[u8]) -> Option<Quoted<'_>> {
     Some(Quoted { value: unquote(&inside[..end])?, rest })
 }
 
-/// Resolves the escapes of what stands between double quotes; none if an escape is wrong.
+/// Unescapes the contents of a double-quoted string. Returns `None` if an escape is invalid.
 pub fn unquote(text: &[u8]) -> Option<Vec<u8>> {
     let mut value = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_strings_end_at_their_mark() {
+    fn quoted_string_ends_at_its_closing_quote() {
         let quoted = |value: &str, rest| Quoted { value: value.into(), rest };
         assert_eq!(split_quoted(b"\"a\\\"b\" c"), Some(quoted("a\"b", b" c".as_slice())));
         assert_eq!(split_quoted(b"`a\\n`"), Some(quoted("a\\n", b"".as_slice())));

@@ -1,10 +1,10 @@
-//! Who may use the local server.
+//! Access control for the local console server.
 //!
-//! | attacker | stopped by |
+//! | attacker | defense |
 //! |---|---|
-//! | a site whose name is rebound to this address | `Host` must be an IP address or `localhost` |
-//! | a site that sends requests to this address | `Origin` must be this server; no CORS headers |
-//! | both of them, and other users of this machine | a random secret in a header |
+//! | a site that uses DNS rebinding | `Host` must be an IP address or `localhost` |
+//! | a site that sends cross-origin requests | `Origin` must be this server; no CORS headers |
+//! | both of these, and other local users | a random secret in a header |
 
 use std::io;
 use std::net::IpAddr;
@@ -18,18 +18,19 @@ use http::header::{HOST, HeaderValue, ORIGIN};
 use http::uri::Authority;
 use tonic::Status;
 
-/// A header and not a cookie, which a browser would also send to every other port of this host.
+/// The header that carries the secret. A cookie would also be sent to every other port of this
+/// host.
 const SECRET: &str = "x-console-secret";
 const SECRET_BYTES: usize = 18;
 
-/// Proves that a request comes from the page that the printed link has opened.
+/// A random token that proves that a request comes from the page opened with the printed link.
 pub(super) struct Secret(String);
 
 impl Secret {
     pub(super) fn generate() -> io::Result<Self> {
         let mut bytes = [0; SECRET_BYTES];
         let filled = SystemRandom::new().fill(&mut bytes);
-        filled.map_err(|_| io::Error::other("the system provides no random numbers"))?;
+        filled.map_err(|_| io::Error::other("the system random number generator failed"))?;
         Ok(Self(BASE64_URL_SAFE_NO_PAD.encode(bytes)))
     }
 
@@ -37,10 +38,10 @@ impl Secret {
         &self.0
     }
 
-    /// Refuses a request that does not carry the secret.
+    /// Rejects a request that does not carry the secret.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Status> {
         let given = headers.get(SECRET).map(HeaderValue::as_bytes).unwrap_or_default();
-        // The time that it takes to compare hashes says nothing about the secret.
+        // Compare hashes so that the comparison time leaks nothing about the secret.
         if digest(&SHA256, given).as_ref() == digest(&SHA256, self.0.as_bytes()).as_ref() {
             return Ok(());
         }
@@ -48,10 +49,10 @@ impl Secret {
     }
 }
 
-/// Refuses a request that a page of another site has made.
+/// Rejects cross-site requests by checking the `Host` and `Origin` headers.
 pub(super) fn check_site(headers: &HeaderMap) -> Result<(), Status> {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    // Any port will do: a tunnel may lead here from another one.
+    // Accept any port: the request may come through a tunnel from a different one.
     let needs_no_dns = host.parse().is_ok_and(|authority: Authority| {
         let name = authority.host();
         name == "localhost" || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_own_site_is_admitted() {
+    fn only_same_site_requests_are_admitted() {
         for (host, origin, expected) in [
             ("127.0.0.1:7", None, true),
             ("[::1]:7", Some("http://[::1]:7"), true),

@@ -1,6 +1,6 @@
-//! The calls of the page, passed on to one member over gRPC.
+//! Forwards the page's JSON gateway calls to one member over gRPC.
 //!
-//! The member's own JSON gateway is not used: it may be turned off, and it refuses clients whose
+//! The member's own JSON gateway is not used: it may be disabled, and it rejects clients whose
 //! certificate names a user.
 //!
 //! Invariant: a call that is in neither [`READS`] nor [`WRITES`] never reaches the cluster.
@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 
 use crate::message::{JSON, TEXT, read_body, respond};
 
-/// Calls that change no data, whatever their request says.
+/// Calls that never modify data, regardless of the request.
 const READS: [&str; 11] = [
     "/v3/auth/authenticate",
     "/v3/auth/role/get",
@@ -42,26 +42,26 @@ const READS: [&str; 11] = [
 /// Calls that need `--writable`.
 const WRITES: [&str; 2] = ["/v3/kv/txn", "/v3/lease/revoke"];
 
-/// The largest request: a value of 10 MiB, the most that etcd recommends allowing, in base64.
+/// Maximum request size. Fits a base64-encoded value of 10 MiB, etcd's recommended maximum.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// The largest response of a member, unless the options set another limit.
+/// Default limit on the size of a member's response. The client options can override it.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// A member that the console can show.
 #[derive(Debug)]
 pub struct Endpoint {
-    /// Its address, as the client takes it.
+    /// The member's address, in the client's endpoint syntax.
     pub address: String,
-    /// What the page calls it.
+    /// The name that the page displays for the member.
     pub label: String,
-    /// The URL of its metrics.
+    /// The URL of the member's metrics.
     pub metrics_url: String,
 }
 
 /// The connection to one member.
 pub(super) struct Upstream {
     client: Client,
-    /// Set on first use, so that a member that is down does not keep the tool from starting.
+    /// Set on first use, so an unreachable member does not prevent `etcdctl console` from starting.
     authenticated: OnceCell<()>,
     metrics_url: String,
     tls: Tls,
@@ -84,7 +84,8 @@ impl Upstream {
         })
     }
 
-    /// Returns the member's metrics with the member's date, from which the page computes ages.
+    /// Fetches the member's metrics. Keeps the member's `Date` header, which the page uses to
+    /// compute ages.
     pub(super) async fn metrics(&self) -> Result<Response<Body>, Status> {
         let page = self.in_time(fetch_page(&self.metrics_url, &self.tls, self.timeout)).await?;
         let page = page.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -95,7 +96,7 @@ impl Upstream {
         Ok(response)
     }
 
-    /// Responds to a request for a path of the JSON gateway.
+    /// Handles a JSON gateway request by forwarding it as an RPC.
     pub(super) async fn call(
         &self,
         request: Request<Incoming>,
@@ -118,7 +119,8 @@ impl Upstream {
         }
     }
 
-    /// Makes a call with the credentials of the command line, and renews an expired token once.
+    /// Forwards a call with the command line's credentials. Retries once with a new token if the
+    /// token has expired.
     async fn forward_as_tool(
         &self,
         method: &'static Method,
@@ -152,8 +154,8 @@ impl Upstream {
             let response = self.client.forward(call, message).await?;
             return Ok(respond(JSON, to_json(method, &response)?));
         }
-        // A watch outlives its requests. It is read as fast as the browser reads, and cancelled
-        // when the browser goes away.
+        // A watch stays open after its request stream closes. Responses are read at the browser's
+        // pace, and the watch is canceled when the browser disconnects.
         let responses = self.client.forward_stream(call, stream::iter([message])).await?;
         let lines = responses.map(move |response| {
             let line = response.and_then(|response| to_json(method, &response));
@@ -169,7 +171,7 @@ impl Upstream {
     }
 }
 
-/// Returns the call at a path, if it may be made.
+/// Returns the RPC for `path`, or an error if the console does not allow it.
 fn admit(path: &str, writable: bool) -> Result<&'static Method, Status> {
     let is_write = WRITES.contains(&path);
     if is_write && !writable {
@@ -177,7 +179,7 @@ fn admit(path: &str, writable: bool) -> Result<&'static Method, Status> {
         return Err(Status::permission_denied(message));
     }
     let method = Method::at(path.as_bytes()).filter(|_| is_write || READS.contains(&path));
-    method.ok_or_else(|| Status::permission_denied("the console does not pass this call on"))
+    method.ok_or_else(|| Status::permission_denied("the console does not forward this call"))
 }
 
 fn from_json(method: &'static Method, json: &[u8]) -> Result<Bytes, Status> {
@@ -185,13 +187,13 @@ fn from_json(method: &'static Method, json: &[u8]) -> Result<Bytes, Status> {
     reader.push(json);
     match reader.next_request() {
         Ok(Some(message)) => Ok(Bytes::from(message).slice(PREFIX_BYTES..)),
-        Ok(None) => Err(Status::invalid_argument("the request is not a whole JSON object")),
+        Ok(None) => Err(Status::invalid_argument("the request is not a complete JSON object")),
         Err(refused) => Err(Status::invalid_argument(refused.to_string())),
     }
 }
 
 fn to_json(method: &Method, message: &[u8]) -> Result<Bytes, Status> {
-    let length = u32::try_from(message.len()).expect("gRPC has lengths of 32 bits");
+    let length = u32::try_from(message.len()).expect("a gRPC message length fits in 32 bits");
     let (mut writer, mut json) = (ResponseWriter::new(method), Vec::new());
     for part in [&[0], length.to_be_bytes().as_slice(), message] {
         writer.write(part, &mut json).map_err(|error| Status::internal(error.to_string()))?;
@@ -204,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_all_calls_of_the_gateway_only_reads_pass_unless_asked() {
+    fn only_reads_are_forwarded_unless_writable() {
         let admitted = |writable| {
             let methods = Method::all().filter_map(|(path, _)| admit(&path, writable).ok());
             let names = methods.filter_map(|method| method.grpc_path().rsplit('/').next());

@@ -1,14 +1,14 @@
-//! Watches of the cluster, each of which serves many watches of clients.
+//! Coalesces client watches onto shared upstream watches, called broadcasts.
 //!
-//! All watches of a range share one watch of the cluster if they can: a watch that begins in the
-//! past has one of its own until it has caught up with another. A client that does not read gets
-//! one of its own, too, which waits until the client has taken what it has.
+//! Client watches (receivers) on the same range share one broadcast where possible. A watch that
+//! starts at a past revision gets its own broadcast until it catches up with another. A slow client
+//! is also moved to its own broadcast, which starts once the client has drained its outbox.
 //!
 //! Invariants:
-//! - A receiver gets each event from its `next_revision` on once, in order. Its broadcast has
-//!   delivered no event beyond the smallest of them that a receiver still needs.
-//! - Only receivers that may read the whole range are added (`watch` asks the cluster). The watch
-//!   of the cluster is made with the token of one of them.
+//! - A receiver gets every event from its `next_revision` on, exactly once and in order. A
+//!   broadcast has never advanced past an event that one of its receivers still needs.
+//! - Only receivers that may read the whole range are added (`watch` checks with the cluster). The
+//!   upstream watch uses the token of one receiver.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,33 +40,33 @@ use crate::grpc::outbox::Outbox;
 use crate::grpc::upstream::Upstream;
 
 pub(crate) const WATCH: &str = Rpc::Watch.path();
-/// The pause before a broken watch of the cluster is made again.
+/// Delay before a failed upstream watch is reopened.
 const PAUSE: Duration = Duration::from_millis(100);
-/// A broadcast with more receivers is not merged into another, as in etcd.
+/// A broadcast with at least this many receivers is never merged into another, as in etcd.
 const MERGED_RECEIVERS_MAX: usize = 5;
-/// The field of a response that says which watch it is for, a number.
+/// The protobuf key of `WatchResponse.watch_id` (field 2, varint).
 const WATCH_ID_FIELD: u8 = 2 << 3;
-/// Bytes of events in one fragment: the limit of a member with the default `--max-request-bytes`.
+/// Maximum event bytes per fragment. Matches a member with the default `--max-request-bytes`.
 const FRAGMENT_BYTES: usize = 2 << 20;
-/// Bytes that an event takes in a response beside its own, at most: a tag and a length.
+/// Maximum encoding overhead of one event in a response: a tag and a length.
 const EVENT_OVERHEAD_BYTES: usize = 6;
-/// Requests that wait to be sent to the cluster. One answer of progress serves all who asked.
+/// Capacity of the upstream request queue. One progress response serves all requesters.
 const REQUESTS_MAX: usize = 2;
-/// The ID of no watch.
+/// The watch ID of a response that is not for a specific watch.
 pub(crate) const NO_WATCH: i64 = -1;
 
-/// What is watched.
+/// The key that groups broadcasts: only watches with equal values can share one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Watched {
     pub(crate) range: KeyRange,
-    /// Whether events carry what was there before.
+    /// Whether events include the previous key-value pair.
     pub(crate) prev_kv: bool,
 }
 
-/// A watch of a client: its stream, and its ID there.
+/// Identifies a client watch: its stream ID and its watch ID on that stream.
 pub(crate) type ReceiverId = (u64, i64);
 
-/// Where a watch of a client is.
+/// The position and options of one client watch.
 #[derive(Clone, Debug)]
 pub(crate) struct Receiver {
     pub(crate) next_revision: i64,
@@ -78,27 +78,27 @@ pub(crate) struct Receiver {
     pub(crate) outbox: Arc<Outbox>,
 }
 
-/// A watch of the cluster.
+/// One upstream watch and the client watches that it serves.
 #[derive(Debug)]
 struct Broadcast {
-    /// No event from here on has been delivered.
+    /// The first revision whose events have not been delivered.
     next_revision: i64,
-    /// Where the watch of the cluster begins when it is made. If what is there has been seen, it is
-    /// seen again and passed over: a server says nothing of the progress of a watch that begins in
-    /// the future.
+    /// The revision at which the upstream watch is opened or reopened. It may be a revision that
+    /// was already delivered, whose events are then filtered out, because a server reports no
+    /// progress for a watch that starts in the future.
     start_revision: i64,
     receivers: BTreeMap<ReceiverId, Receiver>,
-    /// Whether the cluster has made it. Others join only then.
+    /// Whether the cluster has confirmed the watch. Receivers join only open broadcasts.
     is_open: bool,
     task: Option<AbortHandle>,
-    /// Where the cluster is asked how far the watch is.
+    /// The upstream request stream, used to send progress requests.
     requests: Option<mpsc::Sender<Bytes>>,
-    /// Those who wait for the revision up to which it has delivered everything.
+    /// Waiters for the revision up to which this broadcast has delivered all events.
     progress: Vec<oneshot::Sender<i64>>,
 }
 
 impl Broadcast {
-    /// Asks the cluster, if anybody wants to know.
+    /// Sends a progress request upstream if the watch is open and has progress waiters.
     fn ask_progress(&self) {
         let Some(requests) = self.requests.as_ref().filter(|_| self.is_open) else { return };
         if !self.progress.is_empty() {
@@ -117,20 +117,20 @@ struct Table {
     last_header: pb::ResponseHeader,
 }
 
-/// All watches.
+/// All broadcasts of the proxy, grouped by watched range.
 #[derive(Debug)]
 pub(crate) struct Broadcasts {
     upstream: Arc<Upstream>,
     namespace: Namespace,
-    /// Events that the cluster did not send because one watch had them.
+    /// Number of upstream responses saved by sharing watches.
     pub(crate) events_coalescing: Counter,
     table: Mutex<Table>,
 }
 
-/// Answers with a revision.
+/// Resolves to the revision up to which a watch is synced.
 pub(crate) type Progress = oneshot::Receiver<i64>;
 
-/// Whether a broadcast goes on.
+/// Whether a broadcast's task should exit or continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     Over,
@@ -144,24 +144,24 @@ impl Broadcasts {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        // The code below does not stop in the middle.
+        // Ignore poisoning: no critical section panics partway through an update.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns how many watches need none of their own in the cluster.
+    /// Returns the number of upstream watches saved by coalescing.
     pub(crate) fn shared(&self) -> usize {
         let table = self.lock();
         let all = table.groups.values().flat_map(BTreeMap::values);
         all.map(|broadcast| broadcast.receivers.len().saturating_sub(1)).sum()
     }
 
-    /// Returns the last header that the cluster sent, for responses that the proxy makes itself.
+    /// Returns the most recent header from the cluster, for responses that the proxy generates.
     pub(crate) fn last_header(&self) -> pb::ResponseHeader {
         self.lock().last_header
     }
 
-    /// Adds a watch and says so to its client. `header` is that of a read of now; a watch that
-    /// begins now has no `start`.
+    /// Adds a client watch and sends its `created` response. `header` comes from a read at the
+    /// current revision. If `start` is `None`, the watch starts after that revision.
     pub(crate) fn add(
         self: &Arc<Self>,
         watched: &Watched,
@@ -174,8 +174,8 @@ impl Broadcasts {
         table.last_header = header;
         let group = table.groups.entry(watched.clone()).or_default();
         receiver.next_revision = start.unwrap_or_else(|| header.revision.saturating_add(1));
-        // One that is further has passed over events that this watch wants: also one that a client
-        // let begin in the future.
+        // A broadcast that is further ahead, including one that starts at a future revision, has
+        // skipped events that this watch needs.
         let joinable = group.values_mut().filter(|broadcast| {
             broadcast.is_open && broadcast.next_revision <= receiver.next_revision
         });
@@ -198,8 +198,8 @@ impl Broadcasts {
         }
     }
 
-    /// Asks how far a watch is. The answer is a revision up to which its client has been sent
-    /// everything, unless it has no room.
+    /// Requests the progress of a client watch. The result is a revision up to which all events
+    /// have been queued for the client, unless its outbox was full.
     pub(crate) fn progress(&self, watched: &Watched, id: ReceiverId) -> Option<Progress> {
         let mut table = self.lock();
         let mut group = table.groups.get_mut(watched)?.values_mut();
@@ -210,7 +210,7 @@ impl Broadcasts {
         Some(answer)
     }
 
-    /// Repeats the question for the progress of a watch, if it has no answer yet.
+    /// Resends the progress request for a client watch if it is still pending.
     pub(crate) fn repeat_progress(&self, watched: &Watched, id: ReceiverId) {
         let table = self.lock();
         let Some(group) = table.groups.get(watched) else { return };
@@ -218,14 +218,14 @@ impl Broadcasts {
         own.for_each(Broadcast::ask_progress);
     }
 
-    /// Returns the first revision of which a watch may have missed something so far.
+    /// Returns the first revision that has not been delivered to a client watch.
     pub(crate) fn next_revision(&self, watched: &Watched, id: ReceiverId) -> Option<i64> {
         let table = self.lock();
         let mut receivers = table.groups.get(watched)?.values();
         receivers.find_map(|broadcast| Some(broadcast.receivers.get(&id)?.next_revision))
     }
 
-    /// Makes a watch of the cluster for these receivers.
+    /// Starts a new broadcast for `receivers`.
     fn begin(
         self: &Arc<Self>,
         table: &mut Table,
@@ -251,7 +251,7 @@ impl Broadcasts {
         table.groups.entry(watched.clone()).or_default().insert(id, broadcast);
     }
 
-    /// Removes a watch.
+    /// Removes a client watch, and stops its broadcast if no receivers remain.
     pub(crate) fn remove(&self, watched: &Watched, id: ReceiverId) {
         let mut table = self.lock();
         let Some(group) = table.groups.get_mut(watched) else { return };
@@ -267,7 +267,7 @@ impl Broadcasts {
         }
     }
 
-    /// Keeps one watch of the cluster.
+    /// Runs one broadcast, reopening its upstream watch after failures.
     async fn run(self: Arc<Self>, watched: Watched, id: u64) {
         loop {
             let first = self.with(&watched, id, |broadcast| {
@@ -278,7 +278,8 @@ impl Broadcasts {
                 first.map(|(id, receiver)| (*id, receiver.clone(), start, is_only))
             });
             let Some(Some((first_id, first, start, is_only))) = first else { return };
-            // Others do not wait for a client that does not read: it loses its part in this watch.
+            // Only a sole receiver applies backpressure. A slow receiver of a shared broadcast is
+            // split off instead.
             if is_only {
                 first.outbox.has_room().await;
             }
@@ -302,7 +303,7 @@ impl Broadcasts {
         self.lock().groups.get_mut(watched)?.get_mut(&id).map(work)
     }
 
-    /// Makes the watch and hands on what it brings, until it breaks.
+    /// Opens the upstream watch and delivers its responses until it fails or is no longer needed.
     async fn follow(
         self: &Arc<Self>,
         watched: &Watched,
@@ -349,7 +350,8 @@ impl Broadcasts {
         Ok(Next::Again)
     }
 
-    /// Hands a response of the cluster to all receivers.
+    /// Delivers an upstream response to all receivers, splits off slow ones and tries to merge the
+    /// broadcast.
     fn deliver(
         self: &Arc<Self>,
         watched: &Watched,
@@ -359,9 +361,9 @@ impl Broadcasts {
         response.events.iter_mut().for_each(|event| self.namespace.leave_event(event));
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         let header = response.header.unwrap_or_default();
-        // The header of an answer with events may be ahead of what was sent.
+        // In a response with events, the header revision may be ahead of the last event.
         let seen = last.map_or(header.revision, |pair| pair.mod_revision);
-        // Progress that was asked for goes only to the streams that asked.
+        // A requested progress response goes only to the streams that requested it.
         let is_answer = response.watch_id == NO_WATCH;
         response.watch_id = 0;
         let shared = encode(&response);
@@ -387,7 +389,7 @@ impl Broadcasts {
         }
         let others = broadcast.receivers.len().saturating_sub(1);
         self.events_coalescing.add(others as u64);
-        // Those that had no room continue where they are, when they have.
+        // Each receiver with a full outbox gets its own broadcast, which resumes at its position.
         let slow: Vec<_> = slow
             .into_iter()
             .filter_map(|id| broadcast.receivers.remove(&id).map(|receiver| (id, receiver)))
@@ -405,8 +407,8 @@ impl Broadcasts {
         next
     }
 
-    /// Moves the receivers of a broadcast to another one that misses nothing for them, if there is
-    /// one.
+    /// Moves the receivers of broadcast `id` to an open broadcast that is not ahead of it. Returns
+    /// whether it did.
     fn merge(&self, group: &mut Group, id: u64) -> bool {
         let Some(broadcast) = group.get(&id) else { return false };
         if broadcast.receivers.len() >= MERGED_RECEIVERS_MAX {
@@ -426,7 +428,8 @@ impl Broadcasts {
         true
     }
 
-    /// Ends the receivers that a cancelled watch cannot serve any more.
+    /// Handles an upstream cancellation. After a compaction, cancels the receivers that need
+    /// compacted revisions. Returns any other reason as an error.
     fn canceled(
         &self,
         watched: &Watched,
@@ -435,8 +438,8 @@ impl Broadcasts {
     ) -> Result<Next, Status> {
         let compacted = response.compact_revision;
         if compacted == 0 {
-            // The reason has the code in its text. These are matters of the one token that the
-            // watch was made with.
+            // The reason is only text, so match on it. These errors concern only the token that
+            // opened the upstream watch.
             let reason = response.cancel_reason.as_str();
             let own = [
                 Known::PermissionDenied,
@@ -454,7 +457,8 @@ impl Broadcasts {
         Ok(Next::Again)
     }
 
-    /// Ends the receivers that are the reason of a failure, or hurt by it.
+    /// Handles a failed upstream watch by canceling the receivers that caused the failure or cannot
+    /// tolerate it.
     fn failed(&self, watched: &Watched, id: u64, first: ReceiverId, status: Status) -> Next {
         let error = Error::from(status.clone());
         let header = Some(self.last_header());
@@ -476,7 +480,7 @@ impl Broadcasts {
         let text = error.wire_text();
         match status.code() {
             Code::Unavailable | Code::Internal | Code::Cancelled | Code::Unknown => {}
-            // The next receiver may have a token that is still good.
+            // Cancel only the receiver whose token was used; the next one may have a valid token.
             Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument => {
                 self.end(watched, id, |id, _| (id == first).then(|| canceled(&text)));
             }
@@ -485,7 +489,7 @@ impl Broadcasts {
         Next::Again
     }
 
-    /// Ends the receivers for which there is a last word.
+    /// Removes each receiver for which `last_word` returns a response, and sends it that response.
     fn end(
         &self,
         watched: &Watched,
@@ -516,8 +520,8 @@ fn earliest(receivers: &BTreeMap<ReceiverId, Receiver>) -> i64 {
 }
 
 impl Receiver {
-    /// Sends what a response of the cluster means for this watch, if anything. `shared` is the
-    /// response without an ID. Returns false if the client has no room for it.
+    /// Queues the part of an upstream response that this watch needs, if any. `shared` is the
+    /// encoded response without a watch ID. Returns false if the client's outbox is full.
     fn send(&self, response: &pb::WatchResponse, shared: &Bytes, id: i64) -> bool {
         let is_wanted = |event: &Event| {
             let filter = match event.r#type() {
@@ -558,7 +562,7 @@ impl Receiver {
     }
 }
 
-/// Returns an encoded response with the ID of a watch. Fields may stand in any order.
+/// Appends a watch ID to an encoded response. Protobuf allows fields in any order.
 fn for_watch(shared: &Bytes, id: i64) -> Bytes {
     if id == 0 {
         return shared.clone();

@@ -1,31 +1,33 @@
-//! Responses to reads, kept for serializable reads of the same.
+//! An LRU cache of range responses, used to serve serializable reads.
 //!
 //! Invariants:
-//! - What a write through this proxy changed is not returned any more once the write was answered.
-//!   A response that was under way meanwhile is not kept.
-//! - No response is returned when it is older than [`AGE_MAX`]: others may write without this
+//! - After a write through this proxy completes, no response that it may have changed is served. A
+//!   response to a read that was in flight during the write is not cached.
+//! - No response older than [`AGE_MAX`] is served, because other clients may write without this
 //!   proxy.
-//! - Responses and the requests for them take [`BYTES_MAX`] at most.
+//! - Cached requests and responses total at most [`BYTES_MAX`].
 //!
-//! Not here: who may read what. Only what clients without a token asked for belongs here.
+//! The cache does no authorization, so callers must use it only for requests without a token.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-/// The age of the oldest response that is returned.
+/// Maximum age of a response served from the cache.
 const AGE_MAX: Duration = Duration::from_secs(5);
-/// Responses that are kept, as in etcd.
+/// Maximum number of entries, as in etcd.
 const ENTRIES_MAX: usize = 2048;
-/// Bytes of all of them, with their requests.
+/// Maximum total size of cached requests and responses.
 const BYTES_MAX: usize = 64 << 20;
-/// Bytes of the largest.
+/// Maximum size of one entry.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
-/// Writes that are remembered for reads under way. A read that takes longer is not kept.
+/// Number of recent writes kept to validate in-flight reads. A read that overlaps more writes is
+/// not cached.
 const WRITES_MAX: usize = 256;
 
-/// The keys from the first up to the second, which is empty for one key and a zero for no end.
+/// The keys in `key..end`. An empty `end` means the single key, and a zero byte means no upper
+/// bound.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct KeyRange {
     pub(crate) key: Bytes,
@@ -46,17 +48,17 @@ impl KeyRange {
     }
 }
 
-/// The responses.
+/// Range responses, keyed by the encoded request.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     entries: HashMap<Bytes, Entry>,
-    /// The requests, by when they were last used.
+    /// The cached requests in LRU order, keyed by the `clock` value of their last use.
     by_use: BTreeMap<u64, Bytes>,
     bytes: usize,
-    /// Counts uses and writes.
+    /// A logical clock that advances on every lookup, insert and write.
     clock: u64,
     writes: VecDeque<(u64, KeyRange)>,
-    /// The newest write that is not remembered any more.
+    /// The `clock` value of the newest write evicted from `writes`.
     forgotten: u64,
     compacted: i64,
 }
@@ -64,19 +66,19 @@ pub(crate) struct Cache {
 #[derive(Debug)]
 struct Entry {
     response: Bytes,
-    /// The keys of a read of the present, which a write can change.
+    /// The range whose writes invalidate this entry; `None` for a read at a fixed revision.
     range: Option<KeyRange>,
     made_at: Instant,
     used: u64,
 }
 
-/// What a read found.
+/// The result of a cache lookup.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     Response(Bytes),
-    /// Its revision was compacted.
+    /// The requested revision has been compacted.
     Compacted,
-    /// Nothing. The number says when the read began.
+    /// A miss. Holds the logical time at which the read starts, to pass to `Cache::add`.
     Nothing(u64),
 }
 
@@ -85,12 +87,13 @@ impl Cache {
         self.entries.len()
     }
 
-    /// Returns when a read begins that wants no response of before.
+    /// Returns the logical start time for a read that skips the lookup but may be cached.
     pub(crate) fn now(&self) -> u64 {
         self.clock
     }
 
-    /// Looks for the response to a request at a revision, 0 for the present.
+    /// Looks up the response to `request`. `revision` is the requested revision, or 0 for the
+    /// latest.
     pub(crate) fn find(&mut self, request: &Bytes, revision: i64, now: Instant) -> Found {
         if revision > 0 && revision < self.compacted {
             self.remove(request);
@@ -109,7 +112,8 @@ impl Cache {
         Found::Response(entry.response.clone())
     }
 
-    /// Keeps a response to a read that began at `began`. `range` is none for one of the past.
+    /// Caches the response to a read that started at logical time `began`, unless it is too large
+    /// or a write may have changed it since. `range` is `None` for a read at a fixed revision.
     pub(crate) fn add(
         &mut self,
         request: Bytes,
@@ -134,13 +138,13 @@ impl Cache {
         self.entries.insert(request, entry);
     }
 
-    /// Whether keys of the range may have changed since then.
+    /// Returns whether keys in `range` may have been written after logical time `since`.
     fn wrote(&self, range: &KeyRange, since: u64) -> bool {
         let writes = self.writes.iter().rev().take_while(|(at, _)| *at > since);
         self.forgotten > since || writes.into_iter().any(|(_, written)| written.overlaps(range))
     }
 
-    /// Forgets what a write may have changed.
+    /// Records a write to `range` and evicts the entries that overlap it.
     pub(crate) fn written(&mut self, range: KeyRange) {
         let changed = |entry: &Entry| entry.range.as_ref().is_some_and(|of| of.overlaps(&range));
         let stale = self.entries.iter().filter(|(_, entry)| changed(entry));
@@ -157,7 +161,7 @@ impl Cache {
         }
     }
 
-    /// Notes that the history before a revision is gone.
+    /// Records that the history before `revision` has been compacted.
     pub(crate) fn compact(&mut self, revision: i64) {
         self.compacted = self.compacted.max(revision);
     }
@@ -187,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_removes_what_it_may_have_changed_and_nothing_else() {
+    fn write_invalidates_only_overlapping_entries() {
         for (read, written, is_kept) in [
             (range("a", ""), range("a", ""), false),
             (range("a", ""), range("b", ""), true),
@@ -207,9 +211,9 @@ mod tests {
         }
     }
 
-    /// A read that was under way during a write came back after it, with the old value.
+    /// A read that is in flight during a write may return the old value after the write completes.
     #[test]
-    fn a_read_that_was_overtaken_by_a_write_is_not_kept() {
+    fn read_concurrent_with_a_write_is_not_cached() {
         let (mut cache, now) = (Cache::default(), Instant::now());
         let Found::Nothing(began) = cache.find(&"r".into(), 0, now) else { panic!("empty") };
         cache.written(range("a", ""));
@@ -225,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_grow_old_and_are_compacted() {
+    fn entries_expire_by_age_and_compaction() {
         let (mut cache, now) = filled(range("a", ""));
         let later = now + AGE_MAX + Duration::from_millis(1);
         assert!(matches!(cache.find(&"r".into(), 0, later), Found::Nothing(_)));
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_used_make_room() {
+    fn least_recently_used_entry_is_evicted() {
         let (mut cache, now) = (Cache::default(), Instant::now());
         let request = |number: usize| Bytes::from(number.to_string());
         for number in 0..ENTRIES_MAX {

@@ -1,10 +1,10 @@
-//! A call of a client: which method it wants, and for whom it goes to the cluster.
+//! Dispatches a client's RPC by method and carries its token and deadline upstream.
 //!
-//! What nothing here has to know goes on as the bytes that came. In reading order: [`answer`],
-//! `pass` (one method after another); `keys`, `watch`, `renewals` and `members` do the rest.
+//! Messages that the proxy does not need to inspect are forwarded as raw bytes. [`answer`] is the
+//! entry point and `pass` dispatches to `keys`, `watch`, `renewals` and `members`.
 //!
-//! Invariant: what unary calls hold is counted in `held`, once a request or a response is whole.
-//! What is still coming has only the bound of one message.
+//! Invariant: complete unary requests and responses are counted in `held`. A partially received
+//! message is bounded only by the per-message size limit.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -31,12 +31,12 @@ use tower_service::Service;
 
 use crate::grpc::proxy::Proxy;
 
-/// Bytes of the largest request, as in etcd.
+/// Maximum request size, as in etcd.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// The longest time that a client can give a call: numbers of the header have eight digits.
+/// Maximum number of digits in a `grpc-timeout` header, per the gRPC protocol.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
-/// Answers a call of gRPC.
+/// Handles one gRPC call from a client.
 pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Response<Body> {
     let headers = request.headers();
     let call = ForwardedCall {
@@ -55,7 +55,7 @@ pub(crate) async fn answer(proxy: Arc<Proxy>, request: Request<Incoming>) -> Res
     grpc.streaming(handler, request).await
 }
 
-/// Returns how long the client waits, if it says so.
+/// Parses the client's `grpc-timeout` header, if present.
 fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -71,7 +71,7 @@ fn timeout(headers: &HeaderMap) -> Option<Duration> {
     }
 }
 
-/// What the library hands the messages of a call to.
+/// The service that tonic invokes with the request stream of one RPC.
 struct Handler {
     proxy: Arc<Proxy>,
     call: ForwardedCall,
@@ -110,7 +110,7 @@ fn end(rpc: Option<Call>, status: &Status) {
     }
 }
 
-/// Counts the responses and how the call ends.
+/// Wraps `responses` to record the sent messages and the final status in the RPC metrics.
 fn counted(responses: Responses, rpc: Option<Call>) -> Responses {
     Box::pin(stream::unfold((responses, rpc), |(mut responses, mut rpc)| async move {
         match responses.next().await {
@@ -132,7 +132,7 @@ fn counted(responses: Responses, rpc: Option<Call>) -> Responses {
     }))
 }
 
-/// Answers a call, whichever method it is of.
+/// Dispatches an RPC by its method and returns the response stream.
 async fn pass(
     proxy: Arc<Proxy>,
     call: ForwardedCall,
@@ -145,7 +145,7 @@ async fn pass(
     };
     match rpc {
         Rpc::Watch => return Ok(proxy.watch(call, requests)),
-        // Who may renew a lease is for the cluster to say, so those with a token go by themselves.
+        // The cluster must authorize each token, so authenticated keep-alives are not coalesced.
         Rpc::LeaseKeepAlive if call.token.is_some() => {
             let messages = stream::unfold(requests, |mut requests| async move {
                 let message = requests.message().await.ok().flatten()?;
@@ -171,7 +171,8 @@ async fn pass(
     }
     let response = proxy.unary(rpc, call, message).await?;
     drop(request_share);
-    // "Too many requests" promises that nothing was done, but a write has taken effect by now.
+    // "Too many requests" implies that the request had no effect, but a write is already applied.
+    // Report a timeout for anything but a range read.
     let share = proxy.held.share(response.len());
     let share =
         share.map_err(|full| if rpc == Rpc::Range { full } else { Known::Timeout.into() })?;
@@ -180,7 +181,7 @@ async fn pass(
     })))
 }
 
-/// The library words a request beyond the limit otherwise.
+/// Rewrites tonic's status for an oversized request to match etcd's.
 fn in_words_of_etcd(status: Status) -> Status {
     match Error::from(status.clone()) {
         Error::Status { code, message } => Status::new(code, message),
@@ -198,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_a_call_is_read_with_its_unit() {
+    fn grpc_timeout_header_parses_with_its_unit() {
         let read = |text: &str| {
             let mut headers = HeaderMap::new();
             headers.insert("grpc-timeout", text.parse().unwrap());

@@ -1,6 +1,4 @@
-//! The commands below `etcd grpc-proxy`, with etcd's flags.
-//!
-//! Not here: what the flags do (`settings`).
+//! The `etcd grpc-proxy` command tree, with etcd's flags. See `settings` for how they are used.
 
 use quoin_cli::flags::Flag;
 use quoin_cli::program::ServerAction;
@@ -8,12 +6,12 @@ use quoin_cli::tree;
 
 type Command = tree::Command<ServerAction>;
 
-/// The program, as far as it is read here.
+/// The `etcd` root command, with `grpc-proxy` as its only subcommand.
 pub static ROOT: Command =
     Command { subcommands: &[PROXY], ..Command::new("etcd", ServerAction::ShowHelp) };
 
 const PROXY: Command = Command {
-    short: "Brings calls of many clients together for a cluster",
+    short: "Runs a gRPC proxy that coalesces client requests to a cluster",
     subcommands: &[START],
     ..Command::new("grpc-proxy", ServerAction::ShowHelp)
 };
@@ -21,80 +19,85 @@ const PROXY: Command = Command {
 const START: Command = Command {
     short: "Starts the proxy",
     flags: &[
-        Flag::text("listen-addr", "address to which clients connect").or("127.0.0.1:23790"),
-        Flag::text("metrics-addr", "another URL for metrics and health"),
-        Flag::list("endpoints", "127.0.0.1:2379", "servers of the cluster"),
+        Flag::text("listen-addr", "address to listen on for clients").or("127.0.0.1:23790"),
+        Flag::text("metrics-addr", "additional URL that serves metrics and health"),
+        Flag::list("endpoints", "127.0.0.1:2379", "cluster endpoints"),
         Flag::duration(
             "endpoints-auto-sync-interval",
             "0s",
-            "time between two looks at who the \
-            members are; 0 for never",
+            "interval between endpoint syncs with the member list; 0 disables syncing",
         ),
-        Flag::text("discovery-srv", "domain whose SRV records name the servers"),
-        Flag::text("discovery-srv-name", "service to look for in the SRV records"),
-        Flag::bool("insecure-discovery", "take servers without TLS from SRV records, too"),
+        Flag::text("discovery-srv", "domain whose SRV records list the cluster endpoints"),
+        Flag::text("discovery-srv-name", "service name to query in SRV discovery"),
+        Flag::bool("insecure-discovery", "accept non-TLS endpoints from SRV records"),
         Flag::duration(
             "dial-keepalive-time",
             "0s",
-            "silence after which a server is asked for a \
-            sign of life; 0 for never",
+            "idle time before a keepalive ping to a server; 0 disables pings",
         ),
-        Flag::duration("dial-keepalive-timeout", "20s", "time that it has for that"),
-        Flag::bool("permit-without-stream", "accepted: servers are asked only during calls"),
+        Flag::duration("dial-keepalive-timeout", "20s", "timeout for a keepalive ping to a server"),
+        Flag::bool(
+            "permit-without-stream",
+            "ignored: servers are pinged only while RPCs are active",
+        ),
         Flag::text(
             "advertise-client-url",
-            "address that clients are told; empty for those of the \
-            members",
+            "address to advertise to clients; if empty, the members' addresses are advertised",
         )
         .or("127.0.0.1:23790"),
-        Flag::text("resolver-prefix", "keys below which proxies register, the same for all"),
-        Flag::int("resolver-ttl", "seconds after which a lost proxy is forgotten"),
-        Flag::text("namespace", "prefix before all keys, which clients do not see"),
-        Flag::bool("enable-pprof", "serve profiles below /debug/pprof/"),
-        Flag::text("data-dir", "directory for certificates that are made").or("default.proxy"),
-        Flag::int("max-send-bytes", "bytes of the largest request").or("1572864"),
-        Flag::int("max-recv-bytes", "bytes of the largest response").or("2147483647"),
+        Flag::text(
+            "resolver-prefix",
+            "key prefix under which proxies register; must be the same for all proxies",
+        ),
+        Flag::int("resolver-ttl", "TTL of the proxy's registration, in seconds"),
+        Flag::text("namespace", "prefix added to all keys and hidden from clients"),
+        Flag::bool("enable-pprof", "serve profiles at /debug/pprof/"),
+        Flag::text("data-dir", "directory for generated certificates").or("default.proxy"),
+        Flag::int("max-send-bytes", "maximum request size in bytes").or("1572864"),
+        Flag::int("max-recv-bytes", "maximum response size in bytes").or("2147483647"),
         Flag::duration(
             "grpc-keepalive-min-time",
             "5s",
-            "accepted: clients may ask for signs of \
-            life as often as they like",
+            "ignored: clients may send keepalive pings at any rate",
         ),
         Flag::duration(
             "grpc-keepalive-interval",
             "2h0m0s",
-            "silence after which a client is \
-            asked for a sign of life; 0 for never",
+            "idle time before a keepalive ping to a client; 0 disables pings",
         ),
-        Flag::duration("grpc-keepalive-timeout", "20s", "time that it has for that"),
-        Flag::text("cert", "certificate that servers see; without a common name"),
-        Flag::text("key", "key of that certificate"),
-        Flag::text("cacert", "authorities that may sign certificates of servers"),
-        Flag::bool("insecure-skip-tls-verify", "take every certificate of a server; for tests"),
-        Flag::text("cert-file", "certificate that clients see"),
-        Flag::text("key-file", "key of that certificate"),
-        Flag::text("trusted-ca-file", "authorities that may sign certificates of clients"),
-        Flag::list("listen-cipher-suites", "", "cipher suites that clients may choose"),
-        Flag::bool("auto-tls", "make the certificate that clients see"),
-        Flag::text("client-crl-file", "certificates of clients that are revoked"),
-        Flag::int("self-signed-cert-validity", "years for which a made certificate is valid")
+        Flag::duration("grpc-keepalive-timeout", "20s", "timeout for a keepalive ping to a client"),
+        Flag::text("cert", "TLS certificate to present to servers; must have no common name"),
+        Flag::text("key", "private key for --cert"),
+        Flag::text("cacert", "CA bundle to verify server certificates"),
+        Flag::bool(
+            "insecure-skip-tls-verify",
+            "skip verification of server certificates; for testing only",
+        ),
+        Flag::text("cert-file", "TLS certificate to present to clients"),
+        Flag::text("key-file", "private key for --cert-file"),
+        Flag::text("trusted-ca-file", "CA bundle to verify client certificates"),
+        Flag::list("listen-cipher-suites", "", "TLS cipher suites allowed for clients"),
+        Flag::bool("auto-tls", "generate a self-signed certificate to present to clients"),
+        Flag::text("client-crl-file", "certificate revocation list for client certificates"),
+        Flag::int("self-signed-cert-validity", "validity of a generated certificate, in years")
             .or("1"),
-        Flag::text("tls-min-version", "oldest version of TLS: TLS1.2 or TLS1.3").or("TLS1.2"),
-        Flag::text("tls-max-version", "newest version of TLS; empty for the newest there is"),
+        Flag::text("tls-min-version", "minimum TLS version: TLS1.2 or TLS1.3").or("TLS1.2"),
+        Flag::text("tls-max-version", "maximum TLS version; empty for the newest supported"),
         Flag::bool(
             "experimental-serializable-ordering",
-            "no serializable read sees less than the \
-            reads before it",
+            "ensure that serializable reads never return an older revision than earlier reads",
         ),
         Flag::text(
             "experimental-leasing-prefix",
-            "accepted: the cluster confirms each \
-            linearizable read",
+            "ignored: the cluster confirms every linearizable read",
         ),
-        Flag::bool("experimental-enable-grpc-logging", "log each call"),
-        Flag::bool("debug", "log what only developers want to know"),
-        Flag::int("max-concurrent-streams", "calls that a client may have under way at a time")
-            .or("4294967295"),
+        Flag::bool("experimental-enable-grpc-logging", "log every RPC"),
+        Flag::bool("debug", "enable debug logging"),
+        Flag::int(
+            "max-concurrent-streams",
+            "maximum number of concurrent streams per client connection",
+        )
+        .or("4294967295"),
     ],
     ..Command::new("start", ServerAction::Start)
 };

@@ -1,4 +1,4 @@
-//! The bytes that calls hold, together.
+//! A shared memory budget for the requests and responses of in-flight RPCs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use quoin_api::error::Error as Known;
 use tonic::Status;
 
-/// Bytes that all requests and responses may hold.
+/// Maximum total size of buffered requests and responses.
 const HELD_BYTES_MAX: usize = 1 << 30;
 
-/// Counts the bytes that calls hold.
+/// The number of bytes that in-flight RPCs have reserved.
 #[derive(Debug, Default)]
 pub(crate) struct Held(AtomicUsize);
 
-/// A part of them.
+/// A reservation of bytes, released on drop.
 #[derive(Debug)]
 pub(crate) struct Share {
     held: Arc<Held>,
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_calls_hold_is_bounded_and_given_back() {
+    fn budget_is_enforced_and_released_on_drop() {
         let held = Arc::new(Held::default());
         let most = held.share(HELD_BYTES_MAX).unwrap();
         assert_eq!(held.share(1).unwrap_err().message(), Known::TooManyRequests.message());

@@ -1,6 +1,6 @@
-//! Calls with one request and one response, and what they mean for the cache and the namespace.
+//! Forwards unary RPCs, applying the namespace and maintaining the range cache.
 //!
-//! Not here: who may do what. The cluster sees each call with the token of its client.
+//! The proxy does no authorization: it forwards each RPC with the client's token.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -17,13 +17,13 @@ use crate::grpc::cache::{Found, KeyRange};
 use crate::grpc::messages::{decode, encode};
 use crate::grpc::proxy::Proxy;
 
-/// The end of a range that has none.
+/// The range end that means "no upper bound".
 const OPEN: Bytes = Bytes::from_static(b"\0");
 
-/// A request that writes more ranges than this counts as one that writes everything.
+/// A request that writes more ranges than this invalidates the whole cache.
 const WRITTEN_MAX: usize = 256;
 
-/// How often a read is tried that must not be older than others, and the pause between two tries.
+/// Maximum attempts of an ordered read. Attempts are `ORDERED_PAUSE` apart.
 const ORDERED_ATTEMPTS_MAX: usize = 20;
 const ORDERED_PAUSE: Duration = Duration::from_millis(50);
 const NO_NEWER_MEMBER: &str = "etcdclient: no cluster members have a revision higher than the \
@@ -50,14 +50,14 @@ impl Proxy {
             }
             Rpc::LeaseRevoke => {
                 let response = self.forward(&call, message).await;
-                // Nobody here knows which keys it had.
+                // The proxy does not know the lease's keys, so invalidate everything.
                 self.written([KeyRange { key: OPEN, end: OPEN }]);
                 response
             }
             Rpc::LeaseTimeToLive if !self.namespace.is_none() => {
                 let response = self.forward(&call, message).await?;
                 let mut response: pb::LeaseTimeToLiveResponse = decode(&response)?;
-                // A lease can have keys of other namespaces, too.
+                // A lease may also have keys in other namespaces; hide those.
                 response.keys.retain_mut(|key| self.namespace.leave(key));
                 Ok(encode(&response))
             }
@@ -82,7 +82,7 @@ impl Proxy {
         call.is_read = true;
         self.check_key(&request.key)?;
         self.namespace.enter(&mut request.key, &mut request.range_end);
-        // What a client with a token may see is for the cluster to say, each time.
+        // Authenticated reads bypass the cache because the cluster must authorize each one.
         let may_share = call.token.is_none();
         let cached = encode(&pb::RangeRequest { serializable: true, ..request.clone() });
         let began = if !may_share {
@@ -124,8 +124,8 @@ impl Proxy {
         Ok(response)
     }
 
-    /// Reads a range. If the operator wants that, a serializable read sees nothing older than the
-    /// reads before it, whichever server answers.
+    /// Forwards a range read. With `--experimental-serializable-ordering`, retries a serializable
+    /// read until its revision is at least that of every earlier read.
     async fn ordered_range(
         &self,
         call: &ForwardedCall,
@@ -140,7 +140,7 @@ impl Proxy {
             if !is_serializable || header.revision >= before {
                 return Ok(response);
             }
-            // The next server may have caught up.
+            // The retry may reach a server that has caught up.
             tokio::time::sleep(ORDERED_PAUSE).await;
         }
         Err(Status::unknown(NO_NEWER_MEMBER))
@@ -155,7 +155,7 @@ impl Proxy {
             message = encode(&request);
         }
         let response = self.forward(call, message).await;
-        // One that failed may have been done all the same.
+        // Invalidate even on error: a failed write may still have been applied.
         self.written([written]);
         let response = response?;
         if self.namespace.is_none() {
@@ -207,7 +207,7 @@ impl Proxy {
         Ok(encode(&response))
     }
 
-    /// Below a prefix, an empty key would be one.
+    /// Rejects an empty key, which the namespace prefix would otherwise turn into a valid key.
     fn check_key(&self, key: &Bytes) -> Result<(), Status> {
         let is_empty = key.is_empty() && !self.namespace.is_none();
         if is_empty { Err(Known::EmptyKey.into()) } else { Ok(()) }
@@ -215,7 +215,7 @@ impl Proxy {
 
     fn written(&self, ranges: impl IntoIterator<Item = KeyRange>) {
         let mut ranges: Vec<KeyRange> = ranges.into_iter().collect();
-        // Each one looks at the whole cache, for which all reads wait.
+        // Each invalidation scans the whole cache under the lock, which blocks all reads.
         if ranges.len() > WRITTEN_MAX {
             ranges = vec![KeyRange { key: OPEN, end: OPEN }];
         }
@@ -223,8 +223,8 @@ impl Proxy {
     }
 }
 
-/// Lists what a transaction may write, and what it compares: if that is not as the client believed,
-/// an old response may be the reason.
+/// Collects the ranges to invalidate for a transaction: its writes, and also its compares, because
+/// a stale cached read may be the reason that a compare fails.
 fn collect_writes(txn: &pb::TxnRequest, written: &mut Vec<KeyRange>) {
     written.extend(
         txn.compare

@@ -1,7 +1,7 @@
-//! The proxies that clients are told of instead of the members of the cluster.
+//! Serves `MemberList` with the registered proxies instead of the cluster's members.
 //!
-//! Proxies with one `--resolver-prefix` put their addresses below it, each with a lease, in the
-//! form that etcd's clients resolve names with. Each watches the others.
+//! Proxies with the same `--resolver-prefix` register their addresses under it, each with a lease,
+//! in the format of etcd's endpoint resolver. Each proxy watches the prefix for the others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,11 +19,11 @@ use tokio::time::sleep;
 use crate::grpc::namespace::Namespace;
 use crate::grpc::upstream::Upstream;
 
-/// The pause before a registration or a watch that ended is made again, as in etcd.
+/// Delay before retrying a lost registration or watch, as in etcd.
 const PAUSE: Duration = Duration::from_secs(1);
 const HOST_NAME: &str = "/proc/sys/kernel/hostname";
 
-/// An address as etcd's clients write it down.
+/// An endpoint record in the format of etcd's client resolver.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Registered {
@@ -31,7 +31,7 @@ struct Registered {
     op: u8,
     #[serde(default)]
     addr: String,
-    /// JSON within JSON.
+    /// A JSON-encoded `Metadata`.
     #[serde(default)]
     metadata: Option<String>,
 }
@@ -42,10 +42,10 @@ struct Metadata {
     name: String,
 }
 
-/// What clients are told.
+/// The proxies to advertise to clients in `MemberList`.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
-    /// The address of this proxy; empty if clients are told of the cluster.
+    /// This proxy's advertised address; empty to advertise the cluster's members instead.
     address: String,
     host: String,
     registered: Arc<Mutex<BTreeMap<Bytes, pb::Member>>>,
@@ -57,7 +57,7 @@ impl Members {
         Self { address, host, registered: Arc::default() }
     }
 
-    /// Returns the proxies, or nothing if clients are told of the cluster.
+    /// Returns the proxies as a member list, or `None` if the cluster's members are advertised.
     pub(crate) fn list(&self) -> Option<pb::MemberListResponse> {
         if self.address.is_empty() {
             return None;
@@ -73,7 +73,7 @@ impl Members {
         self.registered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps this proxy registered. Never ends.
+    /// Keeps this proxy registered under `prefix`. Never returns.
     pub(crate) async fn register(
         self,
         upstream: Arc<Upstream>,
@@ -118,7 +118,7 @@ impl Members {
         Ok(session)
     }
 
-    /// Keeps track of the proxies below the prefix. Never ends.
+    /// Tracks the proxies registered under `prefix`. Never returns.
     pub(crate) async fn follow(
         self,
         upstream: Arc<Upstream>,
@@ -166,7 +166,7 @@ impl Members {
     }
 }
 
-/// Reads the address that a proxy has put down; none if others have written there.
+/// Parses a proxy's registration. Returns `None` if the value is in another format.
 fn read(pair: KeyValue) -> Option<(Bytes, pb::Member)> {
     let registered: Registered = serde_json::from_slice(&pair.value).ok()?;
     let metadata: Metadata = serde_json::from_str(&registered.metadata?).ok()?;
@@ -178,7 +178,7 @@ fn member(name: String, url: String) -> pb::Member {
 }
 
 fn json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("texts and numbers have a form in JSON")
+    serde_json::to_string(value).expect("strings and numbers serialize to JSON")
 }
 
 #[cfg(test)]
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_as_clients_of_etcd_write_them() {
+    fn registrations_use_the_etcd_resolver_format() {
         let value = r#"{"Op":0,"Addr":"127.0.0.1:1","Metadata":"{\"name\":\"h\"}"}"#;
         let pair = |value: &str| {
             let (key, value) = ("p/x".into(), value.to_owned().into());
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_told_of_this_proxy_until_others_are_known() {
+    fn advertises_itself_until_proxies_register() {
         assert_eq!(Members::new(String::new()).list(), None);
         let members = Members::new("a:1".to_owned());
         assert_eq!(members.list().unwrap().members[0].client_ur_ls, ["a:1"]);

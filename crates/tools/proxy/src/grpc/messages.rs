@@ -1,4 +1,4 @@
-//! Messages and streams of them, where somebody here has to look.
+//! Encoding and stream helpers for the messages that the proxy inspects.
 
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
@@ -14,7 +14,7 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-/// Returns what a queue gets as a stream.
+/// Adapts a channel receiver to a stream.
 pub(crate) fn received(messages: mpsc::UnboundedReceiver<Bytes>) -> impl Stream<Item = Bytes> {
     stream::unfold(messages, |mut messages| async move {
         let message = messages.recv().await?;

@@ -1,6 +1,6 @@
-//! A namespace: a prefix that clients of the proxy do not see, before each of their keys.
+//! Key namespaces: a prefix that the proxy adds to every key and hides from clients.
 //!
-//! Not here: the services for locks and elections, whose names have no namespace, as in etcd.
+//! As in etcd, lock and election names are not namespaced.
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb as pb;
@@ -9,10 +9,10 @@ use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::mvccpb::{Event, KeyValue};
 use quoin_client::prefix_end;
 
-/// The end of a range that has none.
+/// The range end that means "no upper bound".
 const OPEN: &[u8] = b"\0";
 
-/// The prefix. An empty one changes nothing.
+/// A key prefix. An empty prefix disables namespacing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Namespace(Bytes);
 
@@ -25,7 +25,7 @@ impl Namespace {
         self.0.is_empty()
     }
 
-    /// Puts the prefix before a range of keys.
+    /// Adds the prefix to a key range.
     pub(crate) fn enter(&self, key: &mut Bytes, range_end: &mut Bytes) {
         if self.is_none() {
             return;
@@ -42,7 +42,7 @@ impl Namespace {
         [&self.0, key].concat().into()
     }
 
-    /// Takes the prefix from a key. Returns false if it has another one.
+    /// Strips the prefix from a key. Returns false if the key is outside the namespace.
     pub(crate) fn leave(&self, key: &mut Bytes) -> bool {
         let is_here = key.starts_with(&self.0);
         if is_here {
@@ -61,7 +61,7 @@ impl Namespace {
         self.leave_pairs(event.kv.iter_mut().chain(event.prev_kv.iter_mut()));
     }
 
-    /// Puts the prefix before all keys of a transaction.
+    /// Adds the prefix to every key in a transaction.
     pub(crate) fn enter_txn(&self, txn: &mut pb::TxnRequest) {
         for compare in &mut txn.compare {
             self.enter(&mut compare.key, &mut compare.range_end);
@@ -81,7 +81,7 @@ impl Namespace {
         }
     }
 
-    /// Takes the prefix from all keys of its response.
+    /// Strips the prefix from every key in a transaction response.
     pub(crate) fn leave_txn(&self, txn: &mut pb::TxnResponse) {
         for operation in &mut txn.responses {
             match &mut operation.response {
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_stay_below_the_prefix() {
+    fn ranges_stay_inside_the_namespace() {
         for (prefix, key, end, entered_key, entered_end) in [
             ("", "a", "\0", "a", "\0"),
             ("p/", "a", "", "p/a", ""),

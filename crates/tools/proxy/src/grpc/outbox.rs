@@ -1,7 +1,7 @@
-//! What waits to be sent on one stream of watches.
+//! The bounded send queue of one watch stream.
 //!
-//! Invariant: it holds [`BYTES_MAX`] bytes at most, and one response more. Whoever finds it full
-//! keeps nothing, but asks the cluster again when there is room.
+//! Invariant: the queue holds at most [`BYTES_MAX`] bytes plus one response. A sender that finds
+//! the queue full drops its response and fetches the events from the cluster again later.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,16 +12,17 @@ use quoin_client::Responses;
 use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 
-/// Bytes that wait for a client.
+/// Maximum bytes queued for a client.
 const BYTES_MAX: usize = 4 << 20;
-/// Bytes that a message takes beside its own.
+/// Per-message overhead charged against the limit.
 const MESSAGE_BYTES: usize = 64;
 
-/// Where the messages of one stream go.
+/// The sending side of a client's watch stream.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     messages: mpsc::UnboundedSender<Result<Bytes, Status>>,
-    /// Keeps the fragments of a response together: Go's client joins only adjacent ones.
+    /// Keeps the fragments of a response adjacent, because Go's client joins only adjacent
+    /// fragments.
     sending: Mutex<()>,
     waiting: Arc<Waiting>,
 }
@@ -33,7 +34,7 @@ struct Waiting {
 }
 
 impl Outbox {
-    /// Returns one, and the stream that takes what is put into it.
+    /// Creates an outbox and the response stream that drains it.
     pub(crate) fn open() -> (Arc<Self>, Responses) {
         let (messages, taken) = mpsc::unbounded_channel();
         let waiting = Arc::new(Waiting::default());
@@ -53,11 +54,11 @@ impl Outbox {
         (outbox, Box::pin(responses))
     }
 
-    /// Puts the messages of one response in, all or none. Returns false if there is no room.
+    /// Queues the messages of one response, all or none. Returns false if the outbox is full.
     pub(crate) fn push(&self, messages: &[Bytes]) -> bool {
         let size: usize = messages.iter().map(|message| message.len() + MESSAGE_BYTES).sum();
-        // What `has_room` has promised is there, however long the message is. The bytes are added
-        // only if they stay: a reader that saw them for a moment would wake nobody.
+        // An outbox that is at most half full accepts any size, as `has_room` promises. Do not add
+        // and then roll back: the reader could see the transient total and skip its wakeup.
         let added =
             self.waiting.bytes.fetch_update(Ordering::AcqRel, Ordering::Acquire, |before| {
                 let fits = before <= BYTES_MAX / 2 || before + size <= BYTES_MAX;
@@ -70,8 +71,8 @@ impl Outbox {
         true
     }
 
-    /// Puts a short message in that answers a request, whether there is room or not. A client that
-    /// reads nothing can make no more requests.
+    /// Queues a short control response, even if the outbox is full. This stays bounded because the
+    /// proxy stops reading requests from a client that does not read responses.
     pub(crate) fn announce(&self, message: Bytes) {
         self.waiting.bytes.fetch_add(message.len() + MESSAGE_BYTES, Ordering::AcqRel);
         self.send(&[message]);
@@ -80,15 +81,15 @@ impl Outbox {
     fn send(&self, messages: &[Bytes]) {
         let _sending = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
         for message in messages {
-            // Whoever is gone misses nothing.
+            // A send fails only if the client has disconnected.
             self.messages.send(Ok(message.clone())).ok();
         }
     }
 
-    /// Waits until half of it is free, or the client is gone.
+    /// Waits until the outbox is at most half full or the client disconnects.
     pub(crate) async fn has_room(&self) {
         loop {
-            // It is there before the look, so that no call in between is missed.
+            // Create the future before checking, so that a notification in between is not lost.
             let room = self.waiting.room.notified();
             if self.waiting.bytes.load(Ordering::Acquire) <= BYTES_MAX / 2 {
                 return;
@@ -100,12 +101,12 @@ impl Outbox {
         }
     }
 
-    /// Ends the stream with a reason.
+    /// Terminates the stream with an error status.
     pub(crate) fn fail(&self, status: Status) {
         self.messages.send(Err(status)).ok();
     }
 
-    /// Waits until the client is gone.
+    /// Waits until the client disconnects.
     pub(crate) async fn gone(&self) {
         self.messages.closed().await;
     }
@@ -118,7 +119,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_that_takes_nothing_gets_no_more_than_there_is_room_for() {
+    async fn outbox_rejects_responses_when_full() {
         let (outbox, mut responses) = Outbox::open();
         assert!(outbox.push(&[vec![0; BYTES_MAX * 2].into()]));
         assert!(!outbox.push(&[Bytes::new()]));
@@ -126,7 +127,7 @@ mod tests {
         let (taken, ()) = tokio::join!(responses.next(), outbox.has_room());
         assert_eq!(taken.unwrap().unwrap().len(), BYTES_MAX * 2);
         assert!(outbox.push(&[Bytes::new()]));
-        assert!(outbox.push(&[vec![0; BYTES_MAX].into()]), "less than half was taken");
+        assert!(outbox.push(&[vec![0; BYTES_MAX].into()]), "the outbox is less than half full");
         drop(responses);
         outbox.gone().await;
     }

@@ -1,4 +1,4 @@
-//! The plain pages of the proxy: metrics and health, its own and those of the cluster.
+//! The proxy's HTTP endpoints: metrics and health, for both the proxy and the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,26 +17,26 @@ use tokio::time::timeout;
 
 use crate::grpc::proxy::Proxy;
 
-/// How long a read may take that shows health, and a watch, as in etcd.
+/// Timeout of the health check's read. This and the watch timeout match etcd.
 const READ_TIME_MAX: Duration = Duration::from_secs(1);
 const WATCH_TIME_MAX: Duration = Duration::from_secs(3);
-/// The key that is read and watched for that, as in etcd.
+/// The key that the health check reads and watches, as in etcd.
 const KEY: &[u8] = b"a";
-/// How long a server may take to accept the connection for its metrics.
+/// Timeout for connecting to a server to fetch its metrics.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Where profiles are.
+/// The path prefix of the profiling endpoints.
 const PROFILES: &str = "/debug/pprof/";
 
-/// What the pages are made from.
+/// The state behind the HTTP endpoints.
 #[derive(Debug)]
 pub(crate) struct Pages {
     pub(crate) proxy: Arc<Proxy>,
     pub(crate) endpoints: Vec<String>,
     pub(crate) tls: Tls,
-    /// A client of this proxy at the address that it advertises.
+    /// A client connected to this proxy's advertised address, for `/proxy/health`.
     pub(crate) own: Option<Client>,
-    /// Whether there are profiles of this process.
+    /// Whether `--enable-pprof` is set.
     pub(crate) has_profiles: bool,
 }
 
@@ -49,7 +49,7 @@ struct Health {
 type Page = Response<Full<Bytes>>;
 
 impl Pages {
-    /// Answers a request that is no call. `is_secure` says whether it came over TLS.
+    /// Handles a non-gRPC request. `is_secure` is true if the request arrived over TLS.
     pub(crate) async fn answer<B>(&self, request: &Request<B>, is_secure: bool) -> Page {
         let method = request.method();
         match request.uri().path() {
@@ -64,7 +64,7 @@ impl Pages {
         }
     }
 
-    /// Returns the metrics of the first member that answers.
+    /// Returns the metrics of the first endpoint that responds.
     async fn cluster_metrics(&self, is_secure: bool) -> Page {
         for endpoint in &self.endpoints {
             let scheme = match (endpoint.contains("://"), is_secure) {
@@ -88,7 +88,7 @@ impl Pages {
         let watch = async {
             let watcher = client.watcher();
             let mut watch = watcher.watch(request).await;
-            // It answers that it is up to date once it exists.
+            // The progress response proves that the watch is established.
             watcher.request_progress().await;
             watch.next().await
         };
@@ -99,7 +99,7 @@ impl Pages {
     }
 }
 
-/// Returns why a read does not succeed. One that is denied was answered.
+/// Checks health with a read. Permission denied counts as healthy, since the server responded.
 async fn check(client: &Client) -> Result<(), String> {
     let request = pb::RangeRequest { key: KEY.into(), ..pb::RangeRequest::default() };
     let reason = match timeout(READ_TIME_MAX, client.range(request)).await {
@@ -121,7 +121,7 @@ fn health(method: &Method, checked: Result<(), String>) -> Page {
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
     };
     let body = serde_json::to_string(&Health { health, reason });
-    let mut body = body.expect("two texts have a form in JSON");
+    let mut body = body.expect("strings serialize to JSON");
     if status != StatusCode::OK {
         log::warn!("/health error", "output" => body.clone(), "status-code" => 503);
         body.push('\n');

@@ -1,4 +1,4 @@
-//! The proxy as a value: what all connections share.
+//! The proxy's shared state and its metrics.
 
 use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +13,7 @@ use crate::grpc::namespace::Namespace;
 use crate::grpc::renewals::Renewals;
 use crate::grpc::upstream::Upstream;
 
-/// What all connections share.
+/// The state that all client connections share.
 #[derive(Debug)]
 pub(crate) struct Proxy {
     pub(crate) upstream: Arc<Upstream>,
@@ -25,11 +25,12 @@ pub(crate) struct Proxy {
     pub(crate) renewals: Renewals,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) counts: Counts,
-    /// The newest revision that a client has seen; none if reads need no order.
+    /// The highest revision that a read has returned; `None` unless serializable ordering is
+    /// enabled.
     pub(crate) newest_revision: Option<AtomicI64>,
 }
 
-/// What the proxy counts beside its calls.
+/// Range cache hit and miss counters.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) cache_hits: Counter,
@@ -37,7 +38,7 @@ pub(crate) struct Counts {
 }
 
 impl Proxy {
-    /// A proxy for a cluster. Call it within a tokio runtime.
+    /// Creates the proxy state. Must be called within a tokio runtime.
     pub(crate) fn new(
         upstream: Arc<Upstream>,
         namespace: Namespace,
@@ -60,11 +61,11 @@ impl Proxy {
     }
 
     pub(crate) fn with_cache<T>(&self, work: impl FnOnce(&mut Cache) -> T) -> T {
-        // No code of the cache stops in the middle.
+        // Ignore poisoning: the cache never panics partway through an update.
         work(&mut self.cache.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns the page of its own metrics.
+    /// Renders the proxy's own metrics in the Prometheus text format.
     pub(crate) fn page(&self) -> String {
         let mut page = Page::default();
         let counts = &self.counts;
@@ -73,23 +74,23 @@ impl Proxy {
         gauge(
             "etcd_grpc_proxy_cache_hits_total",
             counts.cache_hits.load() as f64,
-            "Reads that were answered without the cluster.",
+            "Number of reads served from the cache.",
         );
-        gauge("etcd_grpc_proxy_cache_keys_total", keys as f64, "Responses to reads that are kept.");
+        gauge("etcd_grpc_proxy_cache_keys_total", keys as f64, "Number of cached responses.");
         gauge(
             "etcd_grpc_proxy_cache_misses_total",
             counts.cache_misses.load() as f64,
-            "Serializable reads that the cluster answered.",
+            "Number of serializable reads forwarded to the cluster.",
         );
         gauge(
             "etcd_grpc_proxy_watchers_coalescing_total",
             self.broadcasts.shared() as f64,
-            "Watches that share one of the cluster with another.",
+            "Number of client watches coalesced onto another upstream watch.",
         );
         page.counter(
             "etcd_grpc_proxy_events_coalescing_total",
             self.broadcasts.events_coalescing.load(),
-            "Events that the cluster did not send once more.",
+            "Number of events saved by coalescing watches.",
         );
         self.metrics.rpcs.write(&mut page);
         process::write(&mut page);

@@ -1,7 +1,7 @@
-//! Renewals of leases: those of all clients go over one stream to the cluster, and who renews a
-//! lease while that is under way shares the response.
+//! Coalesces lease keep-alives from all clients onto one upstream stream. Concurrent renewals of
+//! the same lease share one response.
 //!
-//! Invariant: each renewal is answered within [`RENEWAL_TIME_MAX`], or fails.
+//! Invariant: every renewal completes or fails within [`RENEWAL_TIME_MAX`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,23 +23,23 @@ use crate::grpc::messages::{decode, encode, received};
 use crate::grpc::upstream::Upstream;
 
 const KEEP_ALIVE: &str = Rpc::LeaseKeepAlive.path();
-/// How long a renewal may take, as in etcd: the time of a request.
+/// Timeout of a renewal; the same as etcd's request timeout.
 const RENEWAL_TIME_MAX: Duration = Duration::from_secs(7);
-/// Renewals of one client that are under way.
+/// Maximum in-flight renewals per client stream.
 const UNDER_WAY_MAX: usize = 1024;
-/// Renewals that wait for the stream.
+/// Capacity of the queue of renewals waiting for the upstream stream.
 const WAITING_MAX: usize = 1024;
-/// The pause before a broken stream is opened again.
+/// Delay before a failed upstream stream is reopened.
 const PAUSE: Duration = Duration::from_millis(100);
 
 type Renewed = Result<Bytes, Status>;
 
-/// Where clients ask for renewals.
+/// A handle for submitting renewals to the background task.
 #[derive(Clone, Debug)]
 pub(crate) struct Renewals(mpsc::Sender<(i64, oneshot::Sender<Renewed>)>);
 
 impl Renewals {
-    /// Begins to serve. The stream to the cluster is opened with the first renewal.
+    /// Spawns the renewal task. The task opens the upstream stream on the first renewal.
     pub(crate) fn begin(upstream: Arc<Upstream>) -> Self {
         let (asked, asking) = mpsc::channel(WAITING_MAX);
         tokio::spawn(Task { upstream, asking, under_way: BTreeMap::new() }.run());
@@ -54,7 +54,7 @@ impl Renewals {
     }
 }
 
-/// Those who wait for the renewal of one lease, and since when.
+/// The clients waiting for one lease's renewal, and the time of the first request.
 struct Waiters {
     since: Instant,
     answers: Vec<oneshot::Sender<Renewed>>,
@@ -67,7 +67,7 @@ struct Task {
 }
 
 impl Task {
-    /// Runs as long as the proxy.
+    /// Processes renewals for the lifetime of the proxy, reopening the stream after failures.
     async fn run(mut self) {
         loop {
             if self.under_way.is_empty() {
@@ -86,7 +86,8 @@ impl Task {
         }
     }
 
-    /// Returns whether the cluster is to be asked.
+    /// Registers a waiter. Returns true if no renewal of this lease was in flight, so one must be
+    /// sent.
     fn add(&mut self, id: i64, answer: oneshot::Sender<Renewed>) -> bool {
         let is_new = !self.under_way.contains_key(&id);
         let new = || Waiters { since: Instant::now(), answers: Vec::new() };
@@ -94,7 +95,7 @@ impl Task {
         is_new
     }
 
-    /// Renews over one stream until it breaks.
+    /// Sends renewals over one upstream stream until it fails, and returns the failure.
     async fn serve(&mut self) -> Status {
         let (requests, waiting) = mpsc::unbounded_channel();
         let request = |id| encode(&pb::LeaseKeepAliveRequest { id });
@@ -114,11 +115,11 @@ impl Task {
                 response = responses.next() => match response {
                     Some(Ok(message)) => self.renewed(message),
                     Some(Err(status)) => return status,
-                    None => return Status::unavailable("the stream has ended"),
+                    None => return Status::unavailable("the upstream stream closed"),
                 },
                 asked = self.asking.recv() => {
                     let Some((id, answer)) = asked else { return Known::Stopped.into() };
-                    // Their number is that of renewals under way.
+                    // The channel is unbounded but holds at most one request per in-flight lease.
                     if self.add(id, answer) {
                         requests.send(request(id)).ok();
                     }
@@ -150,13 +151,13 @@ impl Task {
 impl Waiters {
     fn answer(&mut self, renewed: &Renewed) {
         for answer in self.answers.drain(..) {
-            // Who is gone needs none.
+            // The client may have disconnected.
             answer.send(renewed.clone()).ok();
         }
     }
 }
 
-/// Ends at a moment, or never.
+/// Sleeps until `moment`, or forever if it is `None`.
 async fn until(moment: Option<Instant>) {
     match moment {
         Some(moment) => tokio::time::sleep_until(moment).await,
@@ -165,7 +166,7 @@ async fn until(moment: Option<Instant>) {
 }
 
 impl Renewals {
-    /// Serves a stream of renewals.
+    /// Serves one client's `LeaseKeepAlive` stream.
     pub(crate) fn serve(&self, requests: Streaming<Bytes>) -> Responses {
         let under_way = FuturesUnordered::new();
         let state = (self.clone(), Some(requests), under_way);
