@@ -1,9 +1,9 @@
-//! What one subject has used of its limit, as far as this member knows.
+//! Tracks one subject's usage against its limit, as seen by this member.
 //!
-//! The size is the last measurement plus the growth that was reserved and may not be in it. What
-//! shrinks, and what other members admit, is only seen by the next measurement.
+//! The size is the last measurement plus reserved growth that the measurement may not include.
+//! Deletions, and writes that other members admit, appear only in the next measurement.
 //!
-//! Invariant: growth stays reserved until a measurement that began after its write had ended.
+//! Invariant: growth stays reserved until a measurement that started after its write completed.
 
 use std::num::NonZeroU64;
 use std::ops::{AddAssign, SubAssign};
@@ -12,38 +12,38 @@ use std::time::{Duration, Instant};
 
 use crate::rule::{Limit, Rule, Subject};
 
-/// How much of a rate can be saved up and used at once.
+/// The burst size: a bucket holds this much time's worth of tokens.
 const BURST: Duration = Duration::from_secs(1);
-/// How long a single request can use up a rate.
+/// The longest time for which a single request can exhaust a bucket.
 const DEBT_MAX: Duration = Duration::from_secs(3600);
 
 /// An amount of stored data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Live keys.
+    /// Number of live keys.
     pub keys: u64,
-    /// Their bytes, with those of their values.
+    /// Total size of those keys and their values.
     pub bytes: u64,
 }
 
-/// The account of one rule.
+/// The usage tracked for one rule.
 #[derive(Debug)]
 pub struct Account {
-    /// Whom it is for.
+    /// The user or prefix that the rule applies to.
     pub subject: Subject,
     state: Mutex<State>,
 }
 
-/// What an operator may want to know of an account.
+/// A snapshot of an account's limit and counters, for operators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// How much is allowed.
+    /// The configured limit.
     pub limit: Limit,
-    /// The last measurement, if the size is limited and was measured.
+    /// The last measured size; `None` if the size is unlimited or not yet measured.
     pub measured: Option<Size>,
-    /// Requests that were refused for `rate` or `bandwidth`.
+    /// Number of requests rejected by `rate` or `bandwidth`.
     pub refused_for_rate: u64,
-    /// Writes that were refused for `bytes` or `keys`.
+    /// Number of writes rejected by `bytes` or `keys`.
     pub refused_for_size: u64,
 }
 
@@ -53,7 +53,7 @@ struct State {
     operations: Bucket,
     traffic: Bucket,
     reserved: Size,
-    /// The part of `reserved` whose writes have ended.
+    /// The part of `reserved` whose writes have completed.
     settled: Size,
 }
 
@@ -68,13 +68,13 @@ impl Account {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns its limit and its counts.
+    /// Returns the account's limit and counters.
     pub fn report(&self) -> Report {
         self.lock().report
     }
 
-    /// Replaces the measurement, if the size is limited. `measure` must look at a state that is
-    /// not older than this call.
+    /// Updates the measured size, if the size is limited, and releases settled reservations.
+    /// `measure` must read a state that is no older than this call.
     pub fn measure(&self, measure: impl FnOnce() -> Size) {
         let mut state = self.lock();
         let (settled, has_size) =
@@ -86,7 +86,7 @@ impl Account {
         state.reserved -= settled;
     }
 
-    /// Whether it must be measured even if the store has not changed.
+    /// Returns whether the account needs a new measurement even if the store has not changed.
     pub fn is_stale(&self) -> bool {
         let State { report, settled, .. } = &*self.lock();
         report.limit.has_size() != report.measured.is_some() || *settled != Size::default()
@@ -96,12 +96,12 @@ impl Account {
         let mut state = self.lock();
         if state.report.limit != limit {
             state.report.limit = limit;
-            // A debt from a limit that was too low must not outlive it.
+            // Reset the buckets, so that debt from an old, lower limit does not carry over.
             (state.operations, state.traffic) = Default::default();
         }
     }
 
-    /// Whether its rates allow another request. A refusal is counted.
+    /// Returns whether the rate limits allow another request, and counts a rejection if not.
     pub(crate) fn check_rates(&self, now: Instant) -> bool {
         let mut state = self.lock();
         let is_allowed = state.operations.has_tokens(now) && state.traffic.has_tokens(now);
@@ -116,7 +116,8 @@ impl Account {
         state.traffic.take(now, bytes, limit.bandwidth);
     }
 
-    /// Reserves growth if it fits. Nothing fits a limit before the first measurement.
+    /// Reserves `growth` if it fits the size limit. No limited growth fits before the first
+    /// measurement.
     pub(crate) fn reserve(&self, growth: Size) -> bool {
         let mut state = self.lock();
         let fits = state.fits(growth, state.reserved);
@@ -126,7 +127,8 @@ impl Account {
         fits
     }
 
-    /// Whether growth would fit if all that is reserved turned out to be a part of it.
+    /// Returns whether `growth` could fit once pending writes are measured, assuming at best that
+    /// all reserved growth overlaps with it.
     pub(crate) fn may_fit_later(&self, growth: Size) -> bool {
         let state = self.lock();
         let keys = growth.keys.saturating_sub(state.reserved.keys);
@@ -134,12 +136,12 @@ impl Account {
         state.fits(Size { keys, bytes }, Size::default())
     }
 
-    /// Gives back growth whose write was not proposed.
+    /// Releases the reservation of a write that was not proposed.
     pub(crate) fn cancel(&self, growth: Size) {
         self.lock().reserved -= growth;
     }
 
-    /// Records that the write of some growth has ended.
+    /// Records that the write that reserved `growth` has completed.
     pub(crate) fn settle(&self, growth: Size) {
         self.lock().settled += growth;
     }
@@ -160,8 +162,8 @@ impl State {
     }
 }
 
-/// A token bucket, kept as the time at which it is full again. It may go into debt: the size of a
-/// response is only known afterwards, and a request larger than the bucket must get through, too.
+/// A token bucket, stored as the time at which it is full again. It can go into debt, because a
+/// response's size is known only afterward and a request larger than the bucket must still pass.
 #[derive(Debug, Default)]
 struct Bucket {
     full_at: Option<Instant>,

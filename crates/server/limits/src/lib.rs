@@ -1,12 +1,10 @@
-//! Limits of bytes, keys and rates for each user or prefix.
+//! Per-user and per-prefix limits on stored bytes, keys and request rates.
 //!
-//! A [`Rule`] is stored as an ordinary key. Each member keeps a [`Table`] with an [`Account`] for
-//! each rule, and asks it for a [`Permit`] before it reads or proposes anything. Applying an entry
-//! never looks at limits.
+//! A [`Rule`] is stored as an ordinary key. Each member keeps a [`Table`] with one [`Account`] per
+//! rule, and obtains a [`Permit`] from it before reading or proposing. Apply never checks limits.
 //!
-//! The time and the sizes of stored keys are arguments.
-//!
-//! Not here: reading rules from the store, measuring it, and who may change rules (`grpc::limits`).
+//! The caller passes in the time and the sizes of stored values. See `grpc::limits` for loading
+//! rules, measuring usage and authorizing rule changes.
 
 mod account;
 mod rule;

@@ -1,4 +1,4 @@
-//! Rules as keys and values.
+//! Limit rules and their encoding as keys and values.
 //!
 //! | key | value |
 //! |---|---|
@@ -12,41 +12,41 @@ use bytes::Bytes;
 use quoin_gocompat::quote;
 use serde::{Deserialize, Serialize};
 
-/// What the keys of all rules begin with. It is outside `/`, which applications list and delete.
+/// The key prefix of all rules. It lies outside `/`, which applications often list or delete.
 pub const RULES_PREFIX: &[u8] = b"__quoin/limits/";
-/// The first key after them.
+/// The exclusive end of the range of rule keys.
 pub const RULES_END: &[u8] = b"__quoin/limits0";
-/// Rules in a cluster.
+/// Maximum number of rules in a cluster.
 pub const RULES_MAX: u32 = 1024;
-/// Bytes of the key and the value of a rule.
+/// Maximum combined size of a rule's key and value.
 pub const RULE_BYTES_MAX: usize = 1024;
 
-/// A limit and whom it is for.
+/// A limit and its subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// Whom it is for.
+    /// The user or prefix that the limit applies to.
     pub subject: Subject,
-    /// How much is allowed.
+    /// The allowed amounts.
     pub limit: Limit,
 }
 
-/// Whom a limit is for.
+/// The user or prefix that a limit applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// The requests of a user, and the keys that it may write.
+    /// A user's requests, and the keys that the user may write.
     User(String),
-    /// The keys with a prefix, and the requests for them.
+    /// The keys under a prefix, and the requests for them.
     Prefix(Bytes),
 }
 
-/// How much is allowed. What is absent is unlimited.
+/// The amounts that a rule allows. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limit {
-    /// Bytes of live keys and their values.
+    /// Maximum total size of live keys and their values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<NonZeroU64>,
-    /// Live keys.
+    /// Maximum number of live keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<NonZeroU64>,
     /// Operations per second on each member.
@@ -58,10 +58,10 @@ pub struct Limit {
 }
 
 impl Rule {
-    /// Reads a rule from its key and value.
+    /// Parses a rule from its key and value.
     ///
     /// # Errors
-    /// Says what is wrong with them.
+    /// Fails if the key or value is malformed, or if they are too large.
     pub fn parse(key: &[u8], value: &[u8]) -> Result<Self, String> {
         if key.len() + value.len() > RULE_BYTES_MAX {
             return Err(format!("key and value have more than {RULE_BYTES_MAX} bytes"));
@@ -83,12 +83,12 @@ impl Subject {
         (!name.is_empty()).then(|| Self::User(name.to_owned()))
     }
 
-    /// The key of its rule.
+    /// Returns the key under which this subject's rule is stored.
     pub fn key(&self) -> Bytes {
         [RULES_PREFIX, self.kind().as_bytes(), b"/", self.name()].concat().into()
     }
 
-    /// `user` or `prefix`.
+    /// Returns `user` or `prefix`.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::User(_) => "user",
@@ -96,7 +96,7 @@ impl Subject {
         }
     }
 
-    /// The name of the user, or the prefix.
+    /// Returns the user name or the prefix.
     pub fn name(&self) -> &[u8] {
         match self {
             Self::User(name) => name.as_bytes(),
@@ -105,7 +105,7 @@ impl Subject {
     }
 }
 
-/// The kind and the name, with Go's escapes but no quotation marks: `prefix /a/`.
+/// Formats the kind and name with Go's escapes but without quotes: `prefix /a/`.
 impl fmt::Display for Subject {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let quoted = quote(self.name());
@@ -114,19 +114,19 @@ impl fmt::Display for Subject {
 }
 
 impl Limit {
-    /// The value of its rule.
+    /// Encodes the limit as the JSON value of a rule.
     pub fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("numbers have a JSON form")
+        serde_json::to_string(self).expect("numbers serialize to JSON")
     }
 
-    /// What is limited, by name.
+    /// Returns the name and amount of each limit that is set.
     pub fn amounts(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         let Self { bytes, keys, rate, bandwidth } = *self;
         let all = [("bytes", bytes), ("keys", keys), ("rate", rate), ("bandwidth", bandwidth)];
         all.into_iter().filter_map(|(name, amount)| Some((name, amount?.get())))
     }
 
-    /// Whether what is stored is limited, and so must be measured.
+    /// Returns whether stored bytes or keys are limited, which requires measuring the store.
     pub fn has_size(&self) -> bool {
         self.bytes.is_some() || self.keys.is_some()
     }

@@ -1,9 +1,9 @@
-//! Which accounts a request concerns, and what it demands of each.
+//! Determines which accounts a request affects and how much it uses of each.
 //!
-//! - An operation concerns its user and every prefix of its key. For a range that is its first key,
-//!   so a tenant that has used up its rate cannot block a scan of everything.
-//! - A transaction demands as much as its larger branch.
-//! - Only puts grow, by what they add to the value that is stored now.
+//! - An operation is charged to its user and to every limited prefix of its key. A range is charged
+//!   by its first key only, so a tenant that has exhausted its rate cannot block a full scan.
+//! - A transaction is charged the operations and growth of its larger branch.
+//! - Only puts cause growth: the amount by which they exceed the stored value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use quoin_api::etcdserverpb::{PutRequest, RequestOp};
 use crate::account::{Account, Size};
 use crate::rule::{Rule, Subject};
 
-/// The rules in force.
+/// The active rules and their accounts.
 #[derive(Debug, Default)]
 pub struct Table {
     accounts: Vec<Arc<Account>>,
-    /// Positions in `accounts`.
+    /// Maps each user to an index into `accounts`, as `prefixes` does for prefixes.
     users: BTreeMap<String, usize>,
     prefixes: BTreeMap<Bytes, usize>,
     prefix_lengths: BTreeSet<usize>,
 }
 
-/// What one request demands of its accounts. It passes [`Permit::charge`], then
-/// [`Permit::reserve`], and is settled when it is dropped at the latest.
+/// One request's demands on its accounts. The caller calls [`Permit::charge`], then
+/// [`Permit::reserve`]. Dropping the permit settles it if the caller has not.
 #[derive(Debug, Default)]
 pub struct Permit {
     demands: Vec<(Arc<Account>, Demand)>,
@@ -40,7 +40,7 @@ enum Reservation {
     #[default]
     None,
     Held,
-    /// By the account at this position of the demands.
+    /// Rejected by the account at this index of `demands`.
     Refused(usize),
 }
 
@@ -51,11 +51,11 @@ struct Demand {
     growth: Size,
 }
 
-/// Demands by the position of their account.
+/// Demands keyed by account index.
 type Demands = BTreeMap<usize, Demand>;
 
 impl Table {
-    /// Returns a table of other rules. A subject that is in both keeps its account.
+    /// Returns a table for a new set of rules. A subject that is in both tables keeps its account.
     #[must_use]
     pub fn with_rules(&self, rules: impl IntoIterator<Item = Rule>) -> Self {
         let mut table = Self::default();
@@ -78,12 +78,13 @@ impl Table {
         table
     }
 
-    /// The accounts of all rules.
+    /// Returns the accounts of all rules.
     pub fn accounts(&self) -> &[Arc<Account>] {
         &self.accounts
     }
 
-    /// Finds what a request on keys demands. `value_bytes` gives the length of a stored value.
+    /// Computes the demands of a KV request. `value_bytes` returns the length of a key's stored
+    /// value.
     pub fn permit(
         &self,
         user: &str,
@@ -91,11 +92,12 @@ impl Table {
         value_bytes: &dyn Fn(&[u8]) -> Option<usize>,
     ) -> Permit {
         let walk = Walk { table: self, user: self.users.get(user).copied(), value_bytes };
-        // Even an empty transaction is a request of its user.
+        // Even an empty transaction counts against its user.
         let mut demands: Demands =
             walk.user.map(|at| (at, Demand::default())).into_iter().collect();
         walk.add(&mut demands, request);
-        // Empty transactions name no key, and there is room for a megabyte of them in one.
+        // Nested empty transactions name no key but can fill a megabyte, so charge at least the
+        // encoded size.
         if let (Request::RequestTxn(_), Some(at)) = (request, walk.user) {
             let written_bytes = &mut demands.entry(at).or_default().written_bytes;
             *written_bytes = (*written_bytes).max(request.encoded_len() as u64);
@@ -103,7 +105,7 @@ impl Table {
         self.permit_of(demands)
     }
 
-    /// The same for a request that concerns no prefix.
+    /// Returns a permit for a request that affects only its user's account.
     pub fn user_permit(&self, user: &str) -> Permit {
         self.permit_of(self.users.get(user).map(|at| (*at, Demand::default())))
     }
@@ -115,26 +117,26 @@ impl Table {
 }
 
 impl Permit {
-    /// Whether no limit concerns the request.
+    /// Returns whether no limit applies to the request.
     pub fn is_unlimited(&self) -> bool {
         self.demands.is_empty()
     }
 
-    /// Checks the rates, and charges nothing.
+    /// Checks the rate limits without charging them.
     ///
     /// # Errors
-    /// If one of them is used up.
+    /// Returns `TooManyRequests` if any of them is exhausted.
     pub fn check(&self, now: Instant) -> Result<(), Error> {
         let is_allowed = self.demands.iter().all(|(account, _)| account.check_rates(now));
         if is_allowed { Ok(()) } else { Err(Error::TooManyRequests) }
     }
 
-    /// Charges the request to its rates.
+    /// Charges the request to its rate limits.
     ///
     /// # Errors
-    /// If one of them is used up. None is charged then.
+    /// Returns `TooManyRequests`, and charges nothing, if any of them is exhausted.
     pub fn charge(&self, now: Instant) -> Result<(), Error> {
-        // Two threads may both get the last token. The debt makes up for that.
+        // Two threads may both take the last token. The resulting debt delays later requests.
         self.check(now)?;
         for (account, demand) in &self.demands {
             account.charge(now, demand.operations.max(1), demand.written_bytes);
@@ -142,12 +144,13 @@ impl Permit {
         Ok(())
     }
 
-    /// Charges bytes of the response.
+    /// Charges the size of the response to the bandwidth limits.
     pub fn charge_response(&self, now: Instant, bytes: usize) {
         self.demands.iter().for_each(|(account, _)| account.charge(now, 0, bytes as u64));
     }
 
-    /// Reserves the growth in all accounts, or in none. After a failure it may be tried again.
+    /// Reserves the request's growth in all of its accounts or in none. Returns false if it does
+    /// not fit; the caller may retry.
     pub fn reserve(&mut self) -> bool {
         let full = self.demands.iter().position(|(account, it)| !account.reserve(it.growth));
         for (account, demand) in &self.demands[..full.unwrap_or(0)] {
@@ -157,22 +160,26 @@ impl Permit {
         full.is_none()
     }
 
-    /// Whether it was refused for writes that no measurement shows yet. They may fail, or add
-    /// the very key that this request would add.
+    /// Returns whether the reservation failed only because of writes that are not yet measured.
+    /// Those writes may fail, or may create the same key as this request.
     pub fn may_fit_later(&self) -> bool {
         let Reservation::Refused(position) = self.reservation else { return false };
         let (account, demand) = &self.demands[position];
         account.may_fit_later(demand.growth)
     }
 
-    /// Takes the demands of a newer permit for the same request, after a failure to reserve.
+    /// After a failed reservation, replaces the demands with those of a newer permit for the same
+    /// request.
     pub fn renew(&mut self, mut newer: Self) {
-        assert!(!matches!(self.reservation, Reservation::Held), "its growth would stay reserved");
+        assert!(
+            !matches!(self.reservation, Reservation::Held),
+            "renewing a held permit would leak its reservation"
+        );
         self.demands = std::mem::take(&mut newer.demands);
         self.reservation = Reservation::None;
     }
 
-    /// Records that the write is visible, or has failed.
+    /// Records that the write has become visible or has failed.
     pub fn settle(&mut self) {
         match std::mem::take(&mut self.reservation) {
             Reservation::None => {}
@@ -190,7 +197,7 @@ impl Drop for Permit {
     }
 }
 
-/// A walk through the operations of one request.
+/// Traverses the operations of one request to sum its demands.
 struct Walk<'a> {
     table: &'a Table,
     user: Option<usize>,
@@ -199,7 +206,7 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn add(&self, demands: &mut Demands, request: &Request) {
-        // Long keys and compared values go through the log like any value.
+        // Keys and compare values use log bandwidth, just as put values do.
         let one = |bytes: usize| {
             move || Demand { operations: 1, written_bytes: bytes as u64, ..Demand::default() }
         };
@@ -212,7 +219,7 @@ impl Walk<'_> {
             }
             Request::RequestPut(put) => self.add_key(demands, &put.key, || self.put(put)),
             Request::RequestTxn(txn) => {
-                // Comparisons count like a third branch, so a compare-and-swap is one operation.
+                // Compares count as a third branch, so a compare-and-swap is one operation.
                 let mut largest = Demands::new();
                 for compare in &txn.compare {
                     let target = compare.target_union.as_ref().map_or(0, |it| it.encoded_len());
@@ -239,7 +246,7 @@ impl Walk<'_> {
         let lengths = self.table.prefix_lengths.range(..=key.len());
         let prefixes = lengths.filter_map(|length| self.table.prefixes.get(&key[..*length]));
         let mut accounts = prefixes.copied().chain(self.user).peekable();
-        // The store is only asked about keys that have a limit.
+        // Evaluate `demand` lazily, so the store is read only for keys that have a limit.
         if accounts.peek().is_some() {
             let demand = demand();
             merge(demands, accounts.map(|account| (account, demand)), u64::saturating_add);
@@ -248,7 +255,7 @@ impl Walk<'_> {
 
     fn put(&self, put: &PutRequest) -> Demand {
         let stored = (self.value_bytes)(&put.key);
-        // A value that is kept is written to the history again.
+        // With `ignore_value`, the stored value is written to the history again.
         let value_bytes = if put.ignore_value { stored.unwrap_or(0) } else { put.value.len() };
         let written_bytes = (put.key.len() + value_bytes) as u64;
         let growth = match stored {
@@ -267,7 +274,7 @@ fn merge(
     for (account, other) in others {
         let Demand { operations, written_bytes, growth } = demands.entry(account).or_default();
         *operations = combine(*operations, other.operations);
-        // The branch that does not run goes through the log as well.
+        // Always sum the bytes: the branch that does not run is written to the log too.
         *written_bytes = written_bytes.saturating_add(other.written_bytes);
         growth.keys = combine(growth.keys, other.growth.keys);
         growth.bytes = combine(growth.bytes, other.growth.bytes);

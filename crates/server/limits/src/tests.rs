@@ -10,14 +10,14 @@ fn rule(subject: &str, limit: &str) -> Result<Rule, String> {
     Rule::parse(&[RULES_PREFIX, subject.as_bytes()].concat(), limit.as_bytes())
 }
 
-/// A table whose subjects were measured to be empty.
+/// Builds a table in which every subject has been measured as empty.
 fn table(rules: &[(&str, &str)]) -> Table {
     let table = Table::default().with_rules(rules.iter().map(|it| rule(it.0, it.1).unwrap()));
     table.accounts().iter().for_each(|account| account.measure(Size::default));
     table
 }
 
-/// A request of alice to a store in which `a/old` has a value of 10 bytes.
+/// Returns a permit for a request by alice, given a store in which `a/old` has a 10-byte value.
 fn permit(table: &Table, request: &Request) -> Permit {
     table.permit("alice", request, &|key| (key == b"a/old").then_some(10))
 }
@@ -36,13 +36,13 @@ fn txn(success: &[Request], failure: &[Request]) -> Request {
     Request::RequestTxn(TxnRequest { compare: Vec::new(), success, failure })
 }
 
-/// How many of 1,000 requests at one time are allowed.
+/// Returns how many of 1,000 simultaneous requests are allowed.
 fn allowed(table: &Table, request: &Request, now: Instant) -> usize {
     (0..1000).filter(|_| permit(table, request).charge(now).is_ok()).count()
 }
 
 #[test]
-fn rules_are_read_as_they_are_written() {
+fn rules_round_trip_and_invalid_ones_are_rejected() {
     for subject in ["user/a/b", "prefix/", "prefix//a/"] {
         let read = rule(subject, r#"{"keys":1,"rate":2}"#).unwrap();
         assert_eq!(Rule::parse(&read.subject.key(), read.limit.to_json().as_bytes()), Ok(read));
@@ -56,7 +56,7 @@ fn rules_are_read_as_they_are_written() {
 }
 
 #[test]
-fn a_rate_saves_up_one_second_and_counts_operations() {
+fn rate_allows_a_one_second_burst_and_counts_operations() {
     let (table, now) = (table(&[("user/alice", r#"{"rate":100}"#)]), Instant::now());
     let after = |millis| now + Duration::from_millis(millis);
     assert_eq!(allowed(&table, &put("a", 1), now), 100);
@@ -68,7 +68,7 @@ fn a_rate_saves_up_one_second_and_counts_operations() {
 }
 
 #[test]
-fn what_one_limit_refuses_is_not_charged_to_another() {
+fn request_rejected_by_one_limit_is_not_charged_to_another() {
     let table =
         table(&[("prefix/", r#"{"rate":50,"keys":2}"#), ("prefix/a/", r#"{"rate":10,"keys":1}"#)]);
     let now = Instant::now();
@@ -80,7 +80,7 @@ fn what_one_limit_refuses_is_not_charged_to_another() {
 }
 
 #[test]
-fn a_large_response_is_a_debt_until_it_is_paid_or_the_limit_changes() {
+fn large_response_debt_lasts_until_repaid_or_the_limit_changes() {
     let (table, now) = (table(&[("prefix/a", r#"{"bandwidth":100}"#)]), Instant::now());
     permit(&table, &put("a", 0)).charge_response(now, 1000);
     let table = table.with_rules(rule("prefix/a", r#"{"bandwidth":100}"#));
@@ -92,7 +92,7 @@ fn a_large_response_is_a_debt_until_it_is_paid_or_the_limit_changes() {
 }
 
 #[test]
-fn what_does_not_grow_passes_a_limit_that_is_exceeded() {
+fn writes_without_growth_pass_an_exceeded_limit() {
     let table = table(&[("prefix/a/", r#"{"bytes":5,"keys":1}"#)]);
     table.accounts()[0].measure(|| Size { keys: 9, bytes: 99 });
     let delete = Request::RequestDeleteRange(DeleteRangeRequest {
@@ -108,7 +108,7 @@ fn what_does_not_grow_passes_a_limit_that_is_exceeded() {
 }
 
 #[test]
-fn growth_is_reserved_until_a_measurement_must_have_seen_it() {
+fn growth_stays_reserved_until_a_later_measurement() {
     let table = Table::default().with_rules(rule("prefix/", r#"{"keys":1}"#));
     let (account, fits) = (&table.accounts()[0], || permit(&table, &put("b", 1)).reserve());
     assert!(!fits(), "nothing was measured");
@@ -119,14 +119,14 @@ fn growth_is_reserved_until_a_measurement_must_have_seen_it() {
         first.settle();
         Size::default()
     });
-    assert!(!fits() && account.is_stale(), "it ended after the measurement began");
+    assert!(!fits() && account.is_stale(), "the write completed after the measurement started");
     account.measure(Size::default);
-    assert!(fits(), "it has failed, or the key was deleted");
+    assert!(fits(), "the write failed, or the key was deleted");
 }
 
-/// Only puts were charged, so a tenant could fill the log with comparisons and long keys.
+/// If only puts were charged, a tenant could fill the log with compares and long keys.
 #[test]
-fn all_that_goes_through_the_log_counts_as_bandwidth() {
+fn all_logged_bytes_count_as_bandwidth() {
     let long = || vec![1; 100_000].into();
     let compare = Compare { target_union: Some(TargetUnion::Value(long())), ..Compare::default() };
     for request in [
@@ -143,9 +143,10 @@ fn all_that_goes_through_the_log_counts_as_bandwidth() {
     assert_eq!(allowed(&table, &tree[0], Instant::now()), 1);
 }
 
-/// Writes that could never fit waited as long as any other was under way, in room that all share.
+/// A write that can never fit must not wait for in-flight writes, because waiting uses shared
+/// capacity.
 #[test]
-fn only_what_is_refused_for_unmeasured_writes_may_fit_later() {
+fn only_writes_blocked_by_unmeasured_growth_may_fit_later() {
     let table = table(&[("prefix/a/", r#"{"bytes":100}"#)]);
     assert!(permit(&table, &put("a/1", 60)).reserve());
     let may_fit_later = |bytes| {

@@ -13,7 +13,7 @@ pub(crate) const PREFIX: &[u8] = b"\xd9\xd9\xf7";
 /// The tag of a byte string that is base64 in JSON.
 const BASE64: u64 = 22;
 
-/// Decodes what follows [`PREFIX`].
+/// Decodes the bytes after [`PREFIX`].
 pub(crate) fn decode(mut bytes: &[u8]) -> Result<Node, String> {
     let value = ciborium::from_reader(&mut bytes).map_err(|error| format!("CBOR: {error}"))?;
     if bytes.is_empty() { node_of(value) } else { Err("CBOR: trailing bytes".to_owned()) }
@@ -26,7 +26,7 @@ pub(crate) fn encode(object: &Node) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// The decoder has limited the depth.
+/// Converts a CBOR value to a node. The recursion is bounded by the CBOR decoder's depth limit.
 fn node_of(value: Value) -> Result<Node, String> {
     Ok(match value {
         Value::Null => Node::Null,
@@ -61,7 +61,9 @@ fn value_of(node: &Node) -> Result<Value, String> {
         Node::Bool(value) => Value::Bool(*value),
         Node::Number(digits) => match digits.parse::<i64>() {
             Ok(number) => number.into(),
-            Err(_) => Value::Float(digits.parse().map_err(|_| format!("{digits} is no number"))?),
+            Err(_) => {
+                Value::Float(digits.parse().map_err(|_| format!("{digits} is not a number"))?)
+            }
         },
         Node::Text(value) => text(value),
         Node::List(items) => Value::Array(items.iter().map(value_of).collect::<Result<_, _>>()?),
@@ -83,7 +85,7 @@ mod tests {
         b"\xd9\xd9\xf7\xa3\x41n\x82\x21\xf9\x3e\x00\x44kind\x41W\x4aapiVersion\x42v1";
 
     #[test]
-    fn a_custom_resource_is_decoded_and_written_back_as_cbor() {
+    fn custom_resource_round_trips_as_cbor() {
         let Ok(Content::Object { node, .. }) = open(STORED) else { panic!("no object") };
         let json = r#"{"apiVersion":"v1","kind":"W","n":[-2,1.5]}"#;
         assert_eq!(node.to_json(), json);

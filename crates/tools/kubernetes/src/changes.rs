@@ -1,4 +1,4 @@
-//! What is different between two stored values, and which program made the last change.
+//! Diffs two stored values and finds the field manager that made the last change.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use similar::{ChangeTag, TextDiff};
 
 use crate::{Content, open};
 
-/// Lines shown around those that differ.
+/// Lines of context around each change.
 const CONTEXT_LINES: usize = 2;
-/// How long the shortest difference is looked for.
+/// Time limit for finding a minimal diff.
 const PATIENCE: Duration = Duration::from_millis(200);
 
-/// Returns the lines that differ between two values as documents, each behind a mark; none stands
-/// for a key that is not there.
+/// Returns a line diff of two values, with objects rendered as YAML. `None` means that the key does
+/// not exist.
 pub fn difference(old: Option<&[u8]>, new: Option<&[u8]>) -> String {
     let (old, new) = (document(old), document(new));
     let difference = TextDiff::configure().timeout(PATIENCE).diff_lines(&old, &new);
@@ -40,7 +40,7 @@ fn document(value: Option<&[u8]>) -> String {
     };
     match open(value) {
         Ok(Content::Object { mut node, .. }) => {
-            // Who owns which field changes with every write, and hides what was changed.
+            // `managedFields` changes on every write and would bury the real change.
             if let Node::Map(fields) = &mut node
                 && let Some(Node::Map(metadata)) = fields.get_mut("metadata")
             {
@@ -53,7 +53,7 @@ fn document(value: Option<&[u8]>) -> String {
     }
 }
 
-/// Returns the program that changed an object of Kubernetes last; none if the value does not say.
+/// Returns the field manager that last changed a Kubernetes object, if `managedFields` records one.
 pub fn last_writer(value: &[u8]) -> Option<String> {
     let Ok(Content::Object { node: Node::Map(mut object), .. }) = open(value) else { return None };
     let Some(Node::Map(mut metadata)) = object.remove("metadata") else { return None };
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_compared_by_their_fields() {
+    fn diff_compares_objects_by_field() {
         let object = |size: u8| {
             let managed =
                 format!(r#"{{"managedFields":[{{"manager":"m{size}","time":"{size}"}}]}}"#);
@@ -86,7 +86,7 @@ mod tests {
         assert_eq!(last_writer(new.as_bytes()), Some("m5".to_owned()));
         assert_eq!(last_writer(b"{}"), None);
         let damaged = difference(None, Some(b"\xff"));
-        let expected = "+ (1 bytes; the value is neither text nor an object of Kubernetes)\n";
+        let expected = "+ (1 bytes; the value is neither text nor a Kubernetes object)\n";
         assert_eq!(damaged, expected);
     }
 }

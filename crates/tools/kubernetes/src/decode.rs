@@ -1,4 +1,4 @@
-//! Messages as objects, with the fields that Go's encoder of JSON would write.
+//! Decodes protobuf messages into objects with the fields that Go's JSON encoder would write.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +13,22 @@ use crate::wire::{self, Value};
 /// The fields of an object.
 pub(crate) type Fields = BTreeMap<String, Node>;
 
-/// Messages within each other: more than Kubernetes writes, and few enough for any stack.
+/// Maximum message nesting: deeper than Kubernetes writes, and shallow enough for any stack.
 const DEPTH_MAX: usize = 64;
 
-/// What was seen on the way through a message.
+/// State carried through the decoding of one object.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
-    /// Whether there were fields that the table does not have.
+    /// Whether any field was missing from the schema.
     pub(crate) has_unknown: bool,
-    /// Messages around the present one.
+    /// The current nesting depth.
     depth: usize,
 }
 
-/// Reads a message.
+/// Decodes `bytes` according to the schema `message`.
 pub(crate) fn message(bytes: &[u8], message: &Message, seen: &mut Seen) -> Result<Fields, String> {
     if seen.depth == DEPTH_MAX {
-        return Err("its messages are nested too deeply".to_owned());
+        return Err("messages are nested too deeply".to_owned());
     }
     seen.depth += 1;
     let fields = fields(bytes, message, seen);
@@ -56,7 +56,8 @@ fn fields(bytes: &[u8], message: &Message, seen: &mut Seen) -> Result<Fields, St
     Ok(fields)
 }
 
-/// Returns what JSON has for a field that is so often in a message; none if it has nothing.
+/// Decodes all occurrences of `field` into its JSON value. Returns `None` if the JSON omits the
+/// field.
 pub(crate) fn node(
     field: &Field,
     values: &[Value<'_>],
@@ -76,7 +77,7 @@ pub(crate) fn node(
             return Ok(Some(Node::Map(entries.collect::<Result<_, _>>()?)));
         }
     };
-    // Go leaves out structures only where that is asked for by another word.
+    // Go's `omitempty` never omits a struct; only `omitzero` does.
     let is_empty = match (field.shape, field.kind) {
         (Shape::Value, Kind::Text | Kind::Bytes) => {
             matches!(&node, Node::Null) || is_text(&node, "")
@@ -94,7 +95,7 @@ fn is_text(node: &Node, text: &str) -> bool {
     matches!(node, Node::Text(found) if found == text)
 }
 
-/// Reads an entry of a map: its name and its value.
+/// Decodes a map entry into its key and value.
 fn entry(kind: Kind, entry: Value<'_>, seen: &mut Seen) -> Result<(String, Node), String> {
     let (mut name, mut node) = (String::new(), None);
     for field in wire::fields(entry.bytes()?)? {
@@ -112,12 +113,12 @@ fn entry(kind: Kind, entry: Value<'_>, seen: &mut Seen) -> Result<(String, Node)
     Ok((name, node))
 }
 
-/// Reads one value.
+/// Decodes a single value of type `kind`.
 fn value(kind: Kind, value: Value<'_>, seen: &mut Seen) -> Result<Node, String> {
     Ok(match kind {
         Kind::Text => Node::Text(String::from_utf8_lossy(value.bytes()?).into_owned()),
         Kind::Bool => Node::Bool(value.int()? != 0),
-        // Go takes the lower half of the number.
+        // Go truncates the varint to its low 32 bits.
         Kind::Int32 => Node::Number((value.int()? as i32).to_string()),
         Kind::Int64 => Node::Number(value.int()?.to_string()),
         Kind::Bytes => Node::Text(STANDARD.encode(value.bytes()?)),
@@ -134,7 +135,7 @@ fn value(kind: Kind, value: Value<'_>, seen: &mut Seen) -> Result<Node, String> 
     })
 }
 
-/// Returns what JSON has for a value that was never set.
+/// Returns the JSON form of Go's zero value for `kind`.
 fn zero(kind: Kind) -> Result<Node, String> {
     Ok(match kind {
         Kind::Text => Node::Text(String::new()),
@@ -155,6 +156,5 @@ fn zero(kind: Kind) -> Result<Node, String> {
 }
 
 pub(crate) fn message_of(group: &str, name: &str) -> Result<&'static Message, String> {
-    schema::message(group, name)
-        .ok_or_else(|| format!("the fields of {group}.{name} are not known"))
+    schema::message(group, name).ok_or_else(|| format!("unknown message type {group}.{name}"))
 }

@@ -1,26 +1,27 @@
-//! A value as a text to be changed, and back.
+//! Converts a stored value to editable text and back.
 
 use quoin_gocompat::yaml::Node;
 
 use crate::{Content, Refusal, cbor, open, replace};
 
-/// A value as the text that an editor begins with.
+/// A stored value, rendered for a text editor.
 #[derive(Debug)]
 pub struct Editable {
-    /// The text.
+    /// The initial contents of the editor.
     pub text: Vec<u8>,
-    /// Whether it is YAML that stands for an object.
+    /// Whether the text is a Kubernetes object as YAML, as opposed to the raw value.
     pub is_object: bool,
 }
 
 impl Editable {
-    /// Makes the text for the value of a key with this name.
+    /// Renders `value`, stored at the key `name`, for editing.
     ///
     /// # Errors
-    /// Returns why the value cannot be shown.
+    /// Fails if the value cannot be shown as text.
     pub fn new(name: &str, value: &[u8]) -> Result<Self, Refusal> {
         let (node, has_unknown_fields) = match open(value) {
-            // What is no object of Kubernetes keeps its form and its order.
+            // JSON that is not a Kubernetes object is edited as is, keeping its formatting and
+            // order.
             Ok(Content::Object { node, .. })
                 if !is_of_kubernetes(&node) && !value.starts_with(cbor::PREFIX) =>
             {
@@ -39,12 +40,12 @@ impl Editable {
         Ok(Self { text: text.into(), is_object: true })
     }
 
-    /// Returns the value to store for the text that the editor has left; none if it is the old one.
+    /// Converts the edited text to the value to store. Returns `None` if the value is unchanged.
     ///
     /// # Errors
-    /// Returns what is wrong with the text.
+    /// Fails if the text is not valid YAML or not a valid object.
     pub fn value(&self, old: &[u8], mut edited: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
-        // Most editors end the last line, whether it had an end or not.
+        // Most editors add a final newline; drop it if the original had none.
         if !self.is_object && !self.text.ends_with(b"\n") {
             edited.pop_if(|last| *last == b'\n');
         }
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_changed_is_stored() {
+    fn only_changed_values_are_stored() {
         check("plain", |text| format!("{text}\n"), Ok(None));
         check("plain", |_| "new\n".to_owned(), Ok(Some("new")));
         check("line\n", |_| "new\n".to_owned(), Ok(Some("new\n")));
@@ -97,6 +98,6 @@ mod tests {
         check(object, |text| text.replace("a: x", "a:  'x' # same"), Ok(None));
         check(object, |text| text.replace("a: x", "a: z"), Ok(Some(changed)));
         check(object, |text| format!("{text}---\n"), Err("the text has more than one document"));
-        check(object, |_| "- 1\n".to_owned(), Err("an object is needed, not array"));
+        check(object, |_| "- 1\n".to_owned(), Err("expected an object, found array"));
     }
 }

@@ -1,10 +1,10 @@
-//! Objects as messages, byte for byte as Kubernetes' encoder writes them.
+//! Encodes objects as protobuf, byte for byte like the Kubernetes encoder.
 //!
-//! It writes the fields in the order of their numbers, those that cannot be missing also as zero,
-//! and maps in the order of their names. Whatever part of the object is as the stored message has
-//! it keeps its bytes, and so do fields that the table does not have.
+//! Fields are written in field number order, non-pointer fields even when zero, and map entries in
+//! key order. Unchanged parts of the object, and fields missing from the schema, keep their stored
+//! bytes.
 //!
-//! Errors begin with the place in the object: `.spec.replicas: ...`.
+//! Errors start with the path in the object: `.spec.replicas: ...`.
 
 use quoin_gocompat::yaml::Node;
 
@@ -16,13 +16,13 @@ use crate::schema::{Field, Kind, Message, Shape};
 use crate::special;
 use crate::wire::{self, put_bytes, put_int};
 
-/// Returns the message for an object that was read from `old`; an empty one stands for none.
+/// Encodes `fields`, reusing unchanged parts of the stored message `old`, which may be empty.
 pub(crate) fn message(fields: &Fields, known: &Message, old: &[u8]) -> Result<Vec<u8>, String> {
     if !old.is_empty() && decode::message(old, known, &mut Seen::default())? == *fields {
         return Ok(old.to_vec());
     }
     if let Some(name) = fields.keys().find(|name| !has_field(known, name)) {
-        return Err(format!(".{name}: there is no such field"));
+        return Err(format!(".{name}: unknown field"));
     }
     let old = wire::fields(old)?;
     let is_unknown = |old: &&wire::Field<'_>| known.iter().all(|field| field.number != old.number);
@@ -47,7 +47,7 @@ fn has_field(message: &Message, name: &str) -> bool {
     })
 }
 
-/// Returns all that stands in the message for one field.
+/// Encodes all occurrences of one field.
 fn part(fields: &Fields, field: &Field, old: &[&wire::Field<'_>]) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     if let (Kind::Message(group, name), true) = (field.kind, field.name.is_empty()) {
@@ -72,14 +72,14 @@ fn part(fields: &Fields, field: &Field, old: &[&wire::Field<'_>]) -> Result<Vec<
         (Shape::Pointer, node) => value(field, node, payload(old.last().copied())?, &mut bytes),
         (Shape::List, Node::List(items)) => list(field, items, old, &mut bytes),
         (Shape::Map, Node::Map(entries)) => map(field, entries, old, &mut bytes),
-        (Shape::List, other) => Err(format!(": a list is needed, not {}", other.type_name())),
-        (Shape::Map, other) => Err(format!(": an object is needed, not {}", other.type_name())),
+        (Shape::List, other) => Err(format!(": expected a list, found {}", other.type_name())),
+        (Shape::Map, other) => Err(format!(": expected an object, found {}", other.type_name())),
     };
     written.map_err(|error| format!(".{}{error}", field.name))?;
     Ok(bytes)
 }
 
-/// The message inside of a field; empty if there is none.
+/// Returns the payload of a length-delimited field, or an empty slice for any other field.
 fn payload<'a>(old: Option<&wire::Field<'a>>) -> Result<&'a [u8], String> {
     match old.map(|old| old.value) {
         Some(wire::Value::Bytes(bytes)) => Ok(bytes),
@@ -87,8 +87,8 @@ fn payload<'a>(old: Option<&wire::Field<'a>>) -> Result<&'a [u8], String> {
     }
 }
 
-/// Appends the items of a list. An item that was changed is compared with the one that had its
-/// name, or else its place if none came or went, so that what is unknown in it stays.
+/// Appends the items of a list. To preserve unknown fields, a changed item is matched to the old
+/// item with the same name or, if the length is unchanged, at the same index.
 fn list(
     field: &Field,
     items: &[Node],
@@ -103,7 +103,7 @@ fn list(
         let has_name = |old: &Option<Node>| {
             name_of(item).is_some_and(|name| old.as_ref().and_then(name_of) == Some(name))
         };
-        // Two items can look alike and differ in what is not known, so the same place comes first.
+        // Prefer the same index: items that look equal may differ in unknown fields.
         let find = |test: &dyn Fn(&Option<Node>) -> bool| {
             let is_here = decoded.get(index).is_some_and(test);
             if is_here { Some(index) } else { decoded.iter().position(test) }
@@ -132,7 +132,7 @@ fn map(
     old: &[&wire::Field<'_>],
     bytes: &mut Vec<u8>,
 ) -> Result<(), String> {
-    // Only in messages there can be something that is not known.
+    // Only message values can contain unknown fields.
     let old: &[&wire::Field<'_>] = if matches!(field.kind, Kind::Message(..)) { old } else { &[] };
     let old = old.iter().map(|old| wire::fields(payload(Some(*old))?));
     let old: Vec<Vec<wire::Field<'_>>> = old.collect::<Result<_, _>>()?;
@@ -151,7 +151,7 @@ fn map(
     Ok(())
 }
 
-/// Appends one value; null stands for one that was never set.
+/// Appends one value. Null encodes as the zero value.
 fn value(field: &Field, node: &Node, old: &[u8], bytes: &mut Vec<u8>) -> Result<(), String> {
     let number = field.number;
     match (field.kind, node) {
@@ -166,10 +166,11 @@ fn value(field: &Field, node: &Node, old: &[u8], bytes: &mut Vec<u8>) -> Result<
         (Kind::Int64, Node::Number(digits)) => {
             put_int(bytes, number, digits.parse().map_err(|_| special::out_of_range(digits))?);
         }
-        // No bytes and none of them are not the same.
+        // A nil byte slice is omitted, unlike an empty one.
         (Kind::Bytes, Node::Null) => {}
         (Kind::Bytes, Node::Text(text)) => {
-            let value = STANDARD.decode(text).map_err(|error| format!(": no base64: {error}"))?;
+            let value =
+                STANDARD.decode(text).map_err(|error| format!(": invalid base64: {error}"))?;
             put_bytes(bytes, number, &value);
         }
         (Kind::Message(group, name), Node::Null | Node::Map(_)) => {
@@ -184,7 +185,7 @@ fn value(field: &Field, node: &Node, old: &[u8], bytes: &mut Vec<u8>) -> Result<
             Kind::Text | Kind::Bool | Kind::Int32 | Kind::Int64 | Kind::Bytes | Kind::Message(..),
             _,
         ) => {
-            return Err(format!(": {} cannot stand here", node.type_name()));
+            return Err(format!(": unexpected {}", node.type_name()));
         }
         (kind, node) => put_bytes(bytes, number, &special::message(kind, node)?),
     }

@@ -1,18 +1,18 @@
-//! What stands around the messages of built-in kinds:
+//! The envelope around protobuf-encoded built-in kinds:
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! |---|---|
-//! | `k8s\0` | marks the encoding |
+//! | `k8s\0` | magic prefix |
 //! | field 1 | a message: API version (1), kind (2) |
 //! | field 2 | the object |
-//! | field 3 | how the object is compressed; always empty |
-//! | field 4 | the type of the object's bytes; empty for protobuf |
+//! | field 3 | content encoding (compression); always empty |
+//! | field 4 | content type; empty for protobuf |
 
 use crate::wire::{Value, fields, put_bytes};
 
 const MARK: &[u8] = b"k8s\0";
 
-/// A message and its kind.
+/// An encoded object with its API version and kind.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Envelope {
     pub(crate) api_version: String,
@@ -21,7 +21,7 @@ pub(crate) struct Envelope {
 }
 
 impl Envelope {
-    /// Reads a value; none if it does not begin as one of Kubernetes.
+    /// Parses an envelope. Returns `None` if `value` lacks the magic prefix.
     pub(crate) fn open(value: &[u8]) -> Result<Option<Self>, String> {
         let Some(message) = value.strip_prefix(MARK) else {
             return Ok(None);
@@ -36,7 +36,11 @@ impl Envelope {
                         match field.number {
                             1 => envelope.api_version = text,
                             2 => envelope.kind = text,
-                            number => return Err(format!("its type has a field {number}")),
+                            number => {
+                                return Err(format!(
+                                    "unexpected field {number} in the type metadata"
+                                ));
+                            }
                         }
                     }
                 }
@@ -44,15 +48,15 @@ impl Envelope {
                 (3 | 4, Value::Bytes(b"")) => {}
                 (3 | 4, Value::Bytes(other)) => {
                     let other = String::from_utf8_lossy(other);
-                    return Err(format!("its object is encoded as {other:?}"));
+                    return Err(format!("unsupported object encoding {other:?}"));
                 }
-                (number, _) => return Err(format!("it has a field {number}")),
+                (number, _) => return Err(format!("unexpected field {number} in the envelope")),
             }
         }
         Ok(Some(envelope))
     }
 
-    /// Returns the value.
+    /// Encodes the envelope as a stored value.
     pub(crate) fn close(&self) -> Vec<u8> {
         let mut types = Vec::new();
         put_bytes(&mut types, 1, self.api_version.as_bytes());

@@ -1,17 +1,15 @@
-//! The values that Kubernetes stores, as documents that a person can read and change.
+//! Converts the values that Kubernetes stores in etcd to readable, editable documents and back.
 //!
-//! Built-in kinds are stored as messages of protobuf behind a prefix, custom resources as JSON
-//! or CBOR. All become an object with the fields that `kubectl` shows. `envelope` takes the prefix
-//! off, `schema` knows the fields of all kinds, `decode` and `encode` go there and back, `special`
-//! has the types whose JSON is not that of their fields. `changes` compares two values, `editable`
-//! is what an editor gets.
+//! Built-in kinds are stored as protobuf in an envelope, and custom resources as JSON or CBOR. All
+//! decode to an object with the fields that `kubectl` shows. `envelope` unwraps the message,
+//! `schema` lists the fields of every kind, `decode` and `encode` convert, and `special` handles
+//! types with a custom JSON form. `changes` diffs two values, and `editable` prepares a value for
+//! an editor.
 //!
 //! Invariants:
-//! - An object that was not changed is written back byte for byte, and so is each part of it.
-//! - Fields that this release does not know stay as they are.
-//! - Any bytes can be opened; none cause a panic.
-//!
-//! Not here: keys, servers, what a field means to Kubernetes.
+//! - An unchanged object, or unchanged part of one, is written back byte for byte.
+//! - Fields unknown to this release are preserved.
+//! - No input causes a panic.
 
 mod cbor;
 mod changes;
@@ -33,33 +31,33 @@ use envelope::Envelope;
 pub use changes::{difference, last_writer};
 pub use editable::Editable;
 
-/// What encrypted values begin with.
+/// The prefix of values that Kubernetes encrypts at rest.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 
-/// A stored value that can be read.
+/// A decoded value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content {
-    /// An object of Kubernetes, or any other object of JSON.
+    /// A Kubernetes object, or any other JSON object.
     Object {
-        /// Its fields.
+        /// The object's fields.
         node: Node,
-        /// Whether it has fields that are newer than this release, and not shown.
+        /// Whether the value has fields unknown to this release, which `node` omits.
         has_unknown_fields: bool,
     },
-    /// Some other text.
+    /// Any other UTF-8 text.
     Text(String),
 }
 
-/// Why a stored value cannot be shown as a document.
+/// The reason that a stored value cannot be shown as a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Kubernetes has encrypted it; the text says how.
+    /// Kubernetes encrypted the value. Holds the provider, version and key name.
     Encrypted(String),
-    /// It is of a kind that this release does not know.
+    /// The kind is unknown to this release.
     UnknownKind(String),
-    /// It begins as a value of Kubernetes and does not go on as one.
+    /// The value has a Kubernetes prefix but is malformed.
     Damaged(String),
-    /// It is neither text nor a value of Kubernetes.
+    /// The value is neither text nor a Kubernetes object.
     Binary,
 }
 
@@ -67,20 +65,20 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Encrypted(how) => write!(f, "the value is encrypted by Kubernetes ({how})"),
-            Self::UnknownKind(kind) => write!(f, "the fields of {kind} are not known"),
-            Self::Damaged(reason) => write!(f, "the value is damaged: {reason}"),
-            Self::Binary => f.write_str("the value is neither text nor an object of Kubernetes"),
+            Self::UnknownKind(kind) => write!(f, "unknown kind {kind}"),
+            Self::Damaged(reason) => write!(f, "the value is malformed: {reason}"),
+            Self::Binary => f.write_str("the value is neither text nor a Kubernetes object"),
         }
     }
 }
 
-/// Reads a stored value.
+/// Decodes a stored value.
 ///
 /// # Errors
-/// Returns why it cannot be shown.
+/// Fails if the value is encrypted, malformed, binary or of an unknown kind.
 pub fn open(value: &[u8]) -> Result<Content, Refusal> {
     if let Some(rest) = value.strip_prefix(ENCRYPTED) {
-        // Provider, version and name of the key; what follows is the value.
+        // Keep the provider, version and key name; the rest is ciphertext.
         let parts: Vec<&[u8]> = rest.splitn(4, |&byte| byte == b':').take(3).collect();
         return Err(Refusal::Encrypted(String::from_utf8_lossy(&parts.join(&b':')).into_owned()));
     }
@@ -112,11 +110,10 @@ pub fn open(value: &[u8]) -> Result<Content, Refusal> {
     }
 }
 
-/// Returns the value to store for an object that was changed, encoded as `stored` is, from which it
-/// was read.
+/// Encodes an edited `object` in the same format as `stored`, the value that it was decoded from.
 ///
 /// # Errors
-/// Returns what is wrong with the object.
+/// Fails if the object does not match its schema or cannot be encoded.
 pub fn replace(stored: &[u8], object: &Node) -> Result<Vec<u8>, String> {
     let mut object = object.clone();
     if let Ok(Content::Object { node, .. }) = open(stored) {
@@ -126,13 +123,13 @@ pub fn replace(stored: &[u8], object: &Node) -> Result<Vec<u8>, String> {
         }
     }
     let Node::Map(fields) = &object else {
-        return Err(format!("an object is needed, not {}", object.type_name()));
+        return Err(format!("expected an object, found {}", object.type_name()));
     };
     if stored.starts_with(cbor::PREFIX) {
         return cbor::encode(&object);
     }
     let Some(mut envelope) = Envelope::open(stored)? else {
-        // The encoder of Kubernetes ends JSON with a line break.
+        // Keep the trailing newline that the Kubernetes JSON encoder writes.
         let end = &stored[stored.trim_ascii_end().len()..];
         return Ok([object.to_json().as_bytes(), end].concat());
     };
@@ -143,8 +140,7 @@ pub fn replace(stored: &[u8], object: &Node) -> Result<Vec<u8>, String> {
         }
     }
     let message = schema::of_kind(&envelope.api_version, &envelope.kind);
-    let message =
-        message.ok_or_else(|| format!("the fields of {} are not known", envelope.kind))?;
+    let message = message.ok_or_else(|| format!("unknown kind {}", envelope.kind))?;
     envelope.raw = encode::message(&fields, message, &envelope.raw)?;
     Ok(envelope.close())
 }

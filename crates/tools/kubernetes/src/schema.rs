@@ -1,49 +1,48 @@
-//! The fields of all built-in kinds, from the table in `types.txt`.
+//! The schemas of all built-in kinds, parsed from `types.txt`.
 //!
-//! A line `apps/v1 = apps/v1` says in which group of messages the kinds of an API version are.
-//! Every other line is a message and its fields in the order of its structure in Go, each as
-//! `name:number:type`:
+//! A line such as `apps/v1 = apps/v1` maps an API version to a message group. Every other line
+//! names a message and lists its fields in Go struct order, each as `name:number:type`:
 //!
-//! - A `?` behind the name: JSON leaves the field out when it is empty; `~`: also a structure.
-//! - Without a name: the fields of the message stand among those around it.
-//! - `*`, `[]` and `{}` before the type: it may be missing, is a list, or a map with texts as keys.
-//! - A type with a point is another message; one that begins with it is of the same group.
+//! - `?` after the name means `omitempty`; `~` means `omitzero`, which also omits a zero struct.
+//! - An empty name means that the field's message is inlined into its parent.
+//! - `*`, `[]` or `{}` before the type means a pointer, a list or a map with string keys.
+//! - A type that contains a dot is a message. A leading dot means the same group.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 static TABLE: &str = include_str!("types.txt");
 
-/// The fields of a message.
+/// The schema of a message: its fields.
 pub(crate) type Message = Vec<Field>;
 
-/// A field of a message.
+/// The schema of one field.
 #[derive(Debug)]
 pub(crate) struct Field {
-    /// Empty for a message whose fields stand among those of this one.
+    /// The JSON name; empty for an inlined message.
     pub(crate) name: &'static str,
     pub(crate) number: u32,
-    /// Whether JSON has no such field when the value is empty.
+    /// Whether the JSON omits an empty value (`omitempty`).
     pub(crate) omits_empty: bool,
-    /// Whether that holds for structures, too.
+    /// Whether the JSON omits a zero value, including a zero struct (`omitzero`).
     pub(crate) omits_zero: bool,
     pub(crate) shape: Shape,
     pub(crate) kind: Kind,
 }
 
-/// How often a value may be there.
+/// The cardinality of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// Always, if need be as zero.
+    /// Always present, possibly as the zero value.
     Value,
-    /// Or not at all.
+    /// Optional.
     Pointer,
     List,
-    /// A map from texts.
+    /// A map with string keys.
     Map,
 }
 
-/// What a value is.
+/// The type of a field's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Text,
@@ -56,29 +55,29 @@ pub(crate) enum Kind {
     Duration,
     Quantity,
     IntOrString,
-    /// Any JSON, kept as text.
+    /// Arbitrary JSON, stored as text.
     Json,
-    /// A list of texts in a message of its own.
+    /// A list of strings wrapped in its own message.
     Texts,
-    /// The name of another message.
+    /// Another message, identified by group and name.
     Message(&'static str, &'static str),
 }
 
 struct Schema {
-    /// The group of messages of each API version.
+    /// The message group of each API version.
     groups: BTreeMap<&'static str, &'static str>,
-    /// The messages of each group by name.
+    /// Message schemas by group, then by name.
     messages: BTreeMap<&'static str, BTreeMap<&'static str, Message>>,
 }
 
-/// Returns the message of a kind; none if it is not known.
+/// Returns the schema of a kind, or `None` if the kind is unknown.
 pub(crate) fn of_kind(api_version: &str, kind: &str) -> Option<&'static Message> {
     let schema = schema();
     let group = schema.groups.get(api_version)?;
     message(group, kind)
 }
 
-/// Returns a message; none if there is none with this name.
+/// Returns the schema of the message `name` in `group`.
 pub(crate) fn message(group: &str, name: &str) -> Option<&'static Message> {
     schema().messages.get(group)?.get(name)
 }
@@ -101,7 +100,7 @@ fn schema() -> &'static Schema {
     })
 }
 
-/// Splits `group/v1.Name`; the group may be that of the message around it.
+/// Splits `group/v1.Name` into group and name. An empty group defaults to `group`.
 fn split_name(text: &'static str, group: &'static str) -> Option<(&'static str, &'static str)> {
     let (own, name) = text.rsplit_once('.')?;
     Some((if own.is_empty() { group } else { own }, name))
@@ -144,9 +143,9 @@ fn field(text: &'static str, group: &'static str) -> Option<Field> {
 mod tests {
     use super::*;
 
-    /// A line that cannot be read would be a field that is shown as unknown.
+    /// A field that fails to parse would silently be treated as unknown.
     #[test]
-    fn every_line_of_the_table_is_read() {
+    fn every_schema_line_parses() {
         let schema = schema();
         let words = TABLE.lines().filter(|line| !line.starts_with('#') && !line.contains(" = "));
         let fields: usize = words.map(|line| line.split(' ').count() - 1).sum();

@@ -1,5 +1,4 @@
-//! Types whose JSON is not that of their fields: times, quantities, numbers that may be texts, and
-//! JSON inside of messages.
+//! Types with a custom JSON form: times, durations, quantities, `IntOrString` and embedded JSON.
 
 use quoin_gocompat::GoDuration;
 use quoin_gocompat::yaml::Node;
@@ -9,20 +8,20 @@ use time::format_description::well_known::Rfc3339;
 use crate::schema::Kind;
 use crate::wire::{fields, put_bytes, put_int};
 
-/// Seconds before 1970 of the time that Go has for none, the beginning of the year 1.
+/// Go's zero time, the start of year 1, in Unix seconds.
 const NO_TIME: i64 = -62_135_596_800;
 
 const MICRO: i64 = 1000;
 
-/// What the messages of all these types have: numbers and a text.
+/// The fields that these types use: up to two integers and a string.
 #[derive(Debug, Default)]
 struct Parts<'a> {
-    /// By the numbers of their fields, of which the first is 1.
+    /// The values of fields 1 and 2.
     ints: [i64; 2],
     text: Option<&'a [u8]>,
 }
 
-/// Returns what JSON has for a message of such a type.
+/// Decodes the message of a special type into its JSON form.
 pub(crate) fn node(kind: Kind, message: &[u8]) -> Result<Node, String> {
     if kind == Kind::Texts {
         let texts = fields(message)?.into_iter().map(|field| {
@@ -56,7 +55,9 @@ pub(crate) fn node(kind: Kind, message: &[u8]) -> Result<Node, String> {
         Kind::IntOrString => Node::Text(text()),
         Kind::Json => match parts.text {
             None | Some(b"") => Node::Null,
-            Some(json) => Node::from_json(json).map_err(|error| format!("no JSON: {error}"))?,
+            Some(json) => {
+                Node::from_json(json).map_err(|error| format!("invalid JSON: {error}"))?
+            }
         },
         Kind::Text
         | Kind::Bool
@@ -64,11 +65,11 @@ pub(crate) fn node(kind: Kind, message: &[u8]) -> Result<Node, String> {
         | Kind::Int64
         | Kind::Bytes
         | Kind::Texts
-        | Kind::Message(..) => return Err("a plain type was taken for a special one".to_owned()),
+        | Kind::Message(..) => return Err("not a type with a custom JSON form".to_owned()),
     })
 }
 
-/// Returns date and time without the zone, which is UTC.
+/// Formats Unix seconds as a UTC date and time, without a zone suffix.
 fn date(seconds: i64) -> Result<String, String> {
     let time = OffsetDateTime::from_unix_timestamp(seconds).map_err(|error| error.to_string())?;
     let (year, month, day) = time.to_calendar_date();
@@ -77,7 +78,7 @@ fn date(seconds: i64) -> Result<String, String> {
     Ok(format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}"))
 }
 
-/// Returns the message for what JSON has.
+/// Encodes the JSON form of a special type as its message.
 pub(crate) fn message(kind: Kind, node: &Node) -> Result<Vec<u8>, String> {
     let mut message = Vec::new();
     match (kind, node) {
@@ -85,7 +86,7 @@ pub(crate) fn message(kind: Kind, node: &Node) -> Result<Vec<u8>, String> {
         (Kind::Time | Kind::MicroTime, Node::Text(text)) => {
             let time = OffsetDateTime::parse(text, &Rfc3339);
             let time =
-                time.map_err(|_| format!(": {text:?} is no time like 2006-01-02T15:04:05Z"))?;
+                time.map_err(|_| format!(": {text:?} is not a time like 2006-01-02T15:04:05Z"))?;
             let micros = if kind == Kind::Time { 0 } else { i64::from(time.microsecond()) };
             put_int(&mut message, 1, time.unix_timestamp());
             put_int(&mut message, 2, micros * MICRO);
@@ -98,7 +99,7 @@ pub(crate) fn message(kind: Kind, node: &Node) -> Result<Vec<u8>, String> {
         (Kind::Quantity, Node::Null) => put_bytes(&mut message, 1, b"0"),
         (Kind::Quantity, Node::Text(text) | Node::Number(text)) => {
             if !is_quantity(text) {
-                return Err(format!(": {text:?} is no quantity like 500m or 2Gi"));
+                return Err(format!(": {text:?} is not a quantity like 500m or 2Gi"));
             }
             put_bytes(&mut message, 1, text.as_bytes());
         }
@@ -118,21 +119,21 @@ pub(crate) fn message(kind: Kind, node: &Node) -> Result<Vec<u8>, String> {
         (Kind::Texts, Node::List(items)) => {
             for item in items {
                 let Node::Text(text) = item else {
-                    return Err(format!(": a string is needed, not {}", item.type_name()));
+                    return Err(format!(": expected a string, found {}", item.type_name()));
                 };
                 put_bytes(&mut message, 1, text.as_bytes());
             }
         }
-        (_, other) => return Err(format!(": {} cannot stand here", other.type_name())),
+        (_, other) => return Err(format!(": unexpected {}", other.type_name())),
     }
     Ok(message)
 }
 
 pub(crate) fn out_of_range(digits: &str) -> String {
-    format!(": {digits} is no whole number, or too large")
+    format!(": {digits} is not an integer or is out of range")
 }
 
-/// A number, then a unit or an exponent.
+/// Returns whether `text` is a Kubernetes quantity: a number with an optional unit or exponent.
 fn is_quantity(text: &str) -> bool {
     const UNITS: [&str; 16] =
         ["", "n", "u", "m", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities() {
+    fn quantity_syntax() {
         for text in ["0", "1", "-1.5", "+2", "500m", "2Gi", "1e3", "1E-3", ".5", "12E", "5."] {
             assert!(is_quantity(text), "{text}");
         }

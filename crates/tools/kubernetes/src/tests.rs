@@ -1,9 +1,10 @@
-//! Values made by hand. Those of Kubernetes' own encoder, of every kind, are in `tests`.
+//! Tests with values built in code. `tests/` covers values of every kind from the Kubernetes
+//! encoder.
 
 use super::*;
 use crate::wire::{put_bytes, put_int};
 
-/// A pod as another release might have stored it: with a field 99 in its specification.
+/// Returns a pod as a newer release might store it, with an unknown field 99 in its spec.
 fn pod() -> Vec<u8> {
     let mut metadata = Vec::new();
     put_bytes(&mut metadata, 1, b"web");
@@ -27,7 +28,7 @@ fn object(value: &[u8]) -> (Node, bool) {
 }
 
 #[test]
-fn an_object_has_the_fields_that_kubectl_shows() {
+fn decoded_object_matches_kubectl() {
     let (node, has_unknown_fields) = object(&pod());
     assert!(has_unknown_fields);
     let expected = "\
@@ -45,36 +46,36 @@ status: {}
     assert_eq!(replace(&pod(), &node), Ok(pod()));
 }
 
-/// Somebody changes one field with a tool that is older than the cluster.
+/// A user edits one field with a tool that is older than the cluster.
 #[test]
-fn fields_that_are_not_known_survive_a_change() {
+fn unknown_fields_survive_an_edit() {
     let yaml = object(&pod()).0.to_yaml().replace("name: app", "image: new\n    name: app");
     let changed = quoin_gocompat::yaml::read(yaml.as_bytes()).unwrap().root;
     let stored = replace(&pod(), &changed).unwrap();
     let (node, has_unknown_fields) = object(&stored);
     assert_eq!((node, has_unknown_fields), (changed, true));
     let has = |part: &[u8]| stored.windows(part.len()).any(|window| window == part);
-    assert!(has(b"\x9a\x06\x03new"), "the field 99 of the specification");
-    assert!(has(b"\x90\x06\x05"), "the field 98 of the container");
+    assert!(has(b"\x9a\x06\x03new"), "field 99 of the spec");
+    assert!(has(b"\x90\x06\x05"), "field 98 of the container");
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_place() {
+fn errors_include_the_field_path() {
     let (node, _) = object(&pod());
     let yaml = node.to_yaml();
     for (from, to, error) in [
-        ("name: app", "nam: app", ".spec.containers[0].nam: there is no such field"),
+        ("name: app", "nam: app", ".spec.containers[0].nam: unknown field"),
         ("kind: Pod", "kind: Service", "kind must stay Pod"),
-        ("status: {}", "status: x", ".status: string cannot stand here"),
+        ("status: {}", "status: x", ".status: unexpected string"),
         (
             "name: web",
             "generation: 1.5",
-            ".metadata.generation: 1.5 is no whole number, or too large",
+            ".metadata.generation: 1.5 is not an integer or is out of range",
         ),
         (
             "resources: {}",
             "resources: {limits: {cpu: x}}",
-            ".spec.containers[0].resources.limits[cpu]: \"x\" is no quantity like 500m or 2Gi",
+            ".spec.containers[0].resources.limits[cpu]: \"x\" is not a quantity like 500m or 2Gi",
         ),
     ] {
         let changed = quoin_gocompat::yaml::read(yaml.replace(from, to).as_bytes()).unwrap().root;
@@ -83,7 +84,7 @@ fn what_is_wrong_is_named_with_its_place() {
 }
 
 #[test]
-fn other_values() {
+fn json_text_binary_and_encrypted_values_are_recognized() {
     let resource = b"{\"kind\":\"Widget\",\"apiVersion\":\"x/v1\",\"spec\":{\"size\":3}}\n";
     let (node, _) = object(resource);
     assert_eq!(replace(resource, &node), Ok(resource.to_vec()));
@@ -98,9 +99,9 @@ fn other_values() {
     assert_eq!(open(&foreign.close()), Err(Refusal::UnknownKind("x/v1 Y".to_owned())));
 }
 
-/// Whoever can write to the store can write anything there.
+/// Any client with write access can store arbitrary bytes.
 #[test]
-fn damaged_values_are_refused_or_read_and_never_a_panic() {
+fn corrupt_values_never_panic() {
     let whole = pod();
     for length in 0..whole.len() {
         drop(open(&whole[..length]));
@@ -114,9 +115,9 @@ fn damaged_values_are_refused_or_read_and_never_a_panic() {
     }
 }
 
-/// A value of one kind that can contain itself took the program's stack.
+/// A kind with a recursive schema must not overflow the stack.
 #[test]
-fn messages_that_are_nested_too_deeply_are_refused() {
+fn deeply_nested_messages_are_rejected() {
     let wrapped = |number, inner: &[u8]| {
         let mut message = Vec::new();
         put_bytes(&mut message, number, inner);
@@ -129,6 +130,6 @@ fn messages_that_are_nested_too_deeply_are_refused() {
         Envelope { api_version, kind: "Workload".to_owned(), raw }.close()
     };
     assert!(open(&value(20)).is_ok());
-    let refusal = Refusal::Damaged("its messages are nested too deeply".to_owned());
+    let refusal = Refusal::Damaged("messages are nested too deeply".to_owned());
     assert_eq!(open(&value(10_000)), Err(refusal));
 }

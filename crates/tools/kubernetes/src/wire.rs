@@ -1,13 +1,13 @@
-//! Fields of protobuf as they stand in a message.
+//! Reads and writes protobuf fields in the wire format.
 
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 
-/// One field of a message.
+/// One field occurrence in an encoded message.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Field<'a> {
     pub(crate) number: u32,
     pub(crate) value: Value<'a>,
-    /// All its bytes, from the number on.
+    /// The whole encoded field, including its key.
     pub(crate) bytes: &'a [u8],
 }
 
@@ -15,7 +15,7 @@ pub(crate) struct Field<'a> {
 pub(crate) enum Value<'a> {
     Int(u64),
     Bytes(&'a [u8]),
-    /// A kind of number that no message of Kubernetes has.
+    /// A fixed-width number, which no Kubernetes message uses.
     Fixed,
 }
 
@@ -23,19 +23,19 @@ impl<'a> Value<'a> {
     pub(crate) fn bytes(self) -> Result<&'a [u8], String> {
         match self {
             Self::Bytes(bytes) => Ok(bytes),
-            Self::Int(_) | Self::Fixed => Err("a number stands where bytes belong".to_owned()),
+            Self::Int(_) | Self::Fixed => Err("expected a length-delimited field".to_owned()),
         }
     }
 
     pub(crate) fn int(self) -> Result<i64, String> {
         match self {
             Self::Int(value) => Ok(value.cast_signed()),
-            Self::Bytes(_) | Self::Fixed => Err("no number stands where one belongs".to_owned()),
+            Self::Bytes(_) | Self::Fixed => Err("expected a varint field".to_owned()),
         }
     }
 }
 
-/// Takes a message apart.
+/// Splits an encoded message into its fields.
 pub(crate) fn fields(message: &[u8]) -> Result<Vec<Field<'_>>, String> {
     let mut rest = message;
     let mut fields = Vec::new();
@@ -51,7 +51,7 @@ pub(crate) fn fields(message: &[u8]) -> Result<Vec<Field<'_>>, String> {
             WireType::ThirtyTwoBit => take(&mut rest, 4).map(|_| Value::Fixed)?,
             WireType::SixtyFourBit => take(&mut rest, 8).map(|_| Value::Fixed)?,
             WireType::StartGroup | WireType::EndGroup => {
-                return Err("it has groups, which Kubernetes does not write".to_owned());
+                return Err("protobuf groups are not supported".to_owned());
             }
         };
         fields.push(Field { number, value, bytes: &begin[..begin.len() - rest.len()] });
@@ -64,18 +64,18 @@ fn varint(rest: &mut &[u8]) -> Result<u64, String> {
 }
 
 fn take<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], String> {
-    let (taken, after) = rest.split_at_checked(length).ok_or("it ends in the middle of a field")?;
+    let (taken, after) = rest.split_at_checked(length).ok_or("the message is truncated")?;
     *rest = after;
     Ok(taken)
 }
 
-/// Appends a number.
+/// Appends a varint field.
 pub(crate) fn put_int(message: &mut Vec<u8>, number: u32, value: i64) {
     encode_key(number, WireType::Varint, message);
     encode_varint(value.cast_unsigned(), message);
 }
 
-/// Appends bytes, a text or a message.
+/// Appends a length-delimited field.
 pub(crate) fn put_bytes(message: &mut Vec<u8>, number: u32, value: &[u8]) {
     encode_key(number, WireType::LengthDelimited, message);
     encode_varint(value.len() as u64, message);

@@ -1,12 +1,11 @@
-//! Connections of clients, over HTTP/2 for calls and HTTP/1.1 for pages.
+//! Accepts client connections: HTTP/2 for RPCs and HTTP/1.1 for metrics and health.
 //!
 //! Invariants:
-//! - A connection has a place from when it is accepted until it is closed. Those beyond the bound
-//!   wait in the queue of the listener.
-//! - What a client sends and nobody takes waits with the client.
+//! - A connection holds a permit from accept until close. Connections over the limit wait in the
+//!   listen backlog.
+//! - Flow control leaves data that the proxy has not read with the client.
 //!
-//! The protocols are those of `hyper`: the server's own driver of HTTP/2 belongs to a member, and
-//! the proxy stands beside clients.
+//! The proxy uses `hyper`, because the server's own HTTP/2 driver is tied to a member.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,38 +27,38 @@ use tonic::body::Body;
 use crate::grpc::calls;
 use crate::grpc::pages::Pages;
 
-/// Connections at once, if there are file descriptors for them.
+/// Maximum number of concurrent connections, if the file descriptor limit allows that many.
 const CONNECTIONS_MAX: usize = 1 << 16;
-/// File descriptors that are left for connections to the cluster and the log.
+/// File descriptors reserved for upstream connections and log files.
 const RESERVED_FILES: usize = 150;
-/// The pause after a failed accept.
+/// Delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long the head of a request of HTTP/1.1 may take.
+/// Timeout for reading the headers of an HTTP/1.1 request.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
-/// Bytes of the head of a call.
+/// Maximum size of an HTTP/2 header list.
 const HEAD_BYTES_MAX: u32 = 64 << 10;
-/// Bytes that a connection, and a stream of it, may send before they are taken.
+/// HTTP/2 flow-control window of a connection; `STREAM_WINDOW_BYTES` is that of each stream.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
-/// Where clients connect, and what they may do there.
+/// A listening socket and its configuration.
 pub(crate) struct Listener {
     pub(crate) socket: SocketListener,
     pub(crate) tls: Option<Arc<Acceptor>>,
-    /// Whether calls are answered beside pages.
+    /// Whether the listener serves gRPC in addition to metrics and health.
     pub(crate) takes_calls: bool,
 }
 
-/// How connections of HTTP/2 are kept.
+/// HTTP/2 settings for client connections.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) streams_max: u32,
-    /// The silence after which a client is asked for a sign of life; none for never.
+    /// Idle time before a keepalive ping; `None` disables pings.
     pub(crate) keep_alive_interval: Option<Duration>,
     pub(crate) keep_alive_timeout: Duration,
 }
 
-/// Serves the connections that come to a listener. Never ends.
+/// Accepts and serves connections on `listener`. Never returns.
 pub(crate) async fn accept_all(listener: Listener, pages: Arc<Pages>, limits: Limits) {
     let places = Arc::new(Semaphore::new(connections_max()));
     let mut protocols = Builder::new(TokioExecutor::new());
@@ -76,7 +75,7 @@ pub(crate) async fn accept_all(listener: Listener, pages: Arc<Pages>, limits: Li
     let protocols = Arc::new(protocols);
     loop {
         let place = Arc::clone(&places).acquire_owned().await;
-        let place = place.expect("nobody closes the semaphore");
+        let place = place.expect("the semaphore is never closed");
         let socket = match listener.socket.accept().await {
             Ok(socket) => socket,
             Err(error) => {
@@ -94,7 +93,7 @@ pub(crate) async fn accept_all(listener: Listener, pages: Arc<Pages>, limits: Li
     }
 }
 
-/// How many connections the limit of file descriptors allows.
+/// Returns the connection limit that the file descriptor limit allows.
 fn connections_max() -> usize {
     let files = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
     let files: usize = files.unwrap_or(usize::MAX);
@@ -109,7 +108,7 @@ async fn serve(
     takes_calls: bool,
 ) {
     if socket.set_nodelay().is_err() {
-        // It is gone already.
+        // The client has already disconnected.
         return;
     }
     let is_secure = tls.is_some();
@@ -134,7 +133,7 @@ async fn serve(
         }
     });
     if let Err(error) = protocols.serve_connection(TokioIo::new(stream), answer).await {
-        log::debug!("a client connection ended", "error" => error.to_string());
+        log::debug!("client connection closed with an error", "error" => error.to_string());
     }
 }
 

@@ -1,4 +1,4 @@
-//! The flags, checked as etcd checks them.
+//! Validates the flags as etcd does and converts them to settings.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use quoin_gocompat::quote;
 use quoin_log as log;
 use quoin_tls::{CipherSuites, Settings as Listener, Versions, common_name_of_file, self_signed};
 
-/// Where certificates lie that are made, below the data directory, as in etcd.
+/// Directory for self-signed certificates, relative to the data directory, as in etcd.
 const SELF_SIGNED: &str = "fixtures/proxy";
-/// Calls of one connection that may be under way, whatever the flag says.
+/// Hard cap on concurrent streams per connection, regardless of `--max-concurrent-streams`.
 const STREAMS_MAX: u32 = 1 << 17;
 
 fn refused(message: String) -> Exit {
     Exit::line(format!("{message}\n"))
 }
 
-/// Refuses flags that contradict each other.
+/// Rejects invalid or conflicting flags.
 pub(crate) fn check(flags: &Values) -> Result<(), Exit> {
     let (prefix, ttl) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
     if !prefix.is_empty() && ttl < 1 {
@@ -39,7 +39,7 @@ pub(crate) fn check(flags: &Values) -> Result<(), Exit> {
     versions(flags).map(drop)
 }
 
-/// Returns the versions of TLS that clients may speak.
+/// Returns the TLS versions allowed for clients.
 fn versions(flags: &Values) -> Result<Versions, Exit> {
     let version = |name: &str| -> Result<Option<u8>, Exit> {
         match flags.text(name).as_str() {
@@ -71,13 +71,13 @@ fn versions(flags: &Values) -> Result<Versions, Exit> {
     })
 }
 
-/// How clients are served over TLS, and whether the certificate was made here.
+/// The TLS settings of the client listener, and whether its certificate is self-signed.
 pub(crate) struct Served {
     pub(crate) listener: Listener,
     pub(crate) is_made: bool,
 }
 
-/// Returns how clients are served over TLS; none if they are served without.
+/// Returns the TLS settings of the client listener, or `None` for plaintext.
 pub(crate) fn served(flags: &Values) -> Result<Option<Served>, Exit> {
     let mut listener = Listener {
         cert_file: flags.text("cert-file"),
@@ -102,7 +102,7 @@ pub(crate) fn served(flags: &Values) -> Result<Option<Served>, Exit> {
     } else if !has_files {
         return Ok(None);
     }
-    // Without authorities nobody is asked for a certificate that could be revoked.
+    // Without a trusted CA, clients present no certificates, so a CRL has no effect.
     if !listener.trusted_ca_file.is_empty() {
         listener.crl_file = flags.text("client-crl-file");
     }
@@ -113,7 +113,7 @@ pub(crate) fn served(flags: &Values) -> Result<Option<Served>, Exit> {
     Ok(Some(Served { listener, is_made }))
 }
 
-/// Returns how the cluster is reached over TLS; none if nothing is said of it.
+/// Returns the TLS settings for connecting to the cluster, or `None` if no such flag is set.
 pub(crate) fn cluster_tls(flags: &Values) -> Result<Option<Tls>, Exit> {
     let tls = Tls {
         cert_file: flags.text("cert"),
@@ -125,7 +125,7 @@ pub(crate) fn cluster_tls(flags: &Values) -> Result<Option<Tls>, Exit> {
     if tls == Tls::default() {
         return Ok(None);
     }
-    // The cluster would take every client for the user of this name.
+    // Reject a common name: the cluster would authenticate every client as that user.
     if !tls.cert_file.is_empty() {
         let name = common_name_of_file(&tls.cert_file).map_err(refused)?;
         if !name.is_empty() {
@@ -145,17 +145,17 @@ pub(crate) fn cluster_tls(flags: &Values) -> Result<Option<Tls>, Exit> {
     Ok(Some(tls))
 }
 
-/// Returns a duration; a negative one passes as a flag and means none, as in Go.
+/// Returns a duration flag. A negative value is accepted and treated as zero, as in Go.
 pub(crate) fn duration(flags: &Values, name: &str) -> Duration {
     Duration::from_nanos(u64::try_from(flags.int(name)).unwrap_or(0))
 }
 
-/// Returns a number of bytes; none if there is no limit of its own.
+/// Returns a size limit flag, or `None` if it is not positive.
 pub(crate) fn bytes(flags: &Values, name: &str) -> Option<usize> {
     usize::try_from(flags.int(name)).ok().filter(|bytes| *bytes > 0)
 }
 
-/// Returns how many calls one connection may have under way.
+/// Returns the maximum number of concurrent streams per connection.
 pub(crate) fn streams_max(flags: &Values) -> u32 {
     u32::try_from(flags.int("max-concurrent-streams")).unwrap_or(u32::MAX).min(STREAMS_MAX)
 }

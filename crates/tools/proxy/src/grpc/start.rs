@@ -1,4 +1,4 @@
-//! From the flags to a proxy that listens.
+//! Starts the proxy from its parsed flags.
 
 use std::io;
 use std::sync::Arc;
@@ -21,19 +21,19 @@ use crate::grpc::serve::{Limits, Listener, accept_all};
 use crate::grpc::settings::{self, Served, duration};
 use crate::grpc::upstream::Upstream;
 
-/// How long an attempt to connect may take, as in etcd.
+/// Timeout for connecting to a server, as in etcd.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(5);
-/// The pause between two attempts to read for the first time.
+/// Delay between attempts of the initial linearizable read.
 const FIRST_READ_PAUSE: Duration = Duration::from_secs(1);
 
 fn failed(error: impl std::fmt::Display) -> Exit {
     Exit::line(format!("{error}\n"))
 }
 
-/// Runs the proxy. `on_ready` is called once it listens.
+/// Runs the proxy and calls `on_ready` once it is listening.
 ///
 /// # Errors
-/// If it cannot start.
+/// Fails if the proxy cannot start.
 pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(), Exit> {
     settings::check(flags)?;
     let served = settings::served(flags)?;
@@ -51,7 +51,7 @@ pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(),
         endpoints: endpoints.clone(),
         tls: tls.clone(),
         dial_timeout: DIAL_TIME_MAX,
-        // Clients say how long they wait.
+        // Each client sets its own deadline.
         command_timeout: None,
         keepalive_time: duration(flags, "dial-keepalive-time"),
         keepalive_timeout: duration(flags, "dial-keepalive-timeout"),
@@ -93,7 +93,7 @@ pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(),
     Ok(())
 }
 
-/// Begins what goes on beside calls.
+/// Spawns the background tasks for endpoint sync and proxy registration.
 fn begin_upkeep(
     flags: &Values,
     upstream: &Arc<Upstream>,
@@ -119,7 +119,8 @@ fn begin_upkeep(
     }
 }
 
-/// Waits for an answer of the leader, so that no read sees less than clients saw before this start.
+/// Waits for a linearizable read to succeed, so that no ordered read returns an older revision than
+/// clients saw before this start.
 async fn await_leader(upstream: &Upstream) {
     log::info!("waiting for linearized read from cluster to recover ordering");
     let request = RangeRequest { key: "_".into(), keys_only: true, ..RangeRequest::default() };
@@ -129,7 +130,7 @@ async fn await_leader(upstream: &Upstream) {
     }
 }
 
-/// Returns a client of the proxy itself, at the address that clients are told.
+/// Creates a client that connects to this proxy's advertised address.
 fn own_client(address: String, served: &Option<Served>) -> Result<Client, Exit> {
     let tls = served.as_ref().map(|Served { listener, is_made }| Tls {
         cert_file: listener.cert_file.clone(),
@@ -152,7 +153,7 @@ fn attach(bound: io::Result<BoundSocket>, what: &str) -> Result<SocketListener, 
     attached.map_err(|error| failed(format!("{what}: {}", system_error(&error))))
 }
 
-/// Listens for those who want metrics and health alone.
+/// Binds the `--metrics-addr` listener, which serves only metrics and health.
 fn listen_for_metrics(url: &str, tls: Option<&Arc<Acceptor>>) -> Result<Option<Listener>, Exit> {
     if url.is_empty() {
         return Ok(None);

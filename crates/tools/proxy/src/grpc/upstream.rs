@@ -1,6 +1,6 @@
-//! The client of the cluster, which may follow the members as they come and go.
+//! The proxy's cluster client, with optional endpoint sync.
 //!
-//! Invariant: a call that was begun keeps the connections that it began with.
+//! Invariant: an in-flight RPC keeps its connections when the endpoints change.
 
 use std::collections::BTreeSet;
 use std::sync::{PoisonError, RwLock};
@@ -10,7 +10,7 @@ use quoin_client::{Client, Error, Options};
 use quoin_log as log;
 use tokio::time::sleep;
 
-/// How to reach the cluster.
+/// The cluster client, which is replaced when the endpoints change.
 #[derive(Debug)]
 pub(crate) struct Upstream {
     options: Options,
@@ -23,13 +23,14 @@ impl Upstream {
         Ok(Self { options, client })
     }
 
-    /// Returns the client for the next call.
+    /// Returns the current client.
     pub(crate) fn client(&self) -> Client {
-        // It is replaced as a whole.
+        // Ignore poisoning: the client is only ever replaced whole.
         self.client.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Asks for the members again and again and talks to them from then on. Never ends.
+    /// Polls the member list every `interval` and reconnects when the client URLs change. Never
+    /// returns.
     pub(crate) async fn follow_members(&self, interval: Duration) {
         let mut endpoints: BTreeSet<String> = self.options.endpoints.iter().cloned().collect();
         loop {
@@ -59,7 +60,7 @@ impl Upstream {
         }
     }
 
-    /// Returns the client URLs of all members that have started and vote.
+    /// Returns the client URLs of all voting members that have started.
     async fn members(&self) -> Result<BTreeSet<String>, Error> {
         let members = self.client().member_list(true).await?.members.into_iter();
         let serving = members.filter(|member| !member.name.is_empty() && !member.is_learner);

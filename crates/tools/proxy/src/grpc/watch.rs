@@ -1,8 +1,8 @@
-//! A stream of watches of one client.
+//! Serves one client's watch stream.
 //!
-//! Before a watch begins, the cluster is asked for its keys with the token of the client: that says
-//! whether it may see them, and what "now" means. Watches are exempt from limits, so if a limit
-//! rejects that read, a short-lived watch answers both questions instead.
+//! Before creating a watch, the proxy reads its range with the client's token. The read checks the
+//! client's permission and returns the current revision. Watches are exempt from rate limits, so if
+//! a limit rejects the read, the proxy uses a short-lived upstream watch for both purposes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,19 +29,19 @@ use crate::grpc::outbox::Outbox;
 use crate::grpc::proxy::Proxy;
 
 const RANGE: &str = Rpc::Range.path();
-/// How long the leader may take to say what "now" is. Then the nearest member says it.
+/// Timeout of the linearizable read of the current revision. A serializable read is the fallback.
 const NOW_TIME_MAX: Duration = Duration::from_secs(2);
-/// How long a member may take to create a watch.
+/// Timeout for creating the short-lived probe watch.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(10);
-/// When a question for progress is repeated. etcd ignores it while the watch catches up.
+/// Interval for resending a progress request, which etcd ignores while a watch is unsynced.
 const PROGRESS_REPEAT: Duration = Duration::from_millis(200);
-/// Watches of one stream.
+/// Maximum number of watches per stream.
 const WATCHES_MAX: usize = 1 << 17;
 
-/// Numbers the streams.
+/// The ID of the next client stream.
 static NEXT_STREAM: AtomicU64 = AtomicU64::new(0);
 
-/// A stream and its watches.
+/// A client's watch stream and its watches.
 struct WatchStream {
     proxy: Arc<Proxy>,
     call: ForwardedCall,
@@ -49,12 +49,12 @@ struct WatchStream {
     outbox: Arc<Outbox>,
     watches: BTreeMap<i64, Watched>,
     next_id: i64,
-    /// The answer to a question for progress that is under way.
+    /// The task that is responding to a progress request, if any.
     progress: Option<JoinHandle<()>>,
 }
 
 impl Proxy {
-    /// Serves a stream of watches.
+    /// Spawns a task that serves a client's watch stream, and returns the response stream.
     pub(crate) fn watch(
         self: &Arc<Self>,
         call: ForwardedCall,
@@ -74,7 +74,7 @@ impl WatchStream {
     async fn run(mut self, mut requests: Streaming<Bytes>) {
         let outbox = Arc::clone(&self.outbox);
         loop {
-            // A client that asks for more than it reads waits.
+            // Backpressure: stop reading requests while the client is not reading responses.
             outbox.has_room().await;
             let request = tokio::select! {
                 request = requests.message() => request,
@@ -82,7 +82,7 @@ impl WatchStream {
             };
             let served = match request {
                 Ok(Some(request)) => self.serve(&request).await,
-                // Its watches go on.
+                // The client closed its sending side; its watches continue.
                 Ok(None) => return outbox.gone().await,
                 Err(status) => Err(status),
             };
@@ -106,7 +106,7 @@ impl WatchStream {
                 }
             }
             Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })) => {
-                // A watch that compaction has ended keeps its ID until now, as on a member.
+                // A watch canceled by compaction keeps its ID until this request, as on a member.
                 if let Some(watched) = self.watches.remove(&watch_id) {
                     self.proxy.broadcasts.remove(&watched, (self.number, watch_id));
                     let canceled = true;
@@ -119,9 +119,10 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Says up to which revision all watches are, when the cluster has said it of each.
+    /// Handles a progress request: queries the broadcast of every watch and responds with the
+    /// lowest revision.
     fn answer_progress(&mut self) {
-        // Who asks again before the answer gets one.
+        // Requests that arrive while one is pending share its response.
         if self.progress.as_ref().is_some_and(|answer| !answer.is_finished()) {
             return;
         }
@@ -142,10 +143,10 @@ impl WatchStream {
                         Err(_) => broadcasts.repeat_progress(&watches[&id], (number, id)),
                     }
                 };
-                // A watch that has ended meanwhile holds nothing up.
+                // A watch that was canceled in the meantime does not limit the revision.
                 revision = revision.min(answer.unwrap_or(i64::MAX));
             }
-            // One that had no room is not as far as that.
+            // A watch whose outbox was full may be behind its broadcast.
             let next =
                 watches.iter().filter_map(|(id, of)| broadcasts.next_revision(of, (number, *id)));
             revision = revision.min(next.min().unwrap_or(i64::MAX).saturating_sub(1));
@@ -163,7 +164,8 @@ impl WatchStream {
         self.outbox.announce(encode(&pb::WatchResponse { header, ..response }));
     }
 
-    /// Begins a watch, or says why there is none.
+    /// Creates a watch. The inner error is a cancel reason for this watch; the outer error fails
+    /// the whole stream.
     async fn create(
         &mut self,
         mut create: pb::WatchCreateRequest,
@@ -237,7 +239,7 @@ impl WatchStream {
         id
     }
 
-    /// Asks the cluster for the present revision, as a read of the range.
+    /// Reads `range` with the client's token to check permission and get the current revision.
     async fn ask_now(&self, range: &KeyRange) -> Result<pb::ResponseHeader, Status> {
         let request = pb::RangeRequest {
             key: range.key.clone(),
@@ -253,7 +255,7 @@ impl WatchStream {
         };
         let asked = self.proxy.forward(&call, encode(&request)).await;
         let answer = match asked {
-            // Without a leader there are watches, too.
+            // Watches work without a leader, so fall back to a serializable read.
             Err(status) if is_for_now(&status) && !self.call.requires_leader => {
                 let request = pb::RangeRequest { serializable: true, ..request };
                 let call = ForwardedCall { deadline: None, ..call };
@@ -264,8 +266,8 @@ impl WatchStream {
         Ok(decode::<pb::RangeResponse>(&answer)?.header.unwrap_or_default())
     }
 
-    /// Creates a watch of the range with the client's token, and returns the first response. The
-    /// watch is canceled when its stream is dropped.
+    /// Creates a watch on `range` with the client's token and returns the first response. Dropping
+    /// the stream cancels the watch.
     async fn probe(&self, range: &KeyRange) -> Result<pb::WatchResponse, Status> {
         let (key, range_end) = (range.key.clone(), range.end.clone());
         let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
@@ -282,7 +284,7 @@ impl WatchStream {
     }
 }
 
-/// Whether nobody could answer.
+/// Returns whether the error is transient: the RPC was unavailable, timed out or was canceled.
 fn is_for_now(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
 }
