@@ -1,8 +1,8 @@
-//! A file open for reading.
+//! Read-only access to a bbolt file.
 //!
-//! Invariant: nothing that the file says is used before it is checked against the length of the
-//! file, and no page is read twice in one walk, so damaged or hostile bytes cost an error and
-//! never a panic, an endless walk, or memory beyond one run of pages per level.
+//! Invariant: every offset and length from the file is checked against the file size before use,
+//! and no traversal reads a page twice. Corrupt or malicious input therefore causes an error, never
+//! a panic or an infinite loop, and memory is bounded by one page with its overflow per tree level.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::page::{Kind, Page};
 use crate::pairs::{Pair, Pairs};
 use crate::{BoltError, Origin};
 
-/// Bytes of the longest run of a page and its overflow that is read into memory. The longest
-/// that bbolt itself would write holds a few of the largest requests.
+/// Size limit for a page with its overflow pages, which are read into memory together. The largest
+/// page that bbolt writes for etcd holds a few maximum-size requests.
 const RUN_BYTES_MAX: u64 = 1 << 30;
 
-/// A file open for reading. It must not change meanwhile.
+/// A bbolt file opened for reading. The file must not change while it is open.
 #[derive(Debug)]
 pub struct Db {
     file: Arc<dyn File>,
@@ -31,7 +31,7 @@ pub struct Db {
     meta: Meta,
 }
 
-/// A bucket of a file.
+/// A named, sorted collection of key-value pairs in a [`Db`].
 #[derive(Clone, Debug)]
 pub struct Bucket<'a> {
     db: &'a Db,
@@ -39,19 +39,21 @@ pub struct Bucket<'a> {
     sequence: u64,
 }
 
-/// Where the pairs of a bucket begin.
+/// The location of a bucket's root page.
 #[derive(Clone, Debug)]
 enum Root {
     Page(u64),
-    /// The only page lies in the value of the bucket, on the page of this number.
+    /// An inline bucket: its only page, embedded in the bucket's value, and the number of the page
+    /// that contains that value.
     Inline(Page, u64),
 }
 
 impl Db {
-    /// Opens a file and finds its valid state.
+    /// Opens a file and selects its newest valid meta page.
     ///
     /// # Errors
-    /// If it cannot be read, has no valid meta page, or is shorter than that page says.
+    /// Fails if the file is unreadable, has no valid meta page, or is shorter than the meta page
+    /// specifies.
     pub fn open(fs: &dyn FileSystem, path: &Path) -> Result<Self, BoltError> {
         let io = |action| move |source| BoltError::Io { action, path: path.to_owned(), source };
         let file = fs.open(path, OpenMode::Read).map_err(io("open"))?;
@@ -62,14 +64,13 @@ impl Db {
         let meta = newest_meta(file.as_ref(), bytes).map_err(io("read"))?;
         let meta = meta.map_err(|reason| BoltError::NoMeta { path: path.to_owned(), reason })?;
         let db = Self { file: Arc::from(file), path: path.to_owned(), bytes, meta };
-        // A longer file is normal, since bbolt grows it ahead of use. A shorter one lost its end,
-        // usually in a copy that was not finished.
+        // bbolt preallocates, so a longer file is normal. A shorter file was truncated, usually by
+        // an incomplete copy.
         let expected = meta.pages.saturating_mul(u64::from(meta.page_bytes));
         if expected > bytes {
             return Err(BoltError::CutOff { path: path.to_owned(), bytes, expected });
         }
-        // A damaged root is found now, when the operator has just named the file, and not at the
-        // first read of a key.
+        // Report a corrupt root page on open instead of on the first key lookup.
         db.load(meta.root)?;
         Ok(db)
     }
@@ -80,40 +81,40 @@ impl Db {
         &self.path
     }
 
-    /// Returns the open file, for values that are read later, at
+    /// Returns the file handle, so that the caller can read values later at
     /// [`Pair::value_at`](crate::Pair::value_at).
     #[must_use]
     pub fn file(&self) -> Arc<dyn File> {
         Arc::clone(&self.file)
     }
 
-    /// Returns the length of the file, which may be more than its pages take.
+    /// Returns the file size in bytes, including preallocated space after the last page.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Returns the bytes of one page.
+    /// Returns the page size in bytes.
     #[must_use]
     pub fn page_bytes(&self) -> u32 {
         self.meta.page_bytes
     }
 
-    /// Returns the number of pages that are or were in use.
+    /// Returns the number of allocated pages, including free pages.
     #[must_use]
     pub fn pages(&self) -> u64 {
         self.meta.pages
     }
 
-    /// Returns a bucket by its name, or none if there is no such bucket.
+    /// Returns the top-level bucket `name`, or `None` if it does not exist.
     ///
     /// # Errors
-    /// If a page on the way cannot be read or is damaged.
+    /// Fails if a page on the search path is unreadable or corrupt.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>, BoltError> {
         self.root().bucket(name)
     }
 
-    /// Returns all buckets with their names, in ascending order.
+    /// Returns all top-level buckets with their names, sorted by name.
     pub fn buckets(&self) -> impl Iterator<Item = Result<(Bytes, Bucket<'_>), BoltError>> {
         let mut pairs = self.root().pairs();
         std::iter::from_fn(move || {
@@ -130,25 +131,25 @@ impl Db {
         })
     }
 
-    /// The bucket that holds all buckets.
+    /// Returns the root bucket, which contains the top-level buckets.
     fn root(&self) -> Bucket<'_> {
         Bucket { db: self, root: Root::Page(self.meta.root), sequence: 0 }
     }
 
-    /// The bucket that is the value of an element on `page`.
+    /// Decodes the bucket header in the value of `pair`, an element of page number `page`.
     fn bucket_in(&self, pair: &Pair, page: u64) -> Result<Bucket<'_>, BoltError> {
         let value = &pair.value;
         let short = || self.damaged(page, "a bucket has no header");
         let root = u64_at(value, 0).ok_or_else(short)?;
         let sequence = u64_at(value, 8).ok_or_else(short)?;
-        // bbolt keeps a small bucket within its value. It never does so with one that holds buckets
-        // or needs a branch.
+        // Root page 0 marks an inline bucket. bbolt only inlines a bucket that is a single leaf
+        // without nested buckets.
         let root = if root == 0 {
             let start = pair.value_at.saturating_add(BUCKET_BYTES as u64);
             let inline = Page::new(value.slice(BUCKET_BYTES..), start);
-            let inline = inline.map_err(|_| self.damaged(page, "a bucket within it is damaged"))?;
+            let inline = inline.map_err(|_| self.damaged(page, "an inline bucket is corrupt"))?;
             if inline.kind == Kind::Branch {
-                return Err(self.damaged(page, "a bucket within it is not a leaf"));
+                return Err(self.damaged(page, "an inline bucket is not a leaf"));
             }
             Root::Inline(inline, page)
         } else {
@@ -157,35 +158,33 @@ impl Db {
         Ok(Bucket { db: self, root, sequence })
     }
 
-    /// Reads a page with its overflow.
+    /// Reads and validates page `number`, including its overflow pages.
     pub(crate) fn load(&self, number: u64) -> Result<Page, BoltError> {
         let page_bytes = u64::from(self.meta.page_bytes);
-        // The number comes from another page, which may be damaged.
+        // The page number comes from another page, which may be corrupt.
         if number < META_PAGES || number >= self.meta.pages {
-            return Err(self.damaged(number, "there is no such page"));
+            return Err(self.damaged(number, "the page number is out of range"));
         }
-        // The end of the pages is within the file, so the products cannot overflow.
+        // `open` verified that all pages fit in the file, so the multiplications cannot overflow.
         let start = number * page_bytes;
         let mut bytes = vec![0; self.meta.page_bytes as usize];
         self.read(&mut bytes, start)?;
         let header = Header::read(&bytes).ok_or_else(|| self.damaged(number, "no header"))?;
-        // A page that the disk wrote to the wrong place is valid in itself. Only its number gives
-        // it away.
+        // Detect misdirected writes: such a page is well formed, but has the wrong page number.
         if header.page != number {
-            return Err(self.damaged(number, "it bears the number of another page"));
+            return Err(self.damaged(number, "the header has a different page number"));
         }
-        // The first page is read alone, because only its header says how many belong to it. That is
-        // checked before memory is taken for them.
+        // The overflow count is untrusted, so validate it before allocating memory.
         if header.overflow > 0 {
             let pages = u64::from(header.overflow) + 1;
             if pages > self.meta.pages - number {
-                return Err(self.damaged(number, "it goes on behind the last page"));
+                return Err(self.damaged(number, "the overflow extends past the last page"));
             }
             let length = pages * page_bytes;
             if length > RUN_BYTES_MAX {
-                return Err(self.damaged(number, "it is larger than any page can be"));
+                return Err(self.damaged(number, "the page exceeds the maximum size"));
             }
-            let length = usize::try_from(length).expect("a run fits into memory");
+            let length = usize::try_from(length).expect("RUN_BYTES_MAX fits in usize");
             let first = bytes.len();
             bytes.resize(length, 0);
             self.read(&mut bytes[first..], start + page_bytes)?;
@@ -210,20 +209,20 @@ impl<'a> Bucket<'a> {
         self.sequence
     }
 
-    /// Returns the value of a key; none also if the key names a bucket.
+    /// Returns the value of `key`, or `None` if the key is missing or names a nested bucket.
     ///
     /// # Errors
-    /// If a page on the way cannot be read or is damaged.
+    /// Fails if a page on the search path is unreadable or corrupt.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, BoltError> {
         let pair = self.pairs_from(key).next().transpose()?;
-        // The walk begins at the first key that is not smaller, which may be another one.
+        // The iterator starts at the first key >= `key`, which may be a different key.
         Ok(pair.filter(|pair| pair.key == key && !pair.is_bucket).map(|pair| pair.value))
     }
 
-    /// Returns a bucket within this one, or none if there is no such bucket.
+    /// Returns the nested bucket `name`, or `None` if it does not exist.
     ///
     /// # Errors
-    /// If a page on the way cannot be read or is damaged.
+    /// Fails if a page on the search path is unreadable or corrupt.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Self>, BoltError> {
         let mut pairs = self.pairs_from(name);
         match pairs.next().transpose()? {
@@ -234,14 +233,14 @@ impl<'a> Bucket<'a> {
         }
     }
 
-    /// Returns all pairs in ascending order of their keys. The iteration ends with the first
-    /// error, and holds one run of pages per level of the tree.
+    /// Returns an iterator over all pairs in key order. The iterator stops after the first error
+    /// and buffers one page, with its overflow, per tree level.
     #[must_use]
     pub fn pairs(&self) -> Pairs<'a> {
         self.pairs_from(&[])
     }
 
-    /// Returns the pairs from a key on in ascending order, like [`Self::pairs`].
+    /// Like [`Self::pairs`], but starts at the first key that is at least `start`.
     #[must_use]
     pub fn pairs_from(&self, start: &[u8]) -> Pairs<'a> {
         match &self.root {
@@ -251,24 +250,23 @@ impl<'a> Bucket<'a> {
     }
 }
 
-/// Reads the meta pages. The outer error is the file system's; the inner one says what is wrong
-/// with the first of the two.
+/// Returns the newest valid meta. The outer error is an I/O error. The inner error is returned if
+/// both metas are invalid, and describes the first.
 fn newest_meta(file: &dyn File, bytes: u64) -> std::io::Result<Result<Meta, &'static str>> {
     let first = meta_at(file, bytes, 0)?;
-    // Where the second one lies depends on the page size, which only a valid first one gives.
+    // The offset of the second meta is the page size, which is only known if the first is valid.
     let sizes = match &first {
         Ok(meta) => meta.page_bytes as usize..=meta.page_bytes as usize,
         Err(_) => PAGE_BYTES_MIN..=PAGE_BYTES_MAX,
     };
     let mut newest = first;
     let mut size = *sizes.start();
-    // Page sizes are powers of two. bbolt looks for the second meta in the same way when the first
-    // is damaged.
+    // If the first meta is corrupt, probe every power-of-two page size, as bbolt does.
     while size <= *sizes.end() {
         let second = meta_at(file, bytes, size as u64)?;
-        // Transactions write the metas in turn, so one is whole even if a crash tore the other. The
-        // later transaction that is whole was the last to be committed. A meta that names another
-        // page size is a leftover that happens to lie here.
+        // Transactions alternate between the two metas, so a crash can tear at most one. The valid
+        // meta with the higher transaction ID is the last commit. A meta whose page size differs
+        // from its offset is stale data.
         if let Ok(second) = second.as_ref()
             && second.page_bytes as usize == size
             && newest.as_ref().map_or(true, |newest| newest.transaction < second.transaction)
@@ -286,8 +284,7 @@ fn meta_at(
     offset: u64,
 ) -> std::io::Result<Result<Meta, &'static str>> {
     let mut buffer = [0; HEADER_BYTES + META_BYTES];
-    // This is a reason and no error of the file system, so that an empty file is reported like a
-    // damaged one.
+    // Report a short or empty file as an invalid meta, not as an I/O error.
     if offset + buffer.len() as u64 > bytes {
         return Ok(Err("the file is too short"));
     }

@@ -1,76 +1,76 @@
-//! What can go wrong with a file, in words for the operator.
+//! Errors from reading and writing bbolt files.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a file cannot be read.
+/// An error from reading a bbolt file.
 #[derive(Debug, thiserror::Error)]
 pub enum BoltError {
-    /// The file system refused an operation.
+    /// A file system operation failed.
     #[error("cannot {action} {path:?}: {source}")]
     Io {
-        /// What was tried.
+        /// The failed operation, as a verb.
         action: &'static str,
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What the file system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// Neither meta page is valid.
-    #[error("{path:?} is not a bbolt file, or both of its meta pages are damaged: {reason}")]
+    #[error("{path:?} is not a bbolt file, or both of its meta pages are corrupt: {reason}")]
     NoMeta {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What is wrong with the first one.
+        /// The reason why the first meta page is invalid.
         reason: &'static str,
     },
-    /// The file stands in for a database that the member does not keep.
+    /// The file is a placeholder, written by a member that keeps no bbolt copy of its state.
     #[error(
         "{path:?} is a marker, not a database: the member keeps no copy of its data in this file. \
          Use `etcdctl snapshot save` on a running member, or `etcdutl export` on a stopped one"
     )]
     Marker {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
     },
-    /// The end of the file is missing.
-    #[error("{path:?} is cut off: it has {bytes} bytes, but should have {expected} or more")]
+    /// The file is truncated.
+    #[error("{path:?} is truncated: it has {bytes} bytes, but should have at least {expected}")]
     CutOff {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// How long it is.
+        /// Actual file size.
         bytes: u64,
-        /// How long its meta page says it is at least.
+        /// Minimum file size according to the meta page.
         expected: u64,
     },
-    /// A page is not what it should be.
-    #[error("{path:?} is damaged at page {page}: {reason}")]
+    /// A page is corrupt.
+    #[error("{path:?} is corrupt at page {page}: {reason}")]
     Damaged {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// The number of the page.
+        /// Number of the corrupt page.
         page: u64,
-        /// What is wrong with it.
+        /// The check that the page failed.
         reason: &'static str,
     },
 }
 
-/// Why a file cannot be written.
+/// An error from planning or writing a bbolt file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// The bucket was not announced, or was finished when a later one began.
-    #[error("there is no such bucket ahead")]
+    /// The bucket is not in the layout, or was closed when a later bucket started.
+    #[error("the bucket is unknown or already closed")]
     NoBucket,
-    /// The names of the buckets, the buckets or the keys of one do not ascend.
-    #[error("buckets and keys must ascend")]
+    /// Bucket names or keys are not in strictly ascending order.
+    #[error("buckets and keys must be in ascending order")]
     Order,
     /// A key is empty or too long.
     #[error("a key has {0} bytes, but must have 1 to {max}", max = crate::KEY_BYTES_MAX)]
     Key(usize),
     /// A value is too long.
-    #[error("a value has {0} bytes, but must have {max} at most", max = crate::VALUE_BYTES_MAX)]
+    #[error("a value has {0} bytes, but must have at most {max}", max = crate::VALUE_BYTES_MAX)]
     Value(usize),
-    /// The pairs do not have the lengths that the layout was made of.
-    #[error("the pairs are not those that the layout was made of")]
+    /// The written pairs differ in number or size from the pairs used to compute the layout.
+    #[error("the pairs do not match the planned layout")]
     NotAsPlanned,
 }

@@ -1,51 +1,51 @@
-//! Numbers and fixed parts of the format.
+//! Constants, page headers and meta pages of the bbolt format.
 
-/// Bytes of a page, as etcd has them on Linux.
+/// Page size in bytes, the same as etcd's on Linux.
 pub const PAGE_BYTES: usize = 4096;
-/// Bytes of the longest key that bbolt takes.
+/// bbolt's maximum key length in bytes.
 pub const KEY_BYTES_MAX: usize = 32768;
-/// Bytes of the longest value that bbolt takes.
+/// bbolt's maximum value length in bytes.
 pub const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 
-/// Bytes of the smallest and of the largest page that a file may have.
+/// Bounds on the page size that the reader accepts.
 pub(crate) const PAGE_BYTES_MIN: usize = 512;
 pub(crate) const PAGE_BYTES_MAX: usize = 1 << 16;
 
-/// Bytes of the header of a page.
+/// Size of a page header.
 pub(crate) const HEADER_BYTES: usize = 16;
-/// Bytes of an element of a leaf or a branch.
+/// Size of a leaf or branch element.
 pub(crate) const ELEMENT_BYTES: usize = 16;
-/// Bytes of the value of a bucket that has pages of its own.
+/// Size of a bucket header, which is the entire value of a bucket that is not inline.
 pub(crate) const BUCKET_BYTES: usize = 16;
-/// Bytes of a meta.
+/// Size of the meta structure, excluding the page header.
 pub(crate) const META_BYTES: usize = 64;
-/// Pages before the first that holds pairs.
+/// Number of meta pages at the start of the file.
 pub(crate) const META_PAGES: u64 = 2;
 
 pub(crate) const FLAG_BRANCH: u16 = 0x01;
 pub(crate) const FLAG_LEAF: u16 = 0x02;
 pub(crate) const FLAG_META: u16 = 0x04;
-/// The flag of a leaf element whose value is a bucket.
+/// Flag on a leaf element whose value is a bucket.
 pub(crate) const ELEMENT_IS_BUCKET: u32 = 0x01;
 
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
-/// Bytes of a meta before its checksum.
+/// Length of the checksummed prefix of a meta.
 const CHECKED_BYTES: usize = META_BYTES - 8;
-/// Stands for the page of the free list in a file that keeps none.
+/// The freelist page number that means the file stores no freelist.
 const NO_FREE_LIST: u64 = u64::MAX;
 
-/// The integer at an offset, if the bytes reach so far.
+/// Reads a little-endian `u16` at `offset`, or returns `None` if out of bounds.
 pub(crate) fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
-/// The integer at an offset, if the bytes reach so far.
+/// Reads a little-endian `u32` at `offset`, or returns `None` if out of bounds.
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
     Some(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
-/// The integer at an offset, if the bytes reach so far.
+/// Reads a little-endian `u64` at `offset`, or returns `None` if out of bounds.
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
@@ -77,18 +77,18 @@ impl Header {
     }
 }
 
-/// What a meta page says of the file.
+/// The decoded contents of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Meta {
     pub(crate) page_bytes: u32,
-    /// The root page of the bucket that holds all buckets.
+    /// Root page of the root bucket.
     pub(crate) root: u64,
     pub(crate) pages: u64,
     pub(crate) transaction: u64,
 }
 
 impl Meta {
-    /// Reads a meta, which says why if it is not valid.
+    /// Decodes and validates a meta. The error describes the failed check.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, &'static str> {
         let bytes: &[u8; META_BYTES] = bytes.first_chunk().ok_or("the file is too short")?;
         let word = |offset| u32_at(bytes, offset).ok_or("the file is too short");
@@ -99,15 +99,15 @@ impl Meta {
         if word(4)? != VERSION {
             return Err("the version is unknown");
         }
-        // No other field is used before the checksum holds. The magic number and the version come
-        // first because they say more: a file of another kind fails the checksum, too.
+        // Verify the checksum before using the remaining fields. The magic number and version are
+        // checked earlier because they give a more specific error for other file types.
         if long(CHECKED_BYTES)? != fnv1a(&bytes[..CHECKED_BYTES]) {
             return Err("the checksum is wrong");
         }
         let page_bytes = word(8)?;
         let in_range = (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&(page_bytes as usize));
         if !in_range || !page_bytes.is_power_of_two() {
-            return Err("the page size is impossible");
+            return Err("the page size is invalid");
         }
         Ok(Self { page_bytes, root: long(16)?, pages: long(40)?, transaction: long(48)? })
     }
@@ -117,8 +117,7 @@ impl Meta {
         for word in [MAGIC, VERSION, self.page_bytes, 0] {
             out.extend_from_slice(&word.to_le_bytes());
         }
-        // The file has no free pages. Without a free list bbolt looks for them itself when it opens
-        // the file.
+        // The file has no free pages. When the freelist is absent, bbolt rebuilds it on open.
         for long in [self.root, 0, NO_FREE_LIST, self.pages, self.transaction] {
             out.extend_from_slice(&long.to_le_bytes());
         }

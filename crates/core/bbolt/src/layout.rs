@@ -1,8 +1,7 @@
-//! Where everything in a file goes, found from the lengths of the pairs alone.
+//! Computes the page layout of a file from the lengths of its keys and values.
 //!
-//! The file has the two meta pages, then the trees of the buckets one after another, each page
-//! after its children, then the tree of the bucket that holds all buckets. An empty bucket has
-//! no page of its own.
+//! A file consists of the two meta pages, the tree of each bucket, and finally the tree of the root
+//! bucket. Within a tree, children precede their parent. Empty buckets are stored inline.
 
 use bytes::{BufMut, Bytes};
 
@@ -15,7 +14,7 @@ use crate::page::Kind;
 use crate::tree::{Below, Element, Extent, Sink, Tree};
 use crate::writer::Writer;
 
-/// A pair of a file to write, with the bucket that it goes into.
+/// A key-value pair to write, with its destination bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row<N> {
     /// The name of the bucket.
@@ -26,7 +25,7 @@ pub struct Row<N> {
     pub value: Bytes,
 }
 
-/// The layout of a file. Cloning it is cheap.
+/// The bucket names, root page and page count of a file to be written. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     pub(crate) names: Vec<Bytes>,
@@ -35,11 +34,11 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Finds the layout of buckets with these names, in ascending order, from the rows that will
-    /// be in them, in the order of buckets and keys.
+    /// Computes the layout for the buckets `names` and their `rows`. The names must be sorted, and
+    /// the rows sorted by bucket and key.
     ///
     /// # Errors
-    /// The first error among the rows, or that bbolt does not take such buckets and pairs.
+    /// Returns the first error in `rows`, or a `WriteError` for an invalid bucket or pair.
     pub fn of<N, E>(
         names: &[&str],
         rows: impl IntoIterator<Item = Result<Row<N>, E>>,
@@ -56,20 +55,20 @@ impl Layout {
         Ok(planner.finish())
     }
 
-    /// Returns the length of the file.
+    /// Returns the size of the finished file in bytes.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 
-    /// Begins to write the file.
+    /// Returns a writer for a file with this layout.
     #[must_use]
     pub fn writer(&self) -> Writer {
         Writer::new(self.clone())
     }
 
-    /// Writes the file as an iterator of its bytes in order, from the rows that the layout was
-    /// made of. The iteration ends with the first error.
+    /// Streams the file as chunks of bytes. `rows` must be the rows from which the layout was
+    /// computed. The iterator stops after the first error.
     pub fn write<N, E>(
         &self,
         rows: impl IntoIterator<Item = Result<Row<N>, E>>,
@@ -83,8 +82,7 @@ impl Layout {
         std::iter::from_fn(move || {
             loop {
                 let current = writer.as_mut()?;
-                // Finished bytes go out before the next pair comes in, so that no more than a page
-                // waits in memory.
+                // Drain the output before adding the next pair, to bound buffering.
                 if let Some(chunk) = current.take_chunk() {
                     return Some(Ok(chunk));
                 }
@@ -105,7 +103,7 @@ impl Layout {
     }
 }
 
-/// Finds a layout, one pair after another.
+/// Computes a `Layout` incrementally, one pair at a time.
 #[derive(Debug)]
 pub struct Planner {
     assembly: Assembly<usize>,
@@ -113,10 +111,10 @@ pub struct Planner {
 }
 
 impl Planner {
-    /// Begins a file with these buckets, in ascending order of their names.
+    /// Creates a planner for the buckets `names`, which must be sorted.
     ///
     /// # Errors
-    /// If the names do not ascend or bbolt does not take one.
+    /// Fails if the names are not strictly ascending, or if a name is empty or too long.
     pub fn new(names: &[&str]) -> Result<Self, WriteError> {
         let name = |name: &&str| Bytes::copy_from_slice(name.as_bytes());
         let names: Vec<Bytes> = names.iter().map(name).collect();
@@ -127,10 +125,10 @@ impl Planner {
         Ok(Self { assembly: Assembly::new(names), sink: Count { pages: META_PAGES } })
     }
 
-    /// Adds a pair to a bucket, which must not be before that of the pair before.
+    /// Adds a pair with the given lengths to `bucket`. Buckets must be filled in ascending order.
     ///
     /// # Errors
-    /// If bbolt does not take such a pair, or the bucket is not one of those to come.
+    /// Fails if a length is outside bbolt's limits, or if the bucket is unknown or already closed.
     pub fn pair(
         &mut self,
         bucket: &[u8],
@@ -140,7 +138,7 @@ impl Planner {
         self.assembly.pair(bucket, key_len, value_len, &mut self.sink)
     }
 
-    /// Returns the layout of all pairs.
+    /// Closes the remaining buckets and returns the layout.
     #[must_use]
     pub fn finish(mut self) -> Layout {
         let root = self.assembly.finish(&mut self.sink);
@@ -148,12 +146,12 @@ impl Planner {
     }
 }
 
-/// Returns how many pages a number of bytes takes.
+/// Returns the number of pages needed to hold `bytes` bytes.
 pub(crate) fn pages_for(bytes: usize) -> u64 {
     bytes.div_ceil(PAGE_BYTES) as u64
 }
 
-/// Counts pages.
+/// A sink that assigns page numbers without encoding the pages.
 #[derive(Debug)]
 struct Count {
     pages: u64,
@@ -167,11 +165,11 @@ impl Sink<usize> for Count {
     }
 }
 
-/// The buckets of a file one after another.
+/// Builds the tree of each bucket in name order, then the tree of the root bucket.
 #[derive(Debug)]
 pub(crate) struct Assembly<T> {
     pub(crate) names: Vec<Bytes>,
-    /// The roots of the buckets that are complete; none for an empty one.
+    /// Root page of each closed bucket, or `None` for an empty bucket.
     roots: Vec<Option<u64>>,
     tree: Tree<T>,
 }
@@ -192,8 +190,8 @@ impl<T: Extent> Assembly<T> {
         if value.extent() > VALUE_BYTES_MAX {
             return Err(WriteError::Value(value.extent()));
         }
-        // Buckets that are passed over get no more pairs. They are closed here, empty or not,
-        // because the tree of each must be complete before the next begins.
+        // Close all buckets that precede `bucket`: each tree must be complete before the next
+        // starts.
         while self.current() != Some(bucket) {
             if self.current().is_none_or(|current| current > bucket) {
                 return Err(WriteError::NoBucket);
@@ -204,25 +202,25 @@ impl<T: Extent> Assembly<T> {
         Ok(())
     }
 
-    /// Finishes all buckets, and returns the page of the root.
+    /// Closes all buckets, builds the root bucket and returns its root page number.
     pub(crate) fn finish(&mut self, sink: &mut impl Sink<T>) -> u64 {
         while self.current().is_some() {
             self.close(sink);
         }
         let mut tree = Tree::new();
-        // The bucket of buckets comes last: it names the root pages of all others.
+        // The root bucket comes last because it contains the root page numbers of the others.
         for (name, root) in self.names.iter().zip(&self.roots) {
             let below = Below::Bucket(T::of(bucket_value(*root)));
             tree.push(Element { key: T::of(name.clone()), below }, sink);
         }
         match tree.finish(sink) {
             Some(root) => root,
-            // A meta must name a root page, even for a file without buckets.
+            // The meta must reference a root page even if the file has no buckets.
             None => sink.page(Kind::Leaf, &[], HEADER_BYTES),
         }
     }
 
-    /// The bucket that pairs go into.
+    /// Returns the name of the bucket being filled, or `None` once all buckets are closed.
     pub(crate) fn current(&self) -> Option<&[u8]> {
         self.names.get(self.roots.len()).map(AsRef::as_ref)
     }
@@ -233,11 +231,11 @@ impl<T: Extent> Assembly<T> {
     }
 }
 
-/// The value of a bucket: an empty one has its page here.
+/// Encodes a bucket header. An empty bucket (`root` is `None`) also gets an empty inline leaf.
 fn bucket_value(root: Option<u64>) -> Bytes {
     let mut value = Vec::with_capacity(BUCKET_BYTES + HEADER_BYTES);
     value.put_u64_le(root.unwrap_or(0));
-    // The sequence of a bucket, which etcd does not use.
+    // The bucket's sequence number, which etcd does not use.
     value.put_u64_le(0);
     if root.is_none() {
         Header { page: 0, flags: FLAG_LEAF, count: 0, overflow: 0 }.write(&mut value);

@@ -1,18 +1,18 @@
-//! Identifies the writer of `member/snap/db` from the first bytes of the file.
+//! Identifies which program wrote `member/snap/db`, from the first bytes of the file.
 //!
 //! quoin keeps that file as a copy of its state, and stamps it in the padding of the first meta
-//! page. The first commit of bbolt rewrites that page in full, so an intact stamp proves that no
-//! etcd has changed the file.
+//! page. bbolt's first commit rewrites that page in full, so an intact stamp proves that etcd has
+//! not modified the file.
 //!
 //! | stamp, at offset 128 | bytes |
 //! |---|---|
 //! | `quoindb1` | 8 |
 //! | index and term of the last applied entry | 8 + 8 |
 //! | time of the state, in milliseconds since the epoch | 8 |
-//! | FNV-1a of the 32 bytes before | 8 |
+//! | FNV-1a of the preceding 32 bytes | 8 |
 //!
-//! A *marker* takes the place of the copy when there is none. It is text, padded to cover both
-//! meta pages, which bbolt rejects. An empty file would not do: bbolt initializes it.
+//! A member that keeps no copy writes a *marker* instead: text, padded to cover both meta pages,
+//! that bbolt refuses to open. An empty file would not work, because bbolt would initialize it.
 
 use std::path::Path;
 
@@ -25,43 +25,43 @@ const STAMP_MAGIC: &[u8] = b"quoindb1";
 const STAMP_BYTES: usize = 40;
 const MARKER_MAGIC: &str = "quoin marker: this file is not a database.\n";
 
-/// The writer of a database file.
+/// The program that last wrote a database file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The file is a marker and holds no data.
+    /// The file is quoin's placeholder marker and contains no data.
     Marker,
-    /// quoin wrote the file as a copy of its state, and no etcd has changed it.
+    /// quoin wrote the file as a copy of its state, and etcd has not modified it.
     Copy(Stamp),
     /// etcd or a tool wrote the file, or it is not a database.
     Other,
 }
 
-/// Identifies the state in a copy.
+/// Identifies the applied state that quoin copied into a database file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// Index of the last applied entry.
     pub index: u64,
-    /// Term of that entry.
+    /// Term of the last applied entry.
     pub term: u64,
-    /// When this was the member's state, in milliseconds since the epoch.
+    /// Time at which the state was captured, in milliseconds since the epoch.
     pub written_ms: u64,
 }
 
 impl Origin {
-    /// Reads the head of a file.
+    /// Determines the origin of the file at `path` from its first bytes.
     ///
     /// # Errors
-    /// If the file is missing or cannot be read.
+    /// Fails if the file is missing or unreadable.
     pub fn read(fs: &dyn FileSystem, path: &Path) -> Result<Self, BoltError> {
         let io = |action| move |source| BoltError::Io { action, path: path.to_owned(), source };
         let file = fs.open(path, OpenMode::Read).map_err(io("open"))?;
         Self::of(file.as_ref()).map_err(io("read"))
     }
 
-    /// Reads the head of an open file.
+    /// Determines the origin of an open file from its first bytes.
     ///
     /// # Errors
-    /// If the file cannot be read.
+    /// Fails if the file is unreadable.
     pub fn of(file: &dyn File) -> std::io::Result<Self> {
         const STAMP_AT: usize = Stamp::OFFSET as usize;
         let mut head = [0; STAMP_AT + STAMP_BYTES];
@@ -90,7 +90,7 @@ impl Origin {
 }
 
 impl Stamp {
-    /// The position of the stamp in the file: after the meta, and in the same sector.
+    /// File offset of the stamp: after the first meta, in the same sector.
     pub const OFFSET: u64 = 128;
 
     /// Returns the bytes to write at [`Self::OFFSET`].

@@ -1,8 +1,8 @@
-//! One page with its overflow, as bytes that are not trusted.
+//! Bounds-checked access to a branch or leaf page, including its overflow.
 //!
 //! Invariants:
-//! - The table of elements is within the bytes; where an element points is checked when asked.
-//! - Keys and values share the bytes of the page.
+//! - The element table lies within the page. The offsets in an element are checked on access.
+//! - Returned keys and values share the page's buffer.
 
 use std::ops::Range;
 
@@ -12,64 +12,64 @@ use crate::format::{
     ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_LEAF, HEADER_BYTES, Header, u32_at, u64_at,
 };
 
-/// What a page holds.
+/// The type of a tree page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Branch,
     Leaf,
 }
 
-/// A page.
+/// A branch or leaf page with its overflow pages.
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
     bytes: Bytes,
-    /// Where in the file the bytes begin.
+    /// File offset of the first byte.
     start: u64,
     pub(crate) kind: Kind,
     pub(crate) count: usize,
 }
 
-/// An element of a leaf.
+/// A decoded key-value entry of a leaf page.
 #[derive(Clone, Debug)]
 pub(crate) struct LeafElement {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
-    /// Where in the file the value begins.
+    /// File offset of the value.
     pub(crate) value_at: u64,
     pub(crate) is_bucket: bool,
 }
 
-const OUTSIDE: &str = "an element lies outside of its page";
+const OUTSIDE: &str = "an element points outside the page";
 
 impl Page {
-    /// Takes the bytes of a page with its overflow, which begin at an offset of the file.
+    /// Validates the header of a page that was read, with its overflow, from file offset `start`.
     pub(crate) fn new(bytes: Bytes, start: u64) -> Result<Self, &'static str> {
-        let header = Header::read(&bytes).ok_or("it has no header")?;
+        let header = Header::read(&bytes).ok_or("the page has no header")?;
         let kind = match header.flags {
             FLAG_BRANCH => Kind::Branch,
             FLAG_LEAF => Kind::Leaf,
-            _ => return Err("it is neither a branch nor a leaf"),
+            _ => return Err("the page is neither a branch nor a leaf"),
         };
         let count = usize::from(header.count);
         // The count has 16 bits, so this cannot overflow.
         if HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
-            return Err("it has more elements than fit");
+            return Err("the element table exceeds the page");
         }
         if kind == Kind::Branch && count == 0 {
-            return Err("it is a branch without children");
+            return Err("the branch has no children");
         }
         Ok(Self { bytes, start, kind, count })
     }
 
-    /// Returns the key of an element of a branch and the page of its child.
+    /// Returns the key and the child page number of branch element `index`.
     pub(crate) fn branch(&self, index: usize) -> Result<(Bytes, u64), &'static str> {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
-        // Positions count from the element that they are in, not from the page.
+        // The key offset is relative to the element, not to the page.
         let key = self.range(at, self.word(at)?, 0, self.word(at + 4)?)?;
         Ok((self.bytes.slice(key), u64_at(&self.bytes, at + 8).ok_or(OUTSIDE)?))
     }
 
-    /// An element of a leaf.
+    /// Decodes leaf element `index`.
     pub(crate) fn leaf(&self, index: usize) -> Result<LeafElement, &'static str> {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
         let (position, key_len) = (self.word(at + 4)?, self.word(at + 8)?);
@@ -81,10 +81,11 @@ impl Page {
         Ok(LeafElement { key, value, value_at, is_bucket })
     }
 
-    /// How many elements have keys before `key`, or also at it.
+    /// Returns the number of elements with keys less than `key`, or less than or equal to `key` if
+    /// `including` is set.
     pub(crate) fn rank(&self, key: &[u8], including: bool) -> Result<usize, &'static str> {
-        // The order of the keys has not been checked yet. If they do not ascend, the search still
-        // ends, at a wrong element, and the walk that follows reports them.
+        // Key order is not validated yet. On an unsorted page the binary search still terminates,
+        // at an arbitrary element, and the iterator then reports the corruption.
         let (mut low, mut high) = (0, self.count);
         while low < high {
             let middle = low.midpoint(high);
@@ -106,7 +107,7 @@ impl Page {
         usize::try_from(word).map_err(|_| OUTSIDE)
     }
 
-    /// Returns the range of `len` bytes that begins at the sum of the three offsets.
+    /// Returns the range of `len` bytes at `at + position + skip`, if it lies within the page.
     fn range(&self, at: usize, position: usize, skip: usize, len: usize) -> Part {
         let start =
             at.checked_add(position).and_then(|sum| sum.checked_add(skip)).ok_or(OUTSIDE)?;

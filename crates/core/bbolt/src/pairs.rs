@@ -1,8 +1,8 @@
-//! A walk over the pairs of one bucket, in the order of their keys.
+//! Iterates over the pairs of a bucket in key order.
 //!
 //! Invariants:
-//! - Keys ascend strictly, and agree with the keys that the branches above them promise.
-//! - No more pages are entered than the file has.
+//! - Keys are strictly ascending and consistent with the separator keys in their parent branches.
+//! - The iterator loads at most as many pages as the file has.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::db::Db;
 use crate::page::{Kind, LeafElement, Page};
 use crate::{BoltError, KEY_BYTES_MAX};
 
-/// Levels of the highest tree: with two children per branch, more pages than a file can have.
+/// Maximum tree depth. With at least two children per branch, no valid file can exceed it.
 const DEPTH_MAX: usize = 64;
 
 /// A key and its value.
@@ -18,26 +18,26 @@ const DEPTH_MAX: usize = 64;
 pub struct Pair {
     /// The key.
     pub key: Bytes,
-    /// The value. It shares the memory of its page.
+    /// The value, which shares the buffer of its page.
     pub value: Bytes,
-    /// Where in the file the value begins.
+    /// File offset of the value.
     pub value_at: u64,
     /// True if the key names a bucket; the value is then the bucket's header.
     pub is_bucket: bool,
 }
 
-/// The pairs of a bucket from some key on; see [`Bucket::pairs`](crate::Bucket::pairs).
+/// An iterator over the pairs of a bucket. See [`Bucket::pairs`](crate::Bucket::pairs).
 #[derive(Debug)]
 pub struct Pairs<'a> {
     db: &'a Db,
     stack: Vec<Frame>,
-    /// The page to enter next, before anything else.
+    /// The root page, until the first step loads it.
     entry: Option<u64>,
-    /// Keys before this one are not wanted.
+    /// Inclusive lower bound of the iteration.
     start: Bytes,
     pages_left: u64,
     last: Option<Bytes>,
-    /// The key that a branch promises for the page below it.
+    /// Separator key of the current subtree: a lower bound for its keys.
     floor: Bytes,
 }
 
@@ -61,17 +61,17 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    /// The pairs of a page that lies within the value of an element on page `number`.
+    /// Iterates over an inline bucket, whose `page` is embedded in a value on page `number`.
     pub(crate) fn inline(db: &'a Db, page: Page, number: u64, start: &[u8]) -> Self {
         let mut pairs = Self::new(db, number, start);
         pairs.entry = None;
-        // A key that cannot be found is met again, and reported, by the walk.
+        // If the search hits a corrupt element, start at 0: the iteration will report the error.
         let next = page.rank(start, false).unwrap_or(0);
         pairs.stack.push(Frame { page, number, next });
         pairs
     }
 
-    /// The page that the last pair was on.
+    /// Returns the number of the page that contained the last returned pair.
     pub(crate) fn page(&self) -> u64 {
         self.stack.last().map_or(0, |frame| frame.number)
     }
@@ -82,7 +82,6 @@ impl<'a> Pairs<'a> {
         }
         loop {
             let Some(frame) = self.stack.last_mut() else { return Ok(None) };
-            // The page is done, and its parent continues with the next child.
             if frame.next >= frame.page.count {
                 self.stack.pop();
                 continue;
@@ -94,9 +93,9 @@ impl<'a> Pairs<'a> {
                     let element = frame.page.branch(index);
                     let (key, child) = element.map_err(|why| self.db.damaged(number, why))?;
                     if self.last.as_ref().is_some_and(|last| *last >= key) {
-                        return Err(self.db.damaged(number, "its keys do not ascend"));
+                        return Err(self.db.damaged(number, "keys are out of order"));
                     }
-                    // After deletions the first key of a page may be greater than its branch says,
+                    // After deletions, a page's first key may be greater than its separator key,
                     // but never smaller.
                     self.floor = key;
                     self.enter(child)?;
@@ -117,26 +116,26 @@ impl<'a> Pairs<'a> {
         }
         let ascends = self.last.as_ref().is_none_or(|last| *last < key);
         if !ascends || key < self.floor || key < self.start {
-            return Err(self.db.damaged(number, "its keys do not ascend"));
+            return Err(self.db.damaged(number, "keys are out of order"));
         }
         self.last = Some(key.clone());
         Ok(Pair { key, value, value_at, is_bucket })
     }
 
-    /// Goes down to a page, at the first element that is wanted.
+    /// Loads page `number` and pushes it on the stack, positioned at the first element to visit.
     fn enter(&mut self, number: u64) -> Result<(), BoltError> {
-        // Counting pages ends every cycle, and needs no memory for the pages that were seen.
+        // The page budget terminates any cycle without a set of visited pages.
         if self.stack.len() >= DEPTH_MAX || self.pages_left == 0 {
-            return Err(self.db.damaged(number, "pages refer to each other in a circle"));
+            return Err(self.db.damaged(number, "page references form a cycle"));
         }
         self.pages_left -= 1;
         let page = self.db.load(number)?;
-        // What begins before `start` may still reach beyond it.
+        // In a branch, the last child whose separator is <= `start` may contain `start`.
         let rank = match page.kind {
             Kind::Branch => page.rank(&self.start, true).map(|rank| rank.saturating_sub(1)),
             Kind::Leaf => page.rank(&self.start, false),
         };
-        // Behind the first pair the whole page is wanted.
+        // Only the initial descent seeks. Later pages are read from their first element.
         let rank = if self.last.is_some() { Ok(0) } else { rank };
         let next = rank.map_err(|reason| self.db.damaged(number, reason))?;
         self.stack.push(Frame { page, number, next });
@@ -149,7 +148,7 @@ impl Iterator for Pairs<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let step = self.step();
-        // After damage the position in the tree means nothing, so the walk ends with the error.
+        // The cursor position is invalid after an error, so stop iterating.
         if step.is_err() {
             self.stack.clear();
         }

@@ -10,7 +10,7 @@ use crate::{BoltError, Db, Layout, Origin, PAGE_BYTES, Planner, Row, Stamp, Writ
 
 mod hostile;
 
-/// The content of a file.
+/// The logical contents of a file: bucket name, then key, then value.
 type Content = BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 const PATH: &str = "db";
@@ -47,7 +47,7 @@ fn open(bytes: &[u8]) -> Result<Db, BoltError> {
     Db::open(&fs, path())
 }
 
-/// Reads everything, by walks.
+/// Reads all pairs of all buckets through the iterators.
 fn decode(db: &Db) -> Result<Content, BoltError> {
     let mut content = Content::new();
     for bucket in db.buckets() {
@@ -60,7 +60,7 @@ fn decode(db: &Db) -> Result<Content, BoltError> {
     Ok(content)
 }
 
-/// Small pairs, a few that need pages of their own, and long keys that need large branches.
+/// Generates mostly small pairs, plus a few keys and values that need overflow pages.
 fn pairs() -> impl Strategy<Value = BTreeMap<Vec<u8>, Vec<u8>>> {
     let key = prop_oneof![
         20 => prop::collection::vec(any::<u8>(), 1..40),
@@ -77,8 +77,8 @@ fn content() -> impl Strategy<Value = Content> {
     prop::collection::btree_map("[a-z]{1,8}", pairs(), 0..4)
 }
 
-/// Every branch of a file written in one go must have two children: when bbolt deletes what is
-/// below a branch with one, it panics.
+/// Asserts that every branch has at least two children. bbolt panics when it deletes below a branch
+/// with a single child.
 fn check_branches(bytes: &[u8]) {
     let mut at = 2 * PAGE_BYTES;
     while at < bytes.len() {
@@ -93,7 +93,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn what_is_written_is_read(content in content(), probe in prop::collection::vec(any::<u8>(), 0..3)) {
+    fn written_files_round_trip(content in content(), probe in prop::collection::vec(any::<u8>(), 0..3)) {
         let bytes = encode(&content);
         check_branches(&bytes);
         let db = open(&bytes).unwrap();
@@ -122,9 +122,9 @@ fn numbered(count: u32, value_len: usize) -> Content {
     [("key".to_owned(), pairs.collect())].into()
 }
 
-/// Sizes around those at which a level of the tree needs one page, two, or a parent.
+/// Covers the sizes at which a tree level splits into a second page or gains a parent.
 #[test]
-fn trees_of_all_shapes() {
+fn trees_of_all_shapes_round_trip() {
     for count in (0..40).chain(200..215).chain([1000, 3000]) {
         for value_len in [0, 1300, 1999, 4000] {
             let content = numbered(count, value_len);
@@ -137,7 +137,7 @@ fn trees_of_all_shapes() {
 }
 
 #[test]
-fn long_keys_make_branches_with_overflow() {
+fn long_keys_overflow_branch_pages() {
     for count in 1..12_u8 {
         let pairs = (0..count).map(|n| (vec![n + 1; 32_768], vec![n]));
         let content: Content = [("key".to_owned(), pairs.collect())].into();
@@ -147,9 +147,9 @@ fn long_keys_make_branches_with_overflow() {
     }
 }
 
-/// The smallest files, byte for byte: what bbolt reads is not for us to change.
+/// Pins the exact bytes of a minimal file, because bbolt defines the format.
 #[test]
-fn golden() {
+fn minimal_file_matches_golden_bytes() {
     let bytes = encode(&[("b".to_owned(), [(b"k".to_vec(), b"v".to_vec())].into())].into());
     assert_eq!(bytes.len(), 4 * PAGE_BYTES);
     let head = |page: usize, length: usize| &bytes[page * PAGE_BYTES..page * PAGE_BYTES + length];
@@ -173,13 +173,13 @@ fn golden() {
     assert_eq!(head(3, root.len()), root);
 }
 
-/// bbolt keeps a small bucket within the value of its parent's element.
+/// bbolt stores a small bucket inline, in the value of the parent's element.
 #[test]
-fn a_bucket_within_a_page_knows_where_its_values_are() {
+fn inline_bucket_reports_value_offsets() {
     let mut bytes = encode(&[("b".to_owned(), [(b"k".to_vec(), b"v".to_vec())].into())].into());
     let leaf = bytes[2 * PAGE_BYTES..][..34].to_vec();
     let root = &mut bytes[3 * PAGE_BYTES..];
-    // The bucket has no page, and its value goes on with what that page had.
+    // Make the bucket inline: set its root page to 0 and append the leaf to its value.
     root[28..32].copy_from_slice(&(16 + leaf.len() as u32).to_le_bytes());
     root[33..41].fill(0);
     root[49..][..leaf.len()].copy_from_slice(&leaf);
@@ -193,7 +193,7 @@ fn a_bucket_within_a_page_knows_where_its_values_are() {
 }
 
 #[test]
-fn what_bbolt_does_not_take_is_refused() {
+fn planner_rejects_invalid_buckets_and_pairs() {
     let of = |names: &[&str], lengths: &[(&str, usize, usize)]| {
         let mut planner = Planner::new(names)?;
         lengths
@@ -212,7 +212,7 @@ fn what_bbolt_does_not_take_is_refused() {
 }
 
 #[test]
-fn other_pairs_than_planned_are_refused() {
+fn writer_rejects_pairs_that_differ_from_the_layout() {
     let content = numbered(1000, 100);
     let layout = layout(&content);
     let row = |n: u32, length| {
@@ -234,7 +234,7 @@ fn other_pairs_than_planned_are_refused() {
 }
 
 #[test]
-fn the_head_of_a_file_identifies_its_writer() {
+fn origin_is_detected_from_the_file_header() {
     let fs = MemFs::new();
     let file = fs.create(path()).unwrap();
     let origin = || Origin::read(&fs, path()).unwrap();

@@ -1,11 +1,12 @@
-//! The tree of one bucket, built from the left: pages are finished as soon as the next element
-//! shows that they are full, children before their parents.
+//! Bulk-loads the B+tree of one bucket from left to right. A page is emitted as soon as it is known
+//! to be full, so children precede their parent.
 //!
-//! The same code runs over lengths to find the layout and over bytes to write it, so both agree.
+//! The same generic code runs over lengths to compute the layout and over bytes to write the file,
+//! which keeps the two passes consistent.
 //!
 //! Invariants:
-//! - A branch has two children or more: bbolt counts on it when it deletes.
-//! - A level holds little more than the elements of one page.
+//! - Every branch has at least two children, because bbolt's deletion code requires it.
+//! - Each level buffers little more than one page of elements.
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use crate::format::{ELEMENT_BYTES, HEADER_BYTES, PAGE_BYTES};
 use crate::page::Kind;
 
-/// Bytes, or how many there are.
+/// A key or value: its bytes when writing, or only its length when planning.
 pub(crate) trait Extent: Clone {
     fn of(bytes: Bytes) -> Self;
     fn extent(&self) -> usize;
@@ -40,14 +41,14 @@ impl Extent for usize {
     }
 }
 
-/// An element of a page.
+/// An entry of a leaf or branch page under construction.
 #[derive(Clone, Debug)]
 pub(crate) struct Element<T> {
     pub(crate) key: T,
     pub(crate) below: Below<T>,
 }
 
-/// What an element has under its key.
+/// The payload of an element: a value, a bucket header or a child page number.
 #[derive(Clone, Debug)]
 pub(crate) enum Below<T> {
     Value(T),
@@ -65,24 +66,24 @@ impl<T: Extent> Element<T> {
     }
 }
 
-/// Takes finished pages in the order of their numbers.
+/// Receives finished pages in file order.
 pub(crate) trait Sink<T> {
-    /// Takes a page whose content has this many bytes, and returns its number.
+    /// Appends a page with `bytes` bytes of content and returns its page number.
     fn page(&mut self, kind: Kind, elements: &[Element<T>], bytes: usize) -> u64;
 }
 
-/// A tree that grows to the right. The first level has the leaves.
+/// An append-only B+tree under construction. Level 0 contains the leaves.
 #[derive(Debug)]
 pub(crate) struct Tree<T> {
     levels: Vec<Level<T>>,
 }
 
-/// The elements of one level that are not on a page yet.
+/// The elements of one tree level that have not been emitted in a page yet.
 #[derive(Debug)]
 struct Level<T> {
     kind: Kind,
     waiting: VecDeque<Element<T>>,
-    /// How many of them make the next page, and their bytes.
+    /// Number and size of the leading elements that will form the next page.
     fitting: usize,
     fitting_bytes: usize,
     has_pages: bool,
@@ -93,20 +94,21 @@ impl<T: Extent> Tree<T> {
         Self { levels: Vec::new() }
     }
 
-    /// Appends a pair, or a bucket.
+    /// Appends a leaf element, which is a pair or a bucket.
     pub(crate) fn push(&mut self, element: Element<T>, sink: &mut impl Sink<T>) {
         self.push_at(0, element, sink);
     }
 
-    /// Finishes all pages, and returns the number of the root; none if the tree is empty.
+    /// Emits the remaining pages and returns the root page number, or `None` if the tree is empty.
     pub(crate) fn finish(mut self, sink: &mut impl Sink<T>) -> Option<u64> {
         let mut depth = 0;
         while let Some(level) = self.levels.get_mut(depth) {
-            // A branch above a single page would have one child, so that page is the root.
+            // A level with a single page needs no parent: that page is the root.
             if let Some(root) = level.only_child() {
                 return Some(root);
             }
-            // One element more than fits would make a branch of its own: two must move.
+            // One leftover element would form a branch with a single child, so move a second
+            // element to the last page.
             let least = level.least();
             if level.waiting.len() > level.fitting {
                 if level.fitting > least {
@@ -114,8 +116,7 @@ impl<T: Extent> Tree<T> {
                     let parent = level.emit(sink);
                     self.push_at(depth + 1, parent, sink);
                 } else {
-                    // The page has two children and can spare none. It takes the third as well, and
-                    // overflows.
+                    // The page has only two children, so add the third and let it overflow.
                     level.fitting = level.waiting.len();
                 }
             }
@@ -133,8 +134,8 @@ impl<T: Extent> Tree<T> {
         }
         let level = &mut self.levels[depth];
         level.push(element);
-        // A page is finished only when what follows is enough for another one: the last branch
-        // could otherwise be left with one child.
+        // Emit a page only when enough elements remain for another. Otherwise the last branch could
+        // be left with one child.
         if level.waiting.len() - level.fitting >= level.least() {
             let parent = level.emit(sink);
             self.push_at(depth + 1, parent, sink);
@@ -153,7 +154,7 @@ impl<T: Extent> Level<T> {
         }
     }
 
-    /// The fewest elements of a page.
+    /// Returns the minimum number of elements per page at this level.
     fn least(&self) -> usize {
         match self.kind {
             Kind::Leaf => 1,
@@ -161,7 +162,7 @@ impl<T: Extent> Level<T> {
         }
     }
 
-    /// The child that needs no parent, because there is no other.
+    /// Returns the page number of the child if this entire level has exactly one child.
     fn only_child(&self) -> Option<u64> {
         match self.waiting.front() {
             Some(Element { below: Below::Child(child), .. })
@@ -178,11 +179,12 @@ impl<T: Extent> Level<T> {
         self.fit();
     }
 
-    /// Counts elements in as long as they fit, and a few even if they do not.
+    /// Extends the next page with waiting elements while they fit, and always up to the minimum
+    /// count.
     fn fit(&mut self) {
         while let Some(next) = self.waiting.get(self.fitting) {
             let bytes = self.fitting_bytes + next.bytes();
-            // A pair that is larger than a page still needs one; the page then overflows.
+            // An element larger than a page is accepted, and the page overflows.
             if bytes > PAGE_BYTES && self.fitting >= self.least() {
                 return;
             }
@@ -190,14 +192,14 @@ impl<T: Extent> Level<T> {
         }
     }
 
-    /// Finishes a page, and returns what its parent says of it.
+    /// Emits the next page and returns the branch element that references it.
     fn emit(&mut self, sink: &mut impl Sink<T>) -> Element<T> {
         let elements: Vec<Element<T>> = self.waiting.drain(..self.fitting).collect();
         let first = elements.first().expect("a page has elements");
         let bytes = HEADER_BYTES + elements.iter().map(Element::bytes).sum::<usize>();
         let key = first.key.clone();
         let child = sink.page(self.kind, &elements, bytes);
-        // The elements that are left are counted again, now from the beginning of the next page.
+        // Assign the remaining elements to the next page.
         (self.fitting, self.fitting_bytes, self.has_pages) = (0, HEADER_BYTES, true);
         self.fit();
         Element { key, below: Below::Child(child) }

@@ -1,4 +1,4 @@
-//! The bytes of a file from the first to the last.
+//! Encodes a bbolt file sequentially, following a precomputed layout.
 
 use bytes::Bytes;
 
@@ -11,11 +11,11 @@ use crate::layout::{Assembly, Layout, pages_for};
 use crate::page::Kind;
 use crate::tree::{Below, Element, Sink};
 
-/// Bytes that are collected before they are given out. One page with its overflow may be more.
+/// Output is buffered until it reaches this size. A page with overflow can produce a larger chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// Writes a file, one pair after another, in the order in which its layout was made. Holds about
-/// one page per level of the tree, and the bytes that were not taken yet.
+/// Encodes a file one pair at a time, in the order used to compute its layout. Buffers about one
+/// page per tree level, plus the output that the caller has not taken.
 #[derive(Debug)]
 pub struct Writer {
     layout: Layout,
@@ -28,8 +28,8 @@ pub struct Writer {
 impl Writer {
     pub(crate) fn new(layout: Layout) -> Self {
         let mut out = Vec::with_capacity(CHUNK_BYTES + PAGE_BYTES);
-        // bbolt writes the meta of a transaction on the page of its number modulo two. So these are
-        // transactions 0 and 1 of the same state, and either is enough if the other is damaged.
+        // bbolt stores the meta of transaction `n` on page `n % 2`. Write transactions 0 and 1 with
+        // the same state, so that either meta suffices if the other is corrupt.
         for page in 0..META_PAGES {
             let meta = Meta {
                 page_bytes: PAGE_BYTES as u32,
@@ -46,32 +46,31 @@ impl Writer {
         Self { layout, assembly, sink, last: Bytes::new(), is_finished: false }
     }
 
-    /// Adds a pair to a bucket.
+    /// Adds a pair to `bucket`.
     ///
     /// # Errors
-    /// If buckets or keys do not ascend, or this cannot be what the layout was made of. The file
-    /// is then useless.
+    /// Fails if buckets or keys are out of order, or if the file outgrows its layout. The caller
+    /// must then discard the output.
     pub fn pair(&mut self, bucket: &[u8], key: Bytes, value: Bytes) -> Result<(), WriteError> {
-        // Each bucket has its own order, so the first key of the next one may be smaller.
+        // Key order is only checked within a bucket.
         if self.assembly.current() == Some(bucket) && key <= self.last {
             return Err(WriteError::Order);
         }
         self.last = key.clone();
         self.assembly.pair(bucket, key, value, &mut self.sink)?;
-        // The error comes now and not at the end: a receiver that was told the length of the file
-        // must not get more bytes.
+        // Fail early: a receiver that was given the file size in advance must not get extra bytes.
         if self.sink.pages > self.layout.pages { Err(WriteError::NotAsPlanned) } else { Ok(()) }
     }
 
-    /// Writes what comes after the last pair.
+    /// Encodes the remaining pages after the last pair.
     ///
     /// # Errors
-    /// If the pairs were not those that the layout was made of. The file is then useless.
+    /// Fails if the pairs did not match the layout. The caller must then discard the output.
     pub fn finish(&mut self) -> Result<(), WriteError> {
         let root = self.assembly.finish(&mut self.sink);
         self.is_finished = true;
-        // The metas went out first, with the root and the number of pages from the layout. If the
-        // pairs came out otherwise, they point to the wrong place.
+        // The metas were written first, with the planned root and page count. They are invalid if
+        // the actual values differ.
         if (root, self.sink.pages) == (self.layout.root, self.layout.pages) {
             Ok(())
         } else {
@@ -85,8 +84,8 @@ impl Writer {
         self.is_finished
     }
 
-    /// Takes the next bytes of the file, if there are enough of them or they are the last. Taken
-    /// after every pair, the bytes that wait are bounded by one page with its overflow.
+    /// Returns the buffered output if it fills a chunk or the file is finished. Calling this after
+    /// every pair bounds the buffer to about one chunk plus one page with its overflow.
     pub fn take_chunk(&mut self) -> Option<Bytes> {
         let length = self.sink.out.len();
         let is_due = length >= CHUNK_BYTES || (self.is_finished && length > 0);
@@ -94,7 +93,7 @@ impl Writer {
     }
 }
 
-/// Encodes pages one after the other.
+/// A sink that encodes pages into an output buffer.
 #[derive(Debug)]
 struct Encode {
     out: Vec<u8>,
@@ -109,8 +108,8 @@ impl Sink<Bytes> for Encode {
             Kind::Branch => FLAG_BRANCH,
             Kind::Leaf => FLAG_LEAF,
         };
-        let count = u16::try_from(elements.len()).expect("elements of a page are few");
-        let overflow = u32::try_from(pages - 1).expect("a page holds few large values");
+        let count = u16::try_from(elements.len()).expect("a page has fewer than 65536 elements");
+        let overflow = u32::try_from(pages - 1).expect("the overflow count fits in u32");
         let out = &mut self.out;
         let start = out.len();
         out.reserve((overflow as usize + 1) * PAGE_BYTES);
@@ -124,18 +123,18 @@ impl Sink<Bytes> for Encode {
             }
         }
         debug_assert_eq!(out.len() - start, bytes);
-        // Pages have a fixed place, so the rest of the last one is filled.
+        // Pad to a page boundary.
         out.resize(start + (overflow as usize + 1) * PAGE_BYTES, 0);
         number
     }
 }
 
-/// Writes the table of elements, which says where the keys and values after it are.
+/// Writes a page's element table, which holds the offsets and lengths of its keys and values.
 fn put_table(out: &mut Vec<u8>, elements: &[Element<Bytes>]) {
     let word = |length: usize| u32::try_from(length).expect("a page is shorter than 4 GiB");
     let mut content = elements.len() * ELEMENT_BYTES;
     for (index, Element { key, below }) in elements.iter().enumerate() {
-        // Positions count from the element itself, so the elements before it are taken off.
+        // Offsets are relative to the element, so subtract the preceding elements.
         let position = word(content - index * ELEMENT_BYTES).to_le_bytes();
         let key_len = word(key.len()).to_le_bytes();
         content += key.len();

@@ -1,17 +1,15 @@
-//! Users, roles and what they may do, as the cluster has agreed.
+//! Replicated authentication state: users, roles and permissions.
 //!
-//! Entries change them (`change`), in the order and with the outcomes of etcd: the revision counts
-//! the changes, and every request names the one at which it was made, so that nobody acts on rights
-//! that were taken away meanwhile. [`Access`] decides about requests (`access`) by the ranges of
-//! keys that all roles of a user give together (`ranges`).
+//! `change` applies auth entries with the same checks and results as etcd. Every change increments
+//! the auth revision. Every request carries the revision at which it was authenticated, so a client
+//! cannot use permissions that were revoked in the meantime. [`Access`] authorizes a request
+//! against the union of the key ranges of the user's roles. The `quoin-auth` crate verifies
+//! passwords and issues tokens on the member that serves the client.
 //!
 //! Invariants:
-//! - The ranges that are kept for a role are those of its permissions. Nothing is derived per user,
-//!   so changing a role costs the same for any number of users.
-//! - The roles of a user, and the permissions of a role by their keys, are sorted.
-//!
-//! Not here: who a client is. Passwords are checked, and tokens given out, by the member that the
-//! client talks to.
+//! - A role's cached ranges match its permissions. Nothing is cached per user, so the cost of
+//!   changing a role is independent of the number of users.
+//! - A user's roles are sorted by name, and a role's permissions by key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,12 +29,12 @@ pub use change::{AuthChange, AuthReply};
 use ranges::Ranges;
 pub(crate) use request::AuthRequest;
 
-/// The user that nobody can lock out, and the role that may do everything.
+/// Name of both the administrator user and the role that has all permissions.
 pub(crate) const ROOT: &str = "root";
-/// The revision before the first change, as in etcd.
+/// The initial auth revision, as in etcd.
 const FIRST_REVISION: u64 = 1;
 
-/// Users, roles and permissions. Cloning them copies pointers.
+/// Users, roles and permissions. Cheap to clone.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Auth {
     is_enabled: bool,
@@ -50,7 +48,7 @@ struct User {
     row: authpb::User,
 }
 
-/// A role, and the keys that its permissions cover.
+/// A role, with the readable and writable key ranges derived from its permissions.
 #[derive(Clone, Debug, PartialEq)]
 struct Role {
     row: authpb::Role,
@@ -58,12 +56,12 @@ struct Role {
     writes: Ranges,
 }
 
-/// How a user shows who it is.
+/// A user's password credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Password {
-    /// Not by a password.
+    /// The user cannot authenticate with a password.
     None,
-    /// By the password with this bcrypt hash.
+    /// The bcrypt hash of the password.
     Hash(Bytes),
 }
 
@@ -75,14 +73,15 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Users and roles as they were kept. Returns nothing if a name is no text or comes twice.
+    /// Builds the auth state from stored rows. Returns `None` if a name is duplicated or not UTF-8.
     pub(crate) fn restored(
         is_enabled: bool,
         revision: u64,
         users: Vec<authpb::User>,
         roles: Vec<authpb::Role>,
     ) -> Option<Self> {
-        // etcd begins to count when it first looks, so a file may have no revision yet.
+        // etcd initializes the revision when it first opens the auth store, so a file may contain
+        // 0.
         let revision = revision.max(FIRST_REVISION);
         let mut auth = Self { is_enabled, revision, ..Self::default() };
         for role in roles {
@@ -100,17 +99,17 @@ impl Auth {
         Some(auth)
     }
 
-    /// Whether requests need a user.
+    /// Returns whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    /// How often users, roles or permissions have changed, and 1.
+    /// Returns the auth revision, which starts at 1 and increments on every auth change.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// How the user with a name shows who it is; nothing if there is none.
+    /// Returns the password credential of user `name`, or `None` if the user does not exist.
     pub fn password(&self, name: &str) -> Option<Password> {
         let row = &self.users.get(name)?.row;
         Some(match row.options {
@@ -119,7 +118,7 @@ impl Auth {
         })
     }
 
-    /// The keys that a user may write, as `key` and `range_end` of disjoint ranges.
+    /// Returns the keys that user `name` may write, as disjoint `(key, range_end)` pairs.
     pub fn writable_ranges(&self, name: &str) -> Vec<(&[u8], &[u8])> {
         match self.users.get(name) {
             Some(user) if user.is_root() => vec![(b"\0", b"\0")],
@@ -128,12 +127,12 @@ impl Auth {
         }
     }
 
-    /// All users, by name.
+    /// Returns all users, sorted by name.
     pub(crate) fn users(&self) -> impl Iterator<Item = &authpb::User> {
         self.users.values().map(|user| &user.row)
     }
 
-    /// All roles, by name.
+    /// Returns all roles, sorted by name.
     pub(crate) fn roles(&self) -> impl Iterator<Item = &authpb::Role> {
         self.roles.values().map(|role| &role.row)
     }

@@ -1,37 +1,35 @@
-//! The state as etcd's database file, both ways: what comes from an etcd and what goes to one.
+//! Converts between the store's state and etcd's bbolt database file.
 //!
-//! [`DbExport`] streams the file of a view, with a size that is known before the first byte;
-//! [`DbImport`] reads a file that an etcd 3.4 to 3.7 left, or another export. Both hold the same
-//! rows:
+//! [`DbExport`] streams a view as a database file whose size is known in advance. [`DbImport`]
+//! reads a file written by etcd 3.4 to 3.7 or by an export. Both use these rows:
 //!
 //! | bucket | key | value |
 //! |---|---|---|
 //! | `alarm` | `AlarmMember` | empty |
-//! | `auth` | `authRevision` | 8 bytes, big endian |
-//! | | `authEnabled` | 1 if requests need a user |
+//! | `auth` | `authRevision` | 8 bytes, big-endian |
+//! | | `authEnabled` | 1 if authentication is enabled |
 //! | `authRoles`, `authUsers` | name | role or user |
 //! | `cluster` | `clusterVersion` | `3.7.0` |
 //! | | `downgrade` | JSON: target version, enabled |
-//! | `key` | main revision (8), `_`, sub revision (8), `t` for a deletion | record |
-//! | `lease` | ID, 8 bytes, big endian | `Lease` |
+//! | `key` | main revision (8), `_`, sub revision (8), `t` for a tombstone | record |
+//! | `lease` | ID, 8 bytes, big-endian | `Lease` |
 //! | `members` | ID in hexadecimal | JSON |
 //! | `members_removed` | ID in hexadecimal | `removed` |
-//! | `meta` | `consistent_index`, `term` | of the last entry applied; 8 bytes, big endian |
+//! | `meta` | `consistent_index`, `term` | of the last applied entry; 8 bytes, big-endian |
 //! | | `confState` | JSON: voters, learners |
-//! | | `scheduledCompactRev`, `finishedCompactRev` | a revision as in `key` |
-//! | | `quoinV2Store` | the v2 keys, unknown to etcd: see `v2_row` |
-//! | | `storageVersion` | `3.7.0`; from 3.6 on |
+//! | | `scheduledCompactRev`, `finishedCompactRev` | a revision, encoded as in `key` |
+//! | | `quoinV2Store` | the v2 keys, which etcd ignores; see `v2_row` |
+//! | | `storageVersion` | `3.7.0`; since 3.6 |
 //!
-//! etcd 3.4 has neither `term` nor `confState`, and leaves them as they are where it finds them, so
-//! they are not written and do not count while the cluster version is 3.4 or less. Its rows of
-//! members may be newer than its index; a restored backup may have those of the cluster that it
-//! came from. Before 3.6 what counts is the [`SnapFile`] beside the database and the log after it
-//! ([`ClusterReplay`]); so it is for the store of the v2 API.
+//! etcd 3.4 does not know `term` and `confState` and leaves stale values in place. While the
+//! cluster version is 3.4 or lower, export omits those rows and import ignores them.
 //!
-//! An import reads and checks all rows, but keeps only where the records are: they stay in the file
-//! until a checkpoint copies them.
+//! The member rows may be newer than the file's index, and a restored backup may list the members
+//! of its source cluster. Before 3.6, membership and the v2 store therefore come from the
+//! [`SnapFile`] next to the database plus the log after it ([`ClusterReplay`]).
 //!
-//! Not here: the file format (`bolt`), which files a data-dir has, the log.
+//! An import validates all rows, but keeps only the locations of the records. The records stay in
+//! the file until a checkpoint copies them.
 
 mod export;
 mod import;
@@ -63,7 +61,7 @@ const MEMBERS: &str = "members";
 const MEMBERS_REMOVED: &str = "members_removed";
 const META: &str = "meta";
 
-/// All buckets, in the order of the file.
+/// All bucket names, in file order.
 const BUCKETS: [&str; 10] =
     [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META];
 
@@ -80,13 +78,13 @@ const FINISHED_COMPACT: &[u8] = b"finishedCompactRev";
 const SCHEDULED_COMPACT: &[u8] = b"scheduledCompactRev";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 
-/// The first minor version of etcd 3 that keeps the rows of term and voters up to date.
+/// The first etcd 3 minor version that maintains the `term` and `confState` rows.
 const TERM_SINCE: u64 = 5;
-/// The first minor version of etcd 3 that writes down the version of its storage.
+/// The first etcd 3 minor version that writes the `storageVersion` row.
 const STORAGE_VERSION_SINCE: u64 = 6;
-/// Whether an etcd that does not know the rows of term and voters may have written the file, or
-/// write to it: the cluster version says that there is one. A new cluster is at 3.0 until all of
-/// its members have come.
+/// Returns whether the cluster version allows members that do not maintain the `term` and
+/// `confState` rows (etcd 3.4 or older). Version 3.0 is excluded: it is the placeholder of a new
+/// cluster until all members have joined.
 fn is_of_old_cluster(version: Option<ClusterVersion>) -> bool {
     version.is_some_and(|v| v.major == 3 && v.minor > 0 && v.minor < TERM_SINCE)
 }

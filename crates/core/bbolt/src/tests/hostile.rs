@@ -1,11 +1,11 @@
-//! Bytes that are not what a writer left: every one is either read or refused, with the file
-//! named, and nothing panics or goes on for ever.
+//! Corrupt input must either be read or be rejected with an error that names the file. It must
+//! never cause a panic or an infinite loop.
 
 use super::*;
 
 const META_CHECKSUM: std::ops::Range<usize> = 72..80;
 
-/// Reads all that can be reached, and returns the first error.
+/// Visits every reachable pair. Returns the number of pairs, or the first error.
 fn walk(bytes: &[u8]) -> Result<usize, BoltError> {
     let db = open(bytes)?;
     let mut count = 0;
@@ -32,7 +32,7 @@ fn put_u64(bytes: &mut [u8], at: usize, number: u64) {
     bytes[at..at + 8].copy_from_slice(&number.to_le_bytes());
 }
 
-/// Makes the checksums of the metas right again.
+/// Recomputes the checksums of both metas.
 fn seal(bytes: &mut [u8]) {
     for page in 0..2 {
         let meta = &mut bytes[page * PAGE_BYTES..][..META_CHECKSUM.end];
@@ -48,9 +48,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn flipped_bytes(
+    fn flipped_bytes_do_not_panic(
         flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
-        // Most flips go where structure is, behind the heads of pages.
+        // Also target the start of pages, where the headers and element tables are.
         near in prop::collection::vec((any::<prop::sample::Index>(), 0..48_usize, any::<u8>()), 0..6),
     ) {
         let mut bytes = sample();
@@ -68,7 +68,7 @@ proptest! {
     }
 
     #[test]
-    fn cut_files(length in any::<prop::sample::Index>()) {
+    fn truncated_files_are_rejected(length in any::<prop::sample::Index>()) {
         let bytes = sample();
         let length = length.index(bytes.len());
         let refused = walk(&bytes[..length]).unwrap_err();
@@ -77,20 +77,20 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..10_000)) {
+    fn random_bytes_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..10_000)) {
         prop_assert!(walk(&bytes).is_err());
     }
 }
 
 #[test]
-fn the_valid_meta_with_the_later_transaction_counts() {
+fn newest_valid_meta_is_used() {
     let mut bytes = sample();
     assert_eq!(walk(&bytes).unwrap(), 401);
-    // The first meta is of an earlier transaction: what it says does not matter.
+    // The first meta has the older transaction ID, so its root page is ignored.
     put_u64(&mut bytes, 32, 1 << 40);
     seal(&mut bytes);
     assert_eq!(walk(&bytes).unwrap(), 401);
-    // Nor that it is damaged.
+    // Corruption of the older meta is ignored too.
     bytes[20] ^= 1;
     assert_eq!(walk(&bytes).unwrap(), 401);
     let mut bytes = sample();
@@ -100,26 +100,27 @@ fn the_valid_meta_with_the_later_transaction_counts() {
     let error = walk(&bytes).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "\"db\" is not a bbolt file, or both of its meta pages are damaged: the version is unknown"
+        "\"db\" is not a bbolt file, or both of its meta pages are corrupt: the version \
+         is unknown"
     );
 }
 
-/// A branch whose child is itself must end the walk, and not the memory.
+/// A branch that is its own child must cause an error instead of exhausting memory.
 #[test]
-fn a_circle_of_pages() {
+fn page_cycle_is_rejected() {
     let mut bytes = sample();
     let branch = (2..bytes.len() / PAGE_BYTES)
         .find(|page| Header::read(&bytes[page * PAGE_BYTES..]).unwrap().flags == FLAG_BRANCH)
         .unwrap();
     put_u64(&mut bytes, branch * PAGE_BYTES + 16 + 8, branch as u64);
     let error = walk(&bytes).unwrap_err();
-    let text = format!("\"db\" is damaged at page {branch}: pages refer to each other in a circle");
+    let text = format!("\"db\" is corrupt at page {branch}: page references form a cycle");
     assert_eq!(error.to_string(), text);
 }
 
-/// Two elements that share a child would show its pairs twice.
+/// Two branch elements that share a child would yield its pairs twice.
 #[test]
-fn a_page_with_two_parents() {
+fn page_with_two_parents_is_rejected() {
     let mut bytes = sample();
     let branch = (2..bytes.len() / PAGE_BYTES)
         .find(|page| Header::read(&bytes[page * PAGE_BYTES..]).unwrap().flags == FLAG_BRANCH)
@@ -128,14 +129,17 @@ fn a_page_with_two_parents() {
     let child = u64::from_le_bytes(*bytes[first..].first_chunk().unwrap());
     put_u64(&mut bytes, first + 16, child);
     let error = walk(&bytes).unwrap_err();
-    let text = format!("\"db\" is damaged at page {child}: its keys do not ascend");
+    let text = format!("\"db\" is corrupt at page {child}: keys are out of order");
     assert_eq!(error.to_string(), text);
 }
 
 #[test]
-fn an_overflow_behind_the_end() {
+fn overflow_past_the_last_page_is_rejected() {
     let mut bytes = sample();
     bytes[2 * PAGE_BYTES + 12..2 * PAGE_BYTES + 16].copy_from_slice(&u32::MAX.to_le_bytes());
     let error = walk(&bytes).unwrap_err();
-    assert_eq!(error.to_string(), "\"db\" is damaged at page 2: it goes on behind the last page");
+    assert_eq!(
+        error.to_string(),
+        "\"db\" is corrupt at page 2: the overflow extends past the last page"
+    );
 }

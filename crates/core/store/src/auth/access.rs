@@ -1,7 +1,7 @@
-//! Who may do what: the one place that decides about requests.
+//! Authorizes requests against users, roles and permissions.
 //!
-//! It looks at the request that is carried out, with all operations in it, and never at another
-//! form of it. What is not listed is not allowed.
+//! The checks inspect the same decoded request that is executed, including all nested operations.
+//! Access is denied by default.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +14,16 @@ use quoin_api::etcdserverpb::{
 use super::{Auth, AuthRequest, Ranges, User};
 use crate::lease::{Lease, Leases};
 
-/// Who makes a request: the name, and the revision of users and roles at which the member that took
-/// the request knew who it is. Nobody has an empty name and revision 0.
+/// The identity behind a request. An anonymous user has an empty name and auth revision 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestUser {
     /// The name of the user.
     pub name: String,
-    /// The revision.
+    /// The auth revision at which the receiving member authenticated the user.
     pub auth_revision: u64,
 }
 
-/// What somebody may do, at one state of users, roles and leases.
+/// Checks one user's permissions against a fixed state of users, roles and leases.
 #[derive(Clone, Copy)]
 pub struct Access<'a> {
     auth: &'a Auth,
@@ -32,7 +31,7 @@ pub struct Access<'a> {
     user: &'a RequestUser,
 }
 
-/// What is done to keys.
+/// The type of key access to authorize.
 #[derive(Clone, Copy)]
 enum Use {
     Read,
@@ -44,11 +43,11 @@ impl<'a> Access<'a> {
         Self { auth, leases, user }
     }
 
-    /// Whether the user may do what needs the role `root`. It counts whatever revision the request
-    /// was made at, as in etcd.
+    /// Requires the `root` role if authentication is enabled. Like etcd, ignores the request's auth
+    /// revision.
     ///
     /// # Errors
-    /// If not.
+    /// Fails if the user is anonymous, unknown or lacks the role.
     pub fn check_root(&self) -> Result<(), Error> {
         if !self.auth.is_enabled {
             return Ok(());
@@ -60,11 +59,11 @@ impl<'a> Access<'a> {
         if user.is_root() { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Whether users and roles are those at which it was known who makes the request. Nobody has no
-    /// such revision, and may do what needs no user.
+    /// Checks that users and roles have not changed since the request was authenticated. Anonymous
+    /// requests have no auth revision and always pass.
     ///
     /// # Errors
-    /// If they have changed.
+    /// Returns `AuthOldRevision` if the request's auth revision is stale.
     pub fn check_revision(&self) -> Result<(), Error> {
         let is_old = self.auth.is_enabled
             && self.user.auth_revision != 0
@@ -72,27 +71,27 @@ impl<'a> Access<'a> {
         if is_old { Err(Error::AuthOldRevision) } else { Ok(()) }
     }
 
-    /// Whether the keys of a range may be read. `range_end` is as in requests.
+    /// Requires read permission for a key range. `range_end` has the same meaning as in requests.
     ///
     /// # Errors
-    /// If not.
+    /// Fails if the user is anonymous, has a stale auth revision or lacks the permission.
     pub fn check_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
         self.check_keys(Use::Read, key, range_end)
     }
 
-    /// Whether a range may be answered.
+    /// Requires read permission for the keys of a range request.
     ///
     /// # Errors
-    /// If not.
+    /// Fails like `check_read`.
     pub fn check_range(&self, request: &RangeRequest) -> Result<(), Error> {
         self.check_read(&request.key, &request.range_end)
     }
 
-    /// Whether a transaction may be run. Both branches count, whichever would be taken: who may not
-    /// read a key must not learn about it from a comparison either.
+    /// Authorizes every comparison and every operation in both branches of a transaction.
+    /// Comparisons need read permission because their result reveals data.
     ///
     /// # Errors
-    /// If not.
+    /// Returns the error of the first unauthorized comparison or operation.
     pub fn check_txn(&self, request: &TxnRequest) -> Result<(), Error> {
         if !self.auth.is_enabled {
             return Ok(());
@@ -100,13 +99,14 @@ impl<'a> Access<'a> {
         self.check_nested(request, &mut BTreeSet::new())
     }
 
-    /// `leases` are those that have passed. Each is checked once, because that walks all its keys.
+    /// Authorizes a transaction recursively. `leases` collects the IDs of the leases already
+    /// checked, because each lease check scans all attached keys.
     fn check_nested(&self, request: &TxnRequest, leases: &mut BTreeSet<i64>) -> Result<(), Error> {
         for compare in &request.compare {
             self.check_read(&compare.key, &compare.range_end)?;
         }
         let operations = request.success.iter().chain(&request.failure);
-        // An empty operation does nothing.
+        // Empty operations are no-ops and need no permission.
         let mut operations = operations.filter_map(|operation| operation.request.as_ref());
         operations.try_for_each(|operation| match operation {
             Operation::RequestTxn(txn) => self.check_nested(txn, leases),
@@ -119,38 +119,38 @@ impl<'a> Access<'a> {
         })
     }
 
-    /// Whether the keys that end with a lease may be read.
+    /// Requires read permission for every key attached to `lease`.
     ///
     /// # Errors
-    /// If not.
+    /// Returns the error for the first unauthorized key.
     pub fn check_lease_read(&self, lease: &Lease) -> Result<(), Error> {
         self.check_lease(Use::Read, lease)
     }
 
-    /// Whether the keys that end with a lease may be written, which is what its end does to them.
+    /// Requires write permission for every key attached to `lease`, since revoking it deletes them.
     ///
     /// # Errors
-    /// If not.
+    /// Returns the error for the first unauthorized key.
     pub fn check_lease_write(&self, lease: &Lease) -> Result<(), Error> {
         self.check_lease(Use::Write, lease)
     }
 
-    /// Whether a key may be put.
+    /// Authorizes a put, including its lease and `prev_kv` options.
     pub(crate) fn check_put(&self, request: &PutRequest) -> Result<(), Error> {
         self.check_keys(Use::Write, &request.key, &[])?;
-        // Who cannot end a lease would give away the end of the key.
+        // As in etcd, attaching a key to a lease requires permission to revoke that lease.
         self.check_lease_id(request.lease)?;
         if request.prev_kv { self.check_read(&request.key, &[]) } else { Ok(()) }
     }
 
-    /// Whether keys may be deleted.
+    /// Authorizes a delete, including its `prev_kv` option.
     pub(crate) fn check_delete(&self, request: &DeleteRangeRequest) -> Result<(), Error> {
         let DeleteRangeRequest { key, range_end, prev_kv } = request;
         self.check_keys(Use::Write, key, range_end)?;
         if *prev_kv { self.check_read(key, range_end) } else { Ok(()) }
     }
 
-    /// Whether a lease may be ended.
+    /// Requires permission to revoke lease `id`. Passes if the lease does not exist.
     pub(crate) fn check_lease_id(&self, id: i64) -> Result<(), Error> {
         if !self.auth.is_enabled {
             return Ok(());
@@ -158,8 +158,8 @@ impl<'a> Access<'a> {
         self.leases.get(id).map_or(Ok(()), |lease| self.check_lease_write(&lease))
     }
 
-    /// Whether users and roles may be changed or looked at. Everybody may see the own roles, and
-    /// what these allow.
+    /// Authorizes an Auth service request. Most require `root`, but users may read their own user
+    /// record and their own roles.
     pub(crate) fn check_auth(&self, request: &AuthRequest) -> Result<(), Error> {
         match request {
             AuthRequest::Status | AuthRequest::Authenticate(_) => Ok(()),
@@ -183,18 +183,18 @@ impl<'a> Access<'a> {
         }
     }
 
-    /// Whether an entry about users and roles would be carried out.
+    /// Authorizes the auth request in `entry`. Entries of other kinds pass.
     ///
     /// # Errors
-    /// If not.
+    /// Fails if the request requires the `root` role and the user lacks it.
     pub fn check_auth_entry(&self, entry: &InternalRaftRequest) -> Result<(), Error> {
         AuthRequest::of(entry.clone()).map_or(Ok(()), |request| self.check_auth(&request))
     }
 
-    /// Whether any operation on keys may be run.
+    /// Authorizes a range, put, delete or transaction.
     ///
     /// # Errors
-    /// If not.
+    /// Fails if the user is anonymous, has a stale auth revision or lacks a required permission.
     pub fn check_operation(&self, operation: &Operation) -> Result<(), Error> {
         match operation {
             Operation::RequestRange(range) => self.check_range(range),
@@ -205,7 +205,7 @@ impl<'a> Access<'a> {
     }
 
     fn check_lease(&self, way: Use, lease: &Lease) -> Result<(), Error> {
-        // First, because a lease may have many keys.
+        // Skip the scan for `root`: a lease may have many keys.
         if self.check_root().is_ok() {
             return Ok(());
         }

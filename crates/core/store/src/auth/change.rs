@@ -1,7 +1,7 @@
-//! What requests do to users and roles, with the outcomes of etcd.
+//! Applies Auth service requests to users and roles, with the same results as etcd.
 //!
-//! Every change counts one revision, but for that which turns auth on. A request that is refused,
-//! or that asks for what is there already, counts none.
+//! Every change increments the auth revision, except enabling authentication. Rejected and no-op
+//! requests leave the revision unchanged.
 
 use std::sync::Arc;
 
@@ -20,83 +20,84 @@ use sha1::{Digest as _, Sha1};
 
 use super::{Auth, AuthRequest, Password, ROOT, ranges};
 
-/// The work that the hash of a password takes if the entry has the password itself.
+/// The bcrypt cost used when a log entry carries a plaintext password.
 const BCRYPT_COST: u32 = 10;
-/// The same in the units of [`Store::replay_work`](crate::Store::replay_work).
+/// The cost of one bcrypt hash, in the units of [`Store::replay_work`](crate::Store::replay_work).
 const BCRYPT_WORK: usize = 50_000;
 
-/// The answer to a request about users and roles.
+/// The result of a successful Auth service request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuthReply {
-    /// It was done.
+    /// The request succeeded and returns no data.
     Done,
-    /// Whether requests need a user, and the revision of users and roles.
+    /// The response to `AuthStatus`.
     Status {
-        /// Whether they do.
+        /// Whether authentication is enabled.
         is_enabled: bool,
-        /// The revision.
+        /// The current auth revision.
         revision: u64,
     },
-    /// The user gets a token, which the member makes that was asked.
+    /// Authentication succeeded. The member that received the request issues the token.
     Authenticated {
-        /// Index of the entry.
+        /// Log index of the authenticate entry.
         index: u64,
-        /// The revision of users and roles at which the user was known.
+        /// The auth revision at which the user was authenticated.
         revision: u64,
     },
-    /// Names of users or roles.
+    /// A list of user names or role names.
     Names(Vec<String>),
-    /// What a role lets its users do.
+    /// The permissions of a role.
     Permissions(Vec<Permission>),
 }
 
-/// What an entry did to users and roles, for those who know clients by them.
+/// An auth state change caused by a log entry, reported to the code that manages tokens.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuthChange {
-    /// Requests need a user from now on.
+    /// Authentication was enabled.
     Enabled,
-    /// They do not any more.
+    /// Authentication was disabled.
     Disabled,
-    /// A leader's state took the place of this one, and changes may have been missed.
+    /// A snapshot from the leader replaced the auth state, so individual changes may have been
+    /// missed.
     Replaced,
-    /// A user gets a token that begins with this text.
+    /// A user authenticated and is issued a token.
     Authenticated {
         /// The name of the user.
         user: String,
-        /// The beginning of the token; empty if the token says itself whose it is.
+        /// Prefix of the simple token. Empty for self-contained tokens (JWT).
         token_prefix: String,
-        /// Index of the entry.
+        /// Log index of the authenticate entry.
         index: u64,
     },
-    /// There is a new user.
+    /// The named user was added.
     UserAdded(String),
-    /// A user with these roles is gone.
+    /// A user was deleted. Contains the user's name and roles.
     UserDeleted(String, Vec<String>),
-    /// A user with these roles has another password.
+    /// A user's password changed. Contains the user's name and roles.
     PasswordChanged(String, Vec<String>),
-    /// A user got a role, and has these now.
+    /// A role was granted. Contains the user, the role and the user's roles after the grant.
     RoleGranted(String, String, Vec<String>),
-    /// A user lost a role, and had these before.
+    /// A role was revoked. Contains the user, the role and the user's roles before the revocation.
     RoleRevoked(String, String, Vec<String>),
-    /// There is a new role.
+    /// The named role was added.
     RoleAdded(String),
-    /// A role is gone.
+    /// The named role was deleted.
     RoleDeleted(String),
-    /// A role has a permission.
+    /// The named role was granted a permission.
     PermissionGranted(String, Permission),
-    /// A role lost the permission for these keys.
+    /// The named role lost its permission for a key range.
     PermissionRevoked(String, Permission),
 }
 
-/// What became of a request, unless it was refused.
+/// The result of an auth request: the reply and the state change, if any.
 pub(crate) type Changed = Result<(AuthReply, Option<AuthChange>), Error>;
 
-/// What a request has changed, if anything.
+/// The result of an auth mutation. `Ok(None)` means that it was a no-op.
 type Change = Result<Option<AuthChange>, Error>;
 
 impl Auth {
-    /// Carries out a request that its user may make, in the entry at `index`. Views hold the state
-    /// as it was, so that a change makes a copy.
+    /// Executes an already authorized request from the entry at `index`. Mutations are
+    /// copy-on-write, because views share the state.
     pub(crate) fn run(auth: &mut Arc<Self>, index: u64, request: AuthRequest) -> Changed {
         let found = match request {
             AuthRequest::Authenticate(request) => return auth.authenticate(index, request),
@@ -116,7 +117,8 @@ impl Auth {
         Ok((found, None))
     }
 
-    /// Estimates what a request costs; see [`Store::replay_work`](crate::Store::replay_work).
+    /// Estimates the cost of applying `request`. See
+    /// [`Store::replay_work`](crate::Store::replay_work).
     pub(crate) fn work(&self, request: &AuthRequest) -> usize {
         let permissions =
             |role: &str| self.roles.get(role).map_or(0, |role| role.row.key_permission.len());
@@ -163,7 +165,7 @@ impl Auth {
             | AuthRequest::UserList
             | AuthRequest::RoleList => Ok(None),
         }?;
-        // Turning authentication on leaves the revision as it is, as in etcd.
+        // As in etcd, enabling authentication does not increment the revision.
         let is_counted = change.as_ref().is_some_and(|change| *change != AuthChange::Enabled);
         self.revision += u64::from(is_counted);
         Ok((AuthReply::Done, change))
@@ -173,7 +175,7 @@ impl Auth {
         if !self.is_enabled {
             return Err(Error::AuthNotEnabled);
         }
-        // The password was checked by the member that proposed the entry.
+        // The proposing member has already verified the password.
         match self.password(&request.name) {
             None | Some(Password::None) => return Err(Error::AuthFailed),
             Some(Password::Hash(_)) => {}
@@ -187,7 +189,7 @@ impl Auth {
         if self.is_enabled {
             return Ok(None);
         }
-        // Without them nobody could turn it off.
+        // Without a root user that has the root role, authentication could never be disabled again.
         let root = self.users.get(ROOT).ok_or(Error::RootUserNotExist)?;
         if !root.is_root() {
             return Err(Error::RootRoleNotExist);
@@ -230,7 +232,7 @@ impl Auth {
     fn change_password(&mut self, index: u64, request: AuthUserChangePasswordRequest) -> Change {
         let AuthUserChangePasswordRequest { name, password, hashed_password } = request;
         let mut row = self.user(&name)?;
-        // A user without a password does not get one.
+        // A `no_password` user stays without a password.
         let has_none = row.options.is_some_and(|options| options.no_password);
         row.password = match has_none {
             true => Bytes::new(),
@@ -244,7 +246,7 @@ impl Auth {
     fn grant_role(&mut self, request: AuthUserGrantRoleRequest) -> Change {
         let AuthUserGrantRoleRequest { user: name, role } = request;
         let mut row = self.user(&name)?;
-        // The role `root` may be given before it exists.
+        // The `root` role may be granted even if it has not been created.
         if role != ROOT && !self.roles.contains_key(role.as_str()) {
             return Err(Error::RoleNotFound);
         }
@@ -303,7 +305,7 @@ impl Auth {
             return Err(Error::InvalidAuthManagement);
         }
         let mut permissions = self.permissions(&name)?;
-        // As in etcd, only the first permission that begins at the key is looked at.
+        // Like etcd, only consider the first permission with this start key for an in-place update.
         let at = permissions.partition_point(|it| it.key < given.key);
         let same = |it: &&mut Permission| it.key == given.key && it.range_end == given.range_end;
         match permissions.get_mut(at).filter(same) {
@@ -338,7 +340,7 @@ impl Auth {
         self.roles.get(role).map(|role| role.row.key_permission.clone()).ok_or(Error::RoleNotFound)
     }
 
-    /// The users that have a role.
+    /// Returns copies of all users that have `role`.
     fn users_with(&self, role: &str) -> Vec<User> {
         let users = self.users.values().map(|user| &user.row);
         users.filter(|row| row.roles.iter().any(|granted| granted == role)).cloned().collect()
@@ -359,19 +361,20 @@ fn names<'a>(names: impl Iterator<Item = &'a Arc<str>>) -> Vec<String> {
     names.map(|name| name.to_string()).collect()
 }
 
-/// What the role `root` may do.
+/// Returns the implicit permission of the `root` role: read and write access to all keys.
 fn all() -> Permission {
     let range_end = Bytes::from_static(&[0]);
     Permission { perm_type: Type::Readwrite.into(), key: Bytes::new(), range_end }
 }
 
-/// Returns the hash that an entry brings for a password.
+/// Returns the password hash for an entry: `hashed`, decoded from base64, or else a bcrypt hash of
+/// the plaintext `password`.
 fn hash_of(index: u64, name: &str, password: &str, hashed: &str) -> Result<Bytes, Error> {
     if password.is_empty() || !hashed.is_empty() {
         return STANDARD.decode(hashed).map(Bytes::from).map_err(|_| Error::NoPasswordUser);
     }
-    // An etcd before 3.5 writes the password itself into the log, and each member makes a hash of
-    // its own. Ours must have the same, so the salt is made from the entry: no other one has it.
+    // etcd before 3.5 logs the plaintext password, and each member hashes it with its own salt.
+    // quoin's apply must be deterministic, so derive a unique salt from the index and user name.
     let digest = Sha1::new().chain_update(index.to_be_bytes()).chain_update(name).finalize();
     let mut salt = [0; 16];
     salt.copy_from_slice(&digest[..16]);

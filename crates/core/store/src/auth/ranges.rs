@@ -1,17 +1,17 @@
-//! Ranges of keys that were merged, so that a request may reach over several permissions.
+//! Merged key ranges, which let a single request span several permissions.
 
 use bytes::Bytes;
 use quoin_api::authpb::Permission;
 use quoin_api::authpb::permission::Type;
 
-/// The end that stands for no end, in permissions and in requests.
+/// The `range_end` that means "no upper bound", in both permissions and requests.
 const NO_END: &[u8] = &[0];
 
-/// Ranges in order, which neither overlap nor touch.
+/// Sorted key ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges(Vec<Range>);
 
-/// The keys from `begin` on and before `end`, if there is one.
+/// The key range `[begin, end)`. It has no upper bound if `end` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Range {
     begin: Bytes,
@@ -19,12 +19,12 @@ struct Range {
 }
 
 impl Ranges {
-    /// The keys that some of the permissions let their holder read.
+    /// Returns the ranges that `permissions` make readable.
     pub(super) fn reads<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
         Self::of(permissions.filter(|it| is_of(it, Type::Read)))
     }
 
-    /// The same for writing.
+    /// Returns the ranges that `permissions` make writable.
     pub(super) fn writes<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Self {
         Self::of(permissions.filter(|it| is_of(it, Type::Write)))
     }
@@ -36,24 +36,24 @@ impl Ranges {
         Self(merged.into_iter().map(owned).collect())
     }
 
-    /// The union of `sets` as disjoint ranges, each as `key` and `range_end` of a request.
+    /// Returns the union of `sets` as disjoint `(key, range_end)` pairs.
     pub(super) fn union<'a>(sets: impl Iterator<Item = &'a Self>) -> Vec<(&'a [u8], &'a [u8])> {
         let ranges = sets.flat_map(|set| &set.0);
         let merged = merge(ranges.map(|range| (&range.begin, range.end.as_ref())).collect());
         merged.into_iter().map(|(begin, end)| (&begin[..], end.map_or(NO_END, |end| end))).collect()
     }
 
-    /// Whether the union of `sets` has all keys that a request names. `range_end` is as in
-    /// requests: empty for one key, and a zero byte for no end.
+    /// Returns whether the union of `sets` contains the entire requested range. As in requests, an
+    /// empty `range_end` means a single key, and a zero byte means no upper bound.
     pub(super) fn cover<'a>(
         sets: &(impl Iterator<Item = &'a Self> + Clone),
         key: &[u8],
         range_end: &[u8],
     ) -> bool {
-        // Each step moves to the end of another range, which bounds the loop.
+        // Each iteration advances past one range, so the loop terminates.
         let mut from = key;
         while let Some(range) = sets.clone().find_map(|set| set.find(from)) {
-            // For one key, or for an end that names no key, the first key decides, as in etcd.
+            // As in etcd, a single-key or empty range is covered if its start key is.
             match range.end.as_deref() {
                 Some(end) if range_end == NO_END || end < range_end => from = end,
                 Some(_) | None => return true,
@@ -62,7 +62,7 @@ impl Ranges {
         false
     }
 
-    /// The range that contains a key.
+    /// Returns the range that contains `key`.
     fn find(&self, key: &[u8]) -> Option<&Range> {
         let after = self.0.partition_point(|range| range.begin <= *key);
         let range = &self.0[after.checked_sub(1)?];
@@ -71,7 +71,7 @@ impl Ranges {
 }
 
 impl Range {
-    /// The keys of a permission; nothing for one that has none.
+    /// Returns the key range of `permission`, or `None` if that range is empty.
     fn of(permission: &Permission) -> Option<Self> {
         let begin = permission.key.clone();
         let end = match &permission.range_end[..] {
@@ -84,7 +84,7 @@ impl Range {
     }
 }
 
-/// The beginning and the end of a [`Range`].
+/// The borrowed bounds of a [`Range`].
 type Borrowed<'a> = (&'a Bytes, Option<&'a Bytes>);
 
 /// Sorts ranges, and merges those that overlap or touch.
@@ -104,14 +104,14 @@ fn merge(mut ranges: Vec<Borrowed<'_>>) -> Vec<Borrowed<'_>> {
     merged
 }
 
-/// Whether a permission is at least of a kind.
+/// Returns whether `permission` grants access of type `kind`.
 fn is_of(permission: &Permission, kind: Type) -> bool {
-    // A kind that is not known lets nobody do anything.
+    // An unknown permission type grants nothing.
     let given = Type::try_from(permission.perm_type);
     given.is_ok_and(|given| given == Type::Readwrite || given == kind)
 }
 
-/// Whether one end comes before another, where none is the last.
+/// Returns whether range end `left` is less than `right`, where `None` is unbounded.
 fn is_before(left: Option<&Bytes>, right: Option<&Bytes>) -> bool {
     match (left, right) {
         (Some(left), Some(right)) => left < right,
@@ -120,7 +120,7 @@ fn is_before(left: Option<&Bytes>, right: Option<&Bytes>) -> bool {
     }
 }
 
-/// Whether a permission can be granted for these keys.
+/// Returns whether `key` and `range_end` form a valid range for a permission.
 pub(super) fn is_valid(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == NO_END || key < range_end)
 }

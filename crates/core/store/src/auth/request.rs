@@ -1,4 +1,4 @@
-//! The requests about users and roles that an entry can carry.
+//! The Auth service requests that a log entry can carry.
 
 use quoin_api::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
@@ -7,7 +7,7 @@ use quoin_api::etcdserverpb::{
     InternalAuthenticateRequest, InternalRaftRequest,
 };
 
-/// One of them.
+/// An Auth service request extracted from an `InternalRaftRequest`.
 pub(crate) enum AuthRequest {
     Authenticate(InternalAuthenticateRequest),
     Enable,
@@ -29,7 +29,7 @@ pub(crate) enum AuthRequest {
 }
 
 impl AuthRequest {
-    /// Whether the hash of a password is in it, which etcd knows since version 3.5.
+    /// Returns whether the request carries a hashed password, a field that etcd added in 3.5.
     pub(crate) fn has_hashed_password(&self) -> bool {
         match self {
             Self::UserAdd(request) => !request.hashed_password.is_empty(),
@@ -38,8 +38,8 @@ impl AuthRequest {
         }
     }
 
-    /// Takes the request out of an entry, if it has one. If several are set, the first one in
-    /// etcd's order counts.
+    /// Extracts the auth request from `entry`, if any. If several fields are set, the first in
+    /// etcd's dispatch order wins.
     pub(crate) fn of(entry: InternalRaftRequest) -> Option<Self> {
         let authenticate = entry.authenticate.map(Self::Authenticate);
         authenticate

@@ -1,4 +1,4 @@
-//! The rights of users against a plain checker, and what requests do to users and roles.
+//! Tests authorization against a naive reference checker, and the effects of auth requests.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::{EntryData, EntryReply, Store};
 
 mod script;
 
-/// A right by name: the kind, the key, and the end as in requests.
+/// A permission as `(type, key, range_end)`.
 type Right = (Type, Bytes, Bytes);
 
 fn key() -> impl Strategy<Value = Bytes> {
@@ -33,7 +33,7 @@ fn right() -> impl Strategy<Value = Right> {
     (prop::sample::select(&KINDS[..]), key(), end())
 }
 
-/// Whether one key is in a range, with the ends of requests.
+/// Returns whether `key` is in the range, where `end` is encoded like a request's `range_end`.
 fn has(begin: &Bytes, end: &Bytes, key: &[u8]) -> bool {
     match &end[..] {
         [] => *begin == *key,
@@ -42,8 +42,8 @@ fn has(begin: &Bytes, end: &Bytes, key: &[u8]) -> bool {
     }
 }
 
-/// The plain checker: a range is allowed if each key in it is. What is allowed changes only where a
-/// permission begins or ends, so a look at those places and at the first key is enough.
+/// The reference checker: a range is allowed if every key in it is. The result only changes at
+/// permission boundaries, so it suffices to test those and the start key.
 fn may(granted: &[Right], wanted: Type, begin: &Bytes, end: &Bytes) -> bool {
     let holds = |kind: &Type| *kind == Type::Readwrite || *kind == wanted;
     let mut places = BTreeSet::from([begin.to_vec()]);
@@ -56,7 +56,7 @@ fn may(granted: &[Right], wanted: Type, begin: &Bytes, end: &Bytes) -> bool {
     inside.all(|place| is_allowed(place))
 }
 
-/// A user `u` with these rights, by way of two roles.
+/// Builds an auth state in which user `u` has the `granted` permissions, split across two roles.
 fn auth_with(granted: &[Right]) -> Auth {
     let permission = |(kind, key, range_end): &Right| Permission {
         perm_type: (*kind).into(),
@@ -77,7 +77,7 @@ fn user() -> RequestUser {
     RequestUser { name: "u".to_owned(), auth_revision: 7 }
 }
 
-/// Whether a range has a key at all. What etcd says of others is of no use to anybody.
+/// Returns whether the range is non-empty. The tests ignore etcd's behavior for empty ranges.
 fn is_range((_, key, end): &Right) -> bool {
     end.is_empty() || end[..] == [0] || key < end
 }
@@ -113,7 +113,7 @@ fn txn(depth: u32) -> impl Strategy<Value = TxnRequest> {
         .prop_map(|(compare, success, failure)| TxnRequest { compare, success, failure })
 }
 
-/// Every right that a transaction needs. Lease 1 has the key `b`, lease 2 the keys `a` and `c`.
+/// Collects every permission that `txn` requires. Lease 1 has key `b`, and lease 2 has `a` and `c`.
 fn needs(txn: &TxnRequest, out: &mut Vec<Right>) {
     let one = Bytes::new;
     out.extend(txn.compare.iter().map(|it| (Type::Read, it.key.clone(), it.range_end.clone())));
@@ -155,7 +155,8 @@ fn leases() -> crate::lease::Leases {
 }
 
 proptest! {
-    // `PROPTEST_CASES=1000000` looks at as many transactions; many are drawn in vain.
+    // Many generated cases are rejected, so lift the reject limit to allow
+    // `PROPTEST_CASES=1000000`.
     #![proptest_config(ProptestConfig {
         failure_persistence: None,
         max_global_rejects: u32::MAX,
@@ -163,7 +164,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_range_is_allowed_if_each_key_is(
+    fn range_is_allowed_iff_every_key_is(
         granted in vec(right(), 0..7),
         (_, key, end) in right().prop_filter("a range", is_range),
     ) {
@@ -175,7 +176,7 @@ proptest! {
     }
 
     #[test]
-    fn a_transaction_is_allowed_if_everything_in_it_is(
+    fn txn_is_allowed_iff_every_operation_is(
         granted in vec(right(), 0..9),
         txn in txn(2),
     ) {
@@ -190,10 +191,10 @@ proptest! {
     }
 }
 
-/// Watchers of one key saw all later ones, because the end was made the one of a request before it
-/// was checked.
+/// Permission for a single key must not be confused with an open-ended range. Otherwise a user who
+/// may watch one key could watch all later keys.
 #[test]
-fn one_key_is_not_all_keys_after_it() {
+fn single_key_permission_does_not_cover_later_keys() {
     let granted = [(Type::Read, Bytes::from("k"), Bytes::new())];
     let (auth, leases, user) = (auth_with(&granted), leases(), user());
     let access = Access::new(&auth, &leases, &user);
@@ -204,7 +205,7 @@ fn one_key_is_not_all_keys_after_it() {
 }
 
 #[test]
-fn who_asks_and_when_decides() {
+fn result_depends_on_user_and_auth_revision() {
     let granted = [(Type::Readwrite, Bytes::from("k"), Bytes::new())];
     let (auth, leases) = (auth_with(&granted), leases());
     let check = |name: &str, auth_revision| {
@@ -212,7 +213,7 @@ fn who_asks_and_when_decides() {
         let access = Access::new(&auth, &leases, &user);
         (access.check_read(b"k", b""), access.check_root())
     };
-    // A transaction without a key is nobody's business, but that of a user who has changed.
+    // A transaction without keys needs no permission, but a stale auth revision still fails it.
     let check_revision = |auth_revision| {
         let user = RequestUser { name: "u".to_owned(), auth_revision };
         Access::new(&auth, &leases, &user).check_revision()
@@ -224,9 +225,9 @@ fn who_asks_and_when_decides() {
     assert_eq!(check("v", 7), (Err(Error::PermissionDenied), Err(Error::UserNotFound)));
 }
 
-/// Every grant recomputed the ranges of every user of the role, and again at each replay.
+/// A grant must not recompute state for each user of the role, which would also slow down replay.
 #[test]
-fn a_grant_changes_what_users_may_do_without_touching_them() {
+fn grant_takes_effect_without_copying_users() {
     let before = auth_with(&[(Type::Write, "a".into(), "b".into())]);
     let mut auth = Arc::new(before.clone());
     let (key, range_end) = ("b".into(), "c".into());

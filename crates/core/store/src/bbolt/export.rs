@@ -1,4 +1,4 @@
-//! Exporting a view as the bytes of a database file.
+//! Streams a view as an etcd database file.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,40 +14,40 @@ use crate::checkpoint::Checkpoint;
 use crate::membership::{ConfState, Member, Membership};
 use crate::view::View;
 
-/// A view cannot be written as a database file.
+/// An error from exporting a view as a database file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {
-    /// Stored bytes cannot be read or are damaged.
+    /// A stored record is unreadable or corrupt.
     #[error(
         "{0}: a stored record cannot be read; `etcdutl salvage` names its key and recovers the rest"
     )]
     Read(#[from] Error),
-    /// A row does not fit into the format.
+    /// A row violates the limits of the bbolt format.
     #[error("the state does not fit into a database file: {0}")]
     Write(#[from] WriteError),
 }
 
-/// The bytes of a database file, in pieces of about 64 KiB. The view stays in memory while the
-/// store continues; of the file, only a few pieces are there at a time.
+/// An iterator over the bytes of a database file, in chunks of about 64 KiB. It pins a view while
+/// the store keeps applying entries, and buffers only a few chunks.
 pub struct DbExport {
     file_bytes: u64,
     storage_version: String,
     rows: Rows,
     batch: VecDeque<Row>,
-    /// None after the last piece, or an error.
+    /// `None` after the last chunk or an error.
     writer: Option<Writer>,
 }
 
 impl Checkpoint {
-    /// Begins to write this state as a database file of etcd.
+    /// Starts exporting this state as an etcd database file.
     ///
     /// # Errors
-    /// If stored bytes cannot be read.
+    /// Fails if a stored record is unreadable.
     pub fn export(&self) -> Result<DbExport, ExportError> {
         DbExport::new(self.view().clone(), self.conf())
     }
 
-    /// Members and v2 store of this state as a snapshot file of etcd.
+    /// Returns the membership and v2 store of this state as an etcd `.snap` file.
     pub fn snap_file(&self) -> SnapFile {
         let (index, term) = self.view().applied();
         let v2_store = Bytes::from(self.view().v2().to_json());
@@ -56,13 +56,13 @@ impl Checkpoint {
 }
 
 impl View {
-    /// Who votes and who learns, as the members say.
+    /// Returns the voters and learners, derived from the membership.
     pub fn conf(&self) -> ConfState {
         self.membership().conf()
     }
 
-    /// The same keys with these members and no others, and without a cluster version: for the
-    /// database of a copy that begins a cluster of its own.
+    /// Replaces the membership with `members` and clears the cluster version. Used to export a
+    /// database that seeds a new cluster.
     #[must_use]
     pub fn with_members(mut self, members: Vec<Member>) -> Self {
         let members = members.into_iter().map(|member| (member.id, member)).collect();
@@ -72,20 +72,19 @@ impl View {
 }
 
 impl DbExport {
-    /// Finds the layout of the file. This goes over all records, so it is no work for a thread
-    /// that others wait for; nor is the iteration.
+    /// Computes the file layout. Both this call and the iteration scan all records, so run them off
+    /// latency-sensitive threads.
     ///
     /// # Errors
-    /// If stored bytes cannot be read.
+    /// Fails if a stored record is unreadable.
     pub fn new(view: View, conf: &ConfState) -> Result<Self, ExportError> {
         Self::of_rows(Rows::new(view, conf))
     }
 
     pub(super) fn of_rows(rows: Rows) -> Result<Self, ExportError> {
         let mut planner = Planner::new(&BUCKETS)?;
-        // The first page of the file names the root page and says how many pages there are, and a
-        // receiver is told the length before the first byte. All that is known only after the last
-        // row, so the rows are walked over twice.
+        // Two passes are needed: the meta page at the start of the file holds the root page and the
+        // page count, and the receiver needs the file size in advance.
         let mut lengths = rows.clone();
         loop {
             let batch = lengths.next_batch()?;
@@ -106,12 +105,12 @@ impl DbExport {
         })
     }
 
-    /// Returns the length of the file.
+    /// Returns the size of the exported file in bytes.
     pub fn file_bytes(&self) -> u64 {
         self.file_bytes
     }
 
-    /// Returns the storage version that the file says it has; empty before etcd 3.6.
+    /// Returns the file's `storageVersion`, or an empty string for cluster versions before 3.6.
     pub fn storage_version(&self) -> &str {
         &self.storage_version
     }
@@ -126,8 +125,7 @@ impl DbExport {
                 self.writer = None;
                 return Ok(None);
             }
-            // Rows are read only when the writer needs some, so a slow receiver holds back the
-            // reads too.
+            // Read rows on demand, so that a slow receiver applies backpressure.
             if self.batch.is_empty() {
                 self.batch = self.rows.next_batch()?.into();
             }
@@ -145,7 +143,7 @@ impl Iterator for DbExport {
     fn next(&mut self) -> Option<Self::Item> {
         let step = self.step();
         if step.is_err() {
-            // Whatever follows an error would look like a file that is complete.
+            // Stop after an error: further chunks could make a partial file look complete.
             self.writer = None;
         }
         step.transpose()

@@ -1,4 +1,4 @@
-//! Importing a database file: from its rows to a store.
+//! Builds a store from the rows of an etcd database file.
 
 use std::path::{Path, PathBuf};
 
@@ -28,37 +28,37 @@ use crate::membership::{ClusterVersion, ConfState, Downgrade, Member, Membership
 use crate::store::Store;
 use crate::v2::V2Store;
 
-/// The newest minor version of etcd 3 whose files are understood.
+/// The newest etcd 3 minor version whose database files are supported.
 const NEWEST_MINOR: u64 = 7;
 
-/// A database file cannot be imported.
+/// An error from importing a database file.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// The file cannot be read or is damaged.
+    /// The file is unreadable or corrupt.
     #[error(transparent)]
     File(#[from] BoltError),
-    /// A row is not what etcd writes.
+    /// A row is malformed.
     #[error("{path:?} has a bad row in bucket {bucket:?}: {reason}")]
     Row {
-        /// The file.
+        /// Path of the database file.
         path: PathBuf,
-        /// The bucket.
+        /// The bucket that contains the row.
         bucket: &'static str,
-        /// What is wrong with it.
+        /// The reason why the row is invalid.
         reason: &'static str,
     },
-    /// The file holds what this release would lose.
-    #[error("{path:?} cannot be taken over: {reason}")]
+    /// The file is not an etcd database, or has data that this release would lose.
+    #[error("{path:?} cannot be imported: {reason}")]
     Unsupported {
-        /// The file.
+        /// Path of the database file.
         path: PathBuf,
-        /// What is in the way.
+        /// The reason why the file is unsupported.
         reason: String,
     },
 }
 
-/// A database file that was read. Its records are still there and not in memory: the file must
-/// not change until a checkpoint of the store was written, or the store is no longer used.
+/// A parsed and validated database file. Its records are not loaded into memory, so the file must
+/// not change until the store has been checkpointed or dropped.
 pub struct DbImport {
     kv: Kv,
     leases: Leases,
@@ -66,31 +66,31 @@ pub struct DbImport {
     auth: Auth,
     membership: Membership,
     index: u64,
-    /// Since etcd 3.5, in a cluster of that version.
+    /// Only present if the file and its cluster version are from etcd 3.5 or later.
     term: Option<u64>,
     conf: Option<ConfState>,
-    /// Since etcd 3.6.
+    /// True for files from etcd 3.6 or later.
     has_storage_version: bool,
     v2_store: Option<Bytes>,
 }
 
 impl DbImport {
-    /// Reads a file. It is refused as a whole if any part of it is wrong, or if it holds something
-    /// that this release cannot keep.
+    /// Reads and validates a database file. Rejects the entire file if any row is invalid or if
+    /// this release cannot preserve its contents.
     pub fn read(fs: &dyn FileSystem, path: &Path) -> Result<Self, ImportError> {
         let db = Db::open(fs, path)?;
         let source = Source { db: &db };
         source.check_supported()?;
         let meta = source.meta()?;
         let mut leases = source.leases()?;
-        // Leases come before the keys, which are attached to them.
+        // Leases must be loaded first, because loading keys attaches them to their leases.
         let kv = source.keys(&meta, &mut leases)?;
         let (alarms, auth) = (source.alarms()?, source.auth()?);
         let membership = source.membership()?;
         let has_storage_version = source.value(META, STORAGE_VERSION)?.is_some();
         let Meta { index, mut term, mut conf, .. } = meta;
-        // An etcd 3.4 leaves these rows as they are if a later one has written them. They are old
-        // then, and a start that believed them would begin with the wrong voters.
+        // etcd 3.4 does not update these rows, so values from a later version may be stale.
+        // Trusting them could start Raft with the wrong voters.
         if is_of_old_cluster(membership.version) {
             (term, conf) = (None, None);
         }
@@ -110,63 +110,63 @@ impl DbImport {
         })
     }
 
-    /// Index of the last entry applied, or 0.
+    /// Returns the index of the last applied entry, or 0 if there is none.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Raises the index to that of an entry which the file is known to contain. etcd 3.4 records
-    /// the index only with some kinds of entries, so its own can be too low.
+    /// Raises the applied index to at least `index`, an entry that the file is known to contain.
+    /// etcd 3.4 saves the index only for some entry types, so the stored value can lag.
     #[must_use]
     pub fn containing(self, index: u64) -> Self {
         Self { index: self.index.max(index), ..self }
     }
 
-    /// Whether no write of a client is in the file.
+    /// Returns whether the key-value store has never been written to or compacted.
     pub fn is_empty(&self) -> bool {
         self.kv.revision == FIRST_REVISION && self.kv.compacted == NEVER_COMPACTED
     }
 
-    /// Whether the file itself says which members there were after an entry of this term. Files
-    /// of etcd before 3.6 may be wrong about it, and so may a restored backup.
+    /// Returns whether the file's member rows are authoritative, given that its last applied entry
+    /// has `term`. The rows are unreliable before etcd 3.6 and in a restored backup.
     pub fn knows_members(&self, term: u64) -> bool {
         self.has_storage_version && self.term == Some(term)
     }
 
-    /// Term of the last entry applied; none if an etcd before 3.5 wrote the file.
+    /// Returns the term of the last applied entry, or `None` for files from etcd before 3.5.
     pub fn term(&self) -> Option<u64> {
         self.term
     }
 
-    /// Who voted and who learned, as the file has it. After a restored backup that is wrong.
+    /// Returns the voters and learners stored in the file. They are stale in a restored backup.
     pub fn conf(&self) -> Option<&ConfState> {
         self.conf.as_ref()
     }
 
-    /// The members as the file has them.
+    /// Returns the membership stored in the file.
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
 
-    /// The store at the entry of the file, which is of this term, with the members as the file
-    /// has them and nothing else in the v2 store.
+    /// Builds the store using the file's membership and a v2 store without user keys. `term` is the
+    /// term of the file's last applied entry.
     pub fn into_loaded(self, term: u64) -> Loaded {
         let cluster = Cluster::of_members(self.members(term));
         self.load(term, cluster)
     }
 
-    /// As [`Self::into_loaded`], with members from elsewhere.
+    /// Like [`Self::into_loaded`], but uses `membership` instead of the file's members.
     pub fn into_loaded_with_members(self, term: u64, membership: Membership) -> Loaded {
         let downgrade = self.membership.downgrade.clone();
         let cluster = Cluster::of_members(Membership { downgrade, ..membership });
         self.load(term, cluster)
     }
 
-    /// The store with the members of the file, and with its v2 store if [`DbExport::with_v2`] wrote
-    /// one.
+    /// Builds the store using the file's membership, and its v2 store if [`DbExport::with_v2`]
+    /// embedded one.
     ///
     /// # Errors
-    /// If the v2 store cannot be read.
+    /// Fails if the embedded v2 store is malformed.
     ///
     /// [`DbExport::with_v2`]: super::DbExport::with_v2
     pub fn into_loaded_with_v2(self, term: u64) -> Result<Loaded, String> {
@@ -180,11 +180,11 @@ impl DbImport {
         Ok(self.load(term, cluster))
     }
 
-    /// As [`Self::into_loaded_with`], but the v2 keys are those of the file if it has them. `found`
-    /// comes from JSON, which replaces bytes that are not UTF-8.
+    /// Like [`Self::into_loaded_with`], but prefers the v2 keys embedded in the file. `found` is
+    /// derived from JSON, which replaces bytes that are not valid UTF-8.
     ///
     /// # Errors
-    /// If the v2 store cannot be read.
+    /// Fails if the embedded v2 store is malformed.
     pub fn into_loaded_with_exact_v2(
         self,
         term: u64,
@@ -198,23 +198,24 @@ impl DbImport {
         Ok(self.into_loaded_with_cluster(term, cluster))
     }
 
-    /// The store at the entry of the file, which is of this term, with members and v2 store as they
-    /// were found beside it.
+    /// Builds the store using the membership and v2 store replayed from the `.snap` file and the
+    /// log. `term` is the term of the file's last applied entry.
     pub fn into_loaded_with(self, term: u64, found: ClusterReplay) -> Loaded {
         self.into_loaded_with_cluster(term, found.finish())
     }
 
-    /// As [`Self::into_loaded_with`]. Members are those of the file if it knows them. A downgrade
-    /// is taken from the file in any case.
+    /// Like [`Self::into_loaded_with`]. The file's members override those of `cluster` if they are
+    /// authoritative. The downgrade state always comes from the file.
     pub(super) fn into_loaded_with_cluster(self, term: u64, cluster: Cluster) -> Loaded {
         let downgrade = self.membership.downgrade.clone();
-        // Before etcd 3.6 the rows of members can be newer than the index of the file, and in a
-        // restored backup they are those of another cluster.
+        // Before etcd 3.6 the member rows can be newer than the file's index, and in a restored
+        // backup they belong to another cluster.
         let membership = if self.knows_members(term) {
             self.members(term)
         } else {
             let mut found = cluster.membership().as_ref().clone();
-            // The v2 store does not show deferred learners, so only a replayed log has any.
+            // The v2 store omits deferred learners, so `found` only has those from the replayed
+            // log.
             if found.deferred.is_empty() {
                 found.deferred.clone_from(&self.membership.deferred);
             }
@@ -223,17 +224,18 @@ impl DbImport {
         self.load(term, cluster.with_membership(membership))
     }
 
-    /// The members as the file has them, and whether each learns as Raft has it. Their rows can be
-    /// wrong about that: an update of a learner makes it a voter there, and some releases of etcd
-    /// did not store promotions. A member with other voters than the rest could elect a leader of
-    /// its own.
+    /// Returns the file's members, with `is_learner` corrected from Raft's `confState`.
+    ///
+    /// The member rows can be wrong: etcd clears the flag when a learner is updated, and some
+    /// releases did not persist promotions. A member that disagrees about the voters could elect a
+    /// second leader.
     fn members(&self, term: u64) -> Membership {
         let mut membership = self.membership.clone();
         let Some(conf) = self.conf.as_ref().filter(|_| self.knows_members(term)) else {
             return membership;
         };
         for member in membership.members.values_mut() {
-            // After a restored backup these are the voters of another cluster.
+            // In a restored backup, `conf` lists another cluster's IDs, so skip unknown members.
             if conf.voters.contains(&member.id) || conf.learners.contains(&member.id) {
                 member.is_learner = conf.learners.contains(&member.id);
             }
@@ -241,8 +243,9 @@ impl DbImport {
         membership
     }
 
-    /// Adds the names of members that have not published themselves. Members that applied the log
-    /// know them from the entries that added these, but the v2 store has only what is published.
+    /// Copies names and client URLs from the file for members that have not published their
+    /// attributes. Members that applied the log know them from the add entry, but the v2 store only
+    /// contains published attributes.
     fn complete(&self, mut found: Membership) -> Membership {
         for known in self.membership.members() {
             let is_silent =
@@ -262,7 +265,7 @@ impl DbImport {
     }
 }
 
-/// What the bucket `meta` says.
+/// The decoded rows of the `meta` bucket.
 struct Meta {
     index: u64,
     term: Option<u64>,
@@ -270,7 +273,7 @@ struct Meta {
     compacted: i64,
 }
 
-/// The file that is being read.
+/// Decodes the rows of an open database file.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     db: &'a Db,
@@ -285,7 +288,7 @@ impl<'a> Source<'a> {
         ImportError::Unsupported { path: self.db.path().to_owned(), reason: reason.into() }
     }
 
-    /// The rows of a bucket, which may be missing.
+    /// Iterates over the rows of `bucket`. A missing bucket is treated as empty.
     fn rows(
         self,
         bucket: &'static str,
@@ -317,16 +320,17 @@ impl<'a> Source<'a> {
         version.ok_or_else(|| self.bad(bucket, "not a version")).map(Some)
     }
 
-    /// Refuses a file with content that the import would lose silently.
+    /// Rejects files that are not etcd databases or that are from a newer etcd version, whose data
+    /// the import could silently drop.
     fn check_supported(self) -> Result<(), ImportError> {
         if self.db.bucket(KEY.as_bytes())?.is_none() {
-            return Err(self.unsupported("it is a bbolt file, but not a database of etcd"));
+            return Err(self.unsupported("it is a bbolt file, but not an etcd database"));
         }
         let version = self.version(META, STORAGE_VERSION)?;
         if let Some(newer) = version.filter(|v| (v.major, v.minor) > (3, NEWEST_MINOR)) {
             return Err(self.unsupported(format!("its storage version is {newer}")));
         }
-        // The storage version follows some seconds behind.
+        // Check the cluster version too, because the storage version lags it by a few seconds.
         let version = self.version(CLUSTER, CLUSTER_VERSION)?;
         if let Some(newer) = version.filter(|v| (v.major, v.minor) > (3, NEWEST_MINOR)) {
             return Err(self.unsupported(format!("its cluster version is {newer}")));
@@ -336,8 +340,7 @@ impl<'a> Source<'a> {
 
     fn meta(self) -> Result<Meta, ImportError> {
         let conf = self.value(META, CONF_STATE)?.map(|value| self.conf(&value)).transpose()?;
-        // A compaction that was begun moved what clients see, so it counts also if it was not
-        // finished.
+        // A scheduled compaction is already visible to clients, even if it never finished.
         let finished = self.revision(FINISHED_COMPACT)?;
         let compacted = finished.max(self.revision(SCHEDULED_COMPACT)?);
         let index = self.number(META, CONSISTENT_INDEX)?.unwrap_or(0);
@@ -345,14 +348,15 @@ impl<'a> Source<'a> {
     }
 
     fn conf(self, value: &[u8]) -> Result<ConfState, ImportError> {
-        // Go writes an empty list as null, or leaves it out.
+        // Go encodes an empty list as `null` or omits it.
         let row: ConfStateRow = serde_json::from_slice(value)
-            .map_err(|_| self.bad(META, "confState is not what etcd writes"))?;
+            .map_err(|_| self.bad(META, "confState is not valid JSON of the expected form"))?;
         let is_empty = |ids: &Option<Vec<u64>>| ids.as_ref().is_none_or(Vec::is_empty);
-        // During a joint change, two majorities must agree. A member that read only one of them
-        // could elect a second leader.
+        // A joint configuration requires two majorities. Ignoring one could elect a second leader.
         if !is_empty(&row.voters_outgoing) || !is_empty(&row.learners_next) {
-            return Err(self.bad(META, "confState is of a joint change, which no etcd makes"));
+            return Err(
+                self.bad(META, "confState is a joint configuration, which etcd never writes")
+            );
         }
         let (voters, learners) = (row.voters.unwrap_or_default(), row.learners.unwrap_or_default());
         Ok(ConfState { voters, learners })
@@ -370,11 +374,11 @@ impl<'a> Source<'a> {
             let Pair { key, value, .. } = pair?;
             let lease =
                 leasepb::Lease::decode(value).map_err(|_| self.bad(LEASE, "not a lease"))?;
-            // No lease has ID 0: a key with lease 0 has none.
+            // Lease ID 0 is reserved for keys without a lease.
             if key != lease.id.to_be_bytes().as_slice() || lease.id == 0 {
-                return Err(self.bad(LEASE, "a lease under another ID"));
+                return Err(self.bad(LEASE, "the lease ID is zero or differs from its key"));
             }
-            // etcd stores the negative values that it finds in the log; see the export.
+            // etcd persists the negative remaining TTLs that quoin logs. See `Rows::leases`.
             leases.restore(lease.id, lease.ttl, lease.remaining_ttl.max(0));
         }
         Ok(leases)
@@ -385,8 +389,8 @@ impl<'a> Source<'a> {
         for row in self.rows(KEY)? {
             keys.push(&row?).map_err(|reason| self.bad(KEY, reason))?;
         }
-        // The compaction may have removed the newest records: deletions leave nothing. Revisions
-        // must not be given out again, so the compacted one counts too.
+        // Compaction removes tombstones, which may have been the newest records. Include the
+        // compact revision so that no revision is reused.
         let newest = FIRST_REVISION.max(keys.last().main);
         let (index, history) = keys.finish(meta.compacted, leases);
         Ok(Kv::restored(index, history, newest.max(meta.compacted), meta.compacted))
@@ -406,10 +410,10 @@ impl<'a> Source<'a> {
         let revision = self.number(AUTH, AUTH_REVISION)?.unwrap_or(0);
         let (users, roles) = (self.messages(AUTH_USERS)?, self.messages(AUTH_ROLES)?);
         let auth = Auth::restored(is_enabled, revision, users, roles);
-        auth.ok_or_else(|| self.bad(AUTH_USERS, "a name that is no text, or comes twice"))
+        auth.ok_or_else(|| self.bad(AUTH_USERS, "a name is duplicated or not UTF-8"))
     }
 
-    /// The values of a bucket as messages.
+    /// Decodes all values of `bucket` as protobuf messages.
     fn messages<T: Message + Default>(self, bucket: &'static str) -> Result<Vec<T>, ImportError> {
         let decode = |pair: Result<Pair, BoltError>| {
             T::decode(pair?.value).map_err(|_| self.bad(bucket, "not a message"))
@@ -424,7 +428,7 @@ impl<'a> Source<'a> {
             let id = hex_id(&key).ok_or_else(|| self.bad(MEMBERS, "not an ID"))?;
             let (member, _) = read_member(&value).map_err(|_| self.bad(MEMBERS, "not a member"))?;
             if member.id != id {
-                return Err(self.bad(MEMBERS, "a member under another ID"));
+                return Err(self.bad(MEMBERS, "the member ID differs from its key"));
             }
             membership.members.insert(id, member);
         }
@@ -437,16 +441,16 @@ impl<'a> Source<'a> {
             for line in lines.split(|byte| *byte == b'\n') {
                 let (learner, _) =
                     read_member(line).map_err(|_| self.bad(CLUSTER, "not a learner"))?;
-                // etcd does not update the row, so it can name a learner that was admitted since.
+                // etcd does not update this row, so skip learners that were added or removed since.
                 if membership.member(learner.id).is_none() && !membership.is_removed(learner.id) {
                     membership.deferred.push(learner);
                 }
             }
         }
         if let Some(value) = self.value(CLUSTER, DOWNGRADE)? {
-            // After a downgrade was cancelled, the row stays and says that it is not enabled.
+            // Canceling a downgrade keeps the row and sets `enabled` to false.
             let row: DowngradeRow = serde_json::from_slice(&value)
-                .map_err(|_| self.bad(CLUSTER, "a downgrade that is not what etcd writes"))?;
+                .map_err(|_| self.bad(CLUSTER, "a downgrade row is malformed"))?;
             let target_version = row.enabled.then_some(row.target_version);
             membership.downgrade = Downgrade { target_version };
         }
@@ -454,7 +458,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Reads an ID in hexadecimal.
+/// Parses a hexadecimal member ID.
 pub(super) fn hex_id(text: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(text).ok()?, 16).ok()
 }

@@ -1,11 +1,8 @@
-//! The keys of a database file: an index of them, and a history whose records stay in the file.
+//! Imports the `key` bucket into an index and a history whose records stay in the database file.
 //!
-//! Every record is read and checked, one page at a time, and only its location is kept. A
-//! checkpoint then copies the records into segments. So the memory that an import needs follows the
-//! number of keys and revisions, not the bytes of the values. The file must not change until the
-//! checkpoint is written.
-//!
-//! Not here: the other buckets.
+//! Every record is validated, one page at a time, but only its location is kept. Memory use
+//! therefore grows with the number of keys and revisions, not with the size of the values. The file
+//! must not change until a checkpoint has copied the records into segments.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,12 +19,12 @@ use crate::record;
 use crate::revision::Revision;
 use crate::state_hash::KeySums;
 
-/// Bits of an offset within a part of a file.
+/// Number of offset bits within one 4 GiB part of the database file.
 const PART_BITS: u32 = u32::BITS;
-/// Keys that are trimmed in one step.
+/// Number of keys compacted per batch.
 const TRIM_STEP: usize = 4096;
 
-/// The keys of a file, as its rows are given in order.
+/// Builds the index and history from the rows of the `key` bucket, in revision order.
 pub(super) struct Keys {
     index: Index,
     records: DatabaseRecords,
@@ -40,20 +37,20 @@ impl Keys {
         Self { index: Index::default(), records, last: Revision::default() }
     }
 
-    /// The newest revision so far.
+    /// Returns the highest revision added so far.
     pub(super) fn last(&self) -> Revision {
         self.last
     }
 
-    /// Takes the next row, or says what is wrong with it.
+    /// Validates and adds the next row. The error describes why the row is invalid.
     pub(super) fn push(&mut self, row: &Pair) -> Result<(), &'static str> {
         let Change { revision, tombstone } = read_row_key(&row.key).ok_or("not a revision")?;
         let bytes = &row.value;
-        // Hashes of the store cover these bytes, so they are never written in another form. etcd
-        // writes the canonical one only, and every later read relies on that.
+        // Store hashes cover these bytes, so they are never re-encoded. etcd only writes the
+        // canonical encoding, and all later reads rely on it.
         let pair = record::decode(bytes).ok_or("a record that is not canonical")?;
         if !record::is_of(bytes, &pair, revision.main, tombstone) {
-            return Err("a record that cannot be of its revision");
+            return Err("a record does not match its revision");
         }
         if revision <= self.last || revision.main == 0 {
             return Err("a record out of order");
@@ -67,14 +64,14 @@ impl Keys {
         Ok(())
     }
 
-    /// The keys after the last row, compacted at a main revision, and attached to their leases.
-    /// What a compaction that was cut off has left is dropped.
+    /// Compacts the keys at main revision `compacted`, attaches them to their leases and returns
+    /// the result. This also finishes an interrupted compaction.
     pub(super) fn finish(self, compacted: i64, leases: &mut Leases) -> (Indexed, History) {
         let Self { mut index, records, .. } = self;
         let mut history = records.finish();
         let mut from = Some(Vec::new());
-        // The tree cannot change while it is walked over, so keys are found and trimmed in steps.
-        // The next step begins at the last key that was trimmed, which has nothing left to trim.
+        // The index cannot be modified during iteration, so collect and compact keys in batches.
+        // Each batch resumes at the previous batch's last key, which is now filtered out.
         while let Some(start) = from {
             let slots = index.range(&start, None).filter(|slot| !slot.is_compact(compacted));
             let keys: Vec<Vec<u8>> = slots.take(TRIM_STEP).map(|slot| slot.key()).collect();
@@ -92,10 +89,10 @@ impl Keys {
             }
             from = keys.into_iter().last();
         }
-        // Chunks that lost a few records keep them until they lose more. Here that would keep the
-        // whole database file open after its records were copied.
+        // Chunks normally keep dropped records until enough accumulate. Sweep them now, or they
+        // would keep the database file open after its records are copied.
         history.sweep_all();
-        // Only the latest change of a key says which lease the key has, and it is known only now.
+        // A key's lease is that of its latest revision, which is only known after the last row.
         let mut sums = KeySums::default();
         for slot in index.iter().live_only() {
             let latest = slot.latest();
@@ -108,14 +105,14 @@ impl Keys {
     }
 }
 
-/// Where the records of a file are.
+/// Collects the locations of the records in a database file.
 struct DatabaseRecords {
     path: PathBuf,
     file: Arc<dyn File>,
-    /// The parts of the file that have records, by their numbers.
+    /// One pseudo-segment for each 4 GiB part of the file that contains records, by part number.
     parts: BTreeMap<u64, Arc<Segment>>,
     chunks: Vec<Chunk>,
-    /// The chunk that takes the next record.
+    /// The chunk currently being filled.
     chunk: LocationsBuilder,
 }
 
@@ -125,7 +122,7 @@ impl DatabaseRecords {
         Self { path, file, parts, chunks, chunk }
     }
 
-    /// Adds the next record, which begins at an offset of the file.
+    /// Adds the location of the next record, which starts at file offset `at`.
     fn push(
         &mut self,
         revision: Revision,
@@ -138,14 +135,14 @@ impl DatabaseRecords {
         if self.chunk.len() == CHUNK_SLOTS {
             self.end_chunk();
         }
-        // A location has 32 bits for the offset, which is enough for segments. A database can be
-        // larger, so each 4 GiB of it stand for a segment of their own.
+        // Locations have 32-bit offsets. A database can be larger, so treat each 4 GiB part as a
+        // separate segment.
         let number = at >> PART_BITS;
         let segment = self.parts.entry(number).or_insert_with(|| {
             let start = number << PART_BITS;
             Arc::new(Segment::of_database(&self.path, Arc::clone(&self.file), start))
         });
-        // What is cut off is the number of the part.
+        // The truncated high bits are the part number.
         let offset = at as u32;
         self.chunk.push(&Location { segment, offset, revision, tombstone, length });
         Ok(())
@@ -158,12 +155,13 @@ impl DatabaseRecords {
 
     fn finish(mut self) -> History {
         self.end_chunk();
-        // No checkpoint names the database, so nothing is listed, and the first one copies all.
+        // The segment list is empty because no checkpoint references the database. The first
+        // checkpoint therefore copies all records.
         History::from_segments(self.chunks, SegmentList::default())
     }
 }
 
-/// Reads the key of a record; see [`Revision::row_key`].
+/// Parses a key of the `key` bucket. See [`Revision::row_key`].
 pub(super) fn read_row_key(key: &[u8]) -> Option<Change> {
     let tombstone = match key.len() {
         17 => false,
@@ -172,7 +170,7 @@ pub(super) fn read_row_key(key: &[u8]) -> Option<Change> {
     };
     let main = i64::from_be_bytes(*key.first_chunk()?);
     let sub = u64::from_be_bytes(*key.get(9..)?.first_chunk()?);
-    // There must be a next one.
+    // Reject `i64::MAX`, so that incrementing the revision cannot overflow.
     if key[8] != b'_' || !(0..i64::MAX).contains(&main) {
         return None;
     }
@@ -188,9 +186,9 @@ mod tests {
 
     use super::*;
 
-    /// Records of neighbouring revisions may be far apart, and one may reach across two parts.
+    /// Records of adjacent revisions may be far apart, and a record may span two 4 GiB parts.
     #[test]
-    fn places_beyond_four_gibibytes() {
+    fn locations_beyond_4_gib_are_preserved() {
         let (fs, path) = (MemFs::new(), PathBuf::from("db"));
         let file = Arc::from(fs.create(Path::new("db")).unwrap());
         let mut records = DatabaseRecords::new(path, file);

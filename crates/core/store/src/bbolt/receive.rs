@@ -1,5 +1,5 @@
-//! A database that arrives from the leader, which may be an etcd, and becomes a state beside our
-//! checkpoints. Whether it takes their place is for consensus to say (see [`ReceivedId`]).
+//! Receives a snapshot from the leader, which may be an etcd, and stages it next to the
+//! checkpoints. Raft then decides whether to adopt it (see [`ReceivedId`]).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,57 +14,57 @@ use crate::cluster::Cluster;
 use crate::file_error::CheckpointError;
 use crate::membership::ConfState;
 
-/// The name under which bytes from another member arrive.
+/// Name of the temporary file for an incoming snapshot.
 const RECEIVED: &str = "database-received.tmp";
 
-/// What the message in front of a database says about it.
+/// Snapshot metadata from the Raft message that precedes the database bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Announced {
-    /// Index of the last entry that it contains.
+    /// Index of the last entry in the snapshot.
     pub index: u64,
-    /// Term of that entry.
+    /// Term of the last entry in the snapshot.
     pub term: u64,
-    /// Who voted and who learned then.
+    /// Voters and learners as of that entry.
     pub conf: ConfState,
-    /// The v2 store as JSON, which has the members too, and which etcd before 3.8 sends along.
+    /// The v2 store as JSON, including the membership. etcd before 3.8 sends it with the snapshot.
     pub v2_store: Bytes,
 }
 
-/// A database from another member is not taken.
+/// An error from receiving a snapshot from another member.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The database is damaged, or holds what this release would lose.
+    /// The database is corrupt or unsupported.
     #[error(transparent)]
     Database(#[from] ImportError),
-    /// The checkpoint cannot be written.
+    /// Writing the checkpoint failed.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// The file system failed.
+    /// A file system operation failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// The file.
+        /// Path of the affected file.
         path: PathBuf,
-        /// What the file system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It is not the one that was announced: consensus relies on that.
-    #[error("the snapshot of entry {index} of term {term} contains entry {found} of term {of:?}")]
+    /// The database's index or term differs from the snapshot metadata, which Raft relies on.
+    #[error("the snapshot for entry {index} of term {term} contains entry {found} of term {of:?}")]
     Other {
-        /// The index that was announced.
+        /// The index in the snapshot metadata.
         index: u64,
-        /// The term that was announced.
+        /// The term in the snapshot metadata.
         term: u64,
         /// The index in the database.
         found: u64,
         /// The term in the database, if it has one.
         of: Option<u64>,
     },
-    /// The members that came along cannot be read.
-    #[error("the members of the snapshot cannot be taken over: {0}")]
+    /// The membership in the accompanying v2 store is malformed.
+    #[error("failed to import the members of the snapshot: {0}")]
     Members(String),
 }
 
-/// A database that is arriving from another member.
+/// An in-progress snapshot transfer from another member, spooled to a temporary file.
 pub struct ReceivedDatabase {
     fs: Arc<dyn FileSystem>,
     dir: PathBuf,
@@ -74,8 +74,9 @@ pub struct ReceivedDatabase {
 }
 
 impl ReceivedDatabase {
-    /// Begins to receive into the directory of checkpoints. Only one can arrive at a time, and none
-    /// before it was decided about the one before: what is left of that one is removed.
+    /// Starts receiving into the checkpoint directory, and discards any previously staged snapshot.
+    /// The caller must run one transfer at a time, and only after Raft has accepted or rejected the
+    /// previous snapshot.
     pub fn begin(fs: Arc<dyn FileSystem>, dir: &Path) -> Result<Self, ReceiveError> {
         for left in ReceivedId::list(fs.as_ref(), dir)? {
             left.discard(fs.as_ref(), dir);
@@ -86,13 +87,13 @@ impl ReceivedDatabase {
         Ok(Self { fs, dir: dir.to_owned(), path, file, length: 0 })
     }
 
-    /// Removes what is left of a transfer that the end of the process has cut off. Only a start may
-    /// do so, because a transfer that is under way needs the file.
+    /// Removes the temporary file of a transfer that was interrupted by a process exit. Call this
+    /// only at startup, because an active transfer uses the same file.
     pub fn remove_unfinished(fs: &dyn FileSystem, dir: &Path) {
         fs.remove(&dir.join(RECEIVED)).ok();
     }
 
-    /// Takes the next bytes, in pieces of any length.
+    /// Appends a chunk of any length to the temporary file.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), ReceiveError> {
         let written = self.file.write_at(bytes, self.length);
         written.map_err(|source| ReceiveError::Io { path: self.path.clone(), source })?;
@@ -100,15 +101,15 @@ impl ReceivedDatabase {
         Ok(())
     }
 
-    /// Reads all that arrived, and writes it beside the checkpoints of the directory if it is
-    /// complete and what was announced. When this returns, it is durable as the [`ReceivedId`] of
-    /// the entry that was announced, and must be adopted or discarded.
+    /// Validates the received database against `announced` and stages it next to the checkpoints.
+    /// On success it is durable under the [`ReceivedId`] of the announced entry, and the caller
+    /// must adopt or discard it.
     pub fn finish(self, announced: &Announced) -> Result<Loaded, ReceiveError> {
         let Self { fs, dir, path, file, .. } = self;
-        // The import opens the file by its name.
+        // The import reopens the file by path.
         drop(file);
         let outcome = take(fs.as_ref(), &dir, &path, announced);
-        // The bytes are of no use any more, whatever became of them.
+        // Remove the temporary file whether or not the import succeeded.
         let removed = fs.remove(&path);
         let loaded = outcome?;
         removed.map_err(|source| ReceiveError::Io { path, source })?;
@@ -122,12 +123,12 @@ fn take(
     path: &Path,
     announced: &Announced,
 ) -> Result<Loaded, ReceiveError> {
-    // Nothing is synced before this. If the machine stops, the leader sends all of it again.
+    // The temporary file is never synced: after a crash, the leader resends the snapshot.
     let Announced { index, term, conf, v2_store } = announced;
     let import = DbImport::read(fs, path)?;
     let (found, of) = (import.index(), import.term());
-    // The log will continue after the entry that was announced. With the state of another one,
-    // entries would be left out or applied twice.
+    // The log resumes after the announced entry. A state at any other index would skip entries or
+    // apply them twice.
     if found != *index || of.is_some_and(|of| of != *term) {
         return Err(ReceiveError::Other { index: *index, term: *term, found, of });
     }
@@ -137,9 +138,9 @@ fn take(
         let cluster = Cluster::of_v2_json(v2_store).map_err(ReceiveError::Members)?;
         import.into_loaded_with_cluster(*term, cluster)
     };
-    // The records are copied out of the database here, into segments of their own.
+    // This copies the records from the database into new segments.
     let written = loaded.store.checkpoint(conf.clone()).write_received(fs, dir)?;
-    // This store reads the database, which is about to go.
+    // This store still references the temporary file, which is about to be removed.
     drop(loaded);
     Ok(written.load(fs, dir)?)
 }

@@ -1,8 +1,7 @@
-//! The members and the store of the v2 API at one entry, where the database does not have them.
+//! Reconstructs the membership and the v2 store at a log index, for databases that lack them.
 //!
-//! etcd before 3.6 keeps both in a snapshot file that it writes now and then; what changed since is
-//! in the log. What there was at an entry is what the last snapshot file before it has, and the
-//! changes between the two.
+//! etcd before 3.6 persists both only in periodic `.snap` files. The state at an index is the
+//! latest preceding `.snap` file plus the log entries up to that index.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -12,24 +11,25 @@ use super::v2::SnapFile;
 use crate::cluster::Cluster;
 use crate::store::{EntryData, Fatal, Store};
 
-/// Members and v2 store, to be changed by entries in order and by nothing else in them.
+/// Replays log entries onto the membership and the v2 store, ignoring all their other effects.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterReplay {
     cluster: Cluster,
 }
 
 impl ClusterReplay {
-    /// Begins with what a snapshot file has. The error says what is not readable.
+    /// Starts from the state in a `.snap` file. The error describes the malformed part.
     pub fn new(file: &SnapFile) -> Result<Self, String> {
         Ok(Self { cluster: Cluster::of_v2_json(&file.v2_store)? })
     }
 
-    /// Whether clients have used the v2 store.
+    /// Returns whether clients have used the v2 store.
     pub fn is_v2_used(&self) -> bool {
         self.cluster.v2().is_used()
     }
 
-    /// Whether [`Self::apply`] does something with an entry, or it cannot be understood.
+    /// Returns whether `entry` must be passed to [`Self::apply`]: it affects the membership or the
+    /// v2 store, or cannot be decoded.
     pub fn concerns(entry: EntryData<'_>) -> bool {
         match entry {
             EntryData::Normal(entry) => !entry.is_empty() && Store::concerns_cluster(entry),
@@ -37,7 +37,7 @@ impl ClusterReplay {
         }
     }
 
-    /// Applies what an entry does to the members and to the v2 store.
+    /// Applies the effects of `entry` on the membership and the v2 store.
     pub fn apply(&mut self, index: u64, entry: EntryData<'_>) -> Result<(), Fatal> {
         match entry {
             EntryData::Normal(entry) if entry.is_empty() => Ok(()),
@@ -47,16 +47,15 @@ impl ClusterReplay {
     }
 
     fn apply_conf_change(&mut self, index: u64, entry: &Bytes) -> Result<(), Fatal> {
-        // An entry that cannot be read may have changed the members elsewhere, so this ends the
-        // start.
+        // An undecodable entry may have changed the membership on other members, so fail startup.
         let change = ConfChange::decode(entry.clone())
             .map_err(|error| Fatal::Undecodable { index, reason: error.to_string() })?;
         let outcome = self.cluster.apply_conf_change(&change);
-        // A change that was refused then is refused now.
+        // Rejection is deterministic, so a rejected change is ignored, as it was originally.
         outcome.map(drop).map_err(|reason| Fatal::ConfChange { index, reason })
     }
 
-    /// What there is after the last entry applied.
+    /// Returns the state after the last applied entry.
     pub(super) fn finish(self) -> Cluster {
         self.cluster
     }

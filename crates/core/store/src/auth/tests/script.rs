@@ -1,4 +1,4 @@
-//! One request after another, with the outcome and the revision that etcd has after each.
+//! Applies sequences of auth requests and compares each result and auth revision with etcd's.
 
 use super::*;
 
@@ -24,7 +24,7 @@ impl Script {
         }
     }
 
-    /// Runs a request and checks the revision of users and roles after it.
+    /// Applies `request`, then asserts its result and the new auth revision.
     fn check(
         &mut self,
         request: InternalRaftRequest,
@@ -95,7 +95,7 @@ fn put(key: &'static str) -> InternalRaftRequest {
     InternalRaftRequest { put, ..empty() }
 }
 
-/// Roles and permissions, and auth that is turned on when `root` is there.
+/// Creates the users `root` and `u` and the role `r`, then enables authentication.
 fn prepared() -> Script {
     const DONE: Result<AuthReply, Error> = Ok(AuthReply::Done);
     let mut script = Script::new();
@@ -125,7 +125,7 @@ fn prepared() -> Script {
 }
 
 #[test]
-fn changes_count_and_refusals_do_not() {
+fn only_effective_changes_increment_the_revision() {
     let mut script = prepared();
     script.check(enable(), Err(Error::UserEmpty), 8);
     script.user = RequestUser { name: "root".to_owned(), auth_revision: 8 };
@@ -149,7 +149,7 @@ fn changes_count_and_refusals_do_not() {
 }
 
 #[test]
-fn an_entry_does_what_its_user_may_do() {
+fn apply_enforces_the_permissions_of_the_entry_user() {
     let mut script = prepared();
     script.check(put("b"), Err(Error::UserEmpty), 8);
     script.user = RequestUser { name: "u".to_owned(), auth_revision: 8 };
@@ -165,13 +165,13 @@ fn an_entry_does_what_its_user_may_do() {
     script.user.auth_revision = 7;
     let (before, _) = script.store.applied();
     script.check(put("b"), Err(Error::AuthOldRevision), 8);
-    // An entry that was refused is applied all the same.
+    // A rejected entry still advances the applied index.
     assert_eq!(script.store.applied().0, before + 1);
 }
 
-/// A member of etcd 3.4 writes the password into the log, and ours must all make one hash of it.
+/// etcd 3.4 logs plaintext passwords, and every quoin member must derive the same hash.
 #[test]
-fn a_password_in_an_entry_is_hashed_alike_everywhere() {
+fn plaintext_password_is_hashed_deterministically() {
     let add = |name: &str| {
         let (name, password) = (name.to_owned(), "secret".to_owned());
         let request = AuthUserAddRequest { name, password, ..Default::default() };
@@ -189,7 +189,7 @@ fn a_password_in_an_entry_is_hashed_alike_everywhere() {
 }
 
 #[test]
-fn users_and_roles_are_in_checkpoints() {
+fn checkpoint_preserves_users_and_roles() {
     use std::path::Path;
 
     use quoin_vfs::{FileSystem, MemFs};
