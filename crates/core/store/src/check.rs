@@ -1,10 +1,8 @@
-//! What a request may not ask for, found out from the request alone.
+//! Stateless validation of KV requests.
 //!
-//! The server checks before it proposes; apply does not check again, because all members must treat
-//! an entry alike, whichever member proposed it. The order of the checks decides which error a
-//! request with several faults gets, so it is etcd's.
-//!
-//! Not here: what depends on the state of the store, such as a lease that does not exist.
+//! The server validates a request before proposing it. Apply does not validate again, because all
+//! members must treat an entry the same way, regardless of which member proposed it. The checks run
+//! in etcd's order, which determines the error for a request with several problems.
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -17,12 +15,11 @@ mod overlap;
 #[cfg(test)]
 mod tests;
 
-/// How deep transactions may be inside one another. The decoder of entries stops at a depth too,
-/// somewhat above, and an entry that cannot be decoded stops every member: so this limit must be
-/// the one that a client meets.
+/// Maximum nesting depth of transactions. It must stay below the protobuf decoder's recursion
+/// limit, because an undecodable log entry would stop every member.
 pub const MAX_TXN_DEPTH: usize = 32;
 
-/// Checks a range.
+/// Validates the key and sort options of a range request.
 pub fn check_range(request: &RangeRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
@@ -35,7 +32,7 @@ pub fn check_range(request: &RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks a range whose answer is streamed, which cannot be sorted or filtered.
+/// Validates a streaming range request, which supports neither sorting nor revision filters.
 pub fn check_range_stream(request: &RangeRequest) -> Result<(), Error> {
     check_range(request)?;
     if !has_key_order(request) {
@@ -47,12 +44,12 @@ pub fn check_range_stream(request: &RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks a put.
+/// Validates the key and the `ignore_value` and `ignore_lease` options of a put request.
 pub fn check_put(request: &PutRequest) -> Result<(), Error> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
     }
-    // The value before the lease: with both faults in a request etcd names this one.
+    // Check the value before the lease, so that a request with both errors fails as in etcd.
     if request.ignore_value && !request.value.is_empty() {
         return Err(Error::ValueProvided);
     }
@@ -62,29 +59,29 @@ pub fn check_put(request: &PutRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks a deletion.
+/// Validates that a delete request has a key.
 pub fn check_delete(request: &DeleteRangeRequest) -> Result<(), Error> {
     if request.key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
-/// Checks a transaction and everything in it: no list may be longer than `max_ops`, and no key may
-/// be written twice.
+/// Validates a transaction and its nested operations. No list may be longer than `max_ops`, and no
+/// key may be written twice.
 pub fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
-    // Lengths and depth first. They bound what the search for overlaps has to look at.
+    // Check sizes and depth first, because they bound the cost of the overlap check.
     check_operations(request, max_ops, MAX_TXN_DEPTH)?;
     overlap::check_branch(&request.success)?;
     overlap::check_branch(&request.failure)?;
     Ok(())
 }
 
-/// Whether a transaction only reads, so that it need not go through the log. A transaction within
-/// a transaction counts as a write.
+/// Returns whether a transaction only reads and can bypass the log. A nested transaction counts as
+/// a write.
 pub fn is_txn_readonly(request: &TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);
     operations.all(|operation| matches!(operation.request, Some(Request::RequestRange(_))))
 }
 
-/// Whether all a transaction does is serializable ranges, so that one member can answer it alone.
+/// Returns whether all operations are serializable ranges, which a member can serve locally.
 pub fn is_txn_serializable(request: &TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);
     operations.all(|operation| match &operation.request {
@@ -94,14 +91,14 @@ pub fn is_txn_serializable(request: &TxnRequest) -> bool {
     })
 }
 
-/// Whether the answer comes in the order of the keys without sorting it.
+/// Returns whether the request asks for ascending key order, which needs no sorting.
 pub(crate) fn has_key_order(request: &RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         || (request.sort_target == SortTarget::Key as i32
             && request.sort_order == SortOrder::Ascend as i32)
 }
 
-/// Whether the request filters keys by their revisions.
+/// Returns whether the request filters keys by create or mod revision.
 pub(crate) fn has_revision_filters(request: &RangeRequest) -> bool {
     request.min_mod_revision != 0
         || request.max_mod_revision != 0
@@ -109,14 +106,14 @@ pub(crate) fn has_revision_filters(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-/// A transaction inside another may have as many operations as the outer one left.
+/// Validates the size and operations of a transaction recursively. A nested transaction gets the
+/// part of `max_ops` that its parent did not use.
 fn check_operations(request: &TxnRequest, max_ops: usize, max_depth: usize) -> Result<(), Error> {
     let max_depth = max_depth.checked_sub(1).ok_or(Error::TooManyOps)?;
-    // etcd counts the longest of the three lists and not their sum.
+    // etcd counts the longest of the three lists, not their sum.
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = max_ops.checked_sub(longest).ok_or(Error::TooManyOps)?;
-    // Comparisons come before operations, so an empty key here decides the error whatever the
-    // operations ask for.
+    // Comparisons are checked first, so their errors take precedence over those of operations.
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(Error::EmptyKey);
     }
@@ -132,7 +129,7 @@ fn check_operation(operation: &RequestOp, max_ops: usize, max_depth: usize) -> R
         Some(Request::RequestPut(put)) => check_put(put),
         Some(Request::RequestDeleteRange(delete)) => check_delete(delete),
         Some(Request::RequestTxn(txn)) => check_operations(txn, max_ops, max_depth),
-        // This is what etcd says of an operation without content, although no key was looked for.
+        // etcd returns this error for an empty operation, although it involves no key.
         None => Err(Error::KeyNotFound),
     }
 }

@@ -1,80 +1,79 @@
-//! Checkpoints: a state of the store in files.
+//! Checkpoints: the store's state in quoin's own file format.
 //!
-//! A checkpoint holds exactly the state after the log entry whose index is in its name. The file is
-//! written under another name, synced and renamed, so one under its own name is complete. Every
-//! byte is covered by a checksum, so damage is found when the file is read. It has one of two
-//! forms, which begin alike:
+//! A checkpoint holds exactly the state after the log entry whose index is in its file name. It is
+//! written to a temporary file, synced and renamed, so a file with the final name is complete.
+//! Every byte is checksummed. There are two forms, with a common header:
 //!
-//! - An *index* has a row for each key, with its changes and where their records are: in segments
-//!   (see [`crate::history::segment`]), which the index lists. A member writes this form for
-//!   itself, because it can be loaded without reading a record.
-//! - A *whole state* has the records themselves, in the order of the history. Earlier releases
-//!   wrote this form; it is still read. (Another member is sent a database: [`crate::bbolt`].)
+//! - An *index* has one row per key, with the key's revisions and the locations of their records in
+//!   segments (see [`crate::history::segment`]). It also lists those segments. Members write this
+//!   form, because it loads without reading any record.
+//! - A *whole state* contains the records inline, in revision order. It is read for compatibility
+//!   with earlier releases. (Snapshots for other members use [`crate::bbolt`].)
 //!
-//! Both leave out what compaction has made unreachable. The file is a sequence of blocks. All
-//! integers are little endian:
+//! Both forms omit compacted records. The file is a sequence of blocks. All integers are
+//! little-endian:
 //!
 //! | bytes | block |
 //! |---|---|
-//! | 4 | length n of the payload, at most 65536; 0 in the last block |
-//! | 4 | CRC-32C over the offset of the block in the file (8 bytes) and its payload |
-//! | n | payload; 8 bytes in the last block: the length of the file |
+//! | 4 | payload length n, at most 65536; 0 in the last block |
+//! | 4 | CRC-32C of the block's file offset (8 bytes) and its payload |
+//! | n | payload; in the last block, the file length (8 bytes) |
 //!
-//! The payloads one after another are the content:
+//! The concatenated payloads form the content:
 //!
 //! | bytes | content |
 //! |---|---|
 //! | 8 | `QUOINCKP` |
-//! | 4 | version of the format: 7 for a whole state, 8 for an index |
-//! | 8 + 8 | index and term of the last entry applied |
-//! | list, list | IDs of the voters and of the learners, 8 bytes each |
-//! | 8 + 8 | newest revision, compacted revision (-1: never) |
-//! | list | members: ID 8, learner 1, name, list of peer URLs, list of client URLs |
-//! | list | IDs that were removed, 8 bytes each |
+//! | 4 | format version: 7 for a whole state, 8 for an index |
+//! | 8 + 8 | index and term of the last applied entry |
+//! | list, list | voter IDs and learner IDs, 8 bytes each |
+//! | 8 + 8 | current revision, compact revision (-1 if never compacted) |
+//! | list | members: ID 8, learner flag 1, name, list of peer URLs, list of client URLs |
+//! | list | removed member IDs, 8 bytes each |
 //! | 1 [+ 24] | 1 and the cluster version (3 x 8), or 0 |
-//! | 1 [+ text] | 1 and the target version of a downgrade, or 0 |
-//! | list | deferred learners, each as a member |
-//! | list | alarms: kind 4, member 8 |
-//! | 1 + 8 | 1 if requests need a user, or 0; revision of users and roles |
-//! | list, list | users and roles, each as in etcd's database |
-//! | n x 25, 1 | leases: 1, ID 8, time to live 8, remaining 8; last 0 |
+//! | 1 [+ text] | 1 and the downgrade target version, or 0 |
+//! | list | deferred learners, encoded like members |
+//! | list | alarms: type 4, member ID 8 |
+//! | 1 + 8 | 1 if authentication is enabled, else 0; auth revision |
+//! | list, list | users and roles, encoded as in etcd's database |
+//! | n x 25, 1 | leases: tag 1, ID 8, TTL 8, remaining TTL 8; terminated by 0 |
 //! | 8 | index of the v2 store |
-//! | 15 x 8 | counts of the v2 store, in the order of `V2Stats` |
-//! | list | events of the v2 store, the oldest first: action 1, refresh 1, node, 1 and the node before, or 0 |
-//! | n x .., 1 | nodes of the v2 store, a directory before what is in it: 1, node; last 0 |
+//! | 15 x 8 | v2 store counters, in the order of `V2Stats` |
+//! | list | v2 events, oldest first: action 1, refresh 1, node, 1 and the previous node or 0 |
+//! | n x .., 1 | v2 nodes, each directory before its children: tag 1, node; terminated by 0 |
 //!
-//! A node of the v2 store is its path, in events 1 for a directory or 0, 1 and its value or 0, 1
-//! and the end of its time (8, nanoseconds since the epoch) or 0, modified index 8, created index
-//! 8. Versions 1 and 2 have nothing of the v2 store: what it shows of the members is made from
-//! those. Versions 1 to 4 have no users and roles, and 1 to 6 no deferred learners.
+//! A v2 node consists of: its path; a directory flag (in events only); 1 and its value, or 0; 1 and
+//! its expiration (8, nanoseconds since the epoch), or 0; modified index 8; created index 8.
 //!
-//! A list is its length in 4 bytes and its elements; text and bytes are a length in 4 bytes and
-//! the bytes. Then, in a whole state:
+//! Versions 1 and 2 have no v2 store, so its member entries are derived from the membership.
+//! Versions 1 to 4 have no users and roles, and versions 1 to 6 have no deferred learners.
 //!
-//! | bytes | content |
-//! |---|---|
-//! | n x .., 1 | records: 1 put or 2 deletion, main revision 8, sub revision 4, bytes; last 0 |
-//!
-//! And in an index:
+//! A list is a 4-byte element count followed by the elements. Text and byte strings have a 4-byte
+//! length prefix. A whole state continues with:
 //!
 //! | bytes | content |
 //! |---|---|
-//! | list | segments by number: number 8, length 8, checksum 4 |
-//! | 8 | number of the next segment |
-//! | n x .., 1 | keys: 1, then varints and the end of the key as below; last 0 |
+//! | n x .., 1 | records: tag 1 (put) or 2 (delete), main revision 8, sub revision 4, bytes; then 0 |
 //!
-//! The row of a key is: how many bytes it shares with the key before, the length of the rest, the
-//! rest; create revision, version and lease of the latest change, or zeros; how many changes
-//! follow. Each of them, in ascending order: main revision less that of the change before, sub
-//! revision, twice the length of the record and 1 more for a deletion, which segment of the list,
-//! offset there. All numbers are varints as in protobuf.
+//! An index continues with:
 //!
-//! In reading order: `format` (constants and lists), `blocks`, `state` (what is written), `encode`
-//! (a whole state, and what both forms begin with), `rows` (an index), `auth` (users and roles),
-//! `v2` (the store of the v2 API), `job` (writing), `decode` and `decode_rows` (reading), `files`
-//! (names), `received` (a state from another member that is no checkpoint yet).
+//! | bytes | content |
+//! |---|---|
+//! | list | segments in ascending order: number 8, length 8, checksum 4 |
+//! | 8 | next segment number |
+//! | n x .., 1 | keys: tag 1, then a row as described below; terminated by 0 |
 //!
-//! Not here: when to write a checkpoint, and how much of the log must be kept for it.
+//! A key's row consists of: the length of the prefix shared with the previous key; the suffix
+//! length; the suffix; the create revision, version and lease of the latest change, or zeros if
+//! deleted; and the number of changes. The changes follow in ascending order, each as: main
+//! revision delta from the previous change; sub revision; record length times 2, plus 1 for a
+//! tombstone; position in the segment list; offset in that segment. All numbers are protobuf
+//! varints.
+//!
+//! Suggested reading order: `format` (constants and lists), `blocks` (framing), `state`, `encode`
+//! (the common header and whole states), `rows` (the index form), `auth`, `v2`, `job` (writing),
+//! `decode` and `decode_rows` (reading), `files` (names and cleanup), `received` (staged
+//! snapshots).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -110,11 +109,11 @@ pub use received::ReceivedId;
 pub use state::Checkpoint;
 
 impl Store {
-    /// The state after the last entry applied, to be written as a checkpoint. Raft's configuration
-    /// at that entry comes from the caller.
+    /// Captures the current state for writing as a checkpoint. `conf` must be Raft's configuration
+    /// at the last applied entry.
     pub fn checkpoint(&mut self, conf: ConfState) -> Checkpoint {
-        // Sealing comes first, because it evicts records from the cache: a view from before would
-        // keep them in memory until the checkpoint is written.
+        // Seal before taking the view: sealing evicts cached records, and an earlier view would pin
+        // them until the checkpoint is written.
         let segments = self.kv.history.seal();
         Checkpoint {
             view: self.view(),
@@ -126,12 +125,12 @@ impl Store {
         }
     }
 
-    /// Takes over what a checkpoint has written: its records are in files from now on. The work is
-    /// done by [`Self::place`]. Nothing happens if another store has taken the place of the one
-    /// whose checkpoint it was.
+    /// Starts switching the history to the segments that a checkpoint wrote. [`Self::place`] then
+    /// does the work incrementally. Does nothing if the checkpoint came from a store that has since
+    /// been replaced.
     pub fn placed(&mut self, written: Written) {
-        // A state from the leader may have replaced the store while the checkpoint was written. The
-        // revisions in the segments are then those of another history.
+        // A snapshot from the leader may have replaced the store during the write. The segments
+        // then belong to a different history.
         if Arc::ptr_eq(&self.lineage, &written.lineage) {
             self.kv.history.begin_install(written.flushed);
         }
@@ -139,12 +138,12 @@ impl Store {
 }
 
 impl Checkpoint {
-    /// Which checkpoint this will be.
+    /// Returns the ID under which this checkpoint is written.
     pub fn id(&self) -> CheckpointId {
         CheckpointId { index: self.view.applied.0 }
     }
 
-    /// The state.
+    /// Returns the captured state.
     pub fn view(&self) -> &View {
         &self.view
     }
@@ -153,20 +152,22 @@ impl Checkpoint {
         &self.conf
     }
 
-    /// The whole state in pieces, for another member.
+    /// Encodes the checkpoint in the whole-state form, with inline records, as a stream of blocks.
     pub fn stream(&self) -> CheckpointStream {
         CheckpointStream::new(self.clone())
     }
 
-    /// Writes the checkpoint into a directory, and removes older ones and segments that no
-    /// checkpoint names any more. When this returns, the checkpoint is durable; until then the
-    /// older one is as before. Give what was written to the store with [`Store::placed`] before its
-    /// next checkpoint is written; without that, the same records are written again.
+    /// Durably writes the checkpoint to `dir`, then removes older checkpoints and unreferenced
+    /// segments. The previous checkpoint stays intact until the new one is durable.
+    ///
+    /// Pass the result to [`Store::placed`] before the next checkpoint, or that checkpoint will
+    /// write the same records again.
     pub fn write(&self, fs: &dyn FileSystem, dir: &Path) -> Result<Written, CheckpointError> {
         self.write_paced(fs, dir, &WriteOptions::default(), &mut |_| ())
     }
 
-    /// As [`Self::write`]; `pace` is called with the bytes that were just written, and may wait.
+    /// Like [`Self::write`], but calls `pace` with the size of each write. `pace` may block to
+    /// throttle the I/O.
     pub fn write_paced(
         &self,
         fs: &dyn FileSystem,
@@ -177,9 +178,8 @@ impl Checkpoint {
         job::write(fs, dir, self, job::Target::Checkpoint, options, pace)
     }
 
-    /// Writes a state that came from another member, under a name that makes it no checkpoint, and
-    /// returns that name. Nothing else in the directory is touched. When this returns, it is
-    /// durable.
+    /// Durably stages a snapshot from another member and returns its ID. Startup ignores the staged
+    /// file, and existing files in `dir` are left untouched.
     pub(crate) fn write_received(
         &self,
         fs: &dyn FileSystem,
@@ -192,17 +192,16 @@ impl Checkpoint {
         Ok(id)
     }
 
-    /// Reads every segment of a checkpoint from end to end, and returns how many there are. The
-    /// first damage that is found is the error. `pace` is called with the bytes that were just
-    /// read.
+    /// Verifies every segment of a checkpoint in full and returns the number of segments. Fails at
+    /// the first corruption. Calls `pace` with the size of each read, for throttling.
     pub fn scrub(
         fs: &dyn FileSystem,
         dir: &Path,
         id: CheckpointId,
         pace: &mut dyn FnMut(usize),
     ) -> Result<usize, CheckpointError> {
-        // Loading reads all of the index and checks the ends of the segments. Only their list is
-        // kept: reading them takes minutes, and the index is most of a member's memory.
+        // Loading verifies the entire index and the header and footer of each segment. Keep only
+        // the segment list: scrubbing takes minutes, and the index is most of a member's memory.
         let segments = Self::load(fs, dir, id)?.store.kv.history.segments().by_number.clone();
         for listed in segments.values() {
             listed.scrub(pace)?;
@@ -210,12 +209,12 @@ impl Checkpoint {
         Ok(segments.len())
     }
 
-    /// The checkpoints in a directory, oldest first.
+    /// Lists the checkpoints in `dir`, oldest first.
     pub fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<CheckpointId>, CheckpointError> {
         files::list(fs, dir)
     }
 
-    /// Reads one checkpoint.
+    /// Loads checkpoint `id` from `dir`.
     pub fn load(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -224,10 +223,11 @@ impl Checkpoint {
         decode::load(fs, &id.path(dir))
     }
 
-    /// Reads the newest checkpoint in a directory, if there is one. If it is damaged this fails and
-    /// does not fall back to the one before: that one may be used only if the log still has all
-    /// entries after it, which the caller must find out before it asks for it with
-    /// [`Self::load`].
+    /// Loads the newest checkpoint in `dir`, if any.
+    ///
+    /// Fails on corruption instead of falling back to an older checkpoint. An older one is only
+    /// usable if the log still has all entries after it, which the caller must verify before
+    /// calling [`Self::load`].
     pub fn load_newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Loaded>, CheckpointError> {
         match Self::list(fs, dir)?.last() {
             Some(&newest) => Self::load(fs, dir, newest).map(Some),

@@ -1,4 +1,4 @@
-//! The rows of a view in the order of the file, a batch at a time.
+//! Produces the database rows of a view in file order, in batches.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,10 +19,10 @@ use crate::record::Record;
 use crate::revision::Revision;
 use crate::view::View;
 
-/// Records or leases in one batch.
+/// Maximum number of records or leases per batch.
 const BATCH_ROWS: usize = 256;
 
-/// A row of the file.
+/// A key-value pair of the database file, with its bucket.
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) bucket: &'static str,
@@ -30,7 +30,7 @@ pub(super) struct Row {
     pub(super) value: Bytes,
 }
 
-/// Who votes and who learns, as JSON of Go.
+/// The `confState` row: Raft's voters and learners in Go's JSON encoding.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct ConfStateRow {
@@ -45,7 +45,7 @@ pub(super) struct ConfStateRow {
     auto_leave: bool,
 }
 
-/// A downgrade as JSON of Go.
+/// The `downgrade` row, in Go's JSON encoding.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct DowngradeRow {
     #[serde(rename = "target-version")]
@@ -53,22 +53,22 @@ pub(super) struct DowngradeRow {
     pub(super) enabled: bool,
 }
 
-/// All rows of a view. Cloning it begins another walk over the same view.
+/// A cursor over all rows of a view. A clone iterates independently over the same view.
 #[derive(Clone)]
 pub(super) struct Rows {
     view: View,
     conf: ConfState,
     next: Next,
-    /// An additional row of the bucket `meta`.
+    /// An extra row to add to the `meta` bucket.
     pub(super) extra_meta: Option<(&'static [u8], Bytes)>,
 }
 
-/// What the next batch begins with.
+/// The position at which the next batch starts.
 #[derive(Clone, Copy)]
 enum Next {
     BeforeRecords,
     Records(Revision),
-    /// Leases from this ID on, as an unsigned number.
+    /// Leases starting at this ID, compared as unsigned.
     Leases(u64),
     AfterLeases,
     End,
@@ -79,7 +79,7 @@ impl Rows {
         Self { view, conf: conf.clone(), next: Next::BeforeRecords, extra_meta: None }
     }
 
-    /// The next rows; none at the end.
+    /// Returns the next batch of rows, which is empty at the end.
     pub(super) fn next_batch(&mut self) -> Result<Vec<Row>, Error> {
         loop {
             let batch = match self.next {
@@ -101,11 +101,10 @@ impl Rows {
         }
     }
 
-    /// The cluster's version, if it is one that the file names.
+    /// Returns the `storageVersion` value: the cluster version, or an empty string before 3.6.
     pub(super) fn storage_version(&self) -> String {
         let version = self.view.membership().version();
-        // etcd 3.6 takes a file without this row for one of 3.5, which is what an older cluster
-        // has.
+        // etcd 3.6 treats a file without this row as version 3.5, which suits an older cluster.
         let named = version.filter(|v| (v.major, v.minor) >= (3, STORAGE_VERSION_SINCE));
         named.map(|version| version.to_string()).unwrap_or_default()
     }
@@ -115,11 +114,10 @@ impl Rows {
         let alarms = self.view.alarms(AlarmType::None).into_iter();
         let mut rows: Vec<Row> =
             alarms.map(|alarm| row(ALARM, alarm.encode_to_vec(), "")).collect();
-        // bbolt searches pages by halves, so rows must be in the order of their bytes. Encoded
-        // alarms are not in the order of their numbers.
+        // bbolt requires bytewise key order, which differs from the numeric order of the alarms.
         rows.sort_by(|left, right| left.key.cmp(&right.key));
         let auth = self.view.auth();
-        // An etcd that never turned it on has no such row.
+        // etcd has no such row if authentication was never enabled.
         if auth.is_enabled() {
             rows.push(row(AUTH, AUTH_ENABLED, [1]));
         }
@@ -162,7 +160,7 @@ impl Rows {
                 self.next = Next::Leases(id as u64);
                 return rows;
             }
-            // A negative value names a term of this log, and a restore starts terms again.
+            // A negative remaining TTL encodes a Raft term, and a restore resets terms, so omit it.
             let lease = leasepb::Lease { id, ttl: ttl_s, remaining_ttl: remaining_ttl_s.max(0) };
             rows.push(row(LEASE, id.to_be_bytes(), lease.encode_to_vec()));
         }
@@ -173,7 +171,7 @@ impl Rows {
     fn after_leases(&self) -> Vec<Row> {
         let membership = self.view.membership();
         let members = membership.members();
-        // IDs are text here, and 10 comes before 2: the order is made at the end.
+        // IDs are hexadecimal text ("10" sorts before "2"), so the rows are sorted below.
         let members = members.map(|m| row(MEMBERS, format!("{:x}", m.id), m.to_json(None)));
         let mut rows: Vec<Row> = members.collect();
         let removed = membership.removed();
@@ -186,8 +184,8 @@ impl Rows {
     }
 
     fn meta(&self) -> Vec<Row> {
-        // An etcd 3.4 would not keep these rows up to date, and a later etcd would then believe
-        // them.
+        // etcd 3.4 would not update `term` and `confState`, and a later etcd would then trust the
+        // stale values.
         let is_old = is_of_old_cluster(self.view.membership().version());
         let ids = |ids: &[u64]| Some(ids.to_vec()).filter(|ids| !ids.is_empty());
         let conf = ConfStateRow {
@@ -200,7 +198,7 @@ impl Rows {
             rows.push(row(META, CONF_STATE, json(&conf)));
         }
         let (index, term) = self.view.applied();
-        // etcd takes index 0 for none.
+        // To etcd, index 0 is the same as a missing row.
         if index > 0 {
             rows.push(row(META, CONSISTENT_INDEX, index.to_be_bytes()));
             if !is_old {
@@ -211,7 +209,7 @@ impl Rows {
         if compacted >= 0 {
             let revision = Revision::first_of(compacted).row_key(false);
             let bytes = Bytes::copy_from_slice(revision.as_bytes());
-            // Both are the same: where they differ, etcd finishes the compaction at its start.
+            // Write equal values: if they differ, etcd resumes the compaction at startup.
             rows.push(row(META, FINISHED_COMPACT, bytes.clone()));
             rows.push(row(META, SCHEDULED_COMPACT, bytes));
         }
@@ -223,16 +221,16 @@ impl Rows {
     }
 }
 
-/// The records that no compaction has made unreachable, in order.
+/// Returns the records from revision `from` that survive compaction, in revision order.
 fn records(view: &View, from: Revision) -> impl Iterator<Item = Result<Record, Error>> + '_ {
     let records = view.records_from(from).map(|record| record.map_err(|_| Error::Corrupt));
     records.filter(|record| record.as_ref().map_or(true, |record| view.is_kept(record)))
 }
 
-/// The leases from an ID on, in the order of the IDs as unsigned numbers.
+/// Returns the leases starting at ID `from`, in unsigned ID order.
 fn leases(view: &View, from: u64) -> impl Iterator<Item = Lease> + '_ {
-    // The file has IDs as big-endian bytes, in which negative ones come after all others. The store
-    // has them as signed numbers, where they come first.
+    // The file's big-endian keys sort negative IDs last, but the store's signed order puts them
+    // first.
     let from = from as i64;
     let positive = (from >= 0).then(|| view.leases.iter_from(from));
     let negative = view.leases.iter_from(if from >= 0 { i64::MIN } else { from });

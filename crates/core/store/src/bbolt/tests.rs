@@ -88,7 +88,7 @@ fn full_rows() -> Rows {
 }
 
 #[test]
-fn comes_back_as_it_was_written() {
+fn export_round_trips_through_import() {
     let mut store = full_store();
     let import = DbImport::read(&file(&bytes_of(&store.checkpoint(conf()))), path()).unwrap();
     assert_eq!((import.term(), import.conf()), (Some(2), Some(&conf())));
@@ -100,30 +100,31 @@ fn comes_back_as_it_was_written() {
     check_same(&loaded.store.view(), &store.view());
 }
 
-/// An etcd forgets that a member learns when its URLs change, and some forgot promotions. Raft
-/// knows better, and so must whoever takes the file over: it counted other voters than the rest.
+/// etcd clears a member's learner flag when its URLs change, and some versions did not persist
+/// promotions. The import must follow `confState`, or it would disagree with the other members
+/// about the voters.
 #[test]
-fn raft_says_who_learns() {
+fn conf_state_overrides_learner_flags() {
     let mut rows = full_rows();
     let member =
         |id: u64, rest: &str| format!(r#"{{"id":{id},"peerURLs":["http://h{id}:1"]{rest}}}"#);
     let learns = r#","isLearner":true"#;
-    // The last one is not known to Raft, as after a restored backup.
+    // Member 5 is not in `confState`, as in a restored backup.
     for (id, rest) in [(3, learns), (4, ""), (5, learns)] {
         rows.insert(row("members", id.to_string()), member(id, rest).into_bytes());
     }
     let loaded = import(&rows).unwrap().into_loaded(2);
     assert_eq!(loaded.conf, ConfState { voters: vec![1, 3], learners: vec![4, 5] });
-    // In a term of which the file does not tell, its rows are all there is.
+    // If the term does not match the file's, `confState` is ignored and the member rows apply.
     let loaded = import(&rows).unwrap().into_loaded(3);
     assert_eq!(loaded.conf, ConfState { voters: vec![1, 4], learners: vec![3, 5] });
 }
 
-/// No server lets an empty key through, but apply carries it out if somebody proposes it, as etcd
-/// does. What was then written as a database or as a whole state was refused as damaged: no other
-/// member could ever take it over.
+/// Servers reject empty keys, but apply accepts one if it is proposed, as etcd does. Databases and
+/// streamed checkpoints with an empty key must stay loadable, or no other member could receive the
+/// state.
 #[test]
-fn an_empty_key_comes_back() {
+fn empty_key_round_trips() {
     let mut store = Store::new();
     let put = Some(PutRequest { value: Bytes::from_static(b"v"), ..PutRequest::default() });
     let request = InternalRaftRequest { put, ..InternalRaftRequest::default() };
@@ -140,16 +141,16 @@ fn an_empty_key_comes_back() {
 }
 
 #[test]
-fn a_store_before_the_first_entry_is_empty() {
+fn new_store_imports_as_empty() {
     let import = DbImport::read(&file(&bytes_of(&Store::new().checkpoint(conf()))), path());
     let import = import.unwrap();
     assert!(import.is_empty());
     assert_eq!((import.index(), import.term()), (0, None));
 }
 
-/// The rows as etcd 3.7 has them in its file after the same entries.
+/// The expected rows are those that etcd 3.7 stores after the same entries.
 #[test]
-fn rows_are_those_of_etcd() {
+fn exported_rows_match_etcd() {
     let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
     let short = |value: &[u8]| text(&value[..value.len().min(90)]);
     let rows = full_rows();
@@ -179,9 +180,9 @@ fn rows_are_those_of_etcd() {
     assert_eq!(shown, expected);
 }
 
-/// The view stays as it was while the store goes on.
+/// The export reads a fixed view while the store keeps applying entries.
 #[test]
-fn writing_goes_on_meanwhile() {
+fn export_is_isolated_from_concurrent_writes() {
     let mut store = full_store();
     let before = store.view();
     let mut export = store.checkpoint(conf()).export().unwrap();
@@ -210,10 +211,10 @@ fn revision_row(main: i64) -> Vec<u8> {
     row
 }
 
-/// etcd notes a compaction when it begins and when it is done. One that a kill cut off has moved
-/// what clients see, so it must be finished, as etcd does when it starts.
+/// etcd records both the start and the completion of a compaction. An interrupted compaction is
+/// already visible to clients, so the import must finish it, as etcd does at startup.
 #[test]
-fn a_compaction_that_was_cut_off_is_finished() {
+fn interrupted_compaction_is_finished() {
     let mut store = full_store();
     let mut rows = rows_of(&bytes_of(&store.checkpoint(conf())));
     rows.insert(row("meta", "scheduledCompactRev"), revision_row(5));
@@ -224,10 +225,10 @@ fn a_compaction_that_was_cut_off_is_finished() {
     assert_eq!(view.compact_revision(), 5);
 }
 
-/// A compaction of a deletion that was the newest change took the newest revision with it in
-/// etcd before 3.5.16, and the next write then took a revision for the second time.
+/// In etcd before 3.5.16, compacting a tombstone at the latest revision lost that revision, and the
+/// next write reused it.
 #[test]
-fn revisions_do_not_go_back() {
+fn revision_is_at_least_the_compact_revision() {
     let mut rows = full_rows();
     rows.insert(row("meta", "finishedCompactRev"), revision_row(9));
     let view = import(&rows).unwrap().into_loaded(2).store.view();
@@ -237,21 +238,21 @@ fn revisions_do_not_go_back() {
 fn check_refused(bucket: &str, key: &[u8], value: &[u8], expected: &str) {
     let mut rows = full_rows();
     rows.insert(row(bucket, key), value.to_vec());
-    let Err(error) = import(&rows) else { panic!("{bucket} {key:?} was taken") };
+    let Err(error) = import(&rows) else { panic!("{bucket} {key:?} was accepted") };
     assert!(error.to_string().contains(expected), "{error}");
 }
 
 #[test]
-fn what_would_be_lost_is_refused() {
+fn unsupported_content_is_rejected() {
     check_refused("meta", b"storageVersion", b"3.8.0", "its storage version is 3.8.0");
     check_refused("authUsers", b"u", &[0xff], "not a message");
-    check_refused("authUsers", b"\xff", &[10, 1, 0xff], "a name that is no text");
+    check_refused("authUsers", b"\xff", &[10, 1, 0xff], "a name is duplicated or not UTF-8");
     check_refused("auth", b"authRevision", &[1], "not a number");
 }
 
-/// The rows of users and roles that an etcd left are those that it finds again.
+/// etcd's user and role rows are unchanged after an import and an export.
 #[test]
-fn users_and_roles_go_both_ways() {
+fn users_and_roles_round_trip() {
     let mut rows = full_rows();
     let user = b"\n\x04root\x12\x03abc\x1a\x04root\"\0".to_vec();
     let role = b"\n\x01r\x12\x08\x08\x02\x12\x01k\x1a\x01l".to_vec();
@@ -270,16 +271,16 @@ fn users_and_roles_go_both_ways() {
     assert_eq!(again.auth(), store.auth());
 }
 
-/// A database whose cluster was newer than its storage version was taken, and written again with a
-/// storage version that nobody could take.
+/// A database whose cluster version is newer than its storage version must be rejected. Otherwise a
+/// later export would carry a storage version that no member can import.
 #[test]
-fn the_state_of_a_newer_cluster_is_refused() {
+fn newer_cluster_version_is_rejected() {
     check_refused("cluster", b"clusterVersion", b"3.8.0", "its cluster version is 3.8.0");
     check_refused("cluster", b"clusterVersion", b"4.6.0", "its cluster version is 4.6.0");
 }
 
 #[test]
-fn rows_that_etcd_does_not_write_are_refused() {
+fn malformed_rows_are_rejected() {
     check_refused("key", b"x", b"", "bucket \"key\": not a revision");
     check_refused("key", &revision_row(-1), b"", "not a revision");
     check_refused("key", &revision_row(i64::MAX), b"", "not a revision");
@@ -289,17 +290,17 @@ fn rows_that_etcd_does_not_write_are_refused() {
         b"\x0a\x01a\x18\x07\x20\x01",
         b"\x0a\x01a\x10\x07\x18\x07",
     ] {
-        check_refused("key", &revision_row(7), record, "cannot be of its revision");
+        check_refused("key", &revision_row(7), record, "does not match its revision");
     }
     check_refused("key", &revision_row(7), b"\x18\x07\x0a\x01a", "not canonical");
     let mut twice = revision_row(5);
     twice.push(b't');
     check_refused("key", &twice, b"\x0a\x01a", "out of order");
-    check_refused("lease", &[0; 8], b"\x08\x01", "a lease under another ID");
+    check_refused("lease", &[0; 8], b"\x08\x01", "the lease ID is zero or differs from its key");
     check_refused("lease", &[0, 0, 0, 0, 0, 0, 0, 1], b"\xff", "not a lease");
     check_refused("members", b"zz", b"{}", "not an ID");
     check_refused("members", b"5", b"{", "not a member");
-    check_refused("members", b"5", br#"{"id":6}"#, "a member under another ID");
+    check_refused("members", b"5", br#"{"id":6}"#, "the member ID differs from its key");
     check_refused("cluster", b"clusterVersion", b"3", "not a version");
     check_refused("cluster", b"downgrade", b"x", "a downgrade");
     check_refused("meta", b"consistent_index", b"1", "not a number");
@@ -334,7 +335,7 @@ fn snap_file(json: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn snapshot_files_come_back_as_they_were_written() {
+fn snap_file_round_trips() {
     let file = full_store().checkpoint(conf()).snap_file();
     let file = SnapFile { index: 9, term: 3, ..file };
     assert_eq!(SnapFile::read(&file.encode()), Ok(file.clone()));
@@ -345,9 +346,9 @@ fn snapshot_files_come_back_as_they_were_written() {
     assert!(SnapFile::read(b"").is_err() && SnapFile::read(b"\xff").is_err());
 }
 
-/// An empty ring of events is accepted by etcd 3.5, which then dies at the next change.
+/// etcd 3.5 loads an empty event history ring, but then crashes on the next change.
 #[test]
-fn the_ring_of_events_has_all_its_slots() {
+fn event_history_ring_has_all_slots() {
     let json = full_store().checkpoint(conf()).snap_file().v2_store;
     let store: serde_json::Value = serde_json::from_slice(&json).unwrap();
     let queue = &store["WatcherHub"]["EventHistory"]["Queue"];
@@ -362,22 +363,22 @@ fn receive(bytes: &[u8], announced: &Announced) -> Result<(MemFs, Loaded), Recei
     bytes.chunks(1000).try_for_each(|chunk| received.push(chunk))?;
     let outcome = received.finish(announced);
     let names = fs.list(dir).unwrap();
-    // The checkpoint and the one segment that it names.
-    assert_eq!(names.len(), 2 * usize::from(outcome.is_ok()), "nothing else is left: {names:?}");
+    // On success, only the checkpoint and its single segment remain.
+    assert_eq!(names.len(), 2 * usize::from(outcome.is_ok()), "unexpected files: {names:?}");
     outcome.map(|loaded| (fs, loaded))
 }
 
-/// A message that announced another entry than the state behind it contained went to consensus,
-/// which asserts that they are the same, and so a peer could stop this member.
+/// Raft asserts that a snapshot matches its metadata, so a mismatch must be rejected earlier.
+/// Otherwise a peer could crash this member.
 #[test]
-fn a_database_from_another_member_is_what_was_announced() {
+fn received_database_must_match_its_metadata() {
     let mut store = full_store();
     let bytes = bytes_of(&store.checkpoint(conf()));
     let (index, term) = store.applied();
     let announced = Announced { index, term, conf: conf(), v2_store: Bytes::new() };
     let (fs, received) = receive(&bytes, &announced).unwrap();
     let dir = Path::new("store");
-    assert!(Checkpoint::load_newest(&fs, dir).unwrap().is_none(), "it is none until it is adopted");
+    assert!(Checkpoint::load_newest(&fs, dir).unwrap().is_none(), "not a checkpoint until adopted");
     ReceivedId { index, term }.adopt(&fs, dir).unwrap();
     let newest = Checkpoint::load_newest(&fs, Path::new("store")).unwrap().unwrap();
     for loaded in [received, newest] {
@@ -388,17 +389,17 @@ fn a_database_from_another_member_is_what_was_announced() {
         Announced { index: index + 1, ..announced.clone() },
         Announced { term: term + 1, ..announced.clone() },
     ] {
-        let Err(error) = receive(&bytes, &other) else { panic!("{other:?} was taken") };
+        let Err(error) = receive(&bytes, &other) else { panic!("{other:?} was accepted") };
         assert!(matches!(error, ReceiveError::Other { .. }), "{error}");
     }
-    let Err(error) = receive(&bytes[..bytes.len() - 1], &announced) else { panic!("was taken") };
-    assert!(error.to_string().contains("is cut off"), "{error}");
+    let Err(error) = receive(&bytes[..bytes.len() - 1], &announced) else { panic!("was accepted") };
+    assert!(error.to_string().contains("is truncated"), "{error}");
 }
 
-/// etcd 3.4 leaves the rows of term and voters as it finds them. When it had gone on from a
-/// directory that we exported, its snapshots were refused: their term was still that of the export.
+/// etcd 3.4 never updates `term` and `confState`. If it runs on a directory exported by quoin, its
+/// snapshots still carry the term of the export, and must be accepted anyway.
 #[test]
-fn rows_that_an_older_etcd_does_not_know_do_not_count() {
+fn stale_term_and_conf_rows_from_etcd_3_4_are_ignored() {
     let mut store = full_store();
     store.lower_version("3.4.0".parse().unwrap());
     let (index, term) = store.applied();
@@ -416,9 +417,10 @@ fn rows_that_an_older_etcd_does_not_know_do_not_count() {
     check_same(&loaded.store.view(), &store.view());
 }
 
-/// Before 3.6 the members of the database may be wrong, and those in the message count.
+/// Before 3.6 the database's member rows may be wrong, so the v2 store in the message takes
+/// priority.
 #[test]
-fn members_of_an_older_leader_come_with_the_message() {
+fn members_from_an_old_leader_come_from_the_message() {
     let mut rows = full_rows();
     rows.remove(&row("meta", "storageVersion"));
     let bytes = encode(&rows);
@@ -429,14 +431,15 @@ fn members_of_an_older_leader_come_with_the_message() {
     let members = loaded.store.membership().conf();
     assert_eq!((members.voters, members.learners), (vec![0x6591_da63_e38e_4ef6], vec![10]));
     let damaged = Announced { v2_store: Bytes::from_static(b"{"), ..announced };
-    let Err(error) = receive(&bytes, &damaged) else { panic!("was taken") };
+    let Err(error) = receive(&bytes, &damaged) else { panic!("was accepted") };
     assert!(matches!(error, ReceiveError::Members(_)), "{error}");
 }
 
-/// The v2 store of a leader shows a member's name once that has published itself. A follower that
-/// got its state from the leader before knew no name, while the others had it from the log.
+/// The leader's v2 store omits a member's name until that member publishes its attributes. A
+/// follower restored from a snapshot must still learn the name, which other members have from the
+/// log.
 #[test]
-fn members_that_are_silent_keep_their_names() {
+fn unpublished_members_keep_their_names() {
     let mut store = Store::new();
     let peer_urls = vec!["http://c".to_owned()];
     let member = Member { id: 8, peer_urls, name: "silent".to_owned(), ..Member::default() };
@@ -492,10 +495,9 @@ fn members_come_from_the_v2_store_and_the_log() {
     assert_eq!(membership.version().unwrap().to_string(), "3.5.0");
 }
 
-/// Keys of the v2 API stood in a snapshot file and in the log behind it, and a member that took
-/// over the database forgot them.
+/// v2 keys exist only in the `.snap` file and the log after it, and an import must preserve them.
 #[test]
-fn what_a_v2_store_has_is_not_lost() {
+fn replay_preserves_v2_keys() {
     let read =
         |json: &str| ClusterReplay::new(&SnapFile::read(&snap_file(json.as_bytes())).unwrap());
     let refused = |json: &str| read(json).unwrap_err();
@@ -529,14 +531,14 @@ fn what_a_v2_store_has_is_not_lost() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Whatever the bytes, a file is read or refused, and one that is read can be gone on with.
+    /// A corrupt file is either rejected or yields a store that can still apply entries.
     #[test]
-    fn damaged_files(
+    fn corrupt_files_are_rejected_or_usable(
         flips in vec((any::<Index>(), any::<Index>(), any::<u8>()), 1..5),
     ) {
         let mut bytes = bytes_of(&full_store().checkpoint(conf()));
         for (page, at, byte) in flips {
-            // Behind the metas, and where something stands.
+            // Skip the meta pages and target the start of a page, which holds data.
             let page = 2 + page.index(bytes.len() / 4096 - 2);
             bytes[page * 4096 + at.index(300)] = byte;
         }

@@ -1,9 +1,8 @@
-//! The snapshot file, in which etcd keeps the store of the v2 API and with it its members beside
-//! the database.
+//! etcd's `.snap` file, which stores the v2 store and the membership next to the database.
 //!
-//! It is called `<term>-<index>.snap`, with 16 hexadecimal digits each, and is a `snappb.Snapshot`:
-//! the CRC-32C of its data, and the data, which is a `raftpb.Snapshot` with the store as JSON as
-//! its data.
+//! The file is named `<term>-<index>.snap`, with 16 hexadecimal digits each. It contains a
+//! `snappb.Snapshot`: a CRC-32C and the data that it covers. That data is a `raftpb.Snapshot` whose
+//! payload is the v2 store as JSON.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -11,36 +10,36 @@ use quoin_api::{raftpb, snappb};
 
 use crate::membership::ConfState;
 
-/// A snapshot file of etcd: the v2 store at one entry.
+/// A decoded etcd `.snap` file: the v2 store as of one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapFile {
-    /// Index of the entry.
+    /// Index of the last applied entry.
     pub index: u64,
-    /// Term of the entry.
+    /// Term of the last applied entry.
     pub term: u64,
-    /// Who voted and who learned then.
+    /// Voters and learners as of that entry.
     pub conf: ConfState,
-    /// The store as JSON, with the members then. A downgrade does not stand here.
+    /// The v2 store as JSON. It includes the members, but not the downgrade state.
     pub v2_store: Bytes,
 }
 
 impl SnapFile {
-    /// The name of the file.
+    /// Returns the file name for a snapshot at `index` and `term`.
     pub fn name(index: u64, term: u64) -> String {
         format!("{term:016x}-{index:016x}.snap")
     }
 
-    /// Reads a file. The error says why it cannot be taken over.
+    /// Decodes and verifies the contents of a `.snap` file. The error describes the problem.
     pub fn read(file: &[u8]) -> Result<Self, String> {
-        let bad = |_| "it is no snapshot file".to_owned();
+        let bad = |_| "it is not a snapshot file".to_owned();
         let snappb::Snapshot { crc, data } = snappb::Snapshot::decode(file).map_err(bad)?;
-        // What a write that was cut off leaves can be empty. It decodes, and 0 is the right
-        // checksum of nothing.
+        // An interrupted write can leave an empty file, which decodes successfully and has a
+        // matching checksum of 0.
         if data.is_empty() || crc32c::crc32c(&data) != crc {
             return Err("its checksum is wrong".to_owned());
         }
         let raftpb::Snapshot { data, metadata } = raftpb::Snapshot::decode(data).map_err(bad)?;
-        let metadata = metadata.ok_or("it does not say of which entry it is")?;
+        let metadata = metadata.ok_or("it has no snapshot metadata")?;
         let conf = metadata.conf_state.unwrap_or_default();
         Ok(Self {
             index: metadata.index,
@@ -50,7 +49,7 @@ impl SnapFile {
         })
     }
 
-    /// Writes a file.
+    /// Encodes the contents of a `.snap` file.
     pub fn encode(&self) -> Vec<u8> {
         let ConfState { voters, learners } = self.conf.clone();
         let conf_state = Some(raftpb::ConfState { voters, learners, ..Default::default() });

@@ -1,15 +1,15 @@
-//! The v2 store as a row of the bucket `meta`, so that a snapshot file holds all data.
+//! Embeds the v2 store in a row of the `meta` bucket, so that a snapshot contains all data.
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 8 + 8 | index and revision of the file, big endian |
+//! | 8 + 8 | index and revision of the file, big-endian |
 //! | n | the protobuf message `Nodes`; in version 1, etcd's JSON, which starts with `{` |
 //!
-//! The JSON is only read. It replaces bytes that are not UTF-8, and it includes the last events
-//! with their values, which the quota does not count.
+//! The JSON form is read but never written: it replaces bytes that are not UTF-8, and it includes
+//! recent events with their values, which the quota does not count.
 //!
-//! etcd ignores the row, and keeps it unchanged in a database that it restores. Index and revision
-//! show whether the row still belongs to the file.
+//! etcd ignores the row and preserves it when it restores the database. The index and revision
+//! reveal whether the row has become stale.
 
 use bytes::Bytes;
 use prost::Message;
@@ -47,10 +47,11 @@ struct StoredNode {
 }
 
 impl DbExport {
-    /// As [`Self::new`], with the keys, users and roles of the v2 API if a client has used it.
+    /// Like [`Self::new`], but also embeds the v2 keys, users and roles if the v2 API has been
+    /// used.
     ///
     /// # Errors
-    /// If stored bytes cannot be read.
+    /// Fails if a stored record is unreadable.
     pub fn with_v2(view: View, conf: &ConfState) -> Result<Self, ExportError> {
         let row = view.v2().is_used().then(|| {
             let stored = |V2Row { path, created_index, modified_index, expiration_ns, value }| {
@@ -67,17 +68,18 @@ impl DbExport {
     }
 }
 
-/// The content of a row, unless the file has changed since the row was written.
+/// Returns the payload of the v2 store row, or `None` if the database has changed since the row was
+/// written.
 pub(super) fn current_content(row: &Bytes, index: u64, revision: i64) -> Option<Bytes> {
     row.strip_prefix(head(index, revision).as_slice()).map(|content| row.slice_ref(content))
 }
 
-/// Builds a store from the content of a row, and the events and statistics of `rest`.
+/// Builds a v2 store from a row's payload, taking the event history and statistics from `rest`.
 pub(super) fn decode(content: Bytes, rest: &V2Store) -> Result<V2Store, String> {
     if content.starts_with(b"{") {
         return V2Store::from_json(&content);
     }
-    // Decoded from a slice, which copies: one key must not keep the whole row in memory.
+    // Decoding from a slice copies the bytes, so a single key cannot pin the whole row in memory.
     let Nodes { index, nodes } = Nodes::decode(&content[..]).map_err(|error| error.to_string())?;
     let row = |StoredNode { path, created_index, modified_index, expiration_ns, value }| V2Row {
         path,
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_that_are_not_utf8_are_kept() {
+    fn non_utf8_keys_and_values_are_preserved() {
         let (mut store, fs, path) = (Store::new(), MemFs::new(), Path::new("db"));
         put(&mut store, b"/1/\xff", vec![0xff, 0xfe]);
         put(&mut store, b"/1/\xfe", Vec::new());
@@ -131,7 +133,7 @@ mod tests {
         let import = || DbImport::read(&fs, path).unwrap();
         assert_eq!(rows(&import().into_loaded_with_v2(1).unwrap().store), rows(&store));
 
-        // A continuous backup takes the events from etcd's JSON.
+        // A continuous backup restores the event history from etcd's JSON.
         let json = SnapFile { v2_store: store.view().v2().to_json().into(), ..SnapFile::default() };
         let found = ClusterReplay::new(&json).unwrap();
         let restored = import().into_loaded_with_exact_v2(1, found).unwrap().store;

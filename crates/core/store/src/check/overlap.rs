@@ -1,9 +1,9 @@
-//! Whether a branch of a transaction would write a key twice: two puts, or a put inside a range
-//! that is deleted. Two deletions may overlap, and so may the two branches of a transaction
-//! inside, of which only one runs.
+//! Detects transaction branches that write a key twice: two puts of the same key, or a put inside a
+//! deleted range. Deletes may overlap each other. The two branches of a nested transaction may also
+//! overlap, since only one of them runs.
 //!
-//! A deletion whose end is the byte 0, which means "to the end of the keys" everywhere else, is
-//! taken literally here and so overlaps with nothing, as in etcd.
+//! As in etcd, a delete with `range_end` set to `\0` (normally "no upper bound") is compared
+//! literally here, so it never overlaps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,20 +14,19 @@ use quoin_api::etcdserverpb::request_op::Request;
 
 type Puts<'a> = BTreeSet<&'a [u8]>;
 
-/// Checks a branch with all the transactions inside it.
+/// Rejects a branch that writes a key twice, including in nested transactions.
 pub(super) fn check_branch(operations: &[RequestOp]) -> Result<(), Error> {
     match operations {
-        // The usual compare-and-swap needs no sets.
+        // Fast path for a single operation, such as a compare-and-swap.
         [only] if !matches!(only.request, Some(Request::RequestTxn(_))) => Ok(()),
         _ => writes(operations).map(|_| ()),
     }
 }
 
-/// What a branch writes.
+/// Collects the puts and deletes of a branch, and fails if they overlap.
 fn writes(operations: &[RequestOp]) -> Result<(Puts<'_>, Deletes), Error> {
     let mut deletes = Deletes::default();
-    // Deletions of this branch come first: each put is held against all of them, also against those
-    // that stand after it.
+    // Collect deletes first, so that each put is also checked against later deletes.
     for operation in operations {
         if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
             let end = match delete.range_end.is_empty() {
@@ -40,8 +39,8 @@ fn writes(operations: &[RequestOp]) -> Result<(Puts<'_>, Deletes), Error> {
     let mut puts = Puts::new();
     for operation in operations {
         if let Some(Request::RequestTxn(inner)) = &operation.request {
-            // Only one of the two branches will run, so what they have in common is no conflict.
-            // Both are held against what was there before them, and only then added.
+            // Only one branch runs, so the two cannot conflict with each other. Check both against
+            // the earlier writes before adding either.
             let (puts_then, deletes_then) = writes(&inner.success)?;
             let (puts_else, deletes_else) = writes(&inner.failure)?;
             let again = puts_then.iter().any(|key| puts.contains(key))
@@ -57,7 +56,7 @@ fn writes(operations: &[RequestOp]) -> Result<(Puts<'_>, Deletes), Error> {
         }
     }
     for operation in operations {
-        // The puts of this branch come last, because inner transactions may write the same keys.
+        // Check this branch's puts last, to catch conflicts with nested transactions.
         if let Some(Request::RequestPut(put)) = &operation.request
             && (!puts.insert(&put.key) || deletes.cover(&put.key))
         {
@@ -67,7 +66,7 @@ fn writes(operations: &[RequestOp]) -> Result<(Puts<'_>, Deletes), Error> {
     Ok((puts, deletes))
 }
 
-/// Ranges of keys that are deleted, as disjoint ranges by where they begin.
+/// Disjoint deleted key ranges, as a map from start key to end key.
 #[derive(Default)]
 struct Deletes {
     ends: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -75,12 +74,11 @@ struct Deletes {
 
 impl Deletes {
     fn add(&mut self, mut begin: Vec<u8>, mut end: Vec<u8>) {
-        // An end of the byte 0 is below every key, so such a deletion ends up here and covers
-        // nothing.
+        // Ignore empty ranges. This includes an end of `\0`, which sorts before all other keys.
         if begin >= end {
             return;
         }
-        // Ranges that touch are joined, so that one look to the left says whether a key is covered.
+        // Merge overlapping and adjacent ranges, so that `cover` needs only one predecessor lookup.
         while let Some((before, before_end)) = self.ends.range(..=end.clone()).next_back() {
             if *before_end < begin {
                 break;

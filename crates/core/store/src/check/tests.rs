@@ -33,7 +33,7 @@ fn txn(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
     op(Request::RequestTxn(TxnRequest { compare: vec![], success, failure }))
 }
 
-/// Checks a transaction with these operations in either branch.
+/// Validates `operations` once as the success branch and once as the failure branch.
 fn check(operations: Vec<RequestOp>, expected: Result<(), Error>) {
     let then = TxnRequest { success: operations.clone(), ..TxnRequest::default() };
     let otherwise = TxnRequest { failure: operations, ..TxnRequest::default() };
@@ -44,7 +44,7 @@ fn check(operations: Vec<RequestOp>, expected: Result<(), Error>) {
 const AGAIN: Result<(), Error> = Err(Error::DuplicateKey);
 
 #[test]
-fn a_key_is_written_once() {
+fn overlapping_writes_are_rejected() {
     check(vec![put("a"), put("b")], Ok(()));
     check(vec![put("a"), put("a")], AGAIN);
     check(vec![put("a"), delete("a", "")], AGAIN);
@@ -59,7 +59,7 @@ fn a_key_is_written_once() {
 }
 
 #[test]
-fn inner_transactions_count() {
+fn overlap_check_includes_nested_txns() {
     check(vec![put("a"), txn(vec![put("a")], vec![])], AGAIN);
     check(vec![put("a"), txn(vec![], vec![put("a")])], AGAIN);
     check(vec![txn(vec![put("a")], vec![put("a")])], Ok(()));
@@ -72,10 +72,10 @@ fn inner_transactions_count() {
     check(vec![txn(vec![txn(vec![put("b")], vec![])], vec![]), put("b")], AGAIN);
 }
 
-/// etcd compares a put with the deletions of the transactions before it only, and takes the end
-/// that means "all keys" for an end before all keys. Clients get through with both.
+/// etcd checks a nested put only against the deletes of earlier nested transactions, and treats the
+/// unbounded `range_end` as an empty range. Clients may rely on both quirks.
 #[test]
-fn what_etcd_lets_through() {
+fn overlaps_that_etcd_accepts_are_accepted() {
     check(vec![txn(vec![put("b")], vec![]), txn(vec![delete("b", "")], vec![])], Ok(()));
     check(vec![delete("a", "\0"), put("b")], Ok(()));
     check(vec![delete("c", "a"), put("b")], Ok(()));
@@ -99,10 +99,10 @@ fn too_many_operations() {
     assert_eq!(check_txn(&outer(3), 3), Err(Error::TooManyOps));
 }
 
-/// A transaction as deep as a client may send it still decodes as an entry, where it is one level
-/// deeper; the decoder's own limit would stop every member.
+/// The deepest valid transaction must still decode as a log entry, which adds a nesting level.
+/// Exceeding the decoder's limit would stop every member.
 #[test]
-fn what_is_let_through_can_be_decoded_as_an_entry() {
+fn deepest_valid_txn_decodes_as_an_entry() {
     let nested = |depth: usize| {
         let mut request = TxnRequest { success: vec![put("k")], ..TxnRequest::default() };
         for _ in 1..depth {
@@ -119,7 +119,7 @@ fn what_is_let_through_can_be_decoded_as_an_entry() {
 }
 
 #[test]
-fn faults_of_single_requests() {
+fn invalid_single_requests_are_rejected() {
     assert_eq!(check_put(&PutRequest::default()), Err(Error::EmptyKey));
     let key = Bytes::from("k");
     let keeps = PutRequest { key: key.clone(), ignore_value: true, ..PutRequest::default() };
@@ -145,7 +145,7 @@ fn faults_of_single_requests() {
 }
 
 #[test]
-fn faults_inside_transactions() {
+fn invalid_txn_operations_are_rejected() {
     check(vec![RequestOp { request: None }], Err(Error::KeyNotFound));
     check(vec![put("")], Err(Error::EmptyKey));
     check(vec![get("")], Err(Error::EmptyKey));
@@ -156,7 +156,7 @@ fn faults_inside_transactions() {
 }
 
 #[test]
-fn which_transactions_read_only() {
+fn txns_are_classified_as_readonly_or_serializable() {
     let with = |success| TxnRequest { success, ..TxnRequest::default() };
     assert!(is_txn_readonly(&with(vec![])));
     assert!(is_txn_readonly(&with(vec![get("a")])));

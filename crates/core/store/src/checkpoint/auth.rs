@@ -1,4 +1,4 @@
-//! Users and roles in a checkpoint; the table is in the module above.
+//! Encodes and decodes the users and roles of a checkpoint. The parent module documents the format.
 
 use bytes::{BufMut, BytesMut};
 use prost::Message;
@@ -20,10 +20,10 @@ pub(super) fn read(content: &mut Content) -> Result<Auth, CheckpointError> {
     let (is_enabled, revision) = (content.bool()?, content.u64()?);
     let (users, roles) = (content.list(message)?, content.list(message)?);
     let auth = Auth::restored(is_enabled, revision, users, roles);
-    auth.ok_or_else(|| content.damaged("a user or a role that cannot be"))
+    auth.ok_or_else(|| content.damaged("a duplicate or non-UTF-8 user or role name"))
 }
 
 fn message<T: Message + Default>(content: &mut Content) -> Result<T, CheckpointError> {
     let bytes = content.bytes()?;
-    T::decode(bytes).map_err(|_| content.damaged("a user or a role that cannot be read"))
+    T::decode(bytes).map_err(|_| content.damaged("a malformed user or role"))
 }

@@ -1,5 +1,5 @@
-//! The blocks of a checkpoint: how content is framed, and how it is read back. Nothing of a block
-//! is used before its checksum was found right.
+//! Checksummed block framing for checkpoint files. The reader verifies a block's checksum before
+//! using its payload.
 
 use std::path::{Path, PathBuf};
 
@@ -10,19 +10,19 @@ use quoin_vfs::{File, FileSystem, OpenMode};
 use super::format::{BLOCK_BYTES, BLOCK_HEAD_BYTES};
 use crate::file_error::CheckpointError;
 
-/// The checksum of a block covers its offset, so that a block in another position does not pass.
+/// Computes a block's checksum. It covers the file offset, so that a misplaced block is detected.
 fn block_checksum(offset: u64, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&offset.to_le_bytes()), payload)
 }
 
-/// A block with a part of the content.
+/// Frames `payload` as the block at file offset `offset`.
 pub(super) fn block(offset: u64, payload: &[u8]) -> Bytes {
-    framed(offset, u32::try_from(payload.len()).expect("a block is short"), payload)
+    framed(offset, u32::try_from(payload.len()).expect("a payload fits in u32"), payload)
 }
 
-/// The block after the content, which ends the file.
+/// Returns the trailer block that terminates a file.
 pub(super) fn last_block(offset: u64) -> Bytes {
-    // With the length of the file, one that was cut off at the end of a block is found out.
+    // Storing the file length lets the reader detect truncation at a block boundary.
     let total = offset + (BLOCK_HEAD_BYTES + 8) as u64;
     framed(offset, 0, &total.to_le_bytes())
 }
@@ -35,16 +35,16 @@ fn framed(offset: u64, length: u32, payload: &[u8]) -> Bytes {
     block.freeze()
 }
 
-/// The content of a file, from front to back.
+/// A sequential reader that verifies a checkpoint's blocks and decodes fields from their payloads.
 pub(super) struct Content {
     path: PathBuf,
     file: Box<dyn File>,
     file_len: u64,
-    /// Where the block that is being read begins.
+    /// File offset of the current block.
     offset: u64,
     next_offset: u64,
     payload: Vec<u8>,
-    /// How much of the payload was read.
+    /// Read position within `payload`.
     at: usize,
 }
 
@@ -57,7 +57,7 @@ impl Content {
         Ok(Self { path, file, file_len, offset: 0, next_offset: 0, payload, at: 0 })
     }
 
-    /// The error for damage in the block that is being read.
+    /// Returns a corruption error located at the current block.
     pub(super) fn damaged(&self, what: &'static str) -> CheckpointError {
         CheckpointError::Damaged { path: self.path.clone(), offset: self.offset, what }
     }
@@ -105,20 +105,19 @@ impl Content {
         self.bytes_of(length.into())
     }
 
-    /// Bytes of a known length.
+    /// Reads exactly `length` bytes.
     pub(super) fn bytes_of(&mut self, length: u64) -> Result<Bytes, CheckpointError> {
-        // The memory is taken before the bytes are read, so a length that no file of this size can
-        // have must not get so far.
+        // Reject lengths larger than the file before allocating the buffer.
         let room = usize::try_from(length).ok().filter(|_| length <= self.file_len);
         let Some(length) = room else {
-            return Err(self.damaged("a length beyond the file"));
+            return Err(self.damaged("a length that exceeds the file size"));
         };
         let mut bytes = vec![0; length];
         self.read(&mut bytes)?;
         Ok(bytes.into())
     }
 
-    /// A number as protobuf has it.
+    /// Reads a protobuf varint.
     pub(super) fn varint(&mut self) -> Result<u64, CheckpointError> {
         varint::read(|| self.u8())?.ok_or_else(|| self.damaged("a number that is too large"))
     }
@@ -133,7 +132,7 @@ impl Content {
         mut element: impl FnMut(&mut Self) -> Result<T, CheckpointError>,
     ) -> Result<Vec<T>, CheckpointError> {
         let length = self.u32()?;
-        // No room is reserved for a length that may be wrong: the list grows with what is read.
+        // The length is untrusted, so do not preallocate.
         let mut list = Vec::new();
         for _ in 0..length {
             list.push(element(self)?);
@@ -141,11 +140,10 @@ impl Content {
         Ok(list)
     }
 
-    /// Checks that the content ends here, that the last block follows and that the file ends with
-    /// it.
+    /// Verifies that all content was consumed and that only the trailer block remains.
     pub(super) fn finish(mut self) -> Result<(), CheckpointError> {
         if self.at < self.payload.len() {
-            return Err(self.damaged("content after its end"));
+            return Err(self.damaged("trailing bytes after the content"));
         }
         if self.next_block()? {
             return Err(self.damaged("a block after the end of the content"));
@@ -154,7 +152,7 @@ impl Content {
     }
 
     fn read(&mut self, mut wanted: &mut [u8]) -> Result<(), CheckpointError> {
-        // Content is cut into blocks without regard to what it is: any field can cross blocks.
+        // Any field may span a block boundary.
         while !wanted.is_empty() {
             if self.at == self.payload.len() && !self.next_block()? {
                 return Err(self.damaged("the content ends too early"));
@@ -168,7 +166,7 @@ impl Content {
         Ok(())
     }
 
-    /// Reads the next block; false if it is the last one, which has no content.
+    /// Loads and verifies the next block. Returns false for the trailer block.
     fn next_block(&mut self) -> Result<bool, CheckpointError> {
         self.offset = self.next_offset;
         let mut head = [0; BLOCK_HEAD_BYTES];
@@ -176,8 +174,8 @@ impl Content {
         let [l0, l1, l2, l3, c0, c1, c2, c3] = head;
         let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
         let checksum = u32::from_le_bytes([c0, c1, c2, c3]);
-        // The checksum does not cover the length, so this comes first. A wrong length below the
-        // limit takes in wrong bytes, and the checksum tells.
+        // The checksum does not cover the length, so bound it first. A corrupt length within the
+        // bound causes a checksum mismatch.
         if length > BLOCK_BYTES {
             return Err(self.damaged("a block that is too long"));
         }
@@ -192,7 +190,7 @@ impl Content {
         if is_last {
             let ends = payload == self.next_offset.to_le_bytes();
             if !ends || self.next_offset != self.file_len {
-                return Err(self.damaged("the file has another length than it says"));
+                return Err(self.damaged("the file size differs from the recorded length"));
             }
             return Ok(false);
         }

@@ -1,4 +1,4 @@
-//! From a checkpoint back to a store.
+//! Loads a store from a checkpoint file.
 
 use std::path::Path;
 
@@ -24,19 +24,19 @@ use crate::revision::Revision;
 use crate::store::Store;
 use crate::tree::Entry;
 
-/// A checkpoint that was read.
+/// A store loaded from disk, with its Raft position.
 pub struct Loaded {
-    /// The store as it was.
+    /// The restored store.
     pub store: Store,
-    /// Index of the last entry applied.
+    /// Index of the last applied entry.
     pub index: u64,
-    /// Term of that entry.
+    /// Term of the last applied entry.
     pub term: u64,
-    /// Who voted and who learned then.
+    /// Voters and learners as of that entry.
     pub conf: ConfState,
 }
 
-/// Reads a file. It is refused as a whole if any part of it is wrong.
+/// Loads the checkpoint at `path`. Rejects the entire file if any part is invalid.
 pub(super) fn load(fs: &dyn FileSystem, path: &Path) -> Result<Loaded, CheckpointError> {
     load_with(fs, path, Segment::open)
 }
@@ -44,7 +44,7 @@ pub(super) fn load(fs: &dyn FileSystem, path: &Path) -> Result<Loaded, Checkpoin
 /// As [`load`], but accepts segments that are corrupt or missing.
 pub(crate) fn load_unchecked(fs: &dyn FileSystem, path: &Path) -> Result<Loaded, CheckpointError> {
     load_with(fs, path, |fs, dir, entry| {
-        // A failed check is noted in the segment, for the report.
+        // Record the validation error in the segment, so that it can be reported later.
         let checked = Segment::open(fs, dir, entry);
         checked.or_else(|error| {
             Segment::open_unchecked(fs, dir, entry.number).inspect(|it| drop(it.noted(error)))
@@ -52,7 +52,7 @@ pub(crate) fn load_unchecked(fs: &dyn FileSystem, path: &Path) -> Result<Loaded,
     })
 }
 
-/// Reads everything before the keys. The rest of the file may be corrupt.
+/// Loads all state except the keys. The rest of the file may be corrupt.
 pub(crate) fn load_head(fs: &dyn FileSystem, path: &Path) -> Result<Store, CheckpointError> {
     head(&mut Content::open(fs, path)?).map(|(loaded, _)| loaded.store)
 }
@@ -66,14 +66,14 @@ fn load_with(
     let (mut loaded, version) = head(&mut content)?;
     let Store { kv, leases, .. } = &mut loaded.store;
     let (index_of_keys, history) = if version % 2 == 0 {
-        // Segments are beside their index, whatever its name is.
+        // Segments are in the same directory as the index file.
         let dir = path.parent().unwrap_or(Path::new(""));
         decode_rows::read(&mut content, kv.revision, leases, |entry| open(fs, dir, entry))?
     } else {
         let (history, rows) = records(&mut content, kv.revision)?;
         (build_index(rows, leases), history)
     };
-    // The last block comes before anything is used: until then, the file may have been cut off.
+    // Verify the trailer before using any data, because the file may be truncated.
     content.finish()?;
     *kv = Kv::restored(index_of_keys, history, kv.revision, kv.compacted);
     Ok(loaded)
@@ -83,13 +83,13 @@ pub(super) fn format(fs: &dyn FileSystem, path: &Path) -> Result<u32, Checkpoint
     head(&mut Content::open(fs, path)?).map(|(_, version)| version)
 }
 
-/// Reads the state without its keys, and the version of the format.
+/// Reads all state except the keys, and returns it with the format version.
 fn head(content: &mut Content) -> Result<(Loaded, u32), CheckpointError> {
     if content.array()? != *MAGIC {
         return Err(content.damaged("not a checkpoint"));
     }
     let version = content.u32()?;
-    // A member that was updated starts from what it wrote before, so older forms are read too.
+    // Accept older versions, so that an upgraded member can start from its existing files.
     if !(1..=INDEX).contains(&version) {
         return Err(CheckpointError::Version { path: content.path().to_owned(), version });
     }
@@ -97,9 +97,9 @@ fn head(content: &mut Content) -> Result<(Loaded, u32), CheckpointError> {
     let conf =
         ConfState { voters: content.list(Content::u64)?, learners: content.list(Content::u64)? };
     let (revision, compacted) = (content.i64()?, content.i64()?);
-    // Ranges and compactions compare with these two and rely on their order.
+    // Range and compaction code relies on `compacted <= revision`.
     if revision < FIRST_REVISION || !(NEVER_COMPACTED..=revision).contains(&compacted) {
-        return Err(content.damaged("revisions that cannot be"));
+        return Err(content.damaged("an invalid current or compact revision"));
     }
     let mut membership = membership(content)?;
     if version >= DEFERRED_SINCE {
@@ -114,8 +114,8 @@ fn head(content: &mut Content) -> Result<(Loaded, u32), CheckpointError> {
         _ => Auth::default(),
     };
     let leases = leases(content)?;
-    // Members are in the v2 store too, where clients of etcd's v2 API find them. Both must be there
-    // before the first entry that changes one of them.
+    // The v2 store also lists the members, for v2 API clients. Both copies must exist before any
+    // membership entry is applied.
     let cluster = if version >= V2_SINCE {
         Cluster::of_both(membership, v2::read(content)?)
     } else {
@@ -162,12 +162,12 @@ fn leases(content: &mut Content) -> Result<Leases, CheckpointError> {
         match content.u8()? {
             END => return Ok(leases),
             LEASE => leases.restore(content.i64()?, content.i64()?, content.i64()?),
-            _ => return Err(content.damaged("neither a lease nor the end of leases")),
+            _ => return Err(content.damaged("an unknown tag in the lease list")),
         }
     }
 }
 
-/// What the index must know of a record.
+/// The fields of a record that are needed to build the key index.
 struct Row {
     key: Bytes,
     change: Change,
@@ -185,10 +185,10 @@ fn records(content: &mut Content, newest: i64) -> Result<(History, Vec<Row>), Ch
             END => return Ok((history, rows)),
             PUT => false,
             DELETE => true,
-            _ => return Err(content.damaged("neither a record nor the end of records")),
+            _ => return Err(content.damaged("an unknown tag in the record list")),
         };
         let revision = Revision { main: content.i64()?, sub: content.u32()? };
-        // The history appends and the index compares in this order, and neither checks it again.
+        // The history and the index assume ascending revisions and do not check them again.
         if revision <= last || revision.main > newest {
             return Err(content.damaged("a record out of order"));
         }
@@ -198,7 +198,7 @@ fn records(content: &mut Content, newest: i64) -> Result<(History, Vec<Row>), Ch
             return Err(content.damaged("a record that is not canonical"));
         };
         if !record::is_of(&bytes, &pair, revision.main, tombstone) {
-            return Err(content.damaged("a record of another revision"));
+            return Err(content.damaged("a record that does not match its revision"));
         }
         let (created, version, lease) = (pair.create_revision, pair.version, pair.lease);
         let change = Change { revision, tombstone };
@@ -207,9 +207,9 @@ fn records(content: &mut Content, newest: i64) -> Result<(History, Vec<Row>), Ch
     }
 }
 
-/// Builds the index from the records in the order of the history.
+/// Builds the key index from `rows`, which are in revision order, and attaches keys to leases.
 fn build_index(mut rows: Vec<Row>, leases: &mut Leases) -> Indexed {
-    // The sort is stable, so the changes of a key stay in their order.
+    // The stable sort keeps each key's changes in revision order.
     rows.sort_by(|left, right| left.key.cmp(&right.key));
     let mut builder = IndexBuilder::new();
     for changes in rows.chunk_by(|left, right| left.key == right.key) {

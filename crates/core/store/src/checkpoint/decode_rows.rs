@@ -1,4 +1,4 @@
-//! From the index of a checkpoint to the key index in memory and a history in files.
+//! Decodes an index-form checkpoint into the in-memory key index and a segment-backed history.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::lease::Leases;
 use crate::revision::Revision;
 use crate::tree::Entry;
 
-/// Reads what follows the leases in a checkpoint.
+/// Reads the segment list and the key rows of an index-form checkpoint.
 pub(super) fn read(
     content: &mut Content,
     newest: i64,
@@ -25,11 +25,11 @@ pub(super) fn read(
     }
     let next_number = content.u64()?;
     if segments.last().is_some_and(|last| last.segment.number() >= next_number) {
-        return Err(content.damaged("a segment beyond the last one"));
+        return Err(content.damaged("a segment number that is not below the next number"));
     }
     let mut reader = Rows { content, newest, segments: &segments, key: Vec::new(), begun: false };
     let mut builder = IndexBuilder::new();
-    // Keys come in their order, and the history needs the order of the revisions.
+    // Rows are in key order, but the history needs the locations in revision order.
     let mut locations = Gathered::default();
     while let Some(state) = reader.row(&mut locations)? {
         if state.is_live() && state.latest.lease != 0 {
@@ -38,7 +38,7 @@ pub(super) fn read(
         builder.push(reader.key.clone(), state);
     }
     let Some(chunks) = locations.finish() else {
-        return Err(content.damaged("two changes of one revision"));
+        return Err(content.damaged("two changes with the same revision"));
     };
     let by_number = segments.into_iter().map(|listed| (listed.segment.number(), listed)).collect();
     let segments = SegmentList { by_number, next_number };
@@ -51,7 +51,7 @@ fn listed(
 ) -> Result<ListedSegment, CheckpointError> {
     let (number, length, checksum) = (content.u64()?, content.u64()?, content.u32()?);
     let segment = open(SegmentEntry { number, length, checksum })?;
-    // The history counts what is live, when it has all locations.
+    // The history computes `live_bytes` once it has all locations.
     Ok(ListedSegment { segment: Arc::new(segment), length, checksum, live_bytes: 0 })
 }
 
@@ -59,19 +59,21 @@ struct Rows<'a> {
     content: &'a mut Content,
     newest: i64,
     segments: &'a [ListedSegment],
-    /// The key of the row.
+    /// The key of the current row.
     key: Vec<u8>,
-    /// Whether there was a row before. The first key of all may be the empty one.
+    /// Whether any row has been read. An empty `key` cannot signal this, because the empty key is
+    /// valid.
     begun: bool,
 }
 
 impl Rows<'_> {
-    /// Reads a row and where its records are; none at the end.
+    /// Reads one key's row and adds its record locations to `locations`. Returns `None` after the
+    /// last row.
     fn row(&mut self, locations: &mut Gathered) -> Result<Option<KeyState>, CheckpointError> {
         match self.content.u8()? {
             END => return Ok(None),
             ROW => {}
-            _ => return Err(self.content.damaged("neither a key nor the end of keys")),
+            _ => return Err(self.content.damaged("an unknown tag in the key list")),
         }
         self.next_key()?;
         let (created, version) = (self.number()?, self.number()?);
@@ -83,7 +85,8 @@ impl Rows<'_> {
             last = change.revision;
             state.restore(change, created, version, lease);
         }
-        // `etcdutl snapshot restore --bump-revision` leaves a live row that was never created.
+        // `etcdutl snapshot restore --bump-revision` writes a live empty key with no create
+        // revision.
         let is_moved = self.key.is_empty() && (created, version, lease) == (0, 0, 0);
         let fits = match state.is_live() {
             true => {
@@ -92,7 +95,9 @@ impl Rows<'_> {
             false => state.latest.modified.main > 0 && (created, version, lease) == (0, 0, 0),
         };
         if !fits {
-            return Err(self.content.damaged("a key in a state that cannot be"));
+            return Err(self
+                .content
+                .damaged("a key with an invalid create revision, version or lease"));
         }
         Ok(Some(state))
     }
@@ -101,14 +106,13 @@ impl Rows<'_> {
         let shared = usize::try_from(self.content.varint()?).unwrap_or(usize::MAX);
         let length = self.content.varint()?;
         let suffix = self.content.bytes_of(length)?;
-        // A key takes the beginning of the one before, which is why a file is refused as a whole:
-        // after one wrong row, no other can be trusted.
+        // Keys are prefix-compressed, so one corrupt row invalidates all later rows. This is why
+        // the file is rejected as a whole.
         let Some(before) = self.key.get(..shared) else {
-            return Err(self.content.damaged("a key that shares more than there is"));
+            return Err(self.content.damaged("a shared prefix longer than the previous key"));
         };
         let key = [before, &suffix].concat();
-        // The tree is built from sorted keys without comparing them, and a search in one that is
-        // not sorted would miss keys.
+        // The index builder assumes sorted input. Lookups in an unsorted tree would miss keys.
         if self.begun && key <= self.key {
             return Err(self.content.damaged("a key out of order"));
         }
@@ -136,19 +140,19 @@ impl Rows<'_> {
         if revision <= last || main > self.newest || main < 1 {
             return Err(self.content.damaged("a change out of order"));
         }
-        // The record itself is checked when it is read. That it lies within its file is checked
-        // now, so that no read allocates more than the file has.
+        // The record itself is verified when it is read. Check its bounds now, so that no read
+        // allocates more than the segment's size.
         let listed = self.segments.get(segment as usize);
         let listed = listed.filter(|listed| has_room(listed.length, offset, length));
         let Some(ListedSegment { segment, .. }) = listed.filter(|_| Location::is_length(length))
         else {
-            return Err(self.content.damaged("a record where none can be"));
+            return Err(self.content.damaged("an invalid record location"));
         };
         locations.push(&Location { segment, offset, revision, tombstone, length });
         Ok(Change { revision, tombstone })
     }
 
-    /// A number that is not negative.
+    /// Reads a varint that must fit in a non-negative `i64`.
     fn number(&mut self) -> Result<i64, CheckpointError> {
         let number = i64::try_from(self.content.varint()?);
         number.map_err(|_| self.content.damaged("a number that is too large"))

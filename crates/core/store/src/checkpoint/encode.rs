@@ -1,5 +1,4 @@
-//! From a state to the bytes of a whole state, a block at a time: the form in which it goes to
-//! another member.
+//! Encodes the common checkpoint header, and the whole-state form one block at a time.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -13,18 +12,18 @@ use crate::lease::Leases;
 use crate::membership::Member;
 use crate::revision::Revision;
 
-/// The bytes of a whole state, in pieces of at most 64 KiB and a few bytes. The state stays in
-/// memory as long as this does; of its encoding, only a few pieces are there at a time. It ends at
-/// an error, which means that a file of the history cannot be read.
+/// An iterator over the blocks of a whole-state checkpoint, each with up to 64 KiB of payload. It
+/// pins the state, but buffers only a few blocks. It stops after the first error, which means that
+/// a history segment is unreadable.
 pub struct CheckpointStream {
     checkpoint: Checkpoint,
-    /// Content that is not yet in a block.
+    /// Encoded content that has not been framed yet.
     content: BytesMut,
     next: Next,
     offset: u64,
 }
 
-/// What comes after `content`.
+/// The next section to encode.
 enum Next {
     Leases(i64),
     V2(V2Rows),
@@ -40,7 +39,7 @@ impl CheckpointStream {
         Self { checkpoint, content, next: Next::Leases(i64::MIN), offset: 0 }
     }
 
-    /// Appends content until a block can be filled or there is no more.
+    /// Encodes content until a full block is buffered or the state is exhausted.
     fn fill(&mut self) -> Result<(), CheckpointError> {
         while self.content.len() < BLOCK_BYTES {
             match &mut self.next {
@@ -72,14 +71,14 @@ impl CheckpointStream {
         let (out, view) = (&mut self.content, &self.checkpoint.view);
         for record in view.history.iter_from(from) {
             let record = record?;
-            // The walk borrows the view, so it cannot wait between pieces. The next one begins a
-            // new walk at this record.
+            // The iterator borrows the view and cannot be stored between calls. The next call
+            // resumes at this record.
             if out.len() >= BLOCK_BYTES {
                 self.next = Next::Records(record.revision);
                 return Ok(());
             }
-            // A member that receives the state has no compaction whose garbage it could collect, so
-            // that is left out here, however far this member has come with it.
+            // Omit compacted records that have not been collected yet, because loading a checkpoint
+            // does not resume garbage collection.
             if view.is_kept(&record) {
                 out.put_u8(if record.tombstone { DELETE } else { PUT });
                 out.put_i64_le(record.revision.main);
@@ -98,7 +97,7 @@ impl Iterator for CheckpointStream {
 
     fn next(&mut self) -> Option<Self::Item> {
         if let Err(error) = self.fill() {
-            // The member that receives this has no last block then, and refuses the whole.
+            // Omit the trailer block, so that the reader rejects the partial output.
             self.next = Next::Nothing;
             self.content.clear();
             return Some(Err(error));
@@ -107,7 +106,7 @@ impl Iterator for CheckpointStream {
         let payload = self.content.split_to(length);
         let block = match self.next {
             Next::Nothing => return None,
-            // Only after all content is out: a short block comes before the last one.
+            // Emit the trailer only after all content, including a final short block.
             Next::Trailer if length == 0 => {
                 self.next = Next::Nothing;
                 last_block(self.offset)
@@ -121,7 +120,7 @@ impl Iterator for CheckpointStream {
     }
 }
 
-/// Everything before the leases.
+/// Encodes all checkpoint fields that precede the leases.
 pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, version: u32) {
     let view = &checkpoint.view;
     out.put_slice(MAGIC);
@@ -162,7 +161,8 @@ fn put_member(out: &mut BytesMut, member: &Member) {
     put_list(out, &member.client_urls, |out, url| put_bytes(out, url.as_bytes()));
 }
 
-/// Appends leases from an ID on. If that makes a block, the ID to continue from is returned.
+/// Encodes leases starting at ID `from`. If `out` reaches the block size first, returns the ID at
+/// which to resume.
 pub(super) fn put_leases(out: &mut BytesMut, leases: &Leases, from: i64) -> Option<i64> {
     for lease in leases.iter_from(from) {
         if out.len() >= BLOCK_BYTES {

@@ -1,4 +1,4 @@
-//! Checkpoints in a directory: their names, how a file gets one, and how older files are removed.
+//! Naming, atomic installation and cleanup of checkpoint files.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,23 +11,23 @@ use crate::file_error::CheckpointError;
 use crate::history::segment;
 use crate::store::Store;
 
-/// What the name of a file ends with until it is complete.
+/// Suffix of a file that is still being written.
 const UNFINISHED: &str = ".tmp";
 
-/// A checkpoint in a directory, by the index of the entry that it contains.
+/// Identifies a checkpoint file by its last applied index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CheckpointId {
-    /// Index of the last entry applied.
+    /// Index of the last applied entry.
     pub index: u64,
 }
 
 impl CheckpointId {
-    /// Where the checkpoint is in a directory.
+    /// Returns the checkpoint's path in `dir`.
     pub fn path(self, dir: &Path) -> PathBuf {
         dir.join(self.to_string())
     }
 
-    /// Reads the version of the format that the checkpoint was written in.
+    /// Reads the format version of the checkpoint file.
     pub fn format(self, fs: &dyn FileSystem, dir: &Path) -> Result<u32, CheckpointError> {
         super::decode::format(fs, &self.path(dir))
     }
@@ -40,7 +40,7 @@ impl fmt::Display for CheckpointId {
 }
 
 impl Store {
-    /// Removes older checkpoints and unused segments. The store must just have been loaded from the
+    /// Removes older checkpoints and unused segments. The store must have just been loaded from the
     /// newest checkpoint in `dir`, and nothing else may be writing there.
     pub fn remove_unused_files(&self, fs: &dyn FileSystem, dir: &Path) {
         let named = self.kv.history.segments().by_number.keys().copied().collect();
@@ -55,19 +55,19 @@ pub(super) fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<CheckpointId>,
     Ok(ids)
 }
 
-/// The numbers of the segments in a directory.
+/// Returns the numbers of the segment files in `dir`.
 pub(super) fn segments(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeSet<u64>, CheckpointError> {
     Ok(names(fs, dir)?.iter().filter_map(|name| segment::parse(name)).collect())
 }
 
-/// Where a file is until it is complete.
+/// Returns the temporary path used while writing `path`.
 pub(super) fn unfinished(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(UNFINISHED);
     PathBuf::from(name)
 }
 
-/// Gives a complete and synced file its own name.
+/// Renames a complete, synced temporary file to `path` and syncs the directory.
 pub(super) fn install(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -78,14 +78,13 @@ pub(super) fn install(
     sync(fs, dir)
 }
 
-/// Makes the names in a directory durable.
+/// Syncs `dir`, which makes its directory entries durable.
 pub(super) fn sync(fs: &dyn FileSystem, dir: &Path) -> Result<(), CheckpointError> {
     fs.sync_dir(dir).map_err(|source| CheckpointError::Io { path: dir.to_owned(), source })
 }
 
-/// Removes what a new checkpoint makes superfluous: older ones, segments that it does not name,
-/// and files that were never finished. What cannot be removed stays until the next checkpoint; this
-/// one is complete all the same.
+/// Removes checkpoints older than `newest`, segments that are not in `named`, and temporary files.
+/// Best effort: the next checkpoint retries any failed removal.
 pub(super) fn remove_old(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -93,8 +92,8 @@ pub(super) fn remove_old(
     named: &BTreeSet<u64>,
 ) {
     let Ok(names) = names(fs, dir) else { return };
-    // While this checkpoint was written, a state may have come from another member. Its segments
-    // are not named here, so all segments stay until a later checkpoint is the newest.
+    // A snapshot from another member may have arrived while this checkpoint was written. Its
+    // segments are not in `named`, so keep all segments until a later checkpoint.
     let is_newer = |name: &String| {
         parse(name).is_some_and(|id| id > newest) || received::parse(name).is_some()
     };
@@ -120,7 +119,7 @@ fn parse(name: &str) -> Option<CheckpointId> {
     let digits = name.strip_prefix("checkpoint-")?;
     let index = u64::from_str_radix(digits, 16).ok()?;
     let id = CheckpointId { index };
-    // A file with another spelling, like `checkpoint-1`, is not ours, and what is not ours is never
+    // Accept only the canonical spelling, so that foreign files such as `checkpoint-1` are never
     // removed.
     (id.to_string() == name).then_some(id)
 }

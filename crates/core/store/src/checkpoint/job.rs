@@ -1,16 +1,15 @@
-//! Writing a checkpoint, in this order:
+//! Writes a checkpoint in three steps:
 //!
-//! 1. New segments get the records that are in no file yet, those of segments that are mostly dead,
-//!    and those of a database that is being imported.
-//! 2. The index is written and gets its name.
-//! 3. Files that no checkpoint names any more are removed.
+//! 1. Write new segments with the unflushed records, the live records of mostly dead segments, and
+//!    the records of a database being imported.
+//! 2. Write the index to a temporary file and rename it.
+//! 3. Remove files that no checkpoint references.
 //!
-//! A live record that cannot be read stays where it is, and its segment stays listed.
+//! A live record that is unreadable stays in place, and its segment stays listed.
 //!
-//! Until the index has its name, the older checkpoint and its segments are untouched. A job that
-//! fails before that leaves files that no checkpoint names, and tries to remove them. One job at a
-//! time has the lock of the directory, because the state that a leader sends is written by another
-//! thread.
+//! The previous checkpoint and its segments are untouched until the rename. A job that fails
+//! earlier tries to remove the files that it created. Each job locks the directory, because
+//! snapshots from the leader are written on another thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -34,19 +33,20 @@ use crate::history::{
 use crate::record::Record;
 use crate::view::KeptRevisions;
 
-/// Bytes that one job copies out of old segments, which bounds what the disk holds twice.
+/// Maximum bytes that one job copies out of old segments. This bounds the temporary extra disk
+/// usage.
 const COPIED_BYTES_MAX: u64 = 256 << 20;
-/// A segment shorter than this part of a full one is short.
+/// A segment is short if it is smaller than the full segment size divided by this value.
 const SHORT_PART: u64 = 4;
-/// More short segments than this are merged.
+/// Short segments are merged when there are more than this many.
 const SHORT_SEGMENTS_MAX: usize = 8;
-/// Bytes of records that are read at once to be copied.
+/// Read batch size, in bytes, for copying records.
 const COPY_BYTES: usize = 1 << 20;
 
-/// How a checkpoint is written.
+/// Options for writing a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteOptions {
-    /// Bytes of a full segment.
+    /// Target size of a segment file, in bytes.
     pub segment_bytes: u64,
 }
 
@@ -56,13 +56,13 @@ impl Default for WriteOptions {
     }
 }
 
-/// What was written, for [`Store::placed`](crate::Store::placed).
+/// The result of writing a checkpoint. Pass it to [`Store::placed`](crate::Store::placed).
 pub struct Written {
-    /// Which checkpoint it is.
+    /// ID of the new checkpoint.
     pub id: CheckpointId,
-    /// Bytes of the index.
+    /// Size of the index file, in bytes.
     pub index_bytes: u64,
-    /// The store whose checkpoint it is.
+    /// Identifies, by pointer, the store instance that produced the checkpoint.
     pub(crate) lineage: Arc<()>,
     pub(crate) flushed: FlushedSegments,
 }
@@ -73,12 +73,12 @@ impl fmt::Debug for Written {
     }
 }
 
-/// What a state becomes when it is written.
+/// The kind of file that a write job produces.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target {
-    /// The newest checkpoint.
+    /// A regular checkpoint, which supersedes the older ones.
     Checkpoint,
-    /// A file that a start ignores until the log names it.
+    /// A staged snapshot, which startup ignores until the WAL records it.
     Received(ReceivedId),
 }
 
@@ -91,11 +91,11 @@ pub(super) fn write(
     options: &WriteOptions,
     pace: &mut dyn FnMut(usize),
 ) -> Result<Written, CheckpointError> {
-    // Two jobs at once would give the same numbers to their segments: one of them must fail.
+    // Concurrent jobs would allocate the same segment numbers, so the second must fail.
     let lock = fs.lock(dir);
     let _lock = lock.map_err(|source| CheckpointError::Io { path: dir.to_owned(), source })?;
-    // Other stores have written here too: what a crash has left, and states from the leader. Their
-    // segments may still be needed, so new numbers come after all that are there.
+    // The directory may contain segments from a crashed job or a received snapshot, which may still
+    // be needed. Allocate numbers above all existing files.
     let present = files::segments(fs, dir)?;
     let begun = present.last().map_or(0, |last| last.saturating_add(1));
     let begun = begun.max(checkpoint.segments.next_number);
@@ -122,8 +122,8 @@ pub(super) fn write(
     let Built { view, moved, index_bytes } = match built {
         Ok(built) => built,
         Err(error) => {
-            // On a full disk this space is needed now. What cannot be removed goes with the next
-            // job.
+            // Free the space immediately, since the disk may be full. The next job removes any
+            // leftovers.
             for number in begun..segments.next_number {
                 fs.remove(&segment::path(dir, number)).ok();
             }
@@ -131,15 +131,15 @@ pub(super) fn write(
             return Err(error);
         }
     };
-    // From here on nothing is removed after an error: the name may be durable even if the sync of
-    // the directory fails, and then a start loads this checkpoint.
+    // Do not clean up after errors from here on: the rename may be durable even if the directory
+    // sync fails, and startup would then load this checkpoint.
     files::install(fs, dir, &unfinished, path)?;
     match target {
         Target::Checkpoint => {
             let named: BTreeSet<u64> = segments.by_number.keys().copied().collect();
             files::remove_old(fs, dir, checkpoint.id(), &named);
         }
-        // The member may start only from what it has, until the log names the received state.
+        // Keep the old files: the member restarts from them until the WAL records the snapshot.
         Target::Received(_) => {}
     }
     Ok(Written {
@@ -150,9 +150,9 @@ pub(super) fn write(
     })
 }
 
-/// What is in the files when the index has no name yet.
+/// The output of a job before its index file is renamed.
 struct Built {
-    /// Where the records are now.
+    /// The history with the new record locations.
     view: HistoryView,
     moved: Vec<MovedChunk>,
     index_bytes: u64,
@@ -162,16 +162,16 @@ struct Job<'a> {
     fs: &'a dyn FileSystem,
     dir: &'a Path,
     checkpoint: &'a Checkpoint,
-    /// Bytes of a full segment.
+    /// Target size of a segment file, in bytes.
     full: u64,
     pace: &'a mut dyn FnMut(usize),
-    /// The segments that are in the directory.
+    /// Numbers of the segment files that existed when the job started.
     present: BTreeSet<u64>,
-    /// The segments that the checkpoint will name.
+    /// The segments that the new checkpoint will reference.
     segments: SegmentList,
     writer: Option<SegmentWriter>,
     kept: KeptRevisions<'a>,
-    /// Bytes of live records that cannot be read, by segment.
+    /// Bytes of live but unreadable records, by segment number.
     stranded: BTreeMap<u64, u64>,
 }
 
@@ -180,8 +180,8 @@ impl Job<'_> {
     fn build(&mut self, unfinished: &Path) -> Result<Built, CheckpointError> {
         let (view, moved) = self.move_records()?;
         self.finish_segment()?;
-        // The name of the index must not become durable before the names of its segments, or a
-        // power cut could leave a checkpoint without them.
+        // The segments' directory entries must be durable before the index's. Otherwise a power
+        // loss could leave a checkpoint without its segments.
         files::sync(self.fs, self.dir)?;
         let index =
             rows::Source { checkpoint: self.checkpoint, view: &view, segments: &self.segments };
@@ -189,14 +189,14 @@ impl Job<'_> {
         Ok(Built { view, moved, index_bytes })
     }
 
-    /// Copies records into new segments. Returns where all records are then, and which chunks
-    /// changed.
+    /// Copies records into new segments. Returns the updated history view and the chunks that
+    /// moved.
     fn move_records(&mut self) -> Result<(HistoryView, Vec<MovedChunk>), CheckpointError> {
         let rewritten = self.segments_to_rewrite();
         let (mut chunks, mut moved) = (Vec::new(), Vec::new());
         let (view, cache_budget) = (&self.checkpoint.view.history, self.checkpoint.cache_budget);
-        // Bytes of new records are copied for the cache here, because the thread that installs the
-        // result also applies log entries.
+        // Copy new records into the cache here, because the thread that installs the result also
+        // applies log entries.
         let cached_from = view.newest_within(cache_budget, Chunk::cached_bytes_once_flushed);
         for (at, (chunk, len)) in view.chunks().enumerate() {
             let is_rewritten = |locations: &Locations| {
@@ -220,8 +220,8 @@ impl Job<'_> {
                     }
                 }
             };
-            // A chunk that lost records has other slots than the one in the history, whose marks of
-            // dropped records go by slot. The history builds that one again.
+            // If the chunk lost records, its slots no longer match the history's per-slot drop
+            // marks, so the history rebuilds that chunk itself.
             if after.len == len {
                 moved.push(MovedChunk { before: chunk.clone(), after: after.clone() });
             }
@@ -236,33 +236,33 @@ impl Job<'_> {
         Ok((HistoryView::new(chunks), moved))
     }
 
-    /// The segments whose records are copied into new ones:
+    /// Selects the segments whose live records must be copied into new segments:
     ///
-    /// - Those that are not listed: a database that is being imported, and those that the last
-    ///   checkpoint gave up while the history still has records in them.
-    /// - Those whose file was removed, because a state of the leader was written that the store did
-    ///   not take.
-    /// - Those with the least that is needed, and short ones if there are many.
+    /// - Unlisted segments: a database being imported, or segments that the previous checkpoint
+    ///   dropped while the history still referenced them.
+    /// - Segments whose file was removed when a snapshot from the leader was written but not
+    ///   adopted.
+    /// - Mostly dead segments, and short segments if there are too many.
     fn segments_to_rewrite(&self) -> BTreeSet<u64> {
         let listed = &self.segments.by_number;
         let mut rewritten = self.checkpoint.view.history.segment_numbers();
         rewritten.retain(|number| !listed.contains_key(number));
         rewritten.extend(listed.keys().filter(|number| !self.present.contains(number)));
-        // The emptiest first: they give back the most for each byte that is copied.
+        // Start with the emptiest, which free the most space per byte copied.
         let mut mostly_dead: Vec<_> =
             listed.iter().filter(|(_, listed)| listed.is_mostly_dead()).collect();
         mostly_dead.sort_by_key(|(_, listed)| listed.live_bytes);
         let mut copied = 0;
         for (number, listed) in mostly_dead {
             copied += listed.live_bytes;
-            // One is always rewritten, however large it is, or it would never be.
+            // Always rewrite at least one, or a segment above the limit would never be reclaimed.
             if copied > COPIED_BYTES_MAX && copied > listed.live_bytes {
                 break;
             }
             rewritten.insert(*number);
         }
-        // A store with few writes makes a short segment with each checkpoint. Each is an open file,
-        // and a read at each start.
+        // With few writes, every checkpoint adds a short segment. Each costs a file descriptor and
+        // a read at startup.
         let others = listed.iter().filter(|(number, _)| !rewritten.contains(number));
         let short = others.filter(|(_, listed)| listed.length < self.full / SHORT_PART);
         let short: Vec<u64> = short.map(|(number, _)| *number).collect();
@@ -272,7 +272,7 @@ impl Job<'_> {
         rewritten
     }
 
-    /// Writes the records of a chunk that is in no file. None if none of them is kept.
+    /// Writes an unflushed chunk to segments. Returns `None` if compaction dropped all its records.
     fn write_new(
         &mut self,
         slots: &[OnceLock<Record>],
@@ -282,8 +282,8 @@ impl Job<'_> {
         let (mut locations, mut kept) = (LocationsBuilder::default(), Vec::new());
         for slot in 0..slots.len() {
             let record = filled(slots, slot);
-            // While a compaction's garbage is being collected, the index of the store still names
-            // records that are not kept, and each revision in the index must have its record.
+            // During garbage collection the key index still references compacted records, and every
+            // indexed revision must have a record.
             if checkpoint.has_garbage || checkpoint.view.is_kept(record) {
                 locations.push(&self.append(record)?);
                 kept.push(Some(record.bytes.clone()));
@@ -293,7 +293,7 @@ impl Job<'_> {
         Ok(locations.finish().map(|locations| Chunk::flushed(locations, cached)))
     }
 
-    /// Copies the records of a chunk that are kept out of the segments that are rewritten.
+    /// Copies a chunk's live records out of the `rewritten` segments and returns the new locations.
     fn rewrite(
         &mut self,
         chunk: &Chunk,
@@ -305,7 +305,7 @@ impl Job<'_> {
         let mut after = LocationsBuilder::default();
         let mut from = 0;
         while from < before.len() {
-            // A chunk in files can have any number of bytes, so it is read in parts.
+            // A flushed chunk can be arbitrarily large, so read it in batches.
             let (mut end, mut bytes) = (from, 0);
             while end < before.len() && bytes < COPY_BYTES {
                 bytes += before.length(end);
@@ -323,21 +323,21 @@ impl Job<'_> {
                 let record = bytes.map(|bytes| location.record(bytes));
                 match record.filter(|record| checkpoint.view.is_kept(record)) {
                     Some(record) => after.push(&self.append(&record)?),
-                    // What is not kept is not copied, but readers of older states may still look
-                    // for it. They find it in the old file, which stays open after it is removed.
+                    // Keep the old location. Older views may still read a compacted record from the
+                    // old file, which stays open after it is unlinked.
                     None => after.push(location),
                 }
             }
             from = end;
         }
-        Ok(after.finish().expect("as many records as before"))
+        Ok(after.finish().expect("the chunk keeps all its slots"))
     }
 
-    /// Reads records to copy them. One that is corrupt yields nothing.
+    /// Reads the records to copy. Yields `None` for a corrupt record that can be left in place.
     fn read(&mut self, wanted: &[Location<'_>]) -> Result<Vec<Option<Bytes>>, CheckpointError> {
         match read_locations(wanted) {
             Ok(records) => return Ok(records.into_iter().map(Some).collect()),
-            // A database that is being imported is copied whole or not at all.
+            // An imported database must be copied completely or not at all.
             Err(error) if self.checkpoint.segments.by_number.is_empty() => return Err(error),
             Err(_) => {}
         }
@@ -347,7 +347,7 @@ impl Job<'_> {
                 Err(error) => error,
             };
             if self.kept.contains(location.revision) {
-                // The new index must name a file that a start can open.
+                // The record can only stay in a segment that startup will be able to open.
                 let number = location.segment.number();
                 let can_stay =
                     self.present.contains(&number) && self.segments.by_number.contains_key(&number);
@@ -364,7 +364,7 @@ impl Job<'_> {
     fn append(&mut self, record: &Record) -> Result<Location<'_>, CheckpointError> {
         let size = (segment::RECORD_HEAD_BYTES + record.bytes.len()) as u64;
         let is_full = |writer: &SegmentWriter| writer.len().saturating_add(size) > self.full;
-        // A record that is larger than a full segment gets one of its own.
+        // A record larger than the segment size gets its own segment.
         if self.writer.as_ref().is_some_and(|writer| !writer.is_empty() && is_full(writer)) {
             self.finish_segment()?;
         }
@@ -381,7 +381,8 @@ impl Job<'_> {
     }
 
     fn no_number(&self) -> CheckpointError {
-        let source = io::Error::other("a segment with the last number is in the way");
+        let source =
+            io::Error::other("segment numbers are exhausted: a segment has the maximum number");
         CheckpointError::Io { path: self.dir.to_owned(), source }
     }
 

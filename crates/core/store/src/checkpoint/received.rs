@@ -1,13 +1,12 @@
-//! A state that came from another member: a file in the directory of checkpoints that is none yet.
+//! Staged snapshots: states received from another member that are not checkpoints yet.
 //!
-//! Consensus decides whether to take it, after it has arrived. Until the log says so, durably, the
-//! file has a name under which no start looks for a state. So a state that consensus refuses can
-//! never replace the member's own, whenever the machine stops.
+//! Raft decides whether to accept a snapshot only after it has arrived. Until the WAL durably
+//! records that decision, the file has a name that startup does not load. A rejected snapshot
+//! therefore never replaces the member's own state, even after a crash.
 //!
-//! Invariant: a received state becomes a checkpoint only after the log has recorded, with a hard
-//! state that commits it, that the log continues after exactly this entry.
-//!
-//! Not here: that record, and who reads the log (`quoin_node`).
+//! Invariant: a staged snapshot becomes a checkpoint only after the WAL has recorded that the log
+//! continues after exactly this entry, with a hard state that commits the entry. `quoin_node`
+//! writes and reads that record.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -18,45 +17,43 @@ use super::decode::{self, Loaded};
 use super::files::{self, CheckpointId};
 use crate::file_error::CheckpointError;
 
-/// A complete and durable state from another member, by the entry that it contains last.
+/// Identifies a complete, durable snapshot from another member by its last applied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReceivedId {
-    /// Index of the last entry applied.
+    /// Index of the last applied entry.
     pub index: u64,
-    /// Term of that entry.
+    /// Term of the last applied entry.
     pub term: u64,
 }
 
 impl ReceivedId {
-    /// The received states in a directory. There is more than one only if some could not be
-    /// removed.
+    /// Lists the staged snapshots in `dir`. There are several only if an earlier removal failed.
     ///
     /// # Errors
-    /// If the directory cannot be read.
+    /// Fails if the directory is unreadable.
     pub fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<Self>, CheckpointError> {
         Ok(files::names(fs, dir)?.iter().filter_map(|name| parse(name)).collect())
     }
 
-    /// Reads the state where it is.
+    /// Loads the staged snapshot without adopting it.
     ///
     /// # Errors
-    /// If it is damaged or cannot be read.
+    /// Fails if the snapshot is corrupt or unreadable.
     pub fn load(self, fs: &dyn FileSystem, dir: &Path) -> Result<Loaded, CheckpointError> {
         decode::load(fs, &self.path(dir))
     }
 
-    /// Makes the state the newest checkpoint. The log must name it durably by now. Older
-    /// checkpoints and their segments are removed when the next checkpoint is written.
+    /// Renames the staged snapshot to the newest checkpoint. The WAL must already record it
+    /// durably. The next checkpoint removes the older checkpoints and their segments.
     ///
     /// # Errors
-    /// If the file system failed. A start then does the same again.
+    /// Fails if the rename or the directory sync fails. Startup then retries the adoption.
     pub fn adopt(self, fs: &dyn FileSystem, dir: &Path) -> Result<(), CheckpointError> {
         files::install(fs, dir, &self.path(dir), CheckpointId { index: self.index }.path(dir))
     }
 
-    /// Removes a state that was not taken. Its segments are removed when the next checkpoint is
-    /// written. A file that cannot be removed takes up space, and no more, until the next state
-    /// arrives or the member starts.
+    /// Removes a rejected snapshot. The next checkpoint removes its segments. Errors are ignored:
+    /// the file only wastes space until the next transfer or restart.
     pub fn discard(self, fs: &dyn FileSystem, dir: &Path) {
         fs.remove(&self.path(dir)).ok();
     }
@@ -72,7 +69,7 @@ impl fmt::Display for ReceivedId {
     }
 }
 
-/// Reads the name of a received state.
+/// Parses the file name of a staged snapshot.
 pub(super) fn parse(name: &str) -> Option<ReceivedId> {
     let (index, term) = name.strip_prefix("received-")?.split_once('-')?;
     let number = |digits| u64::from_str_radix(digits, 16).ok();

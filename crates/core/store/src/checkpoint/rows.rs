@@ -1,4 +1,4 @@
-//! The index of a checkpoint as a file: every key with its changes, and where their records are.
+//! Writes an index-form checkpoint: every key with its revisions and their record locations.
 
 use std::io;
 use std::path::Path;
@@ -19,17 +19,17 @@ use crate::index::KeyState;
 use crate::revision::Revision;
 use crate::tree::Slot;
 
-/// What an index is written from.
+/// The inputs for writing an index file.
 #[derive(Clone, Copy)]
 pub(super) struct Source<'a> {
     pub(super) checkpoint: &'a Checkpoint,
-    /// Where the records are.
+    /// The history with the final record locations.
     pub(super) view: &'a HistoryView,
     /// The segments that the index lists.
     pub(super) segments: &'a SegmentList,
 }
 
-/// Writes the file and syncs it. Returns how long it is.
+/// Writes and syncs the index file. Returns its size in bytes.
 pub(super) fn write(
     fs: &dyn FileSystem,
     path: &Path,
@@ -41,8 +41,7 @@ pub(super) fn write(
     let file = fs.create(path).map_err(io)?;
     let mut blocks = Blocks { file, content: BytesMut::new(), offset: 0, pace };
     put_head(&mut blocks.content, checkpoint, INDEX);
-    // Full blocks are written between the parts of each sequence, so that memory holds a few blocks
-    // and not the index of a large store.
+    // Flush full blocks as they fill, so that only a few are buffered even for a large store.
     let mut lease = Some(i64::MIN);
     while let Some(from) = lease {
         lease = put_leases(&mut blocks.content, &checkpoint.view.leases, from);
@@ -68,7 +67,7 @@ pub(super) fn write(
     blocks.finish().map_err(io)
 }
 
-/// Content on its way into a file.
+/// Buffers content and writes it to a file as checksummed blocks.
 struct Blocks<'a> {
     file: Box<dyn File>,
     content: BytesMut,
@@ -77,7 +76,7 @@ struct Blocks<'a> {
 }
 
 impl Blocks<'_> {
-    /// Writes the blocks that are full.
+    /// Writes all full blocks and keeps the remainder buffered.
     fn flush(&mut self) -> io::Result<()> {
         while self.content.len() >= BLOCK_BYTES {
             let payload = self.content.split_to(BLOCK_BYTES);
@@ -93,7 +92,7 @@ impl Blocks<'_> {
             self.write(&block(self.offset, &payload))?;
         }
         self.write(&last_block(self.offset))?;
-        // The caller renames the file next. The name must not be durable before the content.
+        // The caller renames the file next, so the content must be durable first.
         self.file.sync_all()?;
         Ok(self.offset)
     }
@@ -106,14 +105,14 @@ impl Blocks<'_> {
     }
 }
 
-/// Encodes rows. Each checkpoint comes through here with every change of every key, so nothing is
-/// allocated for a row.
+/// Encodes key rows. Every checkpoint encodes every revision of every key, so the buffers are
+/// reused across rows.
 struct Rows<'a> {
     source: Source<'a>,
-    /// The numbers of the segments, ascending. A change names its segment by the position here,
-    /// which takes a byte or two, while numbers grow as long as the cluster lives.
+    /// Sorted segment numbers. Rows store a position in this list, which takes one or two bytes,
+    /// because segment numbers grow without bound.
     numbers: Vec<u64>,
-    /// The key of the row before, and its last record.
+    /// The previous row's key and last record.
     last_key: Vec<u8>,
     last_record: Option<Located>,
     key: Vec<u8>,
@@ -136,13 +135,13 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// The row of a key; empty if compaction has left nothing of it.
+    /// Encodes the row of one key. Returns an empty slice if all its revisions are compacted.
     fn encode(&mut self, slot: &Slot<'_, KeyState>) -> Result<&[u8], CheckpointError> {
         self.revisions.clear();
         let latest = slot.visit_earlier(|change| self.revisions.push(change.revision));
         self.revisions.push(latest.modified);
-        // The collection of garbage may not have come to this key yet. The file is written as if it
-        // had, because a start does not continue a collection.
+        // Garbage collection may not have reached this key. Omit its compacted revisions anyway,
+        // because collection does not resume after a restart.
         let compacted = self.source.checkpoint.view.compacted;
         if self.revisions[0].main <= compacted {
             let survivor = slot.survivor(compacted);
@@ -168,9 +167,12 @@ impl<'a> Rows<'a> {
         let mut before = 0;
         for &Location { segment, offset, revision, tombstone, length } in &self.locations {
             let Ok(position) = self.numbers.binary_search(&segment.number()) else {
-                // The record was not copied out of a segment that is given up, because the key in
-                // it is not kept. But the index has this revision under a key that is.
-                return Err(segment.damaged(offset.into(), "a record of another key"));
+                // The record was not copied out of its dropped segment because its stored key is
+                // not live, yet the index lists this revision under a live key. The record must be
+                // corrupt.
+                return Err(
+                    segment.damaged(offset.into(), "a record that belongs to a different key")
+                );
             };
             put_varint(out, (revision.main - before) as u64);
             put_varint(out, revision.sub.into());
@@ -183,14 +185,15 @@ impl<'a> Rows<'a> {
         Ok(&self.row)
     }
 
-    /// Finds the records of the revisions. In a loop of their own, their cache misses overlap.
+    /// Looks up the record locations of `revisions`. A separate tight loop lets the CPU overlap the
+    /// cache misses.
     fn locate(&mut self) {
         let view = self.source.view;
         self.locations.clear();
         for revision in &self.revisions {
             let record = *self.last_record.insert(view.locate_near(self.last_record, *revision));
             let location = view.location_of(record);
-            self.locations.push(location.expect("every change that is kept is in a file"));
+            self.locations.push(location.expect("every live revision is in a segment"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a checkpoint is written from.
+//! The captured state from which a checkpoint is written.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,18 +7,19 @@ use crate::history::SegmentList;
 use crate::membership::ConfState;
 use crate::view::View;
 
-/// A state that can be written while the store continues. Making one costs nothing.
+/// An immutable state that can be written to disk while the store keeps applying entries. Cheap to
+/// create.
 #[derive(Clone)]
 pub struct Checkpoint {
     pub(super) view: View,
     pub(super) conf: ConfState,
-    /// The segments that the checkpoint before names.
+    /// The segments referenced by the previous checkpoint.
     pub(super) segments: SegmentList,
-    /// Bytes of flushed records that may be in memory.
+    /// Memory budget, in bytes, for caching flushed records.
     pub(super) cache_budget: usize,
-    /// Whether records that compaction made unreachable may be in the view.
+    /// Whether the view may still contain compacted records.
     pub(super) has_garbage: bool,
-    /// The store whose state it is.
+    /// Identifies, by pointer, the store instance that this state came from.
     pub(super) lineage: Arc<()>,
 }
 

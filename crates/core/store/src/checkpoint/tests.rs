@@ -43,7 +43,7 @@ fn put(store: &mut Store, key: &str, value: &[u8], lease: i64) {
     apply(store, &InternalRaftRequest { put, ..Default::default() });
 }
 
-/// A store with something of everything.
+/// Returns a store with members, versions, an alarm, leases, keys and a compaction.
 pub(crate) fn full_store() -> Store {
     let mut store = Store::new();
     for id in [1_u64, 2] {
@@ -118,10 +118,10 @@ fn apply_v2(store: &mut Store, method: &str, path: &str, request: V2Request) {
     store.apply(store.applied().0 + 1, 2, EntryData::Normal(&entry)).unwrap();
 }
 
-/// Directories, values that are no text, times to live, and a history that has dropped events; all
-/// of it larger than a block.
+/// Covers directories, binary values, TTLs and an event history that has wrapped, in a v2 store
+/// larger than one block.
 #[test]
-fn the_v2_store_comes_back() {
+fn v2_store_round_trips() {
     let mut store = full_store();
     let value = |val: &'static [u8]| V2Request { val: val.into(), ..V2Request::default() };
     for number in 0..1100 {
@@ -148,7 +148,7 @@ fn the_v2_store_comes_back() {
         }
         let mut loaded = load_newest(&fs).unwrap().unwrap();
         check_loaded(&loaded, &store);
-        // What is derived when it is read, too: the order in which nodes end.
+        // The expiration order is rebuilt on load, so verify it too.
         apply_v2(&mut loaded.store, "SYNC", "", V2Request { time: expiration, ..value(b"") });
         let view = loaded.store.view();
         assert!(!view.v2().has_expiring() && view.v2().get(b"/1/ends", false).is_err());
@@ -159,7 +159,7 @@ fn load_newest(fs: &dyn FileSystem) -> Result<Option<Loaded>, CheckpointError> {
     Checkpoint::load_newest(fs, Path::new(DIR))
 }
 
-/// Small segments, so that there are some.
+/// A small segment size, so that the tests produce several segments.
 const OPTIONS: WriteOptions = WriteOptions { segment_bytes: 150 };
 
 fn write(fs: &dyn FileSystem, store: &mut Store) -> Result<CheckpointId, CheckpointError> {
@@ -175,7 +175,7 @@ fn replace(fs: &MemFs, path: &Path, bytes: &[u8]) {
     fs.create(path).unwrap().write_at(bytes, 0).unwrap();
 }
 
-/// The whole state as it goes to another member.
+/// Returns the store encoded as a whole-state checkpoint.
 fn bytes_of(store: &mut Store) -> Vec<u8> {
     streamed(&store.checkpoint(conf()))
 }
@@ -185,7 +185,7 @@ fn streamed(checkpoint: &Checkpoint) -> Vec<u8> {
 }
 
 #[test]
-fn comes_back_as_it_was_written() {
+fn checkpoint_round_trips() {
     for mut store in [Store::new(), full_store()] {
         let fs = new_fs();
         assert!(load_newest(&fs).unwrap().is_none());
@@ -195,9 +195,9 @@ fn comes_back_as_it_was_written() {
     }
 }
 
-/// The checkpoint was taken before the store went on, and is written afterwards.
+/// The store applies more entries between capturing the checkpoint and writing it.
 #[test]
-fn shows_the_state_at_which_it_was_taken() {
+fn checkpoint_contains_the_state_at_capture_time() {
     let fs = new_fs();
     let mut store = full_store();
     let checkpoint = store.checkpoint(conf());
@@ -211,17 +211,17 @@ fn shows_the_state_at_which_it_was_taken() {
     check_loaded(&load_newest(&fs).unwrap().unwrap(), &full_store());
 }
 
-/// A store of the v2 API that nothing was done to: its directories.
+/// The encoding of an unused v2 store, which contains only its initial directories.
 const EMPTY_V2_STORE: &str = concat!(
     "0000000000000000",                         // index
-    "0000000000000000000000000000000000000000", // counts
+    "0000000000000000000000000000000000000000", // counters
     "0000000000000000000000000000000000000000",
     "0000000000000000000000000000000000000000",
     "0000000000000000000000000000000000000000",
     "0000000000000000000000000000000000000000",
     "0000000000000000000000000000000000000000",
     "00000000", // events
-    "01",       // a node: path, no value, no end, indexes
+    "01",       // node: path, no value, no expiration, indexes
     "010000002f",
     "0000",
     "00000000000000000000000000000000",
@@ -236,12 +236,12 @@ const EMPTY_V2_STORE: &str = concat!(
     "00",
 );
 
-/// That no request needs a user, the first revision of users and roles, and none of them.
+/// The encoding of the initial auth state: disabled, revision 1, no users and no roles.
 const NO_USERS: &str = "0001000000000000000000000000000000";
 
-/// Directories of builds that kept nothing of the v2 API are started on, too.
+/// A member must start from a checkpoint in format version 1, which has no v2 store.
 #[test]
-fn the_form_before_the_v2_store_is_read() {
+fn format_without_v2_store_is_readable() {
     let content = [
         "51554f494e434b50",
         "01000000", // version
@@ -274,13 +274,13 @@ fn the_form_before_the_v2_store_is_read() {
     .concat();
     let loaded = load_content(&content);
     assert_eq!(loaded.store.view().revision(), 2);
-    // What the v2 store shows of the members is made from them.
+    // The v2 store's member entries are derived from the membership.
     let view = loaded.store.view();
     let shown = view.v2().get(b"/0/members/1/raftAttributes", false).unwrap();
     assert_eq!(shown.node.value.as_deref(), Some(&br#"{"peerURLs":["url1"]}"#[..]));
 }
 
-/// Loads a checkpoint with this content, given as hexadecimal digits.
+/// Loads a checkpoint whose content is the hexadecimal string `content`.
 fn load_content(content: &str) -> Loaded {
     let digits: Vec<char> = content.chars().collect();
     let bytes = digits
@@ -294,7 +294,7 @@ fn load_content(content: &str) -> Loaded {
     load_newest(&fs).unwrap().unwrap()
 }
 
-/// The bytes are a format, not an accident of the code: a change of them needs a new version.
+/// Pins the on-disk format: any change to these bytes requires a new format version.
 #[test]
 fn golden_bytes_of_a_whole_state() {
     let mut store = Store::new();
@@ -316,7 +316,7 @@ fn golden_bytes_of_a_whole_state() {
         "ffffffffffffffff", // compacted
         "00000000",         // members
         "00000000",         // removed
-        "00",               // version of the cluster
+        "00",               // cluster version
         "00",               // downgrade
         "00000000",         // deferred learners
         "00000000",         // alarms
@@ -348,7 +348,7 @@ fn golden_bytes_of_a_whole_state() {
 }
 
 #[test]
-fn goes_to_another_member_as_a_stream() {
+fn whole_state_stream_round_trips() {
     let mut store = full_store();
     let bytes = bytes_of(&mut store);
     let pieces = store.checkpoint(conf()).stream().map(Result::unwrap);
@@ -358,9 +358,9 @@ fn goes_to_another_member_as_a_stream() {
     check_loaded(&load_newest(&fs).unwrap().unwrap(), &store);
 }
 
-/// One bit of any byte, or any number of bytes at the end.
+/// Flips one bit in each byte in turn, and truncates the file at every length.
 #[test]
-fn no_damage_goes_unseen() {
+fn whole_state_corruption_is_always_detected() {
     let mut store = full_store();
     put(&mut store, "long", b"", 0);
     let compaction = Some(CompactionRequest { revision: 6, physical: false });
@@ -374,23 +374,23 @@ fn no_damage_goes_unseen() {
         match load_newest(&fs) {
             Err(CheckpointError::Damaged { path: found, .. }) => assert_eq!(found, path),
             Err(error) => panic!("{what}: {error}"),
-            Ok(_) => panic!("{what} is not seen"),
+            Ok(_) => panic!("{what} was not detected"),
         }
     };
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1 << (at % 8);
-        check_damaged(&damaged, &format!("a bit at {at}"));
-        check_damaged(&bytes[..at], &format!("a cut at {at}"));
+        check_damaged(&damaged, &format!("a bit flip at {at}"));
+        check_damaged(&bytes[..at], &format!("truncation at {at}"));
     }
-    check_damaged(&[&bytes[..], b"\0"].concat(), "a byte too many");
+    check_damaged(&[&bytes[..], b"\0"].concat(), "an extra byte");
     replace(&fs, &path, &bytes);
     assert!(load_newest(&fs).unwrap().is_some());
 }
 
-/// Blocks that are right in themselves but in each other's place.
+/// Swaps two blocks that are each intact.
 #[test]
-fn exchanged_blocks_are_seen() {
+fn swapped_blocks_are_detected() {
     let mut bytes = bytes_of(&mut full_store());
     let block = BLOCK_BYTES + 8;
     let (first, rest) = bytes.split_at_mut(2 * block);
@@ -401,7 +401,7 @@ fn exchanged_blocks_are_seen() {
 }
 
 #[test]
-fn a_later_format_is_refused_by_name() {
+fn newer_format_version_is_rejected() {
     let fs = new_fs();
     let mut content = b"QUOINCKP".to_vec();
     content.extend([9, 0, 0, 0]);
@@ -411,10 +411,10 @@ fn a_later_format_is_refused_by_name() {
     assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 9, .. })));
 }
 
-/// The state that a leader sent was written while the job of a checkpoint ran. Both took the next
-/// free number for a segment, and one wrote over the records of the other.
+/// A snapshot from the leader can be written while a checkpoint job runs. Without the directory
+/// lock, both would take the same segment number and overwrite each other's records.
 #[test]
-fn two_jobs_never_share_the_directory() {
+fn concurrent_jobs_exclude_each_other() {
     let fs = new_fs();
     let mut store = full_store();
     let mut other = full_store();

@@ -1,4 +1,4 @@
-//! The store of the v2 API in a checkpoint; the table is in the module above.
+//! Encodes and decodes the v2 store of a checkpoint. The parent module documents the format.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -7,7 +7,8 @@ use super::format::{BLOCK_BYTES, END, ROW, put_bytes, put_list};
 use crate::file_error::CheckpointError;
 use crate::v2::{V2Action, V2Event, V2Node, V2Row, V2Stats, V2Store, V2View};
 
-/// The actions by their number in the file, less one. A read is not in the history.
+/// Event actions in file encoding order: an action is stored as its position plus 1. `Get` never
+/// appears in the history.
 const ACTIONS: [V2Action; 7] = [
     V2Action::Create,
     V2Action::Set,
@@ -18,19 +19,19 @@ const ACTIONS: [V2Action; 7] = [
     V2Action::Expire,
 ];
 
-/// What to write next of a v2 store.
+/// The progress of encoding a v2 store.
 #[derive(Clone)]
 pub(super) enum V2Rows {
-    /// Everything before the nodes.
+    /// The index, counters and events come next.
     Head,
-    /// The nodes from this path on.
+    /// The nodes come next, starting at this path.
     From(Option<Bytes>),
-    /// Nothing.
+    /// Encoding is complete.
     Done,
 }
 
 impl V2Rows {
-    /// Appends until a block is full or there is no more; false after the end.
+    /// Encodes the next part of the v2 store into `out`. Returns false once nothing is left.
     pub(super) fn put(&mut self, out: &mut BytesMut, view: &V2View) -> bool {
         match self {
             Self::Head => {
@@ -38,7 +39,7 @@ impl V2Rows {
                 *self = Self::From(None);
                 true
             }
-            // Nodes are in the order of their paths, so a path is enough to continue from.
+            // Nodes are sorted by path, so a path suffices as a cursor.
             Self::From(path) => {
                 let rest = put_rows(out, view, path.as_deref());
                 *self = rest.map_or(Self::Done, |path| Self::From(Some(path)));
@@ -56,7 +57,7 @@ fn put_head(out: &mut BytesMut, view: &V2View) {
     }
     let events: Vec<_> = view.history().collect();
     put_list(out, &events, |out, event| {
-        // The number is a part of the format. That of the enum in memory may change.
+        // Use `ACTIONS`, not the enum discriminant, because the number is part of the file format.
         let action = ACTIONS.iter().position(|action| *action == event.action);
         let action = action.expect("the history has no reads");
         out.put_u8(u8::try_from(action + 1).expect("there are seven actions"));
@@ -66,7 +67,8 @@ fn put_head(out: &mut BytesMut, view: &V2View) {
     });
 }
 
-/// Appends nodes from a path on. If that makes a block, the path to continue from is returned.
+/// Encodes nodes starting at path `from`. If `out` reaches the block size first, returns the path
+/// at which to resume.
 fn put_rows(out: &mut BytesMut, view: &V2View, from: Option<&[u8]>) -> Option<Bytes> {
     for row in view.rows(from) {
         if out.len() >= BLOCK_BYTES {
@@ -100,7 +102,7 @@ fn put_option<T>(out: &mut BytesMut, value: Option<&T>, put: impl FnOnce(&mut By
     }
 }
 
-/// Reads a v2 store. It is refused as a whole if any part of it is wrong.
+/// Decodes a v2 store. Rejects the entire store if any part is invalid.
 pub(super) fn read(content: &mut Content) -> Result<V2Store, CheckpointError> {
     let index = content.u64()?;
     let mut stats = V2Stats::default();
@@ -108,17 +110,17 @@ pub(super) fn read(content: &mut Content) -> Result<V2Store, CheckpointError> {
         *count = content.u64()?;
     }
     let history = content.list(event)?;
-    // The store checks how nodes and events fit together, which takes all of them.
+    // Collect all rows first: `V2Store::restored` validates the nodes and events as a whole.
     let mut rows = Vec::new();
     loop {
         match content.u8()? {
             END => break,
             ROW => rows.push(row(content)?),
-            _ => return Err(content.damaged("neither a node nor the end of nodes")),
+            _ => return Err(content.damaged("an unknown tag in the v2 node list")),
         }
     }
     V2Store::restored(index, stats, rows, history)
-        .map_err(|_| content.damaged("a v2 store that cannot be"))
+        .map_err(|_| content.damaged("an inconsistent v2 store"))
 }
 
 fn row(content: &mut Content) -> Result<V2Row, CheckpointError> {
@@ -142,7 +144,7 @@ fn event(content: &mut Content) -> Result<V2Event, CheckpointError> {
     let number = usize::from(content.u8()?);
     let action = number.checked_sub(1).and_then(|at| ACTIONS.get(at).copied());
     let Some(action) = action else {
-        return Err(content.damaged("an action that does not exist"));
+        return Err(content.damaged("an unknown v2 action"));
     };
     let refresh = content.bool()?;
     let changed = node(content)?;
@@ -161,7 +163,7 @@ fn node(content: &mut Content) -> Result<V2Node, CheckpointError> {
     })
 }
 
-/// The counts in the order of the file, to be written or read.
+/// Returns the counters in file order, for both encoding and decoding.
 fn counts(stats: &mut V2Stats) -> [&mut u64; 15] {
     [
         &mut stats.get_success,

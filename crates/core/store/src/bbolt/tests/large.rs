@@ -1,4 +1,4 @@
-//! Databases whose values are far larger than what may be in memory.
+//! Tests for databases whose values far exceed the memory budget.
 
 use std::io;
 use std::sync::Mutex;
@@ -11,14 +11,14 @@ use crate::{View, WriteOptions};
 
 const VALUE_BYTES: usize = 48 << 10;
 const BUDGET: usize = 256 << 10;
-/// Small segments, so that there are some.
+/// A small segment size, so that the tests produce several segments.
 const OPTIONS: WriteOptions = WriteOptions { segment_bytes: 300 << 10 };
 
 fn dir() -> &'static Path {
     Path::new("store")
 }
 
-/// A file system that notes the longest read.
+/// A file system wrapper that records the size of the largest read.
 #[derive(Clone, Debug)]
 struct ReadsFs {
     inner: MemFs,
@@ -129,7 +129,7 @@ fn compact(store: &mut Store, revision: i64) {
     while store.collect(100) {}
 }
 
-/// A store with so many large values.
+/// Returns a store with `count` large puts applied.
 fn large_store(count: usize) -> Store {
     let mut store = full_store();
     for n in 0..count {
@@ -138,15 +138,15 @@ fn large_store(count: usize) -> Store {
     store
 }
 
-/// Bytes of records that a member holds.
+/// Returns the number of record bytes that `store` holds in memory.
 fn held(store: &Store) -> usize {
     store.unflushed_bytes() + store.view().cached_bytes()
 }
 
-/// All records of a database were in memory until the first checkpoint had been written, so a
-/// machine could not take over the database of an etcd that had run on it.
+/// An import must not hold all records in memory until the first checkpoint. Otherwise a machine
+/// that could run etcd might be unable to import its database.
 #[test]
-fn values_stay_in_the_file_until_they_are_in_segments() {
+fn import_keeps_values_on_disk_until_checkpointed() {
     let mut store = large_store(100);
     let fs = ReadsFs::new(file(&bytes_of(&store.checkpoint(conf()))));
     fs.create_dir_all(dir()).unwrap();
@@ -171,9 +171,9 @@ fn values_stay_in_the_file_until_they_are_in_segments() {
     }
 }
 
-/// Nothing has to be written before the store goes on.
+/// An imported store accepts writes before its first checkpoint.
 #[test]
-fn a_store_that_was_taken_over_can_be_written_to() {
+fn imported_store_is_writable() {
     let mut store = large_store(30);
     let fs = file(&bytes_of(&store.checkpoint(conf())));
     let mut taken = DbImport::read(&fs, path()).unwrap().into_loaded(2).store;
@@ -190,9 +190,9 @@ fn a_store_that_was_taken_over_can_be_written_to() {
     check_same(&newest.store.view(), &store.view());
 }
 
-/// Whatever etcd had done of a compaction when it was killed.
+/// The import must finish a compaction that etcd had scheduled when it was killed.
 #[test]
-fn compactions_that_were_cut_off_at_any_revision() {
+fn interrupted_compaction_is_finished_at_any_revision() {
     let mut store = Store::new();
     for n in 0..60_u8 {
         let key = format!("k{}", n % 7);
@@ -214,7 +214,7 @@ fn compactions_that_were_cut_off_at_any_revision() {
     }
 }
 
-/// A directory in which a member has a checkpoint, and a database that the leader sends.
+/// Sets up a follower's directory with a checkpoint, and a newer snapshot from the leader.
 fn member() -> (MemFs, Store, Vec<u8>, Announced, Store) {
     let fs = MemFs::new();
     fs.create_dir_all(dir()).unwrap();
@@ -238,10 +238,10 @@ fn receive_on(
     received.finish(announced)
 }
 
-/// Wherever the member is cut off, it has the state before, and takes the one that was sent when it
-/// is sent again and adopted. What a cut left behind goes with the next checkpoint.
+/// After a crash at any point of a transfer, the member starts from its old state and can receive
+/// and adopt the snapshot again. The next checkpoint removes any leftover files.
 #[test]
-fn a_transfer_that_is_cut_off_is_made_again() {
+fn interrupted_transfer_can_be_retried() {
     let (prepared, old, bytes, announced, new) = member();
     for cut in 1.. {
         let fs = prepared.crash(CrashMode::KeepAll);
@@ -249,7 +249,8 @@ fn a_transfer_that_is_cut_off_is_made_again() {
         let done = receive_on(Arc::new(fs.clone()), &bytes, &announced).is_ok();
         for mode in [CrashMode::KeepSynced, CrashMode::KeepAll, CrashMode::Subset { seed: cut }] {
             let after = fs.crash(mode);
-            let begun = Checkpoint::load_newest(&after, dir()).unwrap().expect("there is one");
+            let begun =
+                Checkpoint::load_newest(&after, dir()).unwrap().expect("a checkpoint exists");
             assert_eq!(begun.index, old.applied().0, "cut at {cut}, {mode:?}");
             check_same(&begun.store.view(), &old.view());
             let mut again = receive_on(Arc::new(after.clone()), &bytes, &announced).unwrap();
@@ -267,10 +268,10 @@ fn a_transfer_that_is_cut_off_is_made_again() {
     }
 }
 
-/// The records are read for a second time when they are copied. Whatever fails then, the member
-/// keeps what it had, and nothing of the copy is left.
+/// Records are read a second time when they are copied into segments. After any I/O error, the
+/// member keeps its old state and no partial copy remains.
 #[test]
-fn a_copy_that_fails_leaves_nothing() {
+fn failed_copy_leaves_no_files() {
     let (prepared, old, bytes, announced, new) = member();
     let names = prepared.list(dir()).unwrap();
     for nth in 1.. {
@@ -285,11 +286,11 @@ fn a_copy_that_fails_leaves_nothing() {
             check_same(&outcome.unwrap().store.view(), &new.view());
             return;
         }
-        let Err(error) = outcome else { panic!("fault {nth} is not seen") };
+        let Err(error) = outcome else { panic!("fault {nth} was not reported") };
         let text = error.to_string();
         let files = ["database-received.tmp", "segment-", "received-"];
         assert!(files.iter().any(|file| text.contains(file)), "fault {nth}: {text}");
-        let newest = Checkpoint::load_newest(&inner, dir()).unwrap().expect("there is one");
+        let newest = Checkpoint::load_newest(&inner, dir()).unwrap().expect("a checkpoint exists");
         assert_eq!(newest.index, old.applied().0, "fault {nth}");
         if ReceivedId::list(&inner, dir()).unwrap().is_empty() {
             let left = inner.list(dir()).unwrap();
@@ -300,17 +301,17 @@ fn a_copy_that_fails_leaves_nothing() {
 }
 
 #[test]
-fn a_record_that_changes_before_it_is_copied_is_refused() {
+fn record_modified_before_the_copy_is_rejected() {
     let mut store = large_store(10);
     let fs = file(&bytes_of(&store.checkpoint(conf())));
     fs.create_dir_all(dir()).unwrap();
     let mut loaded = DbImport::read(&fs, path()).unwrap().into_loaded(2);
     let view = loaded.store.view();
     let (begin, _) = view.history.location(crate::Revision::first_of(8)).unwrap().span();
-    // The length of the key.
+    // Corrupt the key length.
     fs.open(path(), OpenMode::ReadWrite).unwrap().write_at(&[200], begin + 1).unwrap();
     let Err(error) = loaded.store.checkpoint(conf()).write(&fs, dir()) else { panic!("taken") };
     let expected = format!("db is damaged at byte {begin}: not the record that should be here");
     assert_eq!(error.to_string(), expected);
-    assert!(fs.list(dir()).unwrap().is_empty(), "nothing is left of the copy");
+    assert!(fs.list(dir()).unwrap().is_empty(), "the partial copy is removed");
 }

@@ -1,10 +1,10 @@
-//! What stays in memory of records that are in files: one buffer for each chunk.
+//! Tests the cache of flushed records, which has one buffer per chunk.
 
 use super::*;
 use crate::history::{CHUNK_SLOTS, CachedRecords, Records};
 use crate::revision::Revision;
 
-/// The chunks in files, oldest first: how many records, and what is in memory of them.
+/// Returns the record count and cache buffer of each flushed chunk, oldest first.
 fn chunks(store: &Store) -> Vec<(usize, Option<Arc<CachedRecords>>)> {
     let chunks = store.kv.history.view().chunks();
     let flushed = chunks.filter_map(|(chunk, len)| match &chunk.records {
@@ -25,7 +25,7 @@ fn compact_all(store: &mut Store) {
     while store.collect(100) {}
 }
 
-/// A store with so many keys, each put once, one revision after the other.
+/// Returns a store with `keys` distinct keys, each written once in its own revision.
 fn store_of(keys: usize) -> Store {
     let mut store = Store::new();
     for n in 0..keys {
@@ -35,7 +35,7 @@ fn store_of(keys: usize) -> Store {
 }
 
 #[test]
-fn a_chunk_is_one_buffer_that_readers_share() {
+fn readers_share_one_buffer_per_chunk() {
     let (fs, mut store) = (new_fs(), store_of(3000));
     let expected = store.view();
     write(&fs, &mut store).unwrap();
@@ -46,18 +46,23 @@ fn a_chunk_is_one_buffer_that_readers_share() {
     let view = store.view();
     let bytes = |main| view.history.record(Revision::first_of(main)).unwrap().unwrap().bytes;
     assert_eq!(bytes(100).as_ptr(), bytes(100).as_ptr(), "nothing is copied");
-    assert_eq!(bytes(100).as_ptr_range().end, bytes(101).as_ptr(), "one buffer has them all");
+    assert_eq!(
+        bytes(100).as_ptr_range().end,
+        bytes(101).as_ptr(),
+        "records are contiguous in one buffer"
+    );
 }
 
-/// The oldest bytes leave memory first, and what is said to be there is there.
+/// The oldest chunks are evicted first, and the cache stays close to its budget.
 #[test]
-fn the_budget_bounds_what_is_hot() {
+fn budget_bounds_the_cache() {
     let (fs, mut store) = (new_fs(), store_of(8 * CHUNK_SLOTS));
     let expected = store.view();
     write(&fs, &mut store).unwrap();
     let all = expected.size() + 4 * 8 * CHUNK_SLOTS;
     for budget in [all, all / 2, all / 5, 0] {
-        // Once by the store, and once by the job.
+        // `store` evicts when its budget is lowered. `loaded` applies the budget in the checkpoint
+        // job.
         let mut loaded = store_of(8 * CHUNK_SLOTS);
         loaded.set_memory_budget(budget);
         write(&new_fs(), &mut loaded).unwrap();
@@ -72,9 +77,10 @@ fn the_budget_bounds_what_is_hot() {
     }
 }
 
-/// Records die in hot chunks: what is left of them is packed anew, and small ones become one.
+/// When compaction drops records from cached chunks, the survivors are repacked and small chunks
+/// are merged.
 #[test]
-fn a_hot_chunk_loses_records() {
+fn compaction_repacks_cached_chunks() {
     let (fs, mut store) = (new_fs(), store_of(5 * CHUNK_SLOTS));
     write(&fs, &mut store).unwrap();
     let before = store.view();
@@ -87,7 +93,7 @@ fn a_hot_chunk_loses_records() {
     assert!(chunks(&store).iter().all(|(_, hot)| hot.is_some()));
     assert!(cached_bytes(&store) * 20 < full, "{} of {full} bytes", cached_bytes(&store));
     assert!(chunks(&store).len() <= 2, "{} chunks", chunks(&store).len());
-    assert_eq!(before.hash_kv(0), shown, "a view keeps what it has");
+    assert_eq!(before.hash_kv(0), shown, "an older view is unchanged");
     let expected = store.view();
     store.set_memory_budget(0);
     assert_eq!(cached_bytes(&store), 0);
@@ -98,9 +104,9 @@ fn a_hot_chunk_loses_records() {
     check_same(&load_newest(&fs).unwrap().unwrap().store.view(), &expected);
 }
 
-/// Chunks that lost records while the job worked are packed too, if the job found room for them.
+/// Chunks that lost records while the checkpoint was written are also cached, if the budget allows.
 #[test]
-fn chunks_that_changed_meanwhile_are_packed() {
+fn chunks_compacted_during_a_write_are_cached() {
     for (budget, hot) in [(usize::MAX, true), (0, false)] {
         let (fs, mut store) = (new_fs(), store_of(3 * CHUNK_SLOTS));
         store.set_memory_budget(budget);
@@ -118,10 +124,10 @@ fn chunks_that_changed_meanwhile_are_packed() {
     }
 }
 
-/// Neighbours were joined by the number of their records alone, so a few hundred large ones became
-/// one chunk, and who held one of them held them all.
+/// Merging must consider chunk size, not only record count. Otherwise hundreds of large records
+/// would share one buffer, and a reference to one of them would pin them all.
 #[test]
-fn large_records_stay_in_many_chunks() {
+fn large_records_are_not_merged_into_one_chunk() {
     let (fs, mut store) = (new_fs(), Store::new());
     for n in 0..40 {
         put(&mut store, &format!("key{n:05}"), &[b'v'; 300 << 10], 0);
@@ -134,5 +140,5 @@ fn large_records_stay_in_many_chunks() {
     let sizes: Vec<_> =
         chunks(&store).iter().map(|(_, hot)| hot.as_ref().unwrap().size()).collect();
     assert!(sizes.iter().all(|size| *size < (1 << 20) + (400 << 10)), "{sizes:?}");
-    assert!(sizes.len() < 13, "some were joined: {sizes:?}");
+    assert!(sizes.len() < 13, "some chunks were merged: {sizes:?}");
 }

@@ -1,4 +1,4 @@
-//! One corrupt record costs one key.
+//! Tests that a corrupt record affects only its own key.
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -18,7 +18,7 @@ fn flush(fs: &MemFs, store: &mut Store) {
     while store.place(1) {}
 }
 
-/// A store with 100 keys in one segment, and `victim` with a flipped bit in its value.
+/// Returns a store with 101 keys in one segment, where the value of `victim` has a flipped bit.
 fn corrupted() -> (MemFs, Store) {
     let (fs, mut store) = (new_fs(), Store::new());
     store.set_memory_budget(0);
@@ -49,7 +49,7 @@ fn operation(key: &'static str, ignore_value: bool) -> RequestOp {
     RequestOp { request: Some(Operation::RequestPut(put)) }
 }
 
-/// A transaction that empties a key if it has a value.
+/// Returns a transaction that sets `key` to an empty value if its value equals `operand`.
 fn swap(key: &'static str, operand: &[u8]) -> TxnRequest {
     let compare = Compare {
         key: key.into(),
@@ -69,7 +69,7 @@ fn apply_txn(store: &mut Store, txn: TxnRequest) -> Result<(), Fatal> {
 }
 
 #[test]
-fn proposals_that_need_the_value_are_refused() {
+fn proposals_that_need_a_corrupt_value_are_rejected() {
     let (_fs, store) = corrupted();
     let refusal = |entry: &Bytes| store.refuse_unreadable(entry).and_then(|it| it.result.err());
     let in_failure = |operation| TxnRequest { failure: vec![operation], ..TxnRequest::default() };
@@ -87,22 +87,23 @@ fn proposals_that_need_the_value_are_refused() {
 }
 
 #[test]
-fn apply_decides_a_comparison_only_with_proof() {
+fn compare_on_corrupt_value_applies_only_if_provable() {
     let (_fs, mut store) = corrupted();
-    // What the file has now was never the value.
+    // The corrupt bytes on disk were never the key's value, so they must not compare equal.
     let flipped = [&[VALUE[0] ^ 1], &VALUE[1..]].concat();
     let keeps = vec![operation("key1", false), operation("victim", true)];
     for txn in [swap("victim", &flipped), TxnRequest { success: keeps, ..Default::default() }] {
         assert!(matches!(apply_txn(&mut store, txn), Err(Fatal::Unreadable { .. })));
-        assert_eq!(value(&store, "key1"), Ok(Some("v".into())), "nothing is applied in part");
+        assert_eq!(value(&store, "key1"), Ok(Some("v".into())), "no partial apply");
     }
     apply_txn(&mut store, swap("victim", VALUE)).unwrap();
     assert_eq!(value(&store, "victim"), Ok(Some(Bytes::new())));
 }
 
-/// Every checkpoint failed once the segment with the corrupt record was due to be rewritten.
+/// A segment with a corrupt live record must not make checkpoints fail once it is due for a
+/// rewrite.
 #[test]
-fn checkpoints_leave_the_record_behind_until_it_is_compacted() {
+fn corrupt_record_stays_in_its_segment_until_compacted() {
     let (fs, mut store) = corrupted();
     (0..90).for_each(|n| put(&mut store, &format!("key{n}"), b"w", 0));
     compact_all(&mut store);
@@ -122,13 +123,13 @@ fn checkpoints_leave_the_record_behind_until_it_is_compacted() {
 }
 
 #[test]
-fn snapshots_and_hashes_work_again_once_the_record_is_compacted() {
+fn export_and_hash_recover_after_corrupt_record_is_compacted() {
     let (_fs, mut store) = corrupted();
     let export =
         |store: &Store| DbExport::new(store.view(), &conf())?.try_for_each(|it| it.map(drop));
     assert!(export(&store).unwrap_err().to_string().contains("etcdutl salvage"));
     put(&mut store, "victim", b"again", 0);
-    assert!(export(&store).is_err(), "the old revision can still be asked for");
+    assert!(export(&store).is_err(), "the corrupt revision is not compacted yet");
     compact_all(&mut store);
     export(&store).unwrap();
     let mut intact = Store::new();

@@ -1,4 +1,4 @@
-//! Checkpoints whose records are in segments.
+//! Tests for index-form checkpoints and their segments.
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -31,7 +31,7 @@ fn read(fs: &dyn FileSystem, path: &Path) -> Vec<u8> {
     bytes
 }
 
-/// The bytes are a format, not an accident of the code: a change of them needs a new version.
+/// Pins the on-disk format: any change to these bytes requires a new format version.
 #[test]
 fn golden_bytes_of_an_index_and_a_segment() {
     let mut store = Store::new();
@@ -78,7 +78,7 @@ fn golden_bytes_of_an_index_and_a_segment() {
         "ffffffffffffffff", // compacted
         "00000000",         // members
         "00000000",         // removed
-        "00",               // version of the cluster
+        "00",               // cluster version
         "00",               // downgrade
         "00000000",         // deferred learners
         "00000000",         // alarms
@@ -93,7 +93,7 @@ fn golden_bytes_of_an_index_and_a_segment() {
         "0000000000000000",
         "7000000000000000",
         "SUM2",
-        "0100000000000000", // the next one
+        "0100000000000000", // next segment number
         "0100016b02010501", // a key, and one change
         "02001c0018",
         "0101016b03010001",
@@ -106,7 +106,7 @@ fn golden_bytes_of_an_index_and_a_segment() {
     check_hex(&found[..found.len() - 16], &index);
 }
 
-/// Compares all but the checksums, which are what the reader wants them to be.
+/// Compares two hexadecimal strings, skipping the 4 bytes at each `SUMn` placeholder in `expected`.
 fn check_hex(found: &str, expected: &str) {
     let mut at = 0;
     let mut rest = expected;
@@ -124,7 +124,7 @@ fn check_hex(found: &str, expected: &str) {
 }
 
 #[test]
-fn only_what_the_newest_names_stays() {
+fn only_files_of_the_newest_checkpoint_remain() {
     let fs = new_fs();
     let mut store = full_store();
     for left_over in ["checkpoint-0000000000000001.tmp", "segment-0000000000000007"] {
@@ -136,15 +136,15 @@ fn only_what_the_newest_names_stays() {
         assert_eq!(Checkpoint::list(&fs, Path::new(DIR)).unwrap(), [id]);
         put(&mut store, "a", b"later", 0);
     }
-    // No number is used twice, and every job wrote what was new.
+    // Segment numbers are never reused, and every job wrote a segment for its new records.
     let numbers = segments(&fs);
     assert!(numbers.iter().all(|number| *number > 7) && numbers.len() >= 4, "{numbers:?}");
     assert_eq!(names(&fs).len(), numbers.len() + 2, "{:?}", names(&fs));
 }
 
-/// Records in files are as good as those in memory, whatever the budget.
+/// Reads from segments return the same results as reads from memory.
 #[test]
-fn records_leave_memory_and_are_read_from_files() {
+fn evicted_records_are_read_from_segments() {
     let fs = new_fs();
     let mut store = full_store();
     for n in 0..3000 {
@@ -162,10 +162,10 @@ fn records_leave_memory_and_are_read_from_files() {
     assert!(store.unflushed_bytes() > 0);
 }
 
-/// All keys are written anew and what was before is compacted: the old segments go, and a view
-/// that was taken before still reads them.
+/// After all keys are overwritten and compacted, the old segments are removed, but an earlier view
+/// can still read them.
 #[test]
-fn segments_that_are_mostly_dead_go() {
+fn mostly_dead_segments_are_removed() {
     let fs = new_fs();
     let mut store = full_store();
     let write = |store: &mut Store| {
@@ -189,7 +189,7 @@ fn segments_that_are_mostly_dead_go() {
     let (first, before) = (segments(&fs), store.view());
     let shown = before.range(&everything()).unwrap();
     fill(&mut store, b"the second one");
-    // One old record of ten stays.
+    // Also add 50 live records that are not overwrites.
     for n in (0..500).step_by(10) {
         put(&mut store, &format!("kept{n}"), b"", 0);
     }
@@ -201,28 +201,27 @@ fn segments_that_are_mostly_dead_go() {
     let (all, dead) = store.file_bytes();
     assert!(dead * 4 <= all, "{dead} of {all} bytes are dead");
     assert!(segments(&fs).iter().all(|number| !first.contains(number)));
-    assert_eq!(before.range(&everything()).unwrap(), shown, "an open file outlives its name");
+    assert_eq!(before.range(&everything()).unwrap(), shown, "an unlinked file stays readable");
     check_same(&load_newest(&fs).unwrap().unwrap().store.view(), &store.view());
 }
 
-/// A chunk that has lost less than a quarter of its records keeps their slots. These still had
-/// their old locations after the segment was rewritten, so the removed file stayed open: its space
-/// was not given back until the member was restarted.
+/// A chunk that lost less than a quarter of its records keeps their slots. Those slots must not
+/// keep a rewritten segment open, or its disk space would not be freed until a restart.
 #[test]
-fn segments_that_were_rewritten_are_closed() {
+fn rewritten_segments_are_closed() {
     let fs = new_fs();
     let mut store = store_with_overwritten_keys(&fs);
     let first = segments(&fs)[0];
     write_unplaced(&fs, &mut store);
     while store.place(1) {}
-    assert!(!segments(&fs).contains(&first), "it was rewritten");
-    assert_eq!(open_segments(&store), segments(&fs), "only what has a name is open");
+    assert!(!segments(&fs).contains(&first), "the segment was rewritten");
+    assert_eq!(open_segments(&store), segments(&fs), "no unlinked segment is open");
 }
 
-/// A checkpoint that was taken while the one before was half installed had records in segments that
-/// were given up and no longer listed. It did not copy them, and reported the store as damaged.
+/// While a checkpoint is half installed, the history still references segments that it dropped. A
+/// new checkpoint must copy those records instead of reporting corruption.
 #[test]
-fn a_checkpoint_may_be_taken_while_the_last_one_is_installed() {
+fn checkpoint_can_be_taken_during_an_install() {
     let fs = new_fs();
     let mut store = store_with_overwritten_keys(&fs);
     write_unplaced(&fs, &mut store);
@@ -232,8 +231,8 @@ fn a_checkpoint_may_be_taken_while_the_last_one_is_installed() {
     assert_eq!(open_segments(&store), segments(&fs));
 }
 
-/// 3,000 keys in segments, of which two in nine were written again and compacted. That is enough
-/// for segments to be rewritten, and too little for chunks.
+/// Returns a store with 3,000 flushed keys, of which 2/9 were overwritten and compacted. That is
+/// enough garbage to rewrite segments, but not to rebuild chunks.
 fn store_with_overwritten_keys(fs: &MemFs) -> Store {
     let mut store = Store::new();
     (0..3000).for_each(|n| put(&mut store, &format!("key{n}"), b"v", 0));
@@ -245,7 +244,7 @@ fn store_with_overwritten_keys(fs: &MemFs) -> Store {
     store
 }
 
-/// Writes a checkpoint, and begins its installation.
+/// Writes a checkpoint and starts, but does not finish, installing it.
 fn write_unplaced(fs: &MemFs, store: &mut Store) {
     let options = WriteOptions { segment_bytes: 16 * 1024 };
     let written = store.checkpoint(conf()).write_paced(fs, Path::new(DIR), &options, &mut |_| ());
@@ -256,9 +255,9 @@ fn open_segments(store: &Store) -> Vec<u64> {
     store.view().history.segment_numbers().into_iter().collect()
 }
 
-/// Checkpoints of little changes leave short segments, which are joined before they are many.
+/// Checkpoints with few changes produce short segments, which are merged before they pile up.
 #[test]
-fn short_segments_are_joined() {
+fn short_segments_are_merged() {
     let fs = new_fs();
     let mut store = full_store();
     for n in 0..100 {
@@ -271,9 +270,9 @@ fn short_segments_are_joined() {
     check_same(&load_newest(&fs).unwrap().unwrap().store.view(), &store.view());
 }
 
-/// The store goes on while the job writes: it appends, and drops what the job writes.
+/// While the job writes, the store appends new records and compacts those being written.
 #[test]
-fn a_job_may_be_late() {
+fn checkpoint_installs_after_later_writes_and_compaction() {
     let fs = new_fs();
     let mut store = full_store();
     for n in 0..5000 {
@@ -297,9 +296,9 @@ fn a_job_may_be_late() {
     check_same(&load_newest(&fs).unwrap().unwrap().store.view(), &expected);
 }
 
-/// Another store has taken the place of the one that the job wrote.
+/// A store ignores a checkpoint that was written from another store instance.
 #[test]
-fn a_job_of_another_store_is_passed_over() {
+fn checkpoint_of_a_replaced_store_is_ignored() {
     let fs = new_fs();
     let mut store = full_store();
     let written = store.checkpoint(conf()).write(&fs, Path::new(DIR)).unwrap();
@@ -310,10 +309,10 @@ fn a_job_of_another_store_is_passed_over() {
     assert_eq!(other.unflushed_bytes(), unplaced);
 }
 
-/// A state that arrived was the newest checkpoint from then on, and the one before was removed,
-/// although consensus could still refuse it: then the member began with a stranger's state.
+/// Raft can still reject a received snapshot, so staging it must not supersede the member's
+/// checkpoint. Otherwise a restart would load a state that the member never accepted.
 #[test]
-fn a_received_state_changes_nothing_until_it_is_adopted() {
+fn staged_snapshot_has_no_effect_until_adopted() {
     for adopted in [false, true] {
         let fs = new_fs();
         let mut store = full_store();
@@ -328,7 +327,7 @@ fn a_received_state_changes_nothing_until_it_is_adopted() {
         assert!(before.iter().all(|name| all.contains(name)), "{all:?}");
         assert_eq!(ReceivedId::list(&fs, Path::new(DIR)).unwrap(), [id]);
         check_loaded(&load_newest(&fs).unwrap().unwrap(), &store);
-        // The member's own checkpoints leave alone what somebody may still adopt.
+        // The member's own checkpoints must not remove a snapshot that may still be adopted.
         put(&mut store, "more", b"", 0);
         write(&fs, &mut store).unwrap();
         check_loaded(&id.load(&fs, Path::new(DIR)).unwrap(), &ahead);
@@ -346,7 +345,7 @@ fn a_received_state_changes_nothing_until_it_is_adopted() {
         write(&fs, next).unwrap();
         check_loaded(&load_newest(&fs).unwrap().unwrap(), next);
         let named = load_newest(&fs).unwrap().unwrap().store.segments().files;
-        assert_eq!(names(&fs).len(), 1 + named, "nothing superfluous is left: {:?}", names(&fs));
+        assert_eq!(names(&fs).len(), 1 + named, "unexpected files: {:?}", names(&fs));
     }
 }
 
@@ -355,8 +354,8 @@ fn everything() -> RangeRequest {
     RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() }
 }
 
-/// What a damaged directory does: it is refused, or a read or a scrub says which file it is. What
-/// is not refused is right.
+/// Asserts that loading or scrubbing reports the corrupt file by name, and that any read that
+/// succeeds returns correct data.
 fn check_damaged(fs: &MemFs, damaged: &Path, expected: &View, what: &str) {
     let is_named = |error: &CheckpointError| match error {
         CheckpointError::Damaged { path, .. } | CheckpointError::Io { path, .. } => path == damaged,
@@ -378,9 +377,9 @@ fn check_damaged(fs: &MemFs, damaged: &Path, expected: &View, what: &str) {
     }
 }
 
-/// One bit of any byte of any file, or any number of bytes at the end.
+/// Flips one bit in each byte of each file in turn, and truncates each file at every length.
 #[test]
-fn no_damage_of_a_file_goes_unseen() {
+fn index_and_segment_corruption_is_always_detected() {
     let mut store = full_store();
     put(&mut store, "long", b"", 0);
     for n in 0..8 {
@@ -406,11 +405,11 @@ fn no_damage_of_a_file_goes_unseen() {
     }
 }
 
-/// The state of a leader was written as the newest checkpoint, and with that the segments of the
-/// running store went; then consensus did not take that state. The next checkpoint of the running
-/// store named files that were gone, and the member could not start any more.
+/// Writing another state as the newest checkpoint removes the running store's segments. The store's
+/// next checkpoint must rewrite their records, or it would reference missing files and the member
+/// could not restart.
 #[test]
-fn segments_that_were_removed_are_written_anew() {
+fn removed_segments_are_rewritten() {
     let fs = new_fs();
     let mut store = full_store();
     for n in 0..50 {
@@ -434,10 +433,10 @@ fn segments_that_were_removed_are_written_anew() {
     Checkpoint::scrub(&fs, Path::new(DIR), id, &mut |_| ()).unwrap();
 }
 
-/// Bytes of an index that are wrong although their checksum is right, as only an enemy makes them:
-/// they are refused, or what they say is believed, but nothing panics.
+/// A modified index with a valid checksum may be accepted or rejected, but must never cause a
+/// panic.
 #[test]
-fn a_forged_index_does_no_harm() {
+fn forged_index_does_not_panic() {
     let mut store = full_store();
     put(&mut store, "long", b"", 0);
     for n in 0..6 {
@@ -472,13 +471,13 @@ fn a_forged_index_does_no_harm() {
             drop(write(&fs, &mut store));
         }
     }
-    assert!(loaded > 50, "{loaded} of them are believed");
+    assert!(loaded > 50, "only {loaded} forged files were loaded");
 }
 
-/// Records of successive keys lie next to each other and are read together, whatever the order in
-/// which they are wanted.
+/// Records that are adjacent in a segment are fetched in one read, regardless of the requested
+/// order.
 #[test]
-fn neighbours_are_read_together() {
+fn adjacent_records_are_read_together() {
     let fs = new_fs();
     let mut store = full_store();
     for n in 0..2000 {
@@ -504,11 +503,11 @@ fn neighbours_are_read_together() {
     assert!(counting.count() < 20, "{} reads", counting.count());
 }
 
-/// `limit=1` sorted by the revision of the last change read every value of the span from the files,
-/// half a second for 60 MB, on the thread that serves connections. What the index knows is sorted
-/// and filtered without reading, and values are read of the keys in the answer only.
+/// Sorting and filtering by indexed fields must not read records. Only the values in the response
+/// are read. Otherwise a sorted `limit=1` request would read the whole range on a network thread
+/// (half a second for 60 MB).
 #[test]
-fn only_what_is_answered_is_read() {
+fn range_reads_only_the_returned_values() {
     let mut store = full_store();
     for n in 0..2000 {
         put(&mut store, &format!("key{:04}", n * 7 % 2000), &[b'v'; 200], 0);
@@ -547,15 +546,15 @@ fn only_what_is_answered_is_read() {
     let sorted = RangeRequest { sort_target: by_value, sort_order: 1, ..all };
     counting.count_only(&[OpKind::Read]);
     assert_eq!(view.range(&sorted).unwrap().kvs.len(), 1);
-    assert!(counting.count() > 1, "only the records have values");
+    assert!(counting.count() > 1, "sorting by value reads records");
 }
 
-/// A transaction of 130 bytes with twelve ranges over 400 MB made every member that applied it, and
-/// again at each restart, build an answer of gigabytes that nobody read: three elections, and an
-/// abort where memory was limited. Apply reads nothing for a reply, whether or not somebody waits;
-/// and who waits reads what the entry found, also after all of it was deleted and compacted.
+/// Apply must not read records to build a reply, even if a client is waiting. Otherwise a tiny
+/// transaction with many large ranges would make every member build gigabytes of responses, again
+/// on each replay. The deferred reply must show the state that the entry saw, even after those keys
+/// are deleted and compacted.
 #[test]
-fn apply_reads_nothing_for_a_reply() {
+fn apply_reads_no_records_for_a_reply() {
     let mut store = full_store();
     for n in 0..500 {
         put(&mut store, &format!("key{n:03}"), &[b'v'; 200], 0);
@@ -602,7 +601,7 @@ fn apply_reads_nothing_for_a_reply() {
     assert_eq!(put.prev_kv.as_ref(), Some(old));
     let after = pairs(13);
     let new = after.iter().find(|pair| pair.key == key).unwrap();
-    assert_eq!((new.version, new.value.len()), (2, 0), "the put before it in the transaction");
+    assert_eq!((new.version, new.value.len()), (2, 0), "a range sees the earlier put of its txn");
     let Ok(EntryReply::Range(range)) = pending[1].reply() else { panic!("{pending:?}") };
     assert_eq!(range.kvs, after);
     let Ok(EntryReply::DeleteRange(deleted)) = pending[2].reply() else { panic!("{pending:?}") };
@@ -615,9 +614,9 @@ fn apply_reads_nothing_for_a_reply() {
     assert_eq!(made, Ok(None), "thirteen ranges of a hundred kilobytes are over a megabyte");
 }
 
-/// A damaged record must end the member that needs it to apply an entry, not change what it does.
+/// A member that needs a corrupt record to apply an entry must fail instead of diverging.
 #[test]
-fn an_entry_that_needs_a_damaged_record_is_fatal() {
+fn entry_that_needs_a_corrupt_record_is_fatal() {
     let fs = new_fs();
     let mut store = full_store();
     write(&fs, &mut store).unwrap();
@@ -638,7 +637,7 @@ fn an_entry_that_needs_a_damaged_record_is_fatal() {
     let entry = Bytes::from(entry.encode_to_vec());
     let index = store.applied().0 + 1;
     let applied = store.apply_for(index, 2, EntryData::Normal(&entry), |_| true).unwrap();
-    assert_eq!(applied.reply(), Err(Error::Corrupt), "the reply is about what was there before");
+    assert_eq!(applied.reply(), Err(Error::Corrupt), "the reply needs the corrupt previous value");
     let key = Bytes::from_static(b"long");
     let put = Some(PutRequest { key, ignore_value: true, ..PutRequest::default() });
     let entry = InternalRaftRequest { put, ..Default::default() };
@@ -647,14 +646,13 @@ fn an_entry_that_needs_a_damaged_record_is_fatal() {
     let Err(crate::Fatal::Unreadable { reason, .. }) = applied else { panic!("{applied:?}") };
     assert!(reason.contains("segment-"), "{reason}");
     compact(&mut store, 5);
-    assert!(!store.has_garbage(), "nobody needs what is dead");
+    assert!(!store.has_garbage(), "compaction does not read dead records");
 }
 
-/// Compaction read all that had changed since the one before, whole and on the thread of consensus,
-/// only to learn the keys: values of a megabyte were read to be thrown away. The index has the
-/// keys.
+/// Compaction runs on the consensus thread, so it must get its keys from the index instead of
+/// reading records, whose values can be large.
 #[test]
-fn a_compaction_reads_no_records() {
+fn compaction_reads_no_records() {
     let mut store = full_store();
     for n in 0..3000 {
         put(&mut store, &format!("key{:03}", n * 7 % 400), &[b'v'; 200], 0);
@@ -669,7 +667,7 @@ fn a_compaction_reads_no_records() {
     for revision in [revision - 2000, revision - 1000, revision] {
         let compaction = Some(CompactionRequest { revision, physical: false });
         apply(&mut store, &InternalRaftRequest { compaction, ..Default::default() });
-        // The next compaction comes while the garbage of this one is being collected.
+        // Collect only part of the garbage, so that the next compaction overlaps with this one.
         store.collect(300);
     }
     while store.collect(7) {}
@@ -683,11 +681,10 @@ fn a_compaction_reads_no_records() {
     assert_eq!(view.size(), live, "nothing else is left");
 }
 
-/// The world stops at any operation while checkpoints are written and segments are rewritten. What
-/// is found afterwards is one of them, whole, and not older than the last one that was reported as
-/// written.
+/// Crashes at every file operation while checkpoints are written and segments rewritten. Recovery
+/// must find a complete checkpoint that is no older than the last successful write.
 #[test]
-fn a_crash_at_any_operation_leaves_a_whole_checkpoint() {
+fn crash_at_any_operation_leaves_a_complete_checkpoint() {
     let mut stop = 0;
     loop {
         let fs = new_fs();
@@ -729,9 +726,9 @@ fn a_crash_at_any_operation_leaves_a_whole_checkpoint() {
     }
 }
 
-/// A sync that failed must not be followed by a name that says that all is well.
+/// After a failed sync, the checkpoint must not get its final name.
 #[test]
-fn a_failed_sync_is_reported() {
+fn failed_sync_is_reported() {
     let fs = new_fs();
     let mut store = full_store();
     for n in 1.. {
@@ -741,7 +738,7 @@ fn a_failed_sync_is_reported() {
             break;
         }
         assert!(load_newest(&fs).unwrap().is_none());
-        assert_eq!(names(&fs), Vec::<String>::new(), "a job cleans up behind itself");
+        assert_eq!(names(&fs), Vec::<String>::new(), "a failed job removes its files");
     }
     check_loaded(&load_newest(&fs).unwrap().unwrap(), &store);
 }

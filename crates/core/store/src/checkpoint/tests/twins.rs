@@ -1,6 +1,6 @@
-//! Two stores apply the same entries. One keeps everything in memory; of the other one, checkpoints
-//! are written while it goes on, records leave memory, segments are rewritten, and it is read
-//! back. Nobody must be able to tell them apart.
+//! Differential test: two stores apply the same entries and must be indistinguishable. One keeps
+//! everything in memory. The other writes checkpoints concurrently, evicts records, rewrites
+//! segments and is reloaded from disk.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -10,10 +10,10 @@ use crate::checkpoint::{WriteOptions, Written};
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// So many puts over so many keys.
+    /// Applies a number of puts (first field), spread over a number of keys (second field).
     Put(usize, usize),
     Delete(usize),
-    /// Compacts so many revisions before the newest one.
+    /// Compacts at the current revision minus this value.
     Compact(i64),
     Collect(usize),
     Take,
@@ -39,7 +39,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The store that has files.
+/// The disk-backed store under test, with its pending checkpoint.
 struct Filed {
     fs: MemFs,
     store: Store,
@@ -77,12 +77,16 @@ impl Filed {
         let before =
             std::mem::replace(&mut self.store, load_newest(&self.fs).unwrap().unwrap().store);
         if !before.kv.has_garbage() {
-            assert_eq!(live(&self.store), live(&before), "what is counted is what is there");
+            assert_eq!(
+                live(&self.store),
+                live(&before),
+                "tracked live bytes match those after a reload"
+            );
         }
     }
 }
 
-/// The bytes that are needed of each segment.
+/// Returns the number and live byte count of each segment.
 fn live(store: &Store) -> Vec<(u64, u64)> {
     let listed = store.kv.history.segments().by_number.iter();
     listed.map(|(number, listed)| (*number, listed.live_bytes)).collect()
@@ -171,14 +175,13 @@ proptest! {
     })]
 
     #[test]
-    fn files_cannot_be_told_from_memory(steps in vec(step(), 1..40)) {
+    fn disk_backed_store_matches_in_memory_store(steps in vec(step(), 1..40)) {
         run(&steps);
     }
 }
 
-/// While a checkpoint was being installed, what was left of two chunks became one chunk: the first
-/// was installed already, the second was not, and never was. Its records stayed in segments that no
-/// checkpoint names, so that no checkpoint could be written any more.
+/// During a checkpoint install, an installed chunk must not be merged with an uninstalled one. The
+/// latter's records would stay in unreferenced segments, and all later checkpoints would fail.
 #[test]
 fn chunks_are_not_merged_across_an_installation() {
     let (taken, written) = (None, None);
@@ -202,10 +205,10 @@ fn chunks_are_not_merged_across_an_installation() {
     };
     put(&mut filed, |_| true);
     checkpoint(&mut filed, usize::MAX);
-    // A part of each segment is dead, so the next checkpoint copies the rest.
+    // A third of each segment becomes dead, so the next checkpoint copies the rest.
     put(&mut filed, |key| key % 3 == 1);
     checkpoint(&mut filed, 1);
-    // The first record of the first chunk stays, and what is left has room in one.
+    // Keep the first record of the first chunk, and few enough others to fit in one chunk.
     put(&mut filed, |key| key % 12 != 0);
     filed.place(usize::MAX);
     checkpoint(&mut filed, usize::MAX);
