@@ -1,16 +1,14 @@
-//! What the cluster has agreed on beside the keys of the v3 API: its members and version, and the
-//! store of the v2 API, which shows the same members below `/0`.
+//! The replicated state outside the v3 key space: the membership, the cluster version and the v2
+//! store, which mirrors the membership under `/0`.
 //!
-//! etcd keeps both forms, and every change of members takes an index of the v2 store. Members that
-//! count differently would give different answers to clients of the v2 API, so all changes of
-//! members come through here.
+//! Like etcd, quoin keeps both representations, and every membership change advances the v2 index.
+//! That index is visible to v2 clients and must be equal on all members, so all membership changes
+//! go through this module.
 //!
 //! Invariants:
-//! - What `/0` of the v2 store shows is what the membership says.
-//! - Members that applied the same entries have the same v2 store once a client has used it.
-//!
-//! Not here: what a request of the v2 API does to the tree (`v2`), the rules of membership changes
-//! (`membership`).
+//! - The `/0` subtree of the v2 store matches the membership.
+//! - Once a client has used the v2 store, it is identical on all members that applied the same
+//!   entries.
 
 use std::sync::Arc;
 
@@ -27,46 +25,46 @@ mod tests;
 
 pub(crate) use paths::{CLUSTER_VERSION_PATH, member_of_attributes_path};
 
-/// The first cluster version at which no member is an etcd that keeps keys of the v2 API.
+/// The first cluster version at which no etcd member maintains a v2 store.
 const WITHOUT_V2_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 6, patch: 0 };
 
-/// Members, version and the store of the v2 API.
+/// The membership, the cluster version and the v2 store, kept consistent with each other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cluster {
     membership: Arc<Membership>,
     v2: V2Store,
-    /// The v2 store that began again, until it is taken.
+    /// A copy of the v2 store as of its reset, until `take_v2_changes` collects it.
     replaced: Option<Box<V2Store>>,
 }
 
-/// What happened in the v2 store, in this order.
+/// Changes to the v2 store: an optional reset, followed by events.
 #[derive(Debug, Default)]
 pub struct V2Changes {
-    /// The store that took the place of the one before.
+    /// The new v2 store, if it was reset.
     pub replaced: Option<Box<V2Store>>,
-    /// The events since then, the oldest first.
+    /// The events after any reset, oldest first.
     pub notices: Vec<V2Notice>,
 }
 
 impl Cluster {
-    /// Begins with these members and a v2 store that shows nothing else.
+    /// Creates the state from `membership`, with a v2 store that contains only the member entries.
     pub(crate) fn of_members(membership: Membership) -> Self {
         let v2 = paths::tree_of(&membership);
         Self { membership: Arc::new(membership), v2, replaced: None }
     }
 
-    /// Begins with both forms as they were kept.
+    /// Creates the state from a stored membership and v2 store.
     pub(crate) fn of_both(membership: Membership, v2: V2Store) -> Self {
         Self { membership: Arc::new(membership), v2, replaced: None }
     }
 
-    /// The same v2 store with members from elsewhere, which know more.
+    /// Replaces the membership with a more complete one, leaving the v2 store unchanged.
     pub(crate) fn with_membership(self, membership: Membership) -> Self {
         Self { membership: Arc::new(membership), ..self }
     }
 
-    /// Reads the v2 store that an etcd keeps beside its database or sends with it. The error says
-    /// why it cannot be taken over.
+    /// Parses the v2 store JSON of an etcd `.snap` file or snapshot message, and derives the
+    /// membership from it. The error describes the invalid part.
     pub(crate) fn of_v2_json(json: &[u8]) -> Result<Self, String> {
         let v2 = V2Store::from_json(json)?;
         let membership = paths::members_of(&v2.view())?;
@@ -81,16 +79,16 @@ impl Cluster {
         &self.v2
     }
 
-    /// The v2 store that began again since the last call, and the events after that.
+    /// Drains the v2 store's reset and events since the last call.
     pub(crate) fn take_v2_changes(&mut self) -> V2Changes {
         V2Changes { replaced: self.replaced.take(), notices: self.v2.take_notices() }
     }
 
-    /// Carries out a request of a client of the v2 API.
+    /// Applies a v2 API client request.
     pub(crate) fn apply_v2(&mut self, request: &V2Request) -> Result<V2Outcome, Refusal> {
-        // An etcd 3.6 keeps no v2 index. Members that took over what it left do not agree on one
-        // with each other, so all begin again at the first use, from what they do agree on. While
-        // an etcd 3.4 or 3.5 may be a member, all have what they keep, and count further.
+        // etcd 3.6 keeps no v2 index, so members imported from it may disagree on the index. Reset
+        // the v2 store from the membership on the first write, which makes it identical everywhere.
+        // Below 3.6 an etcd member may be maintaining the index, so keep counting.
         let writes = matches!(request.method.as_str(), "PUT" | "POST" | "DELETE");
         let version = self.membership.version();
         if writes && version >= Some(WITHOUT_V2_SINCE) && !self.v2.is_used() {
@@ -101,19 +99,19 @@ impl Cluster {
 
     fn begin_again(&mut self) {
         self.v2 = paths::tree_of(&self.membership);
-        // These events are about members, which no client can watch.
+        // Discard the events for the member entries, which clients cannot watch.
         drop(self.v2.take_notices());
         self.replaced = Some(Box::new(self.v2.clone()));
     }
 
-    /// Sets the version that the cluster runs as.
+    /// Sets the cluster version.
     pub(crate) fn set_version(&mut self, version: ClusterVersion) {
         Arc::make_mut(&mut self.membership).version = Some(version);
         paths::show_version(&mut self.v2, version);
     }
 
-    /// Lowers the version without a trace, for a copy that goes to an older etcd. All members are
-    /// copied alike, so none of them may count a change.
+    /// Lowers the cluster version without advancing the v2 index, for an export to an older etcd.
+    /// Every member is exported separately, and their v2 indexes must stay equal.
     pub(crate) fn lower_version(&mut self, version: ClusterVersion) {
         if self.membership.version().is_some_and(|current| current > version) {
             Arc::make_mut(&mut self.membership).version = Some(version);
@@ -121,24 +119,24 @@ impl Cluster {
         }
     }
 
-    /// Publishes what a member says of itself. A member that is gone is passed over.
+    /// Sets a member's published name and client URLs. Ignores unknown members.
     pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         let membership = Arc::make_mut(&mut self.membership);
         membership.set_attributes(id, name, client_urls);
-        // A member can be removed between the proposal of its name and this entry. Showing it would
-        // bring back a directory that all others have removed.
+        // The member may have been removed since it proposed this entry. Writing its attributes
+        // would recreate its v2 directory.
         if let Some(member) = membership.member(id) {
             paths::show_attributes(&mut self.v2, member);
         }
     }
 
-    /// Sets whether the cluster is on its way to an older version, of which the v2 store knows
-    /// nothing.
+    /// Sets the downgrade state, which is not mirrored in the v2 store.
     pub(crate) fn set_downgrade(&mut self, downgrade: Downgrade) {
         Arc::make_mut(&mut self.membership).downgrade = downgrade;
     }
 
-    /// Applies a change of members; the inner error says why it was refused.
+    /// Applies a membership change. The inner error means that the change was rejected, and the
+    /// outer error that it is malformed.
     pub(crate) fn apply_conf_change(
         &mut self,
         change: &ConfChange,
@@ -149,8 +147,8 @@ impl Cluster {
             paths::show_new_member(&mut self.v2, &learner);
             evicted.into_iter().for_each(|id| paths::show_removed(&mut self.v2, id));
         }
-        // The membership decides. A change that it refuses must leave the v2 store alone, because
-        // every change there takes an index that clients see.
+        // Validate against the membership first. A rejected change must not touch the v2 store,
+        // because every write there advances the client-visible index.
         if let Err(refused) = membership.apply(&read) {
             return Ok(Err(refused));
         }
@@ -166,15 +164,16 @@ impl Cluster {
         Ok(Ok(()))
     }
 
-    /// Gives what is there to a new cluster with these members. What the cluster agreed on stays,
-    /// but for those that were removed. Keys of the v2 API go, because a backup has none.
+    /// Reinitializes the state for a restored cluster with `members`. Keeps the cluster version and
+    /// the downgrade state. Drops the removed IDs and the v2 keys, which an etcd backup does not
+    /// contain.
     pub(crate) fn refound(&mut self, members: Vec<Member>) {
         let version = self.membership.version();
         let downgrade = self.membership.downgrade().clone();
         let members = members.into_iter().map(|member| (member.id, member)).collect();
         let membership = Membership { members, version, downgrade, ..Membership::default() };
-        // The v2 store counts what etcd's tool writes for a restored member, and nothing else: the
-        // two may be members of one cluster.
+        // Write exactly the v2 entries that etcd's restore tool writes, so that the v2 index
+        // matches that of an etcd member in the same restored cluster.
         let mut v2 = V2Store::new();
         for member in membership.members() {
             paths::show_new_member(&mut v2, member);
@@ -182,7 +181,7 @@ impl Cluster {
         *self = Self::of_both(membership, v2);
     }
 
-    /// As [`Self::refound`], but keys, users and roles of the v2 API stay.
+    /// Like [`Self::refound`], but keeps the v2 keys, users and roles.
     pub(crate) fn refound_with_v2(&mut self, members: Vec<Member>) {
         let mut v2 = self.v2.clone();
         self.refound(members);

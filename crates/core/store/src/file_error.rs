@@ -1,45 +1,44 @@
-//! Why a file with a state in it cannot be used: the one error of all that reads and writes such
-//! files.
+//! The error type for reading and writing checkpoints and segments.
 
 use std::io;
 use std::path::PathBuf;
 
-/// The error number of a failed device. `io::ErrorKind` has no variant for it.
+/// The errno for a device I/O error. `io::ErrorKind` has no variant for it.
 const EIO: i32 = 5;
 
-/// A checkpoint cannot be written or read.
+/// An error from reading or writing a checkpoint or a segment.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
-    /// The file system failed.
+    /// A file system operation failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// The file or directory.
+        /// Path of the file or directory.
         path: PathBuf,
-        /// What the file system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The file is not what was written.
+    /// The file is corrupt.
     #[error("{} is damaged at byte {offset}: {what}", path.display())]
     Damaged {
-        /// The file.
+        /// Path of the corrupt file.
         path: PathBuf,
-        /// Where in it.
+        /// Byte offset at which the corruption was detected.
         offset: u64,
-        /// What is wrong.
+        /// A description of the corruption.
         what: &'static str,
     },
-    /// The file was written by another release, in a form that this one does not know.
+    /// The file has a format version that this release does not support.
     #[error("{} has format version {version}, which this release does not know", path.display())]
     Version {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// The version it has.
+        /// The file's format version.
         version: u32,
     },
 }
 
 impl CheckpointError {
-    /// Returns true if a file is not what was written, is gone, or fails with `EIO`.
+    /// Returns true if the error indicates data loss: a corrupt file, a missing file or `EIO`.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {

@@ -1,15 +1,11 @@
-//! The members of the cluster, those that were removed, and what the cluster has agreed on besides
-//! its keys: its version and whether it is being downgraded.
+//! Cluster membership: current members, removed IDs, the cluster version and the downgrade state.
 //!
-//! Changes come from the log. Whether a change is still valid is decided when it is applied,
-//! because other changes may have been committed since it was proposed; one that is not changes
-//! nothing, on every member.
-//!
-//! Not here: which members vote in Raft, and whether enough of them are up.
+//! Changes come from the log and are validated when applied, because other changes may have been
+//! committed since they were proposed. An invalid change is a no-op on every member.
 //!
 //! Invariants:
-//! - An ID is a member's or was removed, never both, and an ID that was removed never returns.
-//! - No two members have a peer URL in common.
+//! - An ID is never both a member and removed, and a removed ID is never reused.
+//! - No two members share a peer URL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,51 +22,51 @@ pub use identity::{cluster_id, member_id};
 pub(crate) use json::{read_attributes, read_member};
 pub use learners::DEFAULT_MAX_LEARNERS;
 
-/// One member.
+/// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// The ID, which never changes.
+    /// The member ID, which never changes.
     pub id: u64,
-    /// Where peers reach it.
+    /// The URLs on which the member accepts peer connections.
     pub peer_urls: Vec<String>,
-    /// Whether it learns without a vote.
+    /// Whether the member is a non-voting learner.
     pub is_learner: bool,
-    /// Its name, empty until it has started.
+    /// The member's name, which is empty until the member has started.
     pub name: String,
-    /// Where clients reach it, empty until it has started.
+    /// The URLs on which the member serves clients. Empty until the member has started.
     pub client_urls: Vec<String>,
 }
 
-/// A version of etcd that the cluster runs as.
+/// The etcd version whose features the whole cluster supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion {
-    /// The first number.
+    /// The major version.
     pub major: u64,
-    /// The second number, which decides what members may do.
+    /// The minor version, which determines the features that members may use.
     pub minor: u64,
-    /// The third number, 0 in practice.
+    /// The patch version, which is 0 in practice.
     pub patch: u64,
 }
 
-/// Whether the cluster is on its way to an older version.
+/// The state of a cluster version downgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Downgrade {
-    /// The version to go to; none if there is no downgrade.
+    /// The version to downgrade to, or `None` if no downgrade is in progress.
     pub target_version: Option<String>,
 }
 
-/// The members and what they agreed on.
+/// The cluster's members, removed IDs, version and downgrade state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     pub(crate) members: BTreeMap<u64, Member>,
     pub(crate) removed: BTreeSet<u64>,
     pub(crate) version: Option<ClusterVersion>,
     pub(crate) downgrade: Downgrade,
-    /// See [`learners`].
+    /// Learners that apply rejected but that etcd members may have accepted. See [`learners`].
     pub(crate) deferred: Vec<Member>,
 }
 
-/// Who votes and who learns, at the entry that a checkpoint contains.
+/// Raft's voters and learners as of a checkpoint's last applied entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
     /// IDs of the voters.
@@ -79,47 +75,47 @@ pub struct ConfState {
     pub learners: Vec<u64>,
 }
 
-/// A change of members cannot be understood, so every member stops there.
+/// A malformed membership change. It is fatal: every member stops at that entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadChange {
-    /// The member is not described in the form that etcd writes.
-    #[error("the member of the change cannot be read: {0}")]
+    /// The change's context is not valid member JSON.
+    #[error("failed to decode the member in the change: {0}")]
     Context(String),
-    /// The change is of a kind that does not exist.
-    #[error("unknown kind of change {0}")]
+    /// The change type is unknown.
+    #[error("unknown change type {0}")]
     Kind(i32),
-    /// The change names one member and describes another.
+    /// The change's node ID differs from the member ID in its context.
     #[error("the change is for member {change:x} but describes {described:x}")]
     OtherMember {
-        /// The member that the change names.
+        /// The node ID of the change.
         change: u64,
-        /// The member that it describes.
+        /// The member ID in the change's context.
         described: u64,
     },
 }
 
 impl Membership {
-    /// The members by ID.
+    /// Returns the members, sorted by ID.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
     }
 
-    /// One member.
+    /// Returns the member with ID `id`.
     pub fn member(&self, id: u64) -> Option<&Member> {
         self.members.get(&id)
     }
 
-    /// Whether a member with this ID was removed, for good.
+    /// Returns whether `id` was removed. Removal is permanent.
     pub fn is_removed(&self, id: u64) -> bool {
         self.removed.contains(&id)
     }
 
-    /// The IDs that were removed.
+    /// Returns the IDs of all removed members.
     pub fn removed(&self) -> impl Iterator<Item = u64> + '_ {
         self.removed.iter().copied()
     }
 
-    /// Who votes and who learns.
+    /// Returns the voter and learner IDs.
     pub(crate) fn conf(&self) -> ConfState {
         let ids = |learners: bool| {
             let members = self.members().filter(move |member| member.is_learner == learners);
@@ -128,29 +124,29 @@ impl Membership {
         ConfState { voters: ids(false), learners: ids(true) }
     }
 
-    /// The version that the cluster runs as, once it has agreed on one.
+    /// Returns the cluster version, or `None` if it has not been decided yet.
     pub fn version(&self) -> Option<ClusterVersion> {
         self.version
     }
 
-    /// Whether the cluster is being downgraded.
+    /// Returns the downgrade state.
     pub fn downgrade(&self) -> &Downgrade {
         &self.downgrade
     }
 
-    /// Checks a new learner before it is proposed, under the proposer's own limit.
+    /// Validates a new learner before it is proposed, using the proposer's `max_learners` limit.
     pub fn validate_learner(&self, learner: &Member, max_learners: usize) -> Result<(), Error> {
         self.check(&Change::Add { member: learner.clone(), is_limited: false })?;
-        // etcd 3.4 has no setting and rejects every learner beyond the default.
+        // etcd 3.4 has no `--max-learners` and rejects every learner beyond the default limit.
         let has_setting = self.version.is_none_or(|it| (it.major, it.minor) >= (3, 5));
         let limit = if has_setting { max_learners } else { max_learners.min(DEFAULT_MAX_LEARNERS) };
         if self.learners() < limit { Ok(()) } else { Err(Error::TooManyLearners) }
     }
 
-    /// Applies a change of members; the error says why it was refused.
+    /// Applies a membership change, or returns the reason for rejecting it.
     pub(crate) fn apply(&mut self, change: &Change) -> Result<(), Error> {
-        // Checked again although the proposer did: a change that was committed in between may have
-        // taken the ID or a URL.
+        // Repeat the proposer's check: a change committed since then may have taken the ID or a
+        // URL.
         self.check(change)?;
         match change {
             Change::Add { member, is_limited } => {
@@ -168,8 +164,8 @@ impl Membership {
             }
             Change::Remove { id } => {
                 self.members.remove(id);
-                // Remembered for good. A member that came back under its ID without its log could
-                // vote a second time in a term.
+                // Removal is permanent. A member that rejoined with its old ID but without its log
+                // could vote twice in one term.
                 self.removed.insert(*id);
             }
             Change::Update { id, peer_urls } => {
@@ -181,7 +177,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Publishes what a member says of itself. A member that is gone is passed over.
+    /// Sets the published name and client URLs of a member or deferred learner. Ignores unknown
+    /// IDs.
     pub(crate) fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             (member.name, member.client_urls) = (name, client_urls);
@@ -191,7 +188,7 @@ impl Membership {
     }
 
     fn check(&self, change: &Change) -> Result<(), Error> {
-        // Before all else, as in etcd: an ID that was removed cannot be added again either.
+        // As in etcd, check this first, so that a removed ID cannot be added again.
         if self.is_removed(change.id()) {
             return Err(Error::MemberNotFound);
         }
@@ -211,7 +208,7 @@ impl Membership {
         }
     }
 
-    /// No other member may have one of the URLs.
+    /// Fails if a member other than `id` already uses one of `urls`.
     fn check_peer_urls(&self, id: u64, urls: &[String]) -> Result<(), Error> {
         let mut others = self.members().filter(|member| member.id != id);
         let taken = others.any(|member| urls.iter().any(|url| member.peer_urls.contains(url)));
@@ -219,9 +216,10 @@ impl Membership {
     }
 }
 
-/// A change of members as it was read from the log.
+/// A membership change decoded from a `ConfChange` entry.
 pub(crate) enum Change {
-    /// `is_limited` is true for a learner whose entry has no mark; see [`learners`].
+    /// Adds a member. `is_limited` is true for a learner whose entry lacks the `limitChecked` mark,
+    /// so that apply enforces the default limit. See [`learners`].
     Add {
         member: Member,
         is_limited: bool,
@@ -246,8 +244,8 @@ impl Change {
         let described = || {
             let (member, is_promote) = read_member(&change.context)?;
             match member.id == id {
-                // Raft acts on the ID of the change and the store on the member in it, so they have
-                // to agree.
+                // Raft uses the change's node ID and the store uses the member's ID, so they must
+                // match.
                 true => Ok((member, is_promote)),
                 false => Err(BadChange::OtherMember { change: id, described: member.id }),
             }
@@ -256,12 +254,12 @@ impl Change {
             ConfChangeType::ConfChangeAddNode | ConfChangeType::ConfChangeAddLearnerNode => {
                 let as_learner = kind == ConfChangeType::ConfChangeAddLearnerNode;
                 Ok(match described()? {
-                    // etcd promotes by adding a voter with a mark. Such a change describes no URLs,
+                    // etcd encodes a promotion as an add with `isPromote` set. It carries no URLs,
                     // so it must not replace the member.
                     (_, true) => Self::Promote { id },
                     (member, false) => {
-                        // etcd limits learners only where both the kind of the change and the
-                        // member say that it is one.
+                        // etcd applies the learner limit only if both the change type and the
+                        // member JSON specify a learner.
                         let is_learner = as_learner && member.is_learner;
                         let is_limited = is_learner && !json::is_limit_checked(&change.context);
                         Self::Add { member, is_limited }
@@ -285,14 +283,14 @@ impl Change {
 }
 
 impl Member {
-    /// The member as JSON, as it stands in a change that adds or updates it. A change that adds
-    /// also says whether it only promotes a learner.
+    /// Encodes the member as the JSON context of an add or update change. For an add, `is_promote`
+    /// specifies whether the change promotes an existing learner.
     pub fn to_json(&self, is_promote: Option<bool>) -> String {
         json::write_member(self, is_promote, false)
     }
 
-    /// The JSON of a new learner that the proposer has checked against its learner limit. etcd
-    /// ignores the additional field.
+    /// Encodes a new learner with the mark that the proposer has checked its learner limit. etcd
+    /// ignores the extra field.
     pub fn to_json_limit_checked(&self) -> String {
         json::write_member(self, None, true)
     }
@@ -302,8 +300,8 @@ impl std::str::FromStr for ClusterVersion {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        // Exactly three numbers, as etcd writes them. A member that read more into a version than
-        // others would also decide otherwise what the cluster may do.
+        // Accept exactly three numbers, as etcd writes them. All members must parse a version
+        // identically, because it gates features.
         let mut numbers = text.split('.').map(|number| number.parse().map_err(|_| ()));
         let mut next = || numbers.next().ok_or(())?;
         let version = Self { major: next()?, minor: next()?, patch: next()? };

@@ -1,4 +1,4 @@
-//! How members stand in the v2 store.
+//! Mirrors the membership into the v2 store, at etcd's paths.
 //!
 //! | path | value |
 //! |---|---|
@@ -7,14 +7,14 @@
 //! | `/0/removed_members/<ID>` | |
 //! | `/0/version` | the cluster version |
 //!
-//! IDs are in hexadecimal without leading zeros.
+//! IDs are hexadecimal, without leading zeros.
 
 use serde::Serialize;
 
 use crate::membership::{ClusterVersion, Member, Membership, read_attributes, read_member};
 use crate::v2::{V2Node, V2Store, V2View};
 
-/// Where the cluster version stands.
+/// The v2 path of the cluster version.
 pub(crate) const CLUSTER_VERSION_PATH: &str = "/0/version";
 const MEMBERS: &str = "/0/members";
 const REMOVED: &str = "/0/removed_members";
@@ -37,19 +37,19 @@ struct Attributes<'a> {
     client_urls: &'a [String],
 }
 
-/// The member whose name and client URLs stand at a path; none if it is another path.
+/// Parses the member ID from `/0/members/<ID>/attributes`. Returns `None` for any other path.
 pub(crate) fn member_of_attributes_path(path: &str) -> Option<u64> {
     let id = path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?;
-    // A sign would pass for a number.
+    // `from_str_radix` would also accept a leading `+`.
     let is_hex = id.bytes().all(|byte| byte.is_ascii_hexdigit());
     u64::from_str_radix(id, 16).ok().filter(|_| is_hex)
 }
 
-/// A v2 store that shows members and nothing else. Its index is the number of its files.
+/// Builds a v2 store that contains only the membership. Its index equals the number of files.
 pub(super) fn tree_of(membership: &Membership) -> V2Store {
     let mut v2 = V2Store::new();
-    // Always in this order: each file takes an index of the v2 store, and members that build the
-    // tree separately must arrive at the same one.
+    // The order must be deterministic: each file takes a v2 index, and members build this tree
+    // independently.
     for member in membership.members() {
         show_new_member(&mut v2, member);
         if !member.name.is_empty() || !member.client_urls.is_empty() {
@@ -66,7 +66,7 @@ pub(super) fn tree_of(membership: &Membership) -> V2Store {
     v2
 }
 
-/// Shows these members instead of all present and removed ones.
+/// Replaces all current and removed member entries in `v2` with the members of `membership`.
 pub(super) fn replace_members(v2: &mut V2Store, membership: &Membership) {
     note(v2.remove(MEMBERS));
     note(v2.remove(REMOVED));
@@ -100,8 +100,9 @@ pub(super) fn show_removed(v2: &mut V2Store, id: u64) {
     note(v2.create_file(&format!("{REMOVED}/{id:x}"), ""));
 }
 
-/// Only the membership decides whether a change is valid. A v2 store that was taken over may show
-/// something else below `/0`; then this change leaves it as it is, on every member.
+/// Ignores the result of a v2 write, because only the membership decides whether a change is valid.
+/// An imported v2 store may have conflicting entries under `/0`, and the write then fails
+/// identically on every member.
 fn note<E>(_outcome: Result<(), E>) {}
 
 fn raft_attributes(member: &Member) -> String {
@@ -112,11 +113,11 @@ fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("a member has only strings and lists")
 }
 
-/// Reads the members from a v2 store. The error says what is not readable.
+/// Derives the membership from the `/0` subtree of a v2 store. The error names the malformed entry.
 pub(super) fn members_of(view: &V2View) -> Result<Membership, String> {
     let mut membership = Membership::default();
-    // An etcd 3.5 takes its members from here and corrects its database accordingly, so this is
-    // what its cluster believes.
+    // etcd 3.5 treats the v2 store as the source of truth for members and corrects its database to
+    // match.
     let nodes = view.get(b"/0", true).map(|listing| listing.below).unwrap_or_default();
     let files = nodes.iter().filter(|node| !node.dir);
     for node in files {
@@ -135,8 +136,7 @@ pub(super) fn members_of(view: &V2View) -> Result<Membership, String> {
                 .ok_or_else(|| format!("member {id:?} is not readable"))?;
         }
     }
-    // A member whose peers do not know where it is could never be reached. Rather no import than a
-    // cluster that counts it as a voter.
+    // A member without peer URLs is unreachable. Fail the import instead of counting it as a voter.
     if let Some(lost) = membership.members().find(|member| member.peer_urls.is_empty()) {
         return Err(format!("member \"{:x}\" is not readable", lost.id));
     }
@@ -151,7 +151,7 @@ fn value(node: &V2Node) -> &[u8] {
     node.value.as_deref().unwrap_or_default()
 }
 
-/// Takes in one of the two files of a member.
+/// Merges a member's `raftAttributes` or `attributes` file into `membership`.
 fn read_file(membership: &mut Membership, id: &str, name: &str, json: &[u8]) -> Option<()> {
     let id = u64::from_str_radix(id, 16).ok()?;
     let member = membership.members.entry(id).or_default();
@@ -162,7 +162,7 @@ fn read_file(membership: &mut Membership, id: &str, name: &str, json: &[u8]) -> 
             (member.peer_urls, member.is_learner) = (read.peer_urls, read.is_learner);
         }
         ATTRIBUTES => (member.name, member.client_urls) = read_attributes(json)?,
-        // Nothing else of a member is known to us or to etcd.
+        // Like etcd, quoin defines no other member files.
         _ => {}
     }
     Some(())

@@ -1,4 +1,4 @@
-//! Members in both forms, and when the v2 store begins again.
+//! Tests that the v2 store mirrors the membership, and when the v2 store is reset.
 
 use bytes::Bytes;
 use quoin_api::raftpb::ConfChangeType;
@@ -30,7 +30,7 @@ fn put(cluster: &mut Cluster, path: &str) -> V2Outcome {
     cluster.apply_v2(&request).unwrap()
 }
 
-/// What etcd's store has below `/0`, as paths and values.
+/// Returns the files under `/0` as `path=value` strings.
 fn shown(cluster: &Cluster) -> Vec<String> {
     let below = cluster.v2().view().get(b"/0", true).unwrap().below;
     let files = below.into_iter().filter(|node| !node.dir);
@@ -39,7 +39,7 @@ fn shown(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn the_tree_shows_the_members() {
+fn v2_store_mirrors_the_membership() {
     let mut cluster = Cluster::default();
     add(&mut cluster, &member(10));
     add(&mut cluster, &member(11));
@@ -58,7 +58,7 @@ fn the_tree_shows_the_members() {
             "/0/version=3.4.0",
         ]
     );
-    // A refused change takes no index; etcd counts the others like this.
+    // A rejected change does not advance the v2 index. The expected indexes match etcd's.
     assert_eq!(cluster.v2().index(), 5);
     let refused = change(ConfChangeType::ConfChangeRemoveNode, 12, None);
     assert!(cluster.apply_conf_change(&refused).unwrap().is_err());
@@ -74,10 +74,10 @@ fn the_tree_shows_the_members() {
     assert_eq!(read.v2().index(), 7);
 }
 
-/// An etcd 3.6 keeps no v2 index, so members that were taken over from it at different times had
-/// different ones, and gave different answers to the same request from then on.
+/// etcd 3.6 keeps no v2 index, so members imported at different times start with different indexes.
+/// They must still return identical responses to v2 clients.
 #[test]
-fn members_agree_on_the_index_from_the_first_use_on() {
+fn first_v2_write_makes_indexes_agree() {
     let mut counted = Cluster::default();
     add(&mut counted, &member(1));
     for _ in 0..5 {
@@ -93,16 +93,16 @@ fn members_agree_on_the_index_from_the_first_use_on() {
     let changes = counted.take_v2_changes();
     assert_eq!(changes.replaced.map(|v2| v2.index()), Some(3));
     assert_eq!(changes.notices.len(), 1);
-    // From then on every change counts.
+    // After the reset, every change advances the index.
     counted.set_attributes(1, "m1".to_owned(), Vec::new());
     put(&mut counted, "/1/a");
     assert_eq!(counted.v2().index(), 6);
     assert!(counted.take_v2_changes().replaced.is_none());
 }
 
-/// Beside an etcd 3.4 counting must go on as there.
+/// In a mixed cluster with etcd 3.4, the v2 index must continue to match etcd's.
 #[test]
-fn nothing_begins_anew_beside_an_etcd_that_keeps_the_index() {
+fn v2_store_is_not_reset_below_version_3_6() {
     let mut cluster = Cluster::default();
     add(&mut cluster, &member(1));
     for _ in 0..5 {
@@ -114,7 +114,7 @@ fn nothing_begins_anew_beside_an_etcd_that_keeps_the_index() {
 }
 
 #[test]
-fn a_copy_for_an_older_etcd_counts_nothing() {
+fn lowering_the_version_keeps_the_v2_index() {
     let mut cluster = Cluster::default();
     add(&mut cluster, &member(1));
     cluster.set_version(version(7));
@@ -126,7 +126,7 @@ fn a_copy_for_an_older_etcd_counts_nothing() {
 }
 
 #[test]
-fn paths_of_attributes() {
+fn member_id_is_parsed_from_attributes_path() {
     for (path, id) in [
         ("/0/members/a/attributes", Some(10)),
         ("/0/members/8e9e05c52164694d/attributes", Some(0x8e9e_05c5_2164_694d)),

@@ -1,26 +1,26 @@
-//! The IDs of members and clusters, computed as etcd does, so that both agree on them.
+//! Computes member IDs and cluster IDs exactly as etcd does.
 
 use sha1::{Digest, Sha1};
 
-/// The ID of a member: the first bytes of a hash over its sorted peer URLs, the token of the
-/// cluster it starts with, and for a member that is added later the time instead of a token.
+/// Computes a member ID: the first 8 bytes of the SHA-1 of the sorted peer URLs, the initial
+/// cluster token and `unix_seconds`. A member that is added at runtime uses the time instead of a
+/// token.
 pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -> u64 {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
-    // Each member computes the IDs of all others from its own settings, where the same URLs may
-    // stand in another order.
+    // Each member computes the others' IDs from its own configuration, where the URL order may
+    // differ.
     urls.sort_unstable();
     let mut hash = Sha1::new();
     urls.iter().for_each(|url| hash.update(url));
     hash.update(token);
-    // An ID that was removed never returns, so a member that is added again at the same URLs needs
-    // another one.
+    // Removed IDs are never reused, so a member re-added at the same URLs needs a new ID.
     if let Some(seconds) = unix_seconds {
         hash.update(seconds.to_string());
     }
     first_bytes(hash)
 }
 
-/// The ID of a cluster that starts with these members.
+/// Computes the ID of a cluster from the IDs of its initial members.
 pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut ids = member_ids.to_vec();
     ids.sort_unstable();

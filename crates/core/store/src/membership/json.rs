@@ -1,5 +1,5 @@
-//! Members as JSON, in the field order of Go and with its habits: empty fields are left out, but
-//! for the peer URLs, where nothing is `null`.
+//! Encodes and decodes members as etcd's JSON. Fields are in Go's order and omitted when empty,
+//! except that empty peer URLs are `null`.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -27,7 +27,7 @@ struct Row {
     limit_checked: bool,
 }
 
-/// What a member publishes of itself in the old form.
+/// A member's published attributes in the v2 JSON form.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct Attributes {
@@ -37,12 +37,12 @@ struct Attributes {
     client_urls: Vec<String>,
 }
 
-/// Reads a member, and whether the change promotes it.
+/// Parses a member. Also returns whether `isPromote` is set.
 pub(crate) fn read_member(json: &[u8]) -> Result<(Member, bool), BadChange> {
     let row: Row =
         serde_json::from_slice(json).map_err(|error| BadChange::Context(error.to_string()))?;
     let Row { id, peer_urls, is_learner, name, client_urls, is_promote, .. } = row;
-    // `null` is the empty list to Go.
+    // Go treats `null` as an empty list.
     let peer_urls = peer_urls.unwrap_or_default();
     let member = Member { id, peer_urls, is_learner, name, client_urls };
     Ok((member, is_promote.unwrap_or(false)))
@@ -53,20 +53,20 @@ pub(super) fn is_limit_checked(json: &[u8]) -> bool {
     serde_json::from_slice::<Row>(json).is_ok_and(|row| row.limit_checked)
 }
 
-/// Writes a member.
+/// Encodes a member as JSON.
 pub(super) fn write_member(
     member: &Member,
     is_promote: Option<bool>,
     limit_checked: bool,
 ) -> String {
     let Member { id, peer_urls, is_learner, name, client_urls } = member.clone();
-    // Go writes `null` for a list that was never set, as in the change that promotes a learner.
+    // Go writes `null` for a nil slice, as in the change that promotes a learner.
     let peer_urls = Some(peer_urls).filter(|urls| !urls.is_empty());
     let row = Row { id, peer_urls, is_learner, name, client_urls, is_promote, limit_checked };
     serde_json::to_string(&row).expect("a member has only strings, numbers and lists")
 }
 
-/// Reads a name and client URLs.
+/// Parses a member's name and client URLs from its attributes JSON.
 pub(crate) fn read_attributes(json: &[u8]) -> Option<(String, Vec<String>)> {
     let attributes: Attributes = serde_json::from_slice(json).ok()?;
     Some((attributes.name, attributes.client_urls))

@@ -1,35 +1,36 @@
-//! The learner limit, as a function of the log alone.
+//! Enforces the learner limit deterministically, from the log alone.
 //!
-//! `--max-learners` is policy: the proposer checks it, and marks the entry if its limit is above
-//! the default. Apply accepts every marked learner.
+//! `--max-learners` is local policy: the proposer checks it, and marks the entry if its limit is
+//! above the default. Apply accepts every marked learner.
 //!
-//! etcd and older releases write no mark. They propose first and let each member apply its own
-//! setting, so their entry does not say whether the cluster accepted a second learner. Apply
-//! rejects such a learner, as the default limit does, and remembers it as *deferred*. Only a
-//! successful addition reveals the new ID to the operator, so a later entry that names the ID
-//! proves that the cluster accepted it. The learner is admitted at that entry.
+//! etcd and older quoin releases write no mark. They propose first and let each member apply its
+//! own limit, so the entry does not show whether the cluster accepted a second learner. Apply
+//! rejects such a learner, following the default limit, and remembers it as *deferred*. The
+//! operator only learns the new ID if the addition succeeds, so a later entry with that ID proves
+//! that the cluster accepted the learner. Apply then admits it.
 //!
-//! The same doubt covers a later member at a deferred learner's URL: etcd accepted exactly one of
-//! the two. Apply accepts the later member unless the learner has started, and evicts it if the
-//! learner is admitted after all.
+//! A later member with a deferred learner's peer URL is equally ambiguous: etcd accepted exactly
+//! one of the two. Apply accepts the later member unless the learner has started, and evicts that
+//! member if the learner is admitted afterward.
 //!
 //! Invariant: a deferred learner is not a member, and is invisible to clients and to Raft.
 
 use super::{Change, Member, Membership};
 
-/// The limit for entries without a mark: etcd's default, and the fixed limit of etcd 3.4.
+/// The learner limit for unmarked entries: etcd's default, and the fixed limit of etcd 3.4.
 pub const DEFAULT_MAX_LEARNERS: usize = 1;
 
-/// Deferred learners that are remembered. The oldest is dropped first.
+/// Maximum number of deferred learners. The oldest is dropped first.
 const DEFERRED_MAX: usize = 64;
 
 impl Membership {
-    /// Learners that apply rejected but that etcd members may have accepted, oldest first.
+    /// Returns the learners that apply rejected but that etcd members may have accepted, oldest
+    /// first.
     pub fn deferred_learners(&self) -> &[Member] {
         &self.deferred
     }
 
-    /// The number of learners.
+    /// Returns the number of learners.
     pub fn learners(&self) -> usize {
         self.members().filter(|member| member.is_learner).count()
     }
@@ -54,12 +55,12 @@ impl Membership {
         started.any(|learner| shares_url(learner, urls))
     }
 
-    /// Admits the deferred learner that `change` promotes or removes. Returns it, and the IDs of
-    /// the members that were evicted for it.
+    /// Admits the deferred learner that `change` promotes or removes. Returns that learner and the
+    /// IDs of the members evicted because they shared a peer URL with it.
     pub(crate) fn admit_deferred(&mut self, change: &Change) -> Option<(Member, Vec<u64>)> {
         let id = match change {
             Change::Promote { id } | Change::Remove { id } => *id,
-            // Raft ignores an update, so it would not learn of a learner admitted here.
+            // Do not admit on an update: Raft ignores updates, so it would not add the learner.
             Change::Update { id, peer_urls } => {
                 self.deferred_mut(*id)?.peer_urls.clone_from(peer_urls);
                 return None;
