@@ -1,53 +1,53 @@
-//! How connections and streams end early (RFC 9113, section 7).
+//! HTTP/2 error codes and connection errors (RFC 9113, section 7).
 
 use std::fmt;
 
-/// The reason in a RST_STREAM or a GOAWAY.
+/// The error code of a RST_STREAM or GOAWAY frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
-    /// Nothing is wrong.
+    /// No error, as in a graceful shutdown.
     NoError = 0,
-    /// The other side broke a rule that has no code of its own.
+    /// The peer violated the protocol, and no more specific code applies.
     Protocol = 1,
-    /// We cannot go on.
+    /// The sender encountered an internal error.
     Internal = 2,
-    /// More bytes came than the window let through, or a window grew beyond its bound.
+    /// The peer exceeded a flow control window or made one overflow.
     FlowControl = 3,
-    /// The settings were not acknowledged in time.
+    /// The peer did not acknowledge SETTINGS in time.
     SettingsTimeout = 4,
-    /// A frame came for a stream that had ended.
+    /// A frame arrived on a closed stream.
     StreamClosed = 5,
-    /// A frame has a length that it must not have.
+    /// A frame has an invalid size.
     FrameSize = 6,
-    /// Nothing was done for the stream: it may be tried again.
+    /// The stream was not processed, so the request is safe to retry.
     RefusedStream = 7,
-    /// The stream is no longer wanted.
+    /// The stream is no longer needed.
     Cancel = 8,
-    /// A header block cannot be decoded, and so none after it.
+    /// A header block could not be decoded, which invalidates the HPACK state.
     Compression = 9,
-    /// A tunnel failed.
+    /// A CONNECT tunnel failed.
     Connect = 10,
-    /// The other side asks for too much work.
+    /// The peer is generating excessive load.
     EnhanceYourCalm = 11,
-    /// The encryption is too weak.
+    /// The transport does not meet the minimum security requirements.
     InadequateSecurity = 12,
-    /// The request needs HTTP/1.1.
+    /// The request requires HTTP/1.1.
     Http11Required = 13,
 }
 
 impl Code {
-    /// The number on the wire.
+    /// Returns the numeric wire value.
     pub fn number(self) -> u32 {
         self as u32
     }
 }
 
-/// Why a connection cannot go on. Its last frame, a GOAWAY, says the same.
+/// A fatal connection error. The connection's final GOAWAY frame carries the same code and reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionError {
-    /// What kind of error it is.
+    /// The HTTP/2 error code.
     pub code: Code,
-    /// What happened, for a log and for the other side.
+    /// A description for logs and for the GOAWAY debug data.
     pub reason: &'static str,
 }
 

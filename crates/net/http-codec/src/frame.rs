@@ -1,61 +1,60 @@
-//! Frames of HTTP/2 (RFC 9113, section 4): the nine bytes before each payload, and the payloads
-//! that have a fixed shape.
+//! HTTP/2 framing (RFC 9113, section 4): the 9-byte frame header and the fixed-format payloads.
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 0..3 | length of the payload, big endian |
+//! | 0..3 | payload length, big endian |
 //! | 3 | type |
 //! | 4 | flags |
-//! | 5..9 | stream, big endian, highest bit reserved |
+//! | 5..9 | stream ID, big endian, highest bit reserved |
 
 use crate::ProtocolError;
 
-/// Bytes before each payload.
+/// Size of a frame header.
 pub const HEADER_LEN: usize = 9;
-/// What a client says first on a connection.
+/// The client connection preface.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The window of a connection, and of a stream unless the settings say otherwise.
+/// Initial flow control window of a connection, and of a stream unless SETTINGS changes it.
 pub const DEFAULT_WINDOW: u32 = 65_535;
-/// The largest window there can be, and the highest stream.
+/// The maximum window size and the maximum stream ID.
 pub const MAX_31_BIT: u32 = 0x7fff_ffff;
-/// The largest payload that needs no agreement.
+/// Maximum frame payload size unless SETTINGS raises it.
 pub const DEFAULT_MAX_FRAME: u32 = 16_384;
 
-/// The last frame of one direction of a stream (HEADERS, DATA).
+/// Flag on HEADERS and DATA: this is the sender's last frame on the stream.
 pub const END_STREAM: u8 = 0x1;
-/// An answer to the other side's frame (SETTINGS, PING).
+/// Flag on SETTINGS and PING: this frame acknowledges the peer's.
 pub const ACK: u8 = 0x1;
-/// The header block is complete (HEADERS, CONTINUATION).
+/// Flag on HEADERS and CONTINUATION: the header block is complete.
 pub const END_HEADERS: u8 = 0x4;
-/// The payload has padding (HEADERS, DATA).
+/// Flag on HEADERS and DATA: the payload is padded.
 pub const PADDED: u8 = 0x8;
-/// The payload begins with a priority (HEADERS).
+/// Flag on HEADERS: the payload starts with priority fields.
 pub const PRIORITY: u8 = 0x20;
 
-/// The types of frames by their number on the wire.
+/// The type of an HTTP/2 frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Payload of a request or response.
+    /// A chunk of a request or response body.
     Data,
-    /// A header block, or its first part.
+    /// A header block, or its first fragment.
     Headers,
-    /// Advice that nobody follows any more.
+    /// A stream priority hint. Deprecated and ignored.
     Priority,
-    /// One stream ended early.
+    /// Aborts a stream (RST_STREAM).
     ResetStream,
-    /// What the sender accepts.
+    /// The sender's connection parameters.
     Settings,
-    /// A response without a request; we forbid it.
+    /// Announces a server push. Not supported.
     PushPromise,
-    /// Asks for an echo.
+    /// A liveness probe that the peer must echo.
     Ping,
-    /// The sender will accept no new streams.
+    /// The sender accepts no new streams.
     GoAway,
-    /// More bytes may be sent.
+    /// Increases a flow control window.
     WindowUpdate,
-    /// The next part of a header block.
+    /// A further fragment of a header block.
     Continuation,
-    /// A type from an extension; to be ignored.
+    /// An extension frame type, which must be ignored.
     Unknown(u8),
 }
 
@@ -94,21 +93,21 @@ impl Kind {
     }
 }
 
-/// The nine bytes before each payload.
+/// The 9-byte header of an HTTP/2 frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// Bytes of payload that follow; 24 bits on the wire.
+    /// Payload length in bytes; 24 bits on the wire.
     pub length: u32,
-    /// What the payload is.
+    /// The frame type.
     pub kind: Kind,
-    /// Flags, whose meaning depends on the kind.
+    /// Flags, whose meaning depends on the frame type.
     pub flags: u8,
-    /// The stream, or zero for the connection.
+    /// The stream ID, or zero for connection-level frames.
     pub stream: u32,
 }
 
 impl FrameHeader {
-    /// Reads a header from the front of `bytes`; none if there are too few.
+    /// Parses a header from the front of `bytes`. Returns `None` if `bytes` is too short.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; HEADER_LEN] = bytes.first_chunk()?;
         let [l0, l1, l2, kind, flags, s0, s1, s2, s3] = *bytes;
@@ -127,7 +126,7 @@ impl FrameHeader {
         out.extend_from_slice(&[l0, l1, l2, self.kind.to_byte(), self.flags, s0, s1, s2, s3]);
     }
 
-    /// Whether a flag is set.
+    /// Returns whether `flag` is set.
     pub fn has(&self, flag: u8) -> bool {
         self.flags & flag != 0
     }
@@ -155,10 +154,10 @@ pub fn write_settings(out: &mut Vec<u8>, settings: &[(u16, u32)]) {
     write_frame(out, Kind::Settings, 0, 0, &payload);
 }
 
-/// The (identifier, value) pairs of a SETTINGS payload.
+/// Returns the (identifier, value) pairs of a SETTINGS payload.
 pub fn settings(payload: &[u8]) -> Result<impl Iterator<Item = (u16, u32)>, ProtocolError> {
     let (pairs, []) = payload.as_chunks::<6>() else {
-        return Err(ProtocolError("SETTINGS of a broken length"));
+        return Err(ProtocolError("SETTINGS with an invalid length"));
     };
     let pair = |&[i0, i1, v0, v1, v2, v3]: &[u8; 6]| {
         (u16::from_be_bytes([i0, i1]), u32::from_be_bytes([v0, v1, v2, v3]))
@@ -166,15 +165,15 @@ pub fn settings(payload: &[u8]) -> Result<impl Iterator<Item = (u16, u32)>, Prot
     Ok(pairs.iter().map(pair))
 }
 
-/// The number in a payload that is one number: a window increment, an error code.
+/// Parses a payload that consists of a single `u32`: a window increment or an error code.
 pub fn number(payload: &[u8]) -> Result<u32, ProtocolError> {
-    let bytes = payload.try_into().map_err(|_| ProtocolError("a payload of a broken length"))?;
+    let bytes = payload.try_into().map_err(|_| ProtocolError("invalid payload length"))?;
     Ok(u32::from_be_bytes(bytes))
 }
 
-/// What is left of a HEADERS or DATA payload without padding and priority.
+/// Strips the padding and priority fields from a HEADERS or DATA payload.
 pub fn content<'a>(header: &FrameHeader, payload: &'a [u8]) -> Result<&'a [u8], ProtocolError> {
-    let broken = ProtocolError("a payload shorter than its padding");
+    let broken = ProtocolError("payload shorter than its padding");
     let mut rest = payload;
     let mut padding = 0;
     if header.has(PADDED) {
@@ -194,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_survive_the_round_trip() {
+    fn frame_headers_round_trip() {
         for byte in 0..=255 {
             let kind = Kind::from_byte(byte);
             assert_eq!(kind.to_byte(), byte);
@@ -208,20 +207,20 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_is_the_standard_one() {
+    fn frame_layout_matches_rfc() {
         let mut bytes = Vec::new();
         write_window_update(&mut bytes, 3, 0x1_0000);
         assert_eq!(bytes, [0, 0, 4, 8, 0, 0, 0, 0, 3, 0, 1, 0, 0]);
     }
 
     #[test]
-    fn the_reserved_bit_of_the_stream_is_ignored() {
+    fn reserved_stream_id_bit_is_ignored() {
         let header = FrameHeader::parse(&[0, 0, 0, 0, 1, 0x80, 0, 0, 1]).unwrap();
         assert_eq!((header.stream, header.has(END_STREAM)), (1, true));
     }
 
     #[test]
-    fn settings_come_in_pairs() {
+    fn settings_round_trip() {
         let mut bytes = Vec::new();
         write_settings(&mut bytes, &[(3, 100), (4, MAX_31_BIT)]);
         let read: Vec<(u16, u32)> = settings(&bytes[HEADER_LEN..]).unwrap().collect();
@@ -230,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_and_priority_are_taken_off() {
+    fn padding_and_priority_are_stripped() {
         let header = |kind, flags| FrameHeader { length: 0, kind, flags, stream: 1 };
         let data = header(Kind::Data, PADDED);
         assert_eq!(content(&data, &[2, b'a', 0, 0]), Ok(&b"a"[..]));

@@ -1,4 +1,4 @@
-//! The head of a request, and what makes one malformed (RFC 9113, section 8).
+//! Parses and validates HTTP/2 request headers (RFC 9113, section 8).
 
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HOST, TE};
@@ -7,29 +7,29 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
 use crate::hpack::Field;
 
-/// Fields about one connection of HTTP/1, which have no place in HTTP/2.
+/// Connection-specific HTTP/1 headers, which HTTP/2 forbids.
 const CONNECTION_FIELDS: [&str; 5] =
     ["connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"];
 
-/// What a request says before its body.
+/// The method, path and headers of an HTTP/2 request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// The method.
+    /// The request method.
     pub method: Method,
-    /// The path with its query.
+    /// The request path, including the query.
     pub path: PathAndQuery,
-    /// The fields. The `:authority` is among them as `host`, unless the client sent both. It may be
-    /// any text: clients of etcd 3.4 send a URL.
+    /// The request headers. `:authority` is included as `host`, unless the client also sent `host`.
+    /// It is not validated, because etcd 3.4 clients send a URL there.
     pub headers: HeaderMap,
-    /// The bytes that the body must have, if the client says so.
+    /// The declared body length, if the request has a `content-length` header.
     pub(crate) content_length: Option<u64>,
 }
 
-/// The request breaks a rule, and what rule.
+/// The reason why a request is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
-/// The fields that begin with a colon.
+/// The pseudo-headers of a request.
 #[derive(Debug, Default)]
 struct Pseudo {
     method: Option<Bytes>,
@@ -39,14 +39,14 @@ struct Pseudo {
 }
 
 impl Head {
-    /// Reads the fields of a request in the order in which they came.
+    /// Parses and validates the decoded header fields, which must be in wire order.
     pub(crate) fn parse(fields: Vec<Field>) -> Result<Self, Malformed> {
         let mut pseudo = Pseudo::default();
         let mut headers = HeaderMap::with_capacity(fields.len());
         for (name, value) in fields {
             if let Some(name) = name.strip_prefix(b":") {
                 if !headers.is_empty() {
-                    return Err(Malformed("a pseudo field behind a field"));
+                    return Err(Malformed("pseudo-header after a regular header"));
                 }
                 pseudo.set(name, value)?;
             } else {
@@ -54,16 +54,16 @@ impl Head {
                 headers.append(name, value);
             }
         }
-        let method = pseudo.method.ok_or(Malformed("a request without a method"))?;
-        let method = Method::from_bytes(&method).map_err(|_| Malformed("an unknown method"))?;
-        pseudo.scheme.ok_or(Malformed("a request without a scheme"))?;
-        let path = crate::target::escape(pseudo.path.ok_or(Malformed("a request without a path"))?);
-        let path = PathAndQuery::from_maybe_shared(path).map_err(|_| Malformed("a broken path"))?;
+        let method = pseudo.method.ok_or(Malformed("missing :method"))?;
+        let method = Method::from_bytes(&method).map_err(|_| Malformed("invalid :method"))?;
+        pseudo.scheme.ok_or(Malformed("missing :scheme"))?;
+        let path = crate::target::escape(pseudo.path.ok_or(Malformed("missing :path"))?);
+        let path = PathAndQuery::from_maybe_shared(path).map_err(|_| Malformed("invalid :path"))?;
         if let Some(authority) = pseudo.authority
             && !headers.contains_key(HOST)
         {
             let host = HeaderValue::from_maybe_shared(authority);
-            headers.insert(HOST, host.map_err(|_| Malformed("a broken authority"))?);
+            headers.insert(HOST, host.map_err(|_| Malformed("invalid :authority"))?);
         }
         let content_length = content_length(&headers)?;
         Ok(Self { method, path, headers, content_length })
@@ -77,49 +77,49 @@ impl Pseudo {
             b"scheme" => &mut self.scheme,
             b"path" => &mut self.path,
             b"authority" => &mut self.authority,
-            _ => return Err(Malformed("an unknown pseudo field")),
+            _ => return Err(Malformed("unknown pseudo-header")),
         };
         match place.replace(value) {
             None => Ok(()),
-            Some(_) => Err(Malformed("a pseudo field that comes twice")),
+            Some(_) => Err(Malformed("duplicate pseudo-header")),
         }
     }
 }
 
-/// Checks one field that is no pseudo field.
+/// Validates a regular header field.
 fn field(name: &[u8], value: Bytes) -> Result<(HeaderName, HeaderValue), Malformed> {
-    // Names with capital letters are refused here, as the standard asks.
-    let name = HeaderName::from_lowercase(name).map_err(|_| Malformed("a broken field name"))?;
+    // This also rejects uppercase names, as the RFC requires.
+    let name = HeaderName::from_lowercase(name).map_err(|_| Malformed("invalid header name"))?;
     if CONNECTION_FIELDS.contains(&name.as_str()) {
-        return Err(Malformed("a field about the connection"));
+        return Err(Malformed("connection-specific header"));
     }
     if name == TE && value != "trailers" {
-        return Err(Malformed("a TE field other than trailers"));
+        return Err(Malformed("TE header other than trailers"));
     }
     let value = HeaderValue::from_maybe_shared(value);
-    Ok((name, value.map_err(|_| Malformed("a broken field value"))?))
+    Ok((name, value.map_err(|_| Malformed("invalid header value"))?))
 }
 
 fn content_length(headers: &HeaderMap) -> Result<Option<u64>, Malformed> {
     let mut length = None;
     for value in headers.get_all(CONTENT_LENGTH) {
-        // `parse` takes a sign, which the standard does not.
+        // `parse` accepts a leading sign, which the RFC does not allow.
         let digits = value.to_str().ok().filter(|text| text.bytes().all(|b| b.is_ascii_digit()));
         let number = digits.and_then(|text| text.parse().ok());
-        let number: u64 = number.ok_or(Malformed("a broken content length"))?;
+        let number: u64 = number.ok_or(Malformed("invalid content-length"))?;
         if length.is_some_and(|length| length != number) {
-            return Err(Malformed("two content lengths"));
+            return Err(Malformed("conflicting content-length headers"));
         }
         length = Some(number);
     }
     Ok(length)
 }
 
-/// Checks the fields behind a body, of which nothing is used.
+/// Validates request trailers. Their values are not used.
 pub(crate) fn check_trailers(fields: Vec<Field>) -> Result<(), Malformed> {
     for (name, value) in fields {
         if name.starts_with(b":") {
-            return Err(Malformed("a pseudo field behind the body"));
+            return Err(Malformed("pseudo-header in trailers"));
         }
         field(&name, value)?;
     }
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_etcd_34_is_taken_with_its_url() {
+    fn url_as_authority_from_etcd_34_is_accepted() {
         let head = parse(&[("te", "trailers"), ("content-type", "application/grpc")]).unwrap();
         assert_eq!(head.method, Method::POST);
         assert_eq!(head.path.as_str(), "/etcdserverpb.KV/Put");
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_requests_are_refused() {
+    fn malformed_requests_are_rejected() {
         let bad: &[&[(&str, &str)]] = &[
             &[(":method", "GET")],
             &[("a", "b"), (":authority", "late")],

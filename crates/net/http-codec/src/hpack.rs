@@ -1,7 +1,8 @@
-//! Header compression (RFC 7541): a full decoder, and an encoder for fields that repeat.
+//! HPACK header compression (RFC 7541): a complete decoder, and an encoder that indexes only
+//! frequently repeated fields.
 //!
-//! Invariant: the dynamic table never exceeds [`TABLE_BYTES`], which is the default that both
-//! sides start from and that we never change.
+//! Invariant: the dynamic table never exceeds [`TABLE_BYTES`], the protocol's default size, which
+//! this side never raises.
 
 mod encoder;
 mod huffman;
@@ -14,15 +15,15 @@ pub use encoder::Encoder;
 
 use crate::ProtocolError;
 
-/// The size of the dynamic table that both sides start from.
+/// Initial and maximum size of the dynamic table.
 pub const TABLE_BYTES: usize = 4096;
-/// What an entry costs beyond its bytes.
+/// Per-entry overhead that HPACK adds to the length of a field's name and value.
 pub const ENTRY_OVERHEAD: usize = 32;
 
-/// A name and a value.
+/// A header field: name and value.
 pub type Field = (Bytes, Bytes);
 
-/// The entries that every table begins with (RFC 7541, appendix A).
+/// The static table (RFC 7541, appendix A).
 #[rustfmt::skip]
 const STATIC: [(&str, &str); 61] = [
     (":authority", ""), (":method", "GET"), (":method", "POST"), (":path", "/"),
@@ -46,10 +47,11 @@ const STATIC: [(&str, &str); 61] = [
 /// The first index of the dynamic table.
 pub const FIRST_DYNAMIC: usize = STATIC.len() + 1;
 
-/// Decodes the header blocks of one connection, in the order in which they arrive.
+/// Decodes the header blocks of one connection. Blocks must be decoded in the order in which they
+/// arrive.
 #[derive(Debug)]
 pub struct Decoder {
-    /// Newest first.
+    /// The dynamic table, newest entry first.
     dynamic: VecDeque<Field>,
     bytes: usize,
     max_bytes: usize,
@@ -63,14 +65,14 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Changes whenever the table does. Two equal blocks that were decoded under one generation
-    /// mean the same.
+    /// Returns a counter that changes whenever the dynamic table does. Within one generation,
+    /// identical blocks decode to identical fields.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Decodes a whole block, up to `max_bytes` of fields with [`ENTRY_OVERHEAD`] for each. Nothing
-    /// is returned if they are more; later blocks can be decoded all the same.
+    /// Decodes a complete header block. Returns `None` if the fields exceed `max_bytes`, counting
+    /// [`ENTRY_OVERHEAD`] for each. The table is updated even then, so later blocks still decode.
     pub fn decode(
         &mut self,
         block: &[u8],
@@ -82,9 +84,9 @@ impl Decoder {
         let mut input = Input { rest: block };
         while let Some(&first) = input.rest.first() {
             if first & 0xe0 == 0x20 {
-                // A change of the table is only allowed before the fields.
+                // A table size update is allowed only at the start of a block.
                 if !may_resize {
-                    return Err(ProtocolError("a header table changed inside a block"));
+                    return Err(ProtocolError("header table size update inside a block"));
                 }
                 let size = input.integer(5)?;
                 self.resize(size)?;
@@ -101,7 +103,7 @@ impl Decoder {
             } else {
                 self.literal(&mut input, 4)?
             };
-            // A block of a few bytes can name a large entry thousands of times.
+            // Bound the output: a small block can reference a large entry thousands of times.
             fields_bytes += entry_bytes(&field);
             if fields_bytes <= max_bytes {
                 fields.push(field);
@@ -119,7 +121,7 @@ impl Decoder {
     }
 
     fn entry(&self, index: usize) -> Result<Field, ProtocolError> {
-        let unknown = ProtocolError("a header with an unknown index");
+        let unknown = ProtocolError("invalid header table index");
         if let Some(index) = index.checked_sub(FIRST_DYNAMIC) {
             return self.dynamic.get(index).cloned().ok_or(unknown);
         }
@@ -138,7 +140,7 @@ impl Decoder {
 
     fn resize(&mut self, max_bytes: usize) -> Result<(), ProtocolError> {
         if max_bytes > TABLE_BYTES {
-            return Err(ProtocolError("a header table larger than agreed"));
+            return Err(ProtocolError("header table size exceeds the limit"));
         }
         self.generation += 1;
         self.max_bytes = max_bytes;
@@ -158,7 +160,7 @@ fn entry_bytes((name, value): &Field) -> usize {
     name.len() + value.len() + ENTRY_OVERHEAD
 }
 
-/// What is left of a block.
+/// Cursor over the unread part of a header block.
 struct Input<'a> {
     rest: &'a [u8],
 }
@@ -166,26 +168,26 @@ struct Input<'a> {
 impl<'a> Input<'a> {
     fn byte(&mut self) -> Result<u8, ProtocolError> {
         let (first, rest) =
-            self.rest.split_first().ok_or(ProtocolError("a header block that ends early"))?;
+            self.rest.split_first().ok_or(ProtocolError("truncated header block"))?;
         self.rest = rest;
         Ok(*first)
     }
 
     fn bytes(&mut self, length: usize) -> Result<&'a [u8], ProtocolError> {
-        let ends_early = ProtocolError("a header block that ends early");
+        let ends_early = ProtocolError("truncated header block");
         let (bytes, rest) = self.rest.split_at_checked(length).ok_or(ends_early)?;
         self.rest = rest;
         Ok(bytes)
     }
 
-    /// An integer that begins in the low `prefix` bits of the next byte.
+    /// Reads an HPACK integer that starts in the low `prefix` bits of the next byte.
     fn integer(&mut self, prefix: u32) -> Result<usize, ProtocolError> {
         let mask = (1 << prefix) - 1;
         let mut value = usize::from(self.byte()? & mask);
         if value < usize::from(mask) {
             return Ok(value);
         }
-        // Four more bytes hold more than any block here can refer to.
+        // Four continuation bytes are enough for any valid index or length.
         for shift in [0, 7, 14, 21] {
             let byte = self.byte()?;
             value += usize::from(byte & 0x7f) << shift;
@@ -193,7 +195,7 @@ impl<'a> Input<'a> {
                 return Ok(value);
             }
         }
-        Err(ProtocolError("a header with a huge number"))
+        Err(ProtocolError("HPACK integer too large"))
     }
 
     fn string(&mut self) -> Result<Bytes, ProtocolError> {
@@ -208,7 +210,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Appends an integer whose first byte has `pattern` above its low `prefix` bits.
+/// Appends an HPACK integer. The first byte holds `pattern` above its low `prefix` bits.
 pub fn write_integer(out: &mut Vec<u8>, pattern: u8, prefix: u32, value: usize) {
     let mask = (1usize << prefix) - 1;
     if value < mask {
@@ -230,8 +232,8 @@ pub fn write_string(out: &mut Vec<u8>, text: &[u8]) {
     out.extend_from_slice(text);
 }
 
-/// Appends a field with a literal value, named by a static index or, if that is zero, by `name`.
-/// `indexed` tells the other side to remember it.
+/// Appends a literal header field. Its name is the static table entry `index`, or `name` if `index`
+/// is zero. If `indexed` is set, the peer adds the field to its dynamic table.
 pub fn write_literal(out: &mut Vec<u8>, indexed: bool, index: usize, name: &str, value: &str) {
     write_literal_bytes(out, indexed, index, name.as_bytes(), value.as_bytes());
 }

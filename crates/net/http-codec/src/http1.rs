@@ -1,15 +1,15 @@
-//! HTTP/1 as a value: the head of a request, the bytes of its body, the head of a response.
+//! HTTP/1 without I/O: parses request heads and bodies, and serializes response heads.
 //!
-//! What is refused, and with which words, follows Go's `net/http` and the multiplexer that etcd has
-//! before it, because clients see both.
+//! Validation and error messages match Go's `net/http` and the connection multiplexer that etcd
+//! puts in front of it, because clients observe both.
 //!
 //! Invariants:
-//! - A head and the lines between chunks are bounded by the caller's buffer and by the constants
-//!   here.
-//! - A request never has two lengths: chunks win over `Content-Length`, and two different lengths
-//!   are refused.
+//! - The size of a request head and of chunk framing lines is bounded by the caller's buffer and by
+//!   the constants in this module.
+//! - A request's length is unambiguous: chunked encoding overrides `Content-Length`, and
+//!   conflicting lengths are rejected.
 //!
-//! Not here: sockets, time limits, what a request means.
+//! The caller handles sockets and timeouts.
 
 mod body;
 mod response;
@@ -21,57 +21,57 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 pub use body::{BodyDecoder, BodyError};
 pub use response::{CONTINUE, ResponseBody, ResponseHead};
 
-/// Bytes that the head of a request may have, as in Go: a mebibyte and a buffer.
+/// Maximum size of a request head. As in Go, 1 MiB plus one read buffer.
 pub const HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
 
-/// What a request says before its body.
+/// The request line and headers of an HTTP/1 request.
 #[derive(Debug)]
 pub struct RequestHead {
-    /// The method.
+    /// The request method.
     pub method: Method,
-    /// What the request is for.
+    /// The request target.
     pub target: Uri,
-    /// [`Version::HTTP_10`], or [`Version::HTTP_11`] for everything later.
+    /// [`Version::HTTP_10`], or [`Version::HTTP_11`] for any later 1.x version.
     pub version: Version,
-    /// The header fields.
+    /// The request headers.
     pub headers: HeaderMap,
-    /// How the body is read.
+    /// The decoder for the request body.
     pub body: BodyDecoder,
-    /// Whether the client wants to send another request on this connection.
+    /// Whether the client wants to reuse the connection for another request.
     pub keeps_alive: bool,
-    /// What must be said before the client sends the body.
+    /// The interim response that the client expects before it sends the body.
     pub expectation: Expectation,
 }
 
-/// What the field `Expect` asks for.
+/// The value of a request's `Expect` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expectation {
-    /// Nothing.
+    /// The header is absent or empty.
     None,
-    /// The body comes after [`CONTINUE`].
+    /// The client sends the body after it receives [`CONTINUE`].
     Continue,
-    /// Something that no server knows.
+    /// An unsupported expectation.
     Unknown,
 }
 
-/// Why the head of a request is refused.
+/// The reason why a request head is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The first line is not one of HTTP/1. The connection ends without a response.
+    /// The request line is not HTTP/1. The connection closes without a response.
     NotHttp1,
-    /// A rule is broken; the reason is empty where Go does not say it.
+    /// The head is malformed. The reason is empty in the cases where Go reports none.
     Malformed(&'static str),
-    /// The body is encoded in a way that is not known.
+    /// The `Transfer-Encoding` is not supported.
     UnknownEncoding,
     /// The head is longer than [`HEAD_BYTES_MAX`].
     TooLarge,
 }
 
-/// The refusal of a head that is not HTTP.
+/// A malformed head, rejected with a plain `400 Bad Request`.
 pub const MALFORMED: Refusal = Refusal::Malformed("");
 
 impl Refusal {
-    /// Returns the whole response. The connection ends after it.
+    /// Returns the complete error response. The caller closes the connection after sending it.
     pub fn response(self) -> Vec<u8> {
         const HEADERS: &str =
             "Content-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n";
@@ -89,11 +89,12 @@ impl Refusal {
     }
 }
 
-/// Returns the length of the head at the front of `input`, with the empty line that ends it. The
-/// first `searched` bytes were looked at before, so a head that arrives byte by byte costs no more
-/// than another.
+/// Returns the length of the request head at the front of `input`, including the terminating empty
+/// line, or `None` if it is incomplete. Skips the first `searched` bytes, which an earlier call
+/// scanned, so a head that arrives byte by byte is still scanned in linear time.
 pub fn head_length(input: &[u8], searched: usize) -> Option<usize> {
-    // The end may have begun in what was looked at: a line feed, and a carriage return behind it.
+    // Back up two bytes: the terminator may have started with an LF and a CR that were already
+    // scanned.
     let mut from = searched.saturating_sub(2);
     while let Some(line_feed) = memchr::memchr(b'\n', input.get(from..)?) {
         from += line_feed + 1;
@@ -107,10 +108,10 @@ pub fn head_length(input: &[u8], searched: usize) -> Option<usize> {
 }
 
 impl RequestHead {
-    /// Reads a head with the empty line that ends it.
+    /// Parses a complete request head, including the terminating empty line.
     ///
     /// # Errors
-    /// If it breaks a rule. Of several the one is named that Go finds first.
+    /// Fails if the head is invalid. If it has several errors, returns the one that Go reports.
     pub fn parse(head: &Bytes) -> Result<Self, Refusal> {
         let mut lines = Lines { head, at: 0 };
         let first = lines.next().ok_or(Refusal::NotHttp1)?;
@@ -138,7 +139,8 @@ impl RequestHead {
     }
 }
 
-/// The lines of a head, as ranges without their ends. The empty line is the end.
+/// Iterates over the lines of a head as byte ranges, excluding line terminators. Stops at the empty
+/// line.
 struct Lines<'a> {
     head: &'a Bytes,
     at: usize,
@@ -157,7 +159,7 @@ impl Iterator for Lines<'_> {
     }
 }
 
-/// Splits `GET /path HTTP/1.1`.
+/// Splits a request line such as `GET /path HTTP/1.1` into method, target and version.
 fn request_line(line: &[u8]) -> Result<(&[u8], &[u8], Version), Refusal> {
     let mut parts = line.splitn(3, |byte| *byte == b' ');
     let (Some(method), Some(target), Some(protocol)) = (parts.next(), parts.next(), parts.next())
@@ -173,7 +175,7 @@ fn request_line(line: &[u8]) -> Result<(&[u8], &[u8], Version), Refusal> {
 }
 
 fn target_of(method: &Method, target: Bytes) -> Result<Uri, Refusal> {
-    // A name without a path, which `Uri` would take for a host, is meant only by CONNECT.
+    // `Uri` would parse a bare name as a host, which is valid only for CONNECT.
     let is_rooted = target.starts_with(b"/") || target == "*";
     let is_absolute = target.windows(3).any(|part| part == b"://");
     if !is_rooted && !is_absolute && method != Method::CONNECT {
@@ -187,9 +189,10 @@ fn target_of(method: &Method, target: Bytes) -> Result<Uri, Refusal> {
     Uri::from_maybe_shared(crate::target::escape(target)).map_err(|_| MALFORMED)
 }
 
-/// Reads the fields. Beside them comes what is wrong with one, if nothing worse is found.
+/// Parses the header lines. An invalid name or value is returned alongside the headers, because Go
+/// reports other errors first.
 fn fields(lines: Lines<'_>) -> Result<(HeaderMap, Option<&'static str>), Refusal> {
-    /// Fields that most clients send.
+    /// Initial capacity, enough for the headers of most clients.
     const USUAL: usize = 8;
     let head = lines.head;
     let mut headers = HeaderMap::with_capacity(USUAL);
@@ -202,7 +205,7 @@ fn fields(lines: Lines<'_>) -> Result<(HeaderMap, Option<&'static str>), Refusal
             return Err(MALFORMED);
         }
         let mut value = head.slice_ref(line[colon + 1..].trim_ascii());
-        // A line that begins with a blank goes on with the one before.
+        // Obsolete line folding: a line that starts with whitespace continues the previous value.
         let is_more = |(begin, _): &(usize, usize)| matches!(head[*begin], b' ' | b'\t');
         while let Some((begin, end)) = lines.next_if(is_more) {
             value = [&value[..], b" ", head[begin..end].trim_ascii()].concat().into();
@@ -222,19 +225,19 @@ fn fields(lines: Lines<'_>) -> Result<(HeaderMap, Option<&'static str>), Refusal
 fn body_of(headers: &HeaderMap, version: Version) -> Result<BodyDecoder, Refusal> {
     let mut lengths = headers.get_all(CONTENT_LENGTH).iter().map(HeaderValue::as_bytes);
     let length = lengths.next();
-    // Two readers that believe different lengths see different requests.
+    // Conflicting lengths enable request smuggling.
     if lengths.any(|other| Some(other) != length) {
         return Err(MALFORMED);
     }
     let mut encodings = headers.get_all(TRANSFER_ENCODING).iter();
-    // Version 1.0 does not have the field, so it means nothing there.
+    // HTTP/1.0 has no `Transfer-Encoding`, so the header is ignored there.
     if let Some(encoding) = encodings.next().filter(|_| version == Version::HTTP_11) {
         let is_chunked = encoding.as_bytes().eq_ignore_ascii_case(b"chunked");
         let is_known = is_chunked && encodings.next().is_none();
         return if is_known { Ok(BodyDecoder::chunked()) } else { Err(Refusal::UnknownEncoding) };
     }
     let Some(length) = length else { return Ok(BodyDecoder::counted(0)) };
-    // `parse` takes a sign, which the standard does not.
+    // `parse` accepts a leading sign, which the RFC does not allow.
     let digits = std::str::from_utf8(length).ok().filter(|_| length.iter().all(u8::is_ascii_digit));
     let length = digits.and_then(|digits| digits.parse::<i64>().ok()).ok_or(MALFORMED)?;
     Ok(BodyDecoder::counted(length.cast_unsigned()))
@@ -257,7 +260,7 @@ fn check_host(headers: &HeaderMap, version: Version) -> Result<(), Refusal> {
     }
 }
 
-/// Whether a byte may stand in a host with its port.
+/// Returns whether `byte` is valid in a `Host` header.
 fn is_of_host(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!$%&'()*+,-.:;=[]_~".contains(&byte)
 }

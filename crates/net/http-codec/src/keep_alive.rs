@@ -1,42 +1,43 @@
-//! Signs of life in both directions, with the rules of etcd's gRPC library.
+//! HTTP/2 keepalive in both directions, following the rules of grpc-go, which etcd uses.
 //!
-//! The server asks a silent client with a PING and gives it up if nothing comes back. A client that
-//! asks too often is sent away with `too_many_pings`.
+//! The server sends a PING to an idle client and closes the connection if nothing arrives in time.
+//! A client that pings too often is disconnected with `too_many_pings`.
 
-/// Why a client is sent away that asks too often. Clients of gRPC look for this text.
+/// GOAWAY debug data for a client that pings too often. gRPC clients match on this exact text.
 pub const TOO_MANY_PINGS: &str = "too_many_pings";
-/// Strikes that a client may have.
+/// Number of too-early PINGs that are tolerated before the connection closes.
 const STRIKES_MAX: u8 = 2;
-/// How often a client without any call may ask.
+/// Minimum interval between PINGs from a client that has no open streams.
 const WITHOUT_CALLS_MS: u64 = 2 * 60 * 60 * 1000;
 
-/// The times of one server.
+/// The server's keepalive settings.
 #[derive(Clone, Copy, Debug)]
 pub struct KeepAliveTimes {
-    /// How long a client may be silent before it is asked. None: it is never asked.
+    /// Idle time after which the server pings the client. `None` disables server pings.
     pub interval_ms: Option<u64>,
-    /// How long it may take for a sign of life then.
+    /// Time to wait for any input after a ping before closing the connection.
     pub timeout_ms: u64,
-    /// The least time between two pings of a client. Zero allows any, also without a call.
+    /// Minimum interval between client PINGs. Zero allows any rate, even with no open streams.
     pub min_time_ms: u64,
 }
 
-/// The state of one connection.
+/// The keepalive state of one connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeepAlive {
     times: KeepAliveTimes,
-    /// When something came from the client.
+    /// Time of the last input from the client.
     heard_ms: u64,
-    /// When we asked, if nothing came since.
+    /// Time of the server's outstanding PING. Cleared by any input.
     asked_ms: Option<u64>,
-    /// When the client asked last.
+    /// Time of the client's last PING.
     asked_us_ms: Option<u64>,
     strikes: u8,
-    /// Something was answered since the last question, which forgives all before it.
+    /// Whether the server has sent headers or data since the client's last PING, which resets the
+    /// strikes.
     is_forgiven: bool,
 }
 
-/// What is to be done at some time.
+/// The action that the keepalive timer requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Due {
     Nothing,
@@ -50,18 +51,18 @@ impl KeepAlive {
         Self { times, heard_ms: now_ms, asked_ms, asked_us_ms, strikes: 0, is_forgiven }
     }
 
-    /// Something came from the client.
+    /// Records that input arrived from the client.
     pub(crate) fn heard(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
         self.asked_ms = None;
     }
 
-    /// Something other than an answer to a question goes to the client.
+    /// Records that the server sent response headers or data.
     pub(crate) fn answered(&mut self) {
         self.is_forgiven = true;
     }
 
-    /// The client asks. Returns false if it asked too often.
+    /// Records a client PING. Returns false if the client has pinged too often.
     pub(crate) fn asked(&mut self, now_ms: u64, has_calls: bool) -> bool {
         let before_ms = self.asked_us_ms.replace(now_ms);
         if std::mem::take(&mut self.is_forgiven) || self.times.min_time_ms == 0 {
@@ -75,7 +76,7 @@ impl KeepAlive {
         self.strikes <= STRIKES_MAX
     }
 
-    /// When [`Self::due`] has something to say at the earliest.
+    /// Returns the earliest time at which [`Self::due`] requires an action.
     pub(crate) fn deadline_ms(&self) -> Option<u64> {
         let interval_ms = self.times.interval_ms?;
         let (from_ms, after_ms) = match self.asked_ms {
@@ -85,7 +86,7 @@ impl KeepAlive {
         Some(from_ms.saturating_add(after_ms))
     }
 
-    /// What is to be done now.
+    /// Returns the action that is due at `now_ms`.
     pub(crate) fn due(&mut self, now_ms: u64) -> Due {
         if self.deadline_ms().is_none_or(|deadline_ms| now_ms < deadline_ms) {
             return Due::Nothing;
@@ -106,7 +107,7 @@ mod tests {
         KeepAliveTimes { interval_ms: Some(100), timeout_ms: 20, min_time_ms: 5_000 };
 
     #[test]
-    fn a_silent_client_is_asked_and_given_up() {
+    fn idle_client_is_pinged_then_timed_out() {
         let mut state = KeepAlive::new(TIMES, 1_000);
         assert_eq!(state.due(1_099), Due::Nothing);
         assert_eq!(state.due(1_100), Due::Ask);
@@ -120,8 +121,8 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_asks_too_often_is_sent_away() {
-        // As in etcd: the first question is free, then three strikes.
+    fn client_that_pings_too_often_is_rejected() {
+        // As in etcd: the first PING is free, and the third strike closes the connection.
         let mut state = KeepAlive::new(TIMES, 0);
         let asked = [0, 10, 20, 30].map(|now_ms| state.asked(now_ms, true));
         assert_eq!(asked, [true, true, true, false]);
@@ -129,10 +130,10 @@ mod tests {
         for number in 0..10 {
             assert!(state.asked(number * 5_000, true), "{number}");
         }
-        // Without a call the same rhythm is too fast.
+        // With no open streams, the same rate is too high.
         assert!(state.asked(50_000, false) && state.asked(55_000, false));
         assert!(!state.asked(60_000, false));
-        // An answer in between forgives.
+        // A response between PINGs resets the strikes.
         let mut state = KeepAlive::new(TIMES, 0);
         for number in 0..100 {
             state.answered();
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_policy_an_idle_client_may_ping() {
+    fn zero_min_time_allows_any_ping_rate() {
         let mut state = KeepAlive::new(KeepAliveTimes { min_time_ms: 0, ..TIMES }, 0);
         assert!((0..10).all(|now_ms| state.asked(now_ms, false)));
     }

@@ -1,13 +1,17 @@
-//! HTTP as a value: bytes in, events and bytes out.
+//! Server-side HTTP/1 and HTTP/2 without I/O: bytes in, events and bytes out. The caller provides
+//! sockets, TLS and the time.
 //!
-//! [`http1`] reads requests of HTTP/1 and writes the heads of responses. The other modules are
-//! HTTP/2, in reading order: [`frame`] (what is on the wire), [`hpack`] (header compression),
-//! [`head`] (what makes a request malformed), [`connection`] (the server's side of one connection:
-//! `receive`, `control`, `send`, `whole`), `streams` (what each call may send), [`bounds`] and
-//! `keep_alive` (what a client must not do), [`Output`] (what waits for the socket), [`error`].
+//! [`http1`] parses HTTP/1 requests and serializes response heads. The other modules implement
+//! HTTP/2. In reading order:
 //!
-//! Not here: sockets, clocks, TLS, the client's side (the load generator has one), what a request
-//! means.
+//! - [`frame`]: the wire format.
+//! - [`hpack`]: header compression.
+//! - [`head`]: request header validation.
+//! - [`connection`]: the connection state machine (`receive`, `control`, `send`, `whole`).
+//! - `streams`: per-stream state and flow control.
+//! - [`bounds`] and `keep_alive`: resource and rate limits on the client.
+//! - [`Output`]: the output buffer.
+//! - [`error`]: error codes.
 
 pub mod bounds;
 pub mod connection;
@@ -28,7 +32,7 @@ pub use head::Head;
 pub use keep_alive::{KeepAliveTimes, TOO_MANY_PINGS};
 pub use output::Output;
 
-/// The other side broke the protocol, in a way that leaves the connection useless.
+/// A protocol violation by the peer that makes the connection unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProtocolError(pub &'static str);
 

@@ -1,67 +1,68 @@
-//! What waits for the socket of a connection.
+//! The output buffer of a connection.
 //!
-//! Small frames are written into one buffer, so that many responses leave with one plain write. The
-//! payloads of large frames stay where they are, and leave with a gathering write.
+//! Small frames are copied into one buffer, so that many responses go out in a single write. Large
+//! payloads are not copied; they are sent with a vectored write.
 //!
-//! Invariant: memory follows the bytes that wait, not those that have left.
+//! Invariant: memory use is proportional to the unsent bytes, not to the total bytes sent.
 
 use std::collections::VecDeque;
 
 use bytes::{Buf as _, Bytes};
 
-/// Bytes of buffer that every connection may keep.
+/// Buffer capacity that a connection may always retain.
 pub(crate) const KEPT_BYTES: usize = 16 << 10;
-/// A shorter payload is copied: that is cheaper than a part of its own.
+/// Payloads below this size are copied, which is cheaper than a separate I/O slice.
 const SHARED_MIN_BYTES: usize = 4 << 10;
 
-/// Bytes to send, in order.
+/// The bytes waiting to be written to the socket, in order.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// What comes before the buffer. None of them is empty.
+    /// Segments that precede `buffer`. Each is non-empty.
     parts: VecDeque<Bytes>,
     parts_bytes: usize,
     buffer: Vec<u8>,
-    /// Bytes at the front of the buffer that have left.
+    /// Number of bytes at the front of `buffer` that were already written.
     sent: usize,
 }
 
 impl Output {
-    /// How many bytes wait.
+    /// Returns the number of unsent bytes.
     pub fn len(&self) -> usize {
         self.parts_bytes + self.buffer.len() - self.sent
     }
 
-    /// Whether nothing waits.
+    /// Returns whether all bytes have been sent.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// All bytes, if they are in one piece.
+    /// Returns the unsent bytes if they are contiguous.
     pub fn as_slice(&self) -> Option<&[u8]> {
         self.parts.is_empty().then(|| &self.buffer[self.sent..])
     }
 
-    /// All bytes, piece by piece. The last piece may be empty.
+    /// Returns the unsent bytes as slices for a vectored write. The last slice may be empty.
     pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
         self.parts.iter().map(|part| &part[..]).chain([&self.buffer[self.sent..]])
     }
 
-    /// A copy of all bytes.
+    /// Returns a copy of the unsent bytes.
     pub fn to_vec(&self) -> Vec<u8> {
         self.slices().collect::<Vec<_>>().concat()
     }
 
-    /// Where frames are appended.
+    /// Returns the buffer to which frames are appended.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.buffer
     }
 
-    /// Appends the payload of a frame whose header is in the buffer.
+    /// Appends a frame's payload, without copying it if it is large. The frame header must already
+    /// be in the buffer.
     pub(crate) fn push_payload(&mut self, payload: Bytes) {
         if payload.len() < SHARED_MIN_BYTES {
             return self.buffer.extend_from_slice(&payload);
         }
-        // Mostly the nine bytes of that header.
+        // This usually copies only the 9-byte frame header.
         let before = Bytes::copy_from_slice(&self.buffer[self.sent..]);
         self.buffer.clear();
         self.sent = 0;
@@ -69,7 +70,7 @@ impl Output {
         self.parts.extend([before, payload]);
     }
 
-    /// Forgets the first `count` bytes.
+    /// Discards the first `count` bytes after they have been written.
     pub(crate) fn advance(&mut self, mut count: usize) {
         while let Some(part) = self.parts.front_mut() {
             let taken = count.min(part.len());
@@ -82,10 +83,10 @@ impl Output {
             self.parts.pop_front();
         }
         self.sent += count;
-        // A socket that never takes all would otherwise let the buffer grow with all that it took.
-        // Moving the rest costs no more than sending the part before it did.
+        // Compact once half of the buffer is sent. Otherwise it would grow without bound if the
+        // socket never drains it completely. The copy is no larger than the bytes already sent.
         if self.sent >= self.len() {
-            // A large burst is no reason to keep its memory, unless another one follows.
+            // Release the memory of a past burst, but keep it while the bursts continue.
             let kept = KEPT_BYTES.max(4 * self.buffer.len());
             self.buffer.drain(..self.sent);
             self.buffer.shrink_to(kept);
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_leave_in_order_however_they_are_taken() {
+    fn bytes_stay_in_order_across_partial_writes() {
         for step in [1, 9, 1000, SHARED_MIN_BYTES + 9, 30_000] {
             let (mut output, mut model) = (Output::default(), Vec::new());
             for number in 0..50_u8 {
@@ -111,15 +112,15 @@ mod tests {
                 let count = step.min(model.len());
                 model.drain(..count);
                 output.advance(count);
-                assert!(output.len() == model.len() && output.to_vec() == model, "by {step}");
+                assert!(output.len() == model.len() && output.to_vec() == model, "step {step}");
             }
         }
     }
 
-    /// The buffer was emptied only when the socket had taken all of it. For a watcher on a slow
-    /// link, whose socket never does, it kept every byte that had ever been sent.
+    /// The socket of a watcher on a slow link never drains the buffer completely. The buffer must
+    /// not retain every byte ever sent.
     #[test]
-    fn a_slow_reader_does_not_make_the_buffer_grow() {
+    fn slow_reader_does_not_grow_buffer() {
         let mut output = Output::default();
         output.buffer().extend([0; 5000]);
         for _ in 0..1000 {

@@ -1,51 +1,52 @@
-//! The streams of one connection: which are open, what each may send, what it waits to send.
+//! The streams of one connection: their states, flow control windows and queued data.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use http::HeaderMap;
 
-/// Streams that ended and are remembered as such.
+/// Number of recently closed streams whose final state is retained.
 const CLOSED_REMEMBERED: usize = 128;
 
-/// What comes behind the body of a response.
+/// The way a response is terminated after its body.
 #[derive(Debug)]
 pub(crate) enum Tail {
-    /// Nothing: the last frame of the body ends the stream.
+    /// No trailers: the last DATA frame carries END_STREAM.
     Empty,
-    /// These fields. They are encoded when they are sent, because header blocks build on each other
-    /// in the order in which they are on the wire.
+    /// Trailers. They are encoded only when sent, because HPACK blocks must be encoded in wire
+    /// order.
     Trailers(HeaderMap),
 }
 
-/// One open stream.
+/// The state of an open stream.
 #[derive(Debug)]
 pub(crate) struct Stream {
-    /// Bytes that we may send; below zero if the client shrank its windows.
+    /// Stream-level send window. Negative if the client reduced its initial window size.
     pub(crate) send_window: i64,
-    /// Bytes that the client may send.
+    /// Stream-level receive window.
     pub(crate) receive_window: u32,
-    /// Bytes received that the application has not taken.
+    /// Received bytes that the application has not released yet.
     pub(crate) held: u32,
-    /// Bytes taken by the application that the client was not told of.
+    /// Bytes that the application has released but that no WINDOW_UPDATE has returned yet.
     pub(crate) unreturned: u32,
-    /// Bytes that are missing to the length that the client announced.
+    /// Body bytes still expected, if the request has a `content-length`.
     pub(crate) missing: Option<u64>,
-    /// The client has sent its last frame.
+    /// Whether the client has sent END_STREAM.
     pub(crate) is_request_whole: bool,
-    /// The response has no body, whatever the application sends (RFC 9110, section 9.3.2).
+    /// Whether this is a HEAD request, for which any response body is discarded (RFC 9110, section
+    /// 9.3.2).
     pub(crate) is_head_only: bool,
-    /// The head of the response was sent.
+    /// Whether the response headers have been sent.
     pub(crate) has_head: bool,
-    /// Data that waits for a window or for room in the output.
+    /// Response data queued behind flow control or a full output buffer.
     pub(crate) waiting: VecDeque<Bytes>,
-    /// That data is in memory for other streams, too, and counts towards no bound.
+    /// Whether the queued data is shared with other streams, and so exempt from the memory limit.
     pub(crate) is_shared: bool,
-    /// The end of the response, which waits for the data.
+    /// The response's termination, to be sent after the queued data.
     pub(crate) tail: Option<Tail>,
-    /// The stream is in the line of those that wait.
+    /// Whether the stream is in the connection's send queue.
     pub(crate) is_in_line: bool,
-    /// The application waits until it may send the next part.
+    /// Whether the application is waiting to be notified that it can send more data.
     pub(crate) is_awaited: bool,
 }
 
@@ -68,31 +69,31 @@ impl Stream {
         }
     }
 
-    /// Bytes that wait and count.
+    /// Returns the number of queued bytes that count against the memory limit.
     pub(crate) fn waiting_bytes(&self) -> usize {
         if self.is_shared { 0 } else { self.waiting.iter().map(Bytes::len).sum() }
     }
 }
 
-/// Whether a stream that is not open ever was.
+/// The state of a stream that is not open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Past {
-    /// It never began.
+    /// The stream was never opened.
     Idle,
-    /// It ended for both sides.
+    /// The stream completed, or the client reset it.
     Ended,
-    /// We reset it: frames for it may still be on their way.
+    /// The server reset the stream, so client frames for it may still be in flight.
     Reset,
-    /// It was left out, or ended long ago.
+    /// The client skipped this ID, or the stream closed too long ago to be remembered.
     Forgotten,
 }
 
-/// All streams of a connection.
+/// The open and recently closed streams of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
-    /// Boxed, because the map moves its entries when one comes or goes.
+    /// Boxed, because `BTreeMap` moves its values on insert and remove.
     open: BTreeMap<u32, Box<Stream>>,
-    /// The highest stream that the client began.
+    /// The highest stream ID that the client has used.
     highest: u32,
     closed: VecDeque<(u32, Past)>,
 }
@@ -118,26 +119,26 @@ impl Streams {
         self.open.iter_mut().map(|(id, stream)| (*id, &mut **stream))
     }
 
-    /// Opens the next stream, whose number is above all before it.
+    /// Opens a stream. `id` must be higher than all previous IDs.
     pub(crate) fn open(&mut self, id: u32, stream: Stream) {
         self.highest = id;
         self.open.insert(id, Box::new(stream));
     }
 
-    /// Notes a stream that was refused at its beginning.
+    /// Records a stream that was rejected without being opened.
     pub(crate) fn refuse(&mut self, id: u32) {
         self.highest = id;
         self.remember(id, Past::Reset);
     }
 
-    /// Takes out a stream that ended.
+    /// Removes an open stream and records `past` as its final state.
     pub(crate) fn close(&mut self, id: u32, past: Past) -> Option<Box<Stream>> {
         let stream = self.open.remove(&id)?;
         self.remember(id, past);
         Some(stream)
     }
 
-    /// What is known of a stream that is not open.
+    /// Returns the state of a stream that is not open.
     pub(crate) fn past(&self, id: u32) -> Past {
         if id > self.highest {
             return Past::Idle;

@@ -1,8 +1,9 @@
-//! The connection against the h2 crate as its client: random calls, sizes, windows and cuts.
+//! Property test against the h2 crate as the client, with random requests, sizes, windows and read
+//! fragmentation.
 //!
-//! What both sides must agree on: every request arrives whole and every call gets the body that
-//! belongs to it, whole and once, or the reset that one side wanted; and no window is overrun or
-//! lost. The bodies are larger than the windows, so a window that was lost would stop a call.
+//! Every request must arrive intact. Every call must get either its own response body, complete and
+//! exactly once, or the reset that one side requested. No window may be exceeded or leaked; bodies
+//! are larger than the windows, so a leak would stall a call.
 
 use std::time::Duration;
 
@@ -16,46 +17,46 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 const TIMES: KeepAliveTimes =
     KeepAliveTimes { interval_ms: None, timeout_ms: 1_000, min_time_ms: 5_000 };
 
-/// How a call goes.
+/// The scenario of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Course {
-    /// It is answered when its request is whole.
+    /// The server responds after the complete request.
     Usual,
-    /// It is answered before the server has seen the body.
+    /// The server responds before it reads the body.
     Early,
-    /// The server resets it instead of taking the first part of its body.
+    /// The server resets the stream on the first chunk of the body.
     Refused,
-    /// The client gives up after the request.
+    /// The client cancels the stream after sending the request.
     GivenUp,
 }
 
-/// What one call sends and wants.
+/// One generated request and its expected response.
 #[derive(Clone, Debug)]
 struct Call {
     course: Course,
-    /// Parts of the request's body, by their lengths.
+    /// Lengths of the request body's chunks.
     parts: Vec<usize>,
-    /// The request ends with fields.
+    /// Whether the request has trailers.
     request_trailers: bool,
-    /// Bytes of the answer.
+    /// Length of the response body.
     answer: usize,
-    /// The answer ends with fields.
+    /// Whether the response has trailers.
     trailers: bool,
-    /// The value of a field that differs from call to call.
+    /// A header value that varies between calls.
     note: u16,
 }
 
 #[derive(Clone, Debug)]
 struct Plan {
     calls: Vec<Call>,
-    /// The largest piece that is read from the wire at once.
+    /// Maximum size of one read or write on the wire.
     piece: usize,
-    /// The window of each stream for the client, and what it becomes on the way.
+    /// The client's initial stream window. It changes to `later_window` during the test.
     client_window: u32,
     later_window: u32,
     server_window: u32,
     header_table: u32,
-    /// Questions for a sign of life.
+    /// Number of PINGs that the client sends.
     pings: u8,
 }
 
@@ -96,7 +97,8 @@ fn plans() -> impl Strategy<Value = Plan> {
     })
 }
 
-/// Answers every request with as many bytes as its path says, and the sum of its body in a field.
+/// Responds to each request with the body size given in its path, and with the request body's
+/// length in the `sum` header.
 async fn serve(mut wire: DuplexStream, plan: Plan) {
     let limits = Limits {
         streams_max: 100,
@@ -127,7 +129,9 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
         }
         let mut rest = &buffer[..];
         let mut ended = Vec::new();
-        while let Some(event) = connection.next(&mut rest, 0).expect("the client keeps the rules") {
+        while let Some(event) =
+            connection.next(&mut rest, 0).expect("the client follows the protocol")
+        {
             match event {
                 Event::Request { stream, head, .. } if head.path.as_str().ends_with("Early") => {
                     answer(&mut connection, stream, head.path.as_str(), 0);
@@ -137,7 +141,7 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
                     ended.extend(is_end.then_some(stream));
                 }
                 Event::Data { stream, bytes, is_end } => {
-                    // One that was answered early may still send.
+                    // A stream that got an early response may still send data.
                     if let Some((path, sum)) = sums.get_mut(&stream) {
                         if path.ends_with("Refused") {
                             connection.reset(stream, Code::Internal);
@@ -156,7 +160,7 @@ async fn serve(mut wire: DuplexStream, plan: Plan) {
         }
         buffer = rest.to_vec();
         for stream in ended {
-            let (path, sum) = sums.remove(&stream).expect("it began");
+            let (path, sum) = sums.remove(&stream).expect("the request was recorded");
             answer(&mut connection, stream, &path, sum);
         }
     }
@@ -182,7 +186,7 @@ fn answer(connection: &mut Connection, stream: u32, path: &str, sum: u64) {
     connection.send_end(stream, trailers.as_ref());
 }
 
-/// Every place of every body has its own byte, nearly.
+/// Returns a body byte that depends on both size and position, so that mixed-up data is detected.
 fn byte_at(size: usize, position: usize) -> u8 {
     u8::try_from((size + position * 7) % 251).expect("below 251")
 }
@@ -191,20 +195,20 @@ async fn call(mut client: h2::client::SendRequest<Bytes>, call: Call) {
     client = client.ready().await.expect("the connection is open");
     let path = format!("http://a/{}/{}/{:?}", call.answer, call.trailers, call.course);
     let request = Request::post(path).header("note", call.note).body(()).expect("a request");
-    let (answer, mut body) = client.send_request(request, false).expect("it is sent");
+    let (answer, mut body) = client.send_request(request, false).expect("the request is sent");
     let sent = send(&mut body, &call).await;
     match call.course {
         Course::GivenUp => return body.send_reset(h2::Reason::CANCEL),
-        // The server may not have wanted all of it.
+        // The server may have reset the stream before the body was sent.
         Course::Early | Course::Refused => {}
-        Course::Usual => sent.expect("all of it is wanted"),
+        Course::Usual => sent.expect("the server accepts the whole body"),
     }
     let answer = answer.await;
     if call.course == Course::Refused {
         let reason = answer.expect_err("a reset").reason();
         return assert_eq!(reason, Some(h2::Reason::INTERNAL_ERROR));
     }
-    let answer = answer.expect("an answer");
+    let answer = answer.expect("a response");
     let sum: usize = if call.course == Course::Early { 0 } else { call.parts.iter().sum() };
     assert_eq!(answer.headers()["sum"], sum.to_string().as_str());
     let mut body = answer.into_body();
@@ -213,7 +217,7 @@ async fn call(mut client: h2::client::SendRequest<Bytes>, call: Call) {
         let expected = (received..).map(|position| byte_at(call.answer, position));
         assert!(bytes.iter().copied().zip(expected).all(|(byte, expected)| byte == expected));
         received += bytes.len();
-        body.flow_control().release_capacity(bytes.len()).expect("it was received");
+        body.flow_control().release_capacity(bytes.len()).expect("the bytes were received");
     }
     assert_eq!(received, call.answer);
     let trailers = unless_done(body.trailers().await);
@@ -221,7 +225,7 @@ async fn call(mut client: h2::client::SendRequest<Bytes>, call: Call) {
     assert_eq!(status, call.trailers.then(|| (call.answer % 17).to_string()));
 }
 
-/// Sends the body of a request as the windows allow.
+/// Sends a request body, respecting flow control.
 async fn send(body: &mut h2::SendStream<Bytes>, call: &Call) -> Result<(), h2::Error> {
     for part in &call.parts {
         let mut left = *part;
@@ -239,15 +243,16 @@ async fn send(body: &mut h2::SendStream<Bytes>, call: &Call) -> Result<(), h2::E
     body.send_data(Bytes::new(), true)
 }
 
-/// What came next; nothing if the server has said that it is done, which is no error.
+/// Unwraps a received item, treating RST_STREAM with NO_ERROR as the end of the stream.
 fn unless_done<T>(received: Result<Option<T>, h2::Error>) -> Option<T> {
     match received {
         Err(error) if error.reason() == Some(h2::Reason::NO_ERROR) => None,
-        received => received.expect("the body goes on"),
+        received => received.expect("the body is readable"),
     }
 }
 
-/// Lets the connection work, and changes the windows of all streams in the middle of their calls.
+/// Drives the client connection, and changes the stream window to `window` while calls are in
+/// flight.
 async fn work(
     mut connection: h2::client::Connection<DuplexStream>,
     window: u32,
@@ -257,7 +262,7 @@ async fn work(
         if let Ok(ended) = worked {
             return ended;
         }
-        // Not before the server has acknowledged the settings before.
+        // This fails until the server has acknowledged the previous SETTINGS.
         if connection.set_initial_window_size(window).is_ok() {
             return connection.await;
         }
@@ -270,19 +275,19 @@ async fn run(plan: Plan) {
     let mut builder = h2::client::Builder::new();
     builder.initial_window_size(plan.client_window).header_table_size(plan.header_table);
     let (client, mut connection) = builder.handshake::<_, Bytes>(near).await.expect("a handshake");
-    let mut pings = connection.ping_pong().expect("nobody else has it");
+    let mut pings = connection.ping_pong().expect("the ping handle is taken only once");
     let connection = tokio::spawn(work(connection, plan.later_window));
     let calls: Vec<_> =
         plan.calls.into_iter().map(|plan| tokio::spawn(call(client.clone(), plan))).collect();
     for _ in 0..plan.pings {
-        pings.ping(h2::Ping::opaque()).await.expect("a sign of life");
+        pings.ping(h2::Ping::opaque()).await.expect("the PING is acknowledged");
     }
     for call in calls {
-        call.await.expect("the call is answered as it must be");
+        call.await.expect("the call gets the expected response");
     }
     drop(client);
-    connection.await.expect("no panic").expect("the connection ends well");
-    server.await.expect("the server ends well");
+    connection.await.expect("no panic").expect("the connection closes cleanly");
+    server.await.expect("the server exits cleanly");
 }
 
 proptest! {
@@ -293,10 +298,10 @@ proptest! {
     })]
 
     #[test]
-    fn every_call_gets_its_answer(plan in plans()) {
+    fn every_call_gets_its_response(plan in plans()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(async {
-            // What hangs fails.
+            // The timeout turns a stall into a failure.
             tokio::time::timeout(Duration::from_secs(60), run(plan)).await.expect("it ends");
         });
     }

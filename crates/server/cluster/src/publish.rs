@@ -184,7 +184,7 @@ async fn raise_version(member: &Member, others: &Others) {
             log::info!("cluster version is updated", "cluster-version" => text)
         }
         Ok(Ok(other)) => {
-            log::warn!("unexpected reply to a cluster version update", "reply" => format!("{other:?}"))
+            log::warn!("unexpected cluster version reply", "reply" => format!("{other:?}"))
         }
         Ok(Err(error)) | Err(error) => {
             log::warn!("failed to update cluster version", "error" => error.to_string());

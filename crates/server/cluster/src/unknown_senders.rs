@@ -82,9 +82,9 @@ impl UnknownSenders {
             let is_listed = is_listed(&member, &dialer, &contacts, sender).await;
             let id = format!("{sender:x}");
             if is_listed {
-                log::info!("accepting messages from a sender that a peer lists as a member", "sender-id" => id);
+                log::info!("accepted a sender that a peer lists as a member", "sender-id" => id);
             } else {
-                log::warn!("ignored messages from a sender that is not a member", "sender-id" => id);
+                log::warn!("ignored messages from a non-member sender", "sender-id" => id);
             }
             // If the input queue is full, the sender's next message triggers another lookup.
             let is_heard =

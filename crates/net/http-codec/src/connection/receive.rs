@@ -1,4 +1,4 @@
-//! What comes from the client, frame by frame.
+//! Parses and handles the frames received from the client.
 
 use std::sync::Arc;
 
@@ -14,23 +14,26 @@ use crate::head::{Head, check_trailers};
 use crate::hpack::Field;
 use crate::streams::{Past, Stream};
 
-/// Heads that are remembered: a client makes a few calls, again and again.
+/// Capacity of the request header cache. A client typically repeats a few kinds of RPC.
 const KNOWN_HEADS: usize = 16;
-/// Bytes of a block that is remembered.
+/// Maximum encoded size of a cached header block.
 const KNOWN_BLOCK_BYTES: usize = 512;
-/// Fields of a head that is remembered. A byte of its block may stand for each of them.
+/// Maximum number of fields in a cached header block. The size limit is not enough, because one
+/// byte can encode a whole field.
 const KNOWN_FIELDS: usize = 32;
-/// Frames that one header block may come in (CVE-2024-27316).
+/// Maximum number of frames per header block (CONTINUATION flood, CVE-2024-27316).
 const BLOCK_FRAMES_MAX: usize = 32;
 
 pub(super) type Received<'a> = Result<Option<Event<'a>>, ConnectionError>;
 
 impl Connection {
-    /// Takes whole frames from the front of `input` until one of them says something to the
-    /// application, or none is left. What remains is to be given again, with what follows it.
+    /// Consumes complete frames from the front of `input` until one produces an event. Returns
+    /// `None` if no complete frame remains. The caller must pass the unconsumed bytes again,
+    /// followed by any new input.
     ///
     /// # Errors
-    /// The client broke the protocol. The output ends with the reason; the connection is over.
+    /// Fails if the client violates the protocol. A GOAWAY with the reason is appended to the
+    /// output, and the connection is finished.
     pub fn next<'a>(&mut self, input: &mut &'a [u8], now_ms: u64) -> Received<'a> {
         if self.is_over {
             return Ok(None);
@@ -42,7 +45,7 @@ impl Connection {
         let received = self.next_frames(input, now_ms);
         let is_between_frames = self.opening == Opening::Done && self.open_block.is_none();
         if input.len() < length && is_between_frames {
-            // What was unfinished is whole. If a part of another frame is there, that is new.
+            // The partial input was completed. Any partial frame that follows gets a new deadline.
             self.unfinished_ms = None;
         }
         if let Ok(None) = received {
@@ -58,7 +61,7 @@ impl Connection {
         }
         while let Some(header) = FrameHeader::parse(input) {
             if header.length > DEFAULT_MAX_FRAME {
-                return Err(ConnectionError::frame_size("a frame larger than agreed"));
+                return Err(ConnectionError::frame_size("frame exceeds MAX_FRAME_SIZE"));
             }
             let end = HEADER_LEN + header.length as usize;
             let Some((bytes, rest)) = input.split_at_checked(end) else { break };
@@ -71,11 +74,11 @@ impl Connection {
         Ok(None)
     }
 
-    /// Takes the preface. Returns false if its end is not there yet.
+    /// Consumes the client preface. Returns false if it is still incomplete.
     fn take_preface(&mut self, input: &mut &[u8]) -> Result<bool, ConnectionError> {
         let length = input.len().min(PREFACE.len());
         if input[..length] != PREFACE[..length] {
-            return Err(ConnectionError::protocol("a broken preface"));
+            return Err(ConnectionError::protocol("invalid connection preface"));
         }
         let is_whole = length == PREFACE.len();
         if is_whole {
@@ -95,7 +98,7 @@ impl Connection {
         if let Some(open) = &self.open_block
             && (header.kind != Kind::Continuation || header.stream != open.stream)
         {
-            return Err(ConnectionError::protocol("a header block that was interrupted"));
+            return Err(ConnectionError::protocol("expected a CONTINUATION frame"));
         }
         match header.kind {
             Kind::Data => self.on_data(header, payload, now_ms),
@@ -110,29 +113,30 @@ impl Connection {
                 Err(ConnectionError::protocol("GOAWAY on a stream"))
             }
             Kind::WindowUpdate => self.on_window_update(header, payload, now_ms),
-            // After a GOAWAY the client opens what it likes until it closes the connection.
+            // Ignore a client's GOAWAY: the client may keep opening streams until it closes the
+            // connection.
             Kind::GoAway | Kind::Unknown(_) => self.pass_over(now_ms).map(|()| None),
         }
     }
 
-    /// Counts a frame that changes nothing.
+    /// Charges a no-op frame to its rate limit.
     pub(super) fn pass_over(&mut self, now_ms: u64) -> Result<(), ConnectionError> {
         if self.allowances.idle_frames.take(now_ms) {
             return Ok(());
         }
-        Err(calm("too many frames that change nothing"))
+        Err(calm("too many no-op frames"))
     }
 
     fn on_data<'a>(&mut self, header: FrameHeader, payload: &'a [u8], now_ms: u64) -> Received<'a> {
         if header.stream == 0 {
-            return Err(ConnectionError::protocol("DATA on no stream"));
+            return Err(ConnectionError::protocol("DATA on stream 0"));
         }
         let content = frame::content(&header, payload)
             .map_err(|_| ConnectionError::protocol("padding longer than its frame"))?;
-        // The windows count the padding too.
+        // Padding counts against the flow control windows.
         let length = header.length;
         if length > self.receive_window {
-            let reason = "more bytes than the window of the connection lets through";
+            let reason = "DATA exceeds the connection window";
             return Err(ConnectionError::new(Code::FlowControl, reason));
         }
         self.receive_window -= length;
@@ -141,12 +145,12 @@ impl Connection {
             self.pass_over(now_ms)?;
         }
         let Some(stream) = self.streams.get(header.stream) else {
-            // Nobody takes these bytes.
+            // The data is discarded, so return it to the window.
             self.return_connection_window(length);
             return match self.streams.past(header.stream) {
-                Past::Idle => Err(ConnectionError::protocol("DATA on a stream that is not open")),
-                // Of streams that ended long ago nobody knows how. If we have reset them, honest
-                // clients may still be sending: it must not count as a fault of theirs.
+                Past::Idle => Err(ConnectionError::protocol("DATA on an idle stream")),
+                // A well-behaved client may still be sending on a stream that the server reset, so
+                // this is not an error. A forgotten stream may have been reset, too.
                 Past::Reset | Past::Forgotten => Ok(None),
                 Past::Ended => self.reset_for(header.stream, Code::StreamClosed, now_ms),
             };
@@ -171,8 +175,8 @@ impl Connection {
         stream.missing = stream.missing.map(|missing| missing - size);
         stream.is_request_whole = is_end;
         stream.held += length;
-        // Padding is taken at once: the application never sees it.
-        let padding = length - u32::try_from(content.len()).expect("a frame's content fits");
+        // Release the padding immediately, because the application never sees it.
+        let padding = length - u32::try_from(content.len()).expect("a frame length fits in u32");
         if padding > 0 {
             self.release(header.stream, padding);
         }
@@ -185,7 +189,7 @@ impl Connection {
     fn on_headers<'a>(&mut self, header: FrameHeader, payload: &[u8], now_ms: u64) -> Received<'a> {
         let id = header.stream;
         if id.is_multiple_of(2) {
-            return Err(ConnectionError::protocol("HEADERS on a stream that is no client's"));
+            return Err(ConnectionError::protocol("HEADERS with an even stream ID"));
         }
         let block = frame::content(&header, payload)
             .map_err(|_| ConnectionError::protocol("padding longer than its frame"))?;
@@ -211,11 +215,11 @@ impl Connection {
         now_ms: u64,
     ) -> Received<'a> {
         let open = self.open_block.take();
-        let mut open = open.ok_or(ConnectionError::protocol("CONTINUATION of nothing"))?;
+        let mut open = open.ok_or(ConnectionError::protocol("CONTINUATION without HEADERS"))?;
         open.frames += 1;
         let length = open.block.len() + payload.len();
         if length > self.limits.header_block_bytes || open.frames > BLOCK_FRAMES_MAX {
-            return Err(calm("a header block that is too long"));
+            return Err(calm("header block too large"));
         }
         open.block.extend_from_slice(payload);
         if header.has(END_HEADERS) {
@@ -226,23 +230,23 @@ impl Connection {
         Ok(None)
     }
 
-    /// Takes a whole header block: of a request, or behind a body.
+    /// Handles a complete header block: either request headers or trailers.
     fn on_block<'a>(&mut self, open: &OpenBlock, block: &[u8], now_ms: u64) -> Received<'a> {
         let id = open.stream;
         if id > self.streams.highest() {
             return self.on_request(open, block, now_ms);
         }
-        // Every block is decoded, because those after it build on it.
+        // Decode even blocks that are discarded, to keep the HPACK table in sync.
         let fields = self.decode(block)?;
         let Some(stream) = self.streams.get(id) else {
             return match self.streams.past(id) {
                 Past::Reset => Ok(None),
                 Past::Ended => {
-                    let reason = "HEADERS on a stream that ended";
+                    let reason = "HEADERS on a closed stream";
                     Err(ConnectionError::new(Code::StreamClosed, reason))
                 }
                 Past::Idle | Past::Forgotten => {
-                    Err(ConnectionError::protocol("a stream below an earlier one"))
+                    Err(ConnectionError::protocol("stream ID is not increasing"))
                 }
             };
         };
@@ -267,7 +271,7 @@ impl Connection {
             None => self.read_head(block)?,
         };
         if self.last_stream.is_some() {
-            // The GOAWAY has said it: the client tries these elsewhere.
+            // The GOAWAY already excluded this stream, so the client retries it elsewhere.
             self.streams.refuse(id);
             return Ok(None);
         }
@@ -295,13 +299,15 @@ impl Connection {
         Ok(Some(Event::Request { stream: id, head, is_end }))
     }
 
-    /// Reads the head of a request that is not known, or why the stream must be reset.
+    /// Decodes request headers after a cache miss, and caches them if possible. The inner error is
+    /// the code with which to reset the stream.
     fn read_head(&mut self, block: &[u8]) -> Result<Result<Arc<Head>, Code>, ConnectionError> {
         let before = self.decoder.generation();
         let Some(fields) = self.decode(block)? else { return Ok(Err(Code::EnhanceYourCalm)) };
         let Ok(head) = Head::parse(fields) else { return Ok(Err(Code::Protocol)) };
         let head = Arc::new(head);
-        // A block that changed the table means something else the next time.
+        // A block that modified the HPACK table would decode differently next time, so do not cache
+        // it.
         if self.decoder.generation() == before
             && block.len() <= KNOWN_BLOCK_BYTES
             && head.headers.len() <= KNOWN_FIELDS
@@ -314,7 +320,7 @@ impl Connection {
         Ok(Ok(head))
     }
 
-    /// Decodes a block, or returns nothing if its fields are too long.
+    /// Decodes a header block. Returns `None` if the decoded fields exceed the header list limit.
     fn decode(&mut self, block: &[u8]) -> Result<Option<Vec<Field>>, ConnectionError> {
         let before = self.decoder.generation();
         let fields = self.decoder.decode(block, self.limits.header_list_bytes);
@@ -331,44 +337,44 @@ impl Connection {
         now_ms: u64,
     ) -> Received<'a> {
         if header.stream == 0 {
-            return Err(ConnectionError::protocol("PRIORITY on no stream"));
+            return Err(ConnectionError::protocol("PRIORITY on stream 0"));
         }
         let code = if payload.len() != 5 {
             Code::FrameSize
         } else if depends_on(payload) == Some(header.stream) {
             Code::Protocol
         } else {
-            // Advice that nobody follows any more.
+            // Stream priorities are deprecated, so ignore the frame.
             return self.pass_over(now_ms).map(|()| None);
         };
         if self.streams.past(header.stream) == Past::Idle {
-            // A stream that never began cannot be reset.
-            return Err(ConnectionError::new(code, "a broken PRIORITY on no open stream"));
+            // An idle stream cannot be reset, so this is a connection error.
+            return Err(ConnectionError::new(code, "invalid PRIORITY on an idle stream"));
         }
         self.reset_for(header.stream, code, now_ms)
     }
 
     fn on_reset<'a>(&mut self, header: FrameHeader, payload: &[u8], now_ms: u64) -> Received<'a> {
         let code = frame::number(payload)
-            .map_err(|_| ConnectionError::frame_size("RST_STREAM of a broken length"))?;
+            .map_err(|_| ConnectionError::frame_size("RST_STREAM with an invalid length"))?;
         let id = header.stream;
         if id == 0 || self.streams.past(id) == Past::Idle {
-            return Err(ConnectionError::protocol("RST_STREAM on a stream that is not open"));
+            return Err(ConnectionError::protocol("RST_STREAM on an idle stream"));
         }
         if !self.streams.contains(id) {
             return Ok(None);
         }
         if !self.allowances.client_resets.take(now_ms) {
-            return Err(calm("too many streams that are reset"));
+            return Err(calm("too many streams reset by the client"));
         }
         self.drop_stream(id, Past::Ended);
         Ok(Some(Event::Reset { stream: id, code }))
     }
 
-    /// Resets a stream because of what the client did.
+    /// Resets a stream because of a client error, and charges the reset to its rate limit.
     pub(super) fn reset_for<'a>(&mut self, id: u32, code: Code, now_ms: u64) -> Received<'a> {
         if !self.allowances.our_resets.take(now_ms) {
-            return Err(calm("too many streams that must be reset"));
+            return Err(calm("too many stream errors"));
         }
         let was_open = self.streams.contains(id);
         self.reset(id, code);
@@ -380,7 +386,7 @@ pub(super) fn calm(reason: &'static str) -> ConnectionError {
     ConnectionError::new(Code::EnhanceYourCalm, reason)
 }
 
-/// The stream that a priority depends on.
+/// Returns the stream dependency in a priority field.
 fn depends_on(priority: &[u8]) -> Option<u32> {
     priority.first_chunk().map(|bytes| u32::from_be_bytes(*bytes) & MAX_31_BIT)
 }

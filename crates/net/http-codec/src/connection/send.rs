@@ -1,4 +1,4 @@
-//! What goes to the client: the parts of answers, in turn and as the windows allow.
+//! Sends responses: frames them, applies flow control, and schedules streams round-robin.
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -8,13 +8,16 @@ use crate::error::Code;
 use crate::frame::{self, DEFAULT_MAX_FRAME, END_HEADERS, END_STREAM, FrameHeader, Kind};
 use crate::streams::{Past, Tail};
 
-/// Blocks that are remembered: the head of every answer and the end of every success.
+/// Capacity of the cache of encoded header blocks. Most responses share the same headers and
+/// success trailers.
 const PREPARED_MAX: usize = 8;
-/// Places in the line that streams which have ended may keep, beside one for each open stream.
+/// Number of stale entries allowed in the send queue, beyond one per open stream, before it is
+/// compacted.
 const ENDED_IN_LINE_MAX: usize = 64;
 
 impl Connection {
-    /// Sends the head of an answer, once. With `is_end` it is the whole answer.
+    /// Sends the response headers. Repeated calls are ignored. If `is_end` is set, the response has
+    /// no body.
     pub fn send_head(&mut self, id: u32, status: u16, headers: &HeaderMap, is_end: bool) {
         let Some(stream) = self.streams.get(id) else { return };
         if stream.has_head {
@@ -27,16 +30,17 @@ impl Connection {
         }
     }
 
-    /// Tells, before any data, that what this stream sends is in memory for others, too, and takes
-    /// no more when it waits.
+    /// Marks the stream's data as shared with other streams, so that queuing it does not count
+    /// against the memory limit. Call before sending any data.
     pub fn set_shared(&mut self, id: u32) {
         if let Some(stream) = self.streams.get(id) {
             stream.is_shared = true;
         }
     }
 
-    /// Sends the next part of a body, or keeps it until the windows and the output have room.
-    /// Returns false if the stream has ended, so that nothing more of the answer is wanted.
+    /// Sends a chunk of the response body, or queues it until the flow control windows and the
+    /// output buffer allow. Returns false if the stream is closed and the caller should stop
+    /// sending.
     pub fn send_data(&mut self, id: u32, bytes: Bytes) -> bool {
         let Some(stream) = self.streams.get(id) else { return false };
         if bytes.is_empty() || stream.tail.is_some() || stream.is_head_only {
@@ -50,14 +54,14 @@ impl Connection {
         self.pump();
         let is_waiting = self.streams.get(id).is_some_and(|stream| stream.waiting_bytes() > 0);
         if is_waiting && self.waiting_bytes > self.limits.waiting_bytes {
-            // The client asks for more and more and takes nothing of it.
+            // The client keeps requesting data without reading it.
             self.reset(id, Code::EnhanceYourCalm);
             return false;
         }
         true
     }
 
-    /// Ends an answer behind its data, with these fields if there are any.
+    /// Completes a response after its queued data, with optional trailers.
     pub fn send_end(&mut self, id: u32, trailers: Option<&HeaderMap>) {
         let is_output_full = self.is_output_full();
         let Some(stream) = self.streams.get(id) else { return };
@@ -68,7 +72,7 @@ impl Connection {
             && stream.waiting.is_empty()
             && !is_output_full
         {
-            // Nothing is before it, so it need not be kept.
+            // No data is queued, so write the trailers directly and avoid cloning them.
             self.write_block(id, None, fields, true);
             self.finish(id);
             return;
@@ -78,15 +82,15 @@ impl Connection {
         self.pump();
     }
 
-    /// Ends a stream with a reason instead of an answer.
+    /// Aborts a stream by sending RST_STREAM with `code`.
     pub fn reset(&mut self, id: u32, code: Code) {
         let number = code.number().to_be_bytes();
         frame::write_frame(self.output.buffer(), Kind::ResetStream, 0, id, &number);
         self.drop_stream(id, Past::Reset);
     }
 
-    /// Whether the next part of an answer would be sent at once. If not, [`Self::next_with_room`]
-    /// names the stream when that has changed.
+    /// Returns whether the stream can accept more data without backpressure. If not,
+    /// [`Self::next_with_room`] returns the stream once it can.
     pub fn has_room(&mut self, id: u32) -> bool {
         let is_output_full = self.is_output_full();
         let Some(stream) = self.streams.get(id) else { return false };
@@ -100,8 +104,8 @@ impl Connection {
         false
     }
 
-    /// The next stream that had no room and has it now. Each is named once, so that it costs
-    /// nothing to ask while thousands of others wait for their windows.
+    /// Returns the next backpressured stream that can accept data again. Each stream is returned
+    /// once, so polling is cheap even if thousands of others are blocked on flow control.
     pub fn next_with_room(&mut self) -> Option<u32> {
         while !self.is_output_full() {
             let id = self.drained.pop_front()?;
@@ -115,14 +119,15 @@ impl Connection {
         None
     }
 
-    /// Tells that the application took so many bytes of a request.
+    /// Releases `bytes` of request data that the application has consumed, which reopens the flow
+    /// control windows.
     pub fn release(&mut self, id: u32, bytes: u32) {
-        // What a stream held when it ended was given back then.
+        // Closing a stream already released its data.
         let Some(stream) = self.streams.get(id) else { return };
         let bytes = bytes.min(stream.held);
         stream.held -= bytes;
         stream.unreturned += bytes;
-        // No more bytes come on a stream that ended.
+        // A complete request needs no further stream window.
         if !stream.is_request_whole && stream.unreturned >= self.limits.stream_window / 2 {
             let increment = std::mem::take(&mut stream.unreturned);
             stream.receive_window += increment;
@@ -138,15 +143,16 @@ impl Connection {
         {
             stream.is_in_line = true;
             self.line.push_back(id);
-            // While the connection has no window nobody gets a turn, and a client could open and
-            // reset streams for ever.
+            // While the connection window is empty the queue never advances, so a client could grow
+            // it without bound by opening and resetting streams.
             if self.line.len() > 2 * self.streams.count() + ENDED_IN_LINE_MAX {
                 self.line.retain(|id| self.streams.contains(*id));
             }
         }
     }
 
-    /// Gives each stream in line a frame in turn, until nothing is left that could be sent.
+    /// Moves queued data to the output buffer, one frame per stream in round-robin order, until
+    /// nothing more can be sent.
     pub(super) fn pump(&mut self) {
         while !self.is_output_full() {
             let Some(id) = self.line.pop_front() else { break };
@@ -160,8 +166,8 @@ impl Connection {
             let window = usize::try_from(window).unwrap_or(usize::MAX);
             let count = first.len().min(window).min(self.peer.max_frame as usize);
             if count == 0 {
-                // One that waits for its own window leaves the line until that grows. While the
-                // connection has no window, all keep their places.
+                // A stream blocked on its own window leaves the queue until that window grows. If
+                // the connection window is empty, all streams keep their positions.
                 if self.send_window <= 0 {
                     stream.is_in_line = true;
                     self.line.push_front(id);
@@ -176,7 +182,7 @@ impl Connection {
                     self.drained.push_back(id);
                 }
             }
-            let length = u32::try_from(count).expect("a frame fits");
+            let length = u32::try_from(count).expect("a frame length fits in u32");
             stream.send_window -= i64::from(length);
             self.send_window -= i64::from(length);
             if !stream.is_shared {
@@ -207,18 +213,19 @@ impl Connection {
         self.finish(id);
     }
 
-    /// The answer is complete.
+    /// Closes a stream whose response is complete.
     pub(super) fn finish(&mut self, id: u32) {
         let Some(stream) = self.streams.get(id) else { return };
         if stream.is_request_whole {
             self.drop_stream(id, Past::Ended);
         } else {
-            // The client need not send the rest of its request.
+            // RST_STREAM with NO_ERROR asks the client to stop sending the rest of its request.
             self.reset(id, Code::NoError);
         }
     }
 
-    /// Writes a header block, as many frames as it needs.
+    /// Encodes a header block, or takes it from the cache, and writes it as HEADERS and
+    /// CONTINUATION frames.
     fn write_block(&mut self, id: u32, status: Option<u16>, fields: &HeaderMap, is_end: bool) {
         self.keep_alive.answered();
         let generation = self.encoder.generation();
@@ -236,7 +243,7 @@ impl Connection {
         let others = fields.iter().map(|(name, value)| (name.as_ref(), value.as_bytes()));
         self.encoder.encode(&mut block, status_field.chain(others));
         write_block_frames(self.output.buffer(), id, flags, &block);
-        // A block that changed the table would mean something else the next time.
+        // A block that modified the HPACK table cannot be replayed, so do not cache it.
         if self.encoder.generation() == generation {
             if self.prepared.len() == PREPARED_MAX {
                 self.prepared.remove(0);

@@ -1,4 +1,5 @@
-//! One connection against frames written by hand. The h2 crate as the other side: `tests/peer.rs`.
+//! Tests one connection with handcrafted frames. See `tests/peer.rs` for tests against the h2
+//! crate.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
@@ -22,7 +23,7 @@ const LIMITS: Limits = Limits {
 const TIMES: KeepAliveTimes =
     KeepAliveTimes { interval_ms: Some(10_000), timeout_ms: 1_000, min_time_ms: 5_000 };
 
-/// A frame as it is compared: kind, flags, stream, payload.
+/// An output frame: type, flags, stream ID and payload.
 type Seen = (Kind, u8, u32, Vec<u8>);
 
 struct Client {
@@ -31,7 +32,7 @@ struct Client {
 }
 
 impl Client {
-    /// A client whose opening was taken and answered.
+    /// Returns a client that has completed the handshake.
     fn new() -> Self {
         let mut client = Self::silent();
         let mut opening = PREFACE.to_vec();
@@ -45,7 +46,7 @@ impl Client {
         Self { connection: Connection::new(LIMITS, TIMES, 0), now_ms: 0 }
     }
 
-    /// Gives bytes to the connection; returns the events, shown.
+    /// Feeds `bytes` to the connection and returns the resulting events as strings.
     fn send(&mut self, bytes: &[u8]) -> Result<Vec<String>, ConnectionError> {
         let mut rest = bytes;
         let mut events = Vec::new();
@@ -72,7 +73,7 @@ impl Client {
         self.frame(Kind::Headers, END_HEADERS | flags, stream, &block(&[])).unwrap()
     }
 
-    /// Takes the output and cuts it into frames.
+    /// Drains the output and splits it into frames.
     fn seen(&mut self) -> Vec<Seen> {
         let mut frames = Vec::new();
         while !self.connection.output().is_empty() {
@@ -92,7 +93,7 @@ impl Client {
 
     fn goes_away_with(&mut self, code: Code) {
         let seen = self.seen();
-        let (kind, _, _, payload) = seen.last().expect("it says why");
+        let (kind, _, _, payload) = seen.last().expect("a GOAWAY was sent");
         assert_eq!((*kind, &payload[4..8]), (Kind::GoAway, &code.number().to_be_bytes()[..]));
         assert!(self.connection.is_over());
     }
@@ -110,7 +111,7 @@ fn show(event: &Event<'_>) -> String {
     }
 }
 
-/// The header block of a call, with more fields.
+/// Builds a request header block with the extra fields `more`.
 fn block(more: &[(&str, &str)]) -> Vec<u8> {
     // `:method: POST`, `:scheme: http`.
     let mut block = vec![0x83, 0x86];
@@ -138,7 +139,7 @@ fn trailers() -> HeaderMap {
 }
 
 #[test]
-fn a_call_is_taken_and_answered() {
+fn request_is_received_and_response_is_sent() {
     let mut client = Client::new();
     for stream in [1, 3, 5] {
         assert_eq!(client.request(stream, 0), [format!("{stream}: POST /a/b end=false")]);
@@ -153,14 +154,14 @@ fn a_call_is_taken_and_answered() {
         assert_eq!(kinds, [(Kind::Headers, END_HEADERS), (Kind::Data, 0), (Kind::Headers, ends)]);
         assert_eq!(client.connection.open_streams(), 0);
     }
-    // What repeats is neither encoded nor decoded again.
+    // Repeated header blocks are served from the caches.
     assert_eq!((client.connection.prepared.len(), client.connection.known_heads.len()), (2, 1));
 }
 
 #[test]
-fn the_answer_to_head_has_no_body() {
-    // Handlers answer HEAD with a body, too. It was sent, and curl and others that check a
-    // member's health with HEAD took that for a broken answer.
+fn response_to_head_has_no_body() {
+    // Handlers also produce a body for HEAD. If it were sent, curl and other health checkers would
+    // reject the response.
     let mut client = Client::new();
     let mut head_request = vec![0x86];
     hpack::write_literal(&mut head_request, false, 2, "", "HEAD");
@@ -173,7 +174,7 @@ fn the_answer_to_head_has_no_body() {
 }
 
 #[test]
-fn the_opening_may_come_in_any_pieces() {
+fn handshake_may_arrive_in_fragments() {
     let mut bytes = PREFACE.to_vec();
     frame::write_settings(&mut bytes, &[(INITIAL_WINDOW_SIZE, 7)]);
     frame::write_frame(&mut bytes, Kind::Headers, END_HEADERS | END_STREAM, 1, &block(&[]));
@@ -199,12 +200,12 @@ fn the_opening_may_come_in_any_pieces() {
 }
 
 #[test]
-fn an_answer_in_one_step_is_the_one_in_parts() {
+fn unary_fast_path_matches_incremental_send() {
     static ENVELOPE: std::sync::LazyLock<Envelope> =
         std::sync::LazyLock::new(|| Envelope { status: 200, head: head(), tail: trailers() });
     let (mut parts, mut whole) = (Client::new(), Client::new());
-    // The first ones teach the table of the header compression; later ones are encoded already. The
-    // windows are used up on the way, and one answer needs several frames.
+    // The first responses fill the HPACK table; later ones use the cached encoding. The sequence
+    // also exhausts the windows, and includes responses that need several frames.
     for (number, length) in [3, 3, 3, 0, 20_000, 3, 40_000, 30_000, 3].into_iter().enumerate() {
         let stream = 2 * u32::try_from(number).unwrap() + 1;
         let data = Bytes::from(vec![7; length]);
@@ -231,7 +232,7 @@ fn an_answer_in_one_step_is_the_one_in_parts() {
 }
 
 #[test]
-fn data_waits_for_the_windows_and_its_turn() {
+fn data_obeys_flow_control_and_round_robin() {
     let mut client = Client::new();
     client.request(1, END_STREAM);
     client.request(3, END_STREAM);
@@ -250,10 +251,10 @@ fn data_waits_for_the_windows_and_its_turn() {
         }
         sums
     };
-    // The window of the connection is 65,535, and the first stream asked first.
+    // The connection window is 65,535 bytes, and stream 1 queued its data first.
     assert_eq!(data(client.seen()), [65_535, 0]);
     assert!(!client.connection.has_room(3));
-    // From then on each gets a frame in turn.
+    // From here on, the streams alternate frames.
     client.frame(Kind::WindowUpdate, 0, 0, &32_768u32.to_be_bytes()).unwrap();
     assert_eq!(data(client.seen()), [16_384, 16_384]);
     client.frame(Kind::WindowUpdate, 0, 0, &200_000u32.to_be_bytes()).unwrap();
@@ -262,7 +263,7 @@ fn data_waits_for_the_windows_and_its_turn() {
 }
 
 #[test]
-fn a_stream_without_window_holds_up_no_other() {
+fn blocked_stream_does_not_block_others() {
     let mut client = Client::new();
     let mut settings = Vec::new();
     frame::write_settings(&mut settings, &[(INITIAL_WINDOW_SIZE, 0)]);
@@ -277,7 +278,7 @@ fn a_stream_without_window_holds_up_no_other() {
     }
     assert_eq!(client.connection.open_streams(), 1);
     client.seen();
-    // The windows of streams that are open follow the setting.
+    // A new INITIAL_WINDOW_SIZE also applies to open streams.
     settings.clear();
     frame::write_settings(&mut settings, &[(INITIAL_WINDOW_SIZE, 3)]);
     client.send(&settings).unwrap();
@@ -291,9 +292,9 @@ fn a_stream_without_window_holds_up_no_other() {
 }
 
 #[test]
-fn room_is_announced_once_to_those_who_wait() {
-    // Who waited was looked for among all streams after each write: with 10,000 watches whose
-    // client had closed their windows, each small request took a millisecond.
+fn backpressured_stream_is_reported_once() {
+    // Scanning all streams after each write would cost a millisecond per small request when a
+    // client has 10,000 watches with closed windows.
     let mut client = Client::new();
     for stream in [1, 3] {
         client.request(stream, END_STREAM);
@@ -302,7 +303,7 @@ fn room_is_announced_once_to_those_who_wait() {
     assert!(client.connection.has_room(1));
     client.connection.send_data(1, Bytes::from(vec![0; 65_540]));
     assert!(!client.connection.has_room(1) && client.connection.is_output_full());
-    // The third has nothing to wait for but the output.
+    // Stream 3 waits only for the output buffer.
     assert!(!client.connection.has_room(3));
     assert_eq!(client.connection.next_with_room(), None);
     client.seen();
@@ -317,7 +318,7 @@ fn room_is_announced_once_to_those_who_wait() {
 }
 
 #[test]
-fn windows_are_given_back_when_the_application_takes() {
+fn windows_reopen_when_data_is_released() {
     let mut client = Client::new();
     client.request(1, 0);
     let mut sent = 0;
@@ -325,14 +326,14 @@ fn windows_are_given_back_when_the_application_takes() {
         client.frame(Kind::Data, 0, 1, &[0; 16_384]).unwrap();
         sent += 16_384;
     }
-    assert!(client.seen().is_empty(), "nothing was taken");
+    assert!(client.seen().is_empty(), "no data was released");
     client.connection.release(1, sent);
     let updates = client.seen();
     assert_eq!(updates[0], (Kind::WindowUpdate, 0, 1, sent.to_be_bytes().to_vec()));
-    // More than was held is not given back, whatever the application says.
+    // Releasing more than the stream holds has no effect.
     client.connection.release(1, u32::MAX);
     assert!(client.seen().is_empty());
-    // Beyond the window the stream ends, and what it held is given back to the connection.
+    // Exceeding the stream window resets the stream and returns its data to the connection window.
     for _ in 0..6 {
         client.frame(Kind::Data, 0, 1, &[0; 16_384]).unwrap();
     }
@@ -343,18 +344,18 @@ fn windows_are_given_back_when_the_application_takes() {
 }
 
 #[test]
-fn an_answer_before_the_end_of_its_request_stops_it() {
+fn early_response_resets_unfinished_request() {
     let mut client = Client::new();
     client.request(1, 0);
     client.connection.send_head(1, 200, &trailers(), true);
     assert_eq!(client.seen().last(), Some(&reset(1, Code::NoError)));
-    // What was on its way is dropped without a word.
+    // Data that was already in flight is dropped silently.
     assert!(client.frame(Kind::Data, END_STREAM, 1, b"late").unwrap().is_empty());
     assert!(client.seen().is_empty());
 }
 
 #[test]
-fn streams_beyond_the_bound_are_refused() {
+fn streams_over_limit_are_refused() {
     let mut client = Client::new();
     for stream in [1, 3, 5] {
         client.request(stream, END_STREAM);
@@ -366,7 +367,7 @@ fn streams_beyond_the_bound_are_refused() {
 }
 
 #[test]
-fn malformed_requests_end_alone() {
+fn malformed_request_resets_only_its_stream() {
     let mut client = Client::new();
     for (number, more) in
         [("te", "gzip"), ("content-length", "1"), ("Upper", "1")].iter().enumerate()
@@ -376,7 +377,7 @@ fn malformed_requests_end_alone() {
         assert!(client.frame(Kind::Headers, flags, stream, &block(&[*more])).unwrap().is_empty());
         assert_eq!(client.seen(), [reset(stream, Code::Protocol)]);
     }
-    // A body of another length than was announced.
+    // The body length differs from `content-length`.
     for (stream, body) in [(11, &b"123"[..]), (13, b"12345")] {
         let block = block(&[("content-length", "4")]);
         client.frame(Kind::Headers, END_HEADERS, stream, &block).unwrap();
@@ -392,9 +393,9 @@ fn malformed_requests_end_alone() {
     assert_eq!(client.request(17, END_STREAM).len(), 1);
 }
 
-/// What ends a connection, and with which code.
+/// Each case lists a frame and the connection error code that it must cause.
 #[test]
-fn broken_rules_end_the_connection() {
+fn protocol_violations_close_connection() {
     use Code::{FlowControl, FrameSize, Protocol, StreamClosed};
     let large = [0; 16_385];
     let cases: &[(Kind, u8, u32, &[u8], Code)] = &[
@@ -439,14 +440,14 @@ fn broken_rules_end_the_connection() {
         let what = format!("{kind:?} {flags} {stream} {payload:?}");
         match client.frame(*kind, *flags, *stream, payload) {
             Err(error) => assert_eq!(error.code, *code, "{what}: {error}"),
-            // Trailers without the end of the stream end only that.
+            // Trailers without END_STREAM reset only the stream.
             Ok(events) => assert_eq!(events, ["1: reset 1"], "{what}"),
         }
         if !client.connection.is_over() {
             continue;
         }
         client.goes_away_with(*code);
-        // Nothing is read after it.
+        // No input is consumed after a connection error.
         let mut later = &[0; 9][..];
         assert_eq!(client.connection.next(&mut later, 0), Ok(None), "{what}");
         assert!(later.len() == 9 && client.connection.output().is_empty(), "{what}");
@@ -458,7 +459,7 @@ fn broken_rules_end_the_connection() {
 }
 
 #[test]
-fn signs_of_life_go_both_ways() {
+fn keepalive_pings_work_in_both_directions() {
     let mut client = Client::new();
     client.now_ms = 10_000;
     client.connection.tick(10_000).unwrap();
@@ -475,8 +476,8 @@ fn signs_of_life_go_both_ways() {
 }
 
 #[test]
-fn what_begins_must_be_finished() {
-    // Silent connections, half a preface and half a header block used to stay for ever.
+fn partial_input_times_out() {
+    // Silent connections, partial prefaces and partial header blocks must not stay open forever.
     let mut client = Client::silent();
     assert_eq!(client.connection.deadline_ms(), Some(3_000));
     let mut half = &PREFACE[..7];
@@ -490,7 +491,7 @@ fn what_begins_must_be_finished() {
     assert_eq!(client.connection.deadline_ms(), Some(8_000));
     client.frame(Kind::Continuation, END_HEADERS, 1, &[]).unwrap();
     assert_eq!(client.connection.deadline_ms(), Some(15_000));
-    // A part of a frame counts from when it began, however slowly the rest comes.
+    // The deadline of a partial frame runs from its first byte, even if more bytes trickle in.
     for now_ms in [6_000, 8_000] {
         let mut part = &[0, 0, 9][..];
         assert_eq!(client.connection.next(&mut part, now_ms), Ok(None));
@@ -500,9 +501,9 @@ fn what_begins_must_be_finished() {
 }
 
 #[test]
-fn a_long_upload_may_be_cut_anywhere() {
-    // Over a slow network each read may end inside a frame. That was taken for one frame that is
-    // never whole, and ended the connection in the midst of its uploads.
+fn upload_split_inside_frames_does_not_time_out() {
+    // On a slow network, every read may stop inside a frame. That must not be mistaken for a single
+    // stalled frame, which would close the connection in the middle of an upload.
     let mut client = Client::new();
     client.request(1, 0);
     let mut data = Vec::new();
@@ -520,7 +521,7 @@ fn a_long_upload_may_be_cut_anywhere() {
 }
 
 #[test]
-fn a_stop_lets_calls_end() {
+fn shutdown_lets_open_streams_complete() {
     let mut client = Client::new();
     client.request(1, END_STREAM);
     client.connection.shut_down();
@@ -531,7 +532,7 @@ fn a_stop_lets_calls_end() {
     assert!(client.connection.is_over());
 }
 
-/// Clients retry the streams above the one that a GOAWAY names, even if they are writes.
+/// Clients retry every stream above the GOAWAY's last stream ID, including writes.
 #[test]
 fn every_go_away_names_the_last_dispatched_stream() {
     let mut client = Client::new();
@@ -546,7 +547,7 @@ fn every_go_away_names_the_last_dispatched_stream() {
 }
 
 #[test]
-fn output_that_nobody_reads_is_bounded() {
+fn output_is_bounded_if_client_does_not_read() {
     let mut client = Client::new();
     client.frame(Kind::WindowUpdate, 0, 0, &0x7fff_0000_u32.to_be_bytes()).unwrap();
     client.request(1, END_STREAM);
@@ -554,15 +555,15 @@ fn output_that_nobody_reads_is_bounded() {
     client.seen();
     client.connection.send_head(1, 200, &head(), false);
     client.connection.send_data(1, Bytes::from(vec![0; 10 << 20]));
-    // Short parts are copied into the buffer.
+    // Small chunks are copied into the buffer.
     (0..200).for_each(|_| assert!(client.connection.send_data(1, Bytes::from(vec![0; 1000]))));
     let frame = DEFAULT_MAX_FRAME as usize + HEADER_LEN;
     assert!(client.connection.is_output_full());
     assert!(client.connection.output().len() < LIMITS.output_bytes + frame);
     let sent: usize = client.seen().iter().map(|(.., payload)| payload.len()).sum();
     assert!(sent >= 10 << 20);
-    // The memory of the burst stayed with the connection, although a client that has read all keys
-    // only waits for their changes then: 170 kB on each that had asked for the metrics once.
+    // The buffer must shrink after a burst, because a client that has listed all keys then only
+    // watches. Otherwise even one metrics request would pin 170 kB per connection.
     client.frame(Kind::Ping, 0, 0, &[0; 8]).unwrap();
     client.seen();
     assert!(client.connection.output.buffer().capacity() <= crate::output::KEPT_BYTES);

@@ -1,7 +1,7 @@
-//! Answers that are there as a whole: head, data and end in one step.
+//! Fast path for unary responses: writes headers, body and trailers in one step.
 //!
-//! Most answers of a server look alike but for their data. What stands around that is encoded once
-//! for a connection, and the data is written where it leaves from.
+//! Most responses differ only in their body. The headers and trailers are encoded once per
+//! connection, and the body is written directly into the output buffer.
 
 use std::ptr;
 
@@ -11,29 +11,30 @@ use super::send::write_block_frames;
 use super::{Connection, Prepared};
 use crate::frame::{END_STREAM, FrameHeader, Kind};
 
-/// What stands around the data of all answers of one kind.
+/// The status, headers and trailers that all responses of one kind share.
 #[derive(Debug)]
 pub struct Envelope {
-    /// The status.
+    /// The HTTP status code.
     pub status: u16,
-    /// The fields before the data.
+    /// The response headers.
     pub head: HeaderMap,
-    /// The fields behind it.
+    /// The response trailers.
     pub tail: HeaderMap,
 }
 
-/// An envelope as it is on the wire.
+/// The HPACK encoding of an envelope.
 #[derive(Debug)]
 pub(super) struct EncodedEnvelope {
     envelope: &'static Envelope,
-    /// The table that it was encoded against.
+    /// Generation of the HPACK table that the blocks were encoded against.
     generation: u64,
     head: Vec<u8>,
     tail: Vec<u8>,
 }
 
 impl Connection {
-    /// Sends an answer with `length` bytes of data, which `write` appends to a buffer.
+    /// Sends a complete response. `write` must append exactly `length` bytes of body to the buffer
+    /// that it is given.
     pub fn send_whole(
         &mut self,
         id: u32,
@@ -52,20 +53,22 @@ impl Connection {
         let Some(EncodedEnvelope { head, tail, .. }) = &self.envelope else { return };
         self.keep_alive.answered();
         write_block_frames(self.output.buffer(), id, 0, head);
-        let announced = u32::try_from(length).expect("what has room fits a frame");
+        let announced =
+            u32::try_from(length).expect("the length was checked against the frame size");
         let header = FrameHeader { length: announced, kind: Kind::Data, flags: 0, stream: id };
         header.write(self.output.buffer());
         let begin = self.output.len();
         write(self.output.buffer());
-        // Everything behind it would be read as something else.
-        assert_eq!(self.output.len() - begin, length, "an answer has the length that it announces");
+        // A wrong length would corrupt the framing of all later output.
+        assert_eq!(self.output.len() - begin, length, "the body must have the announced length");
         write_block_frames(self.output.buffer(), id, END_STREAM, tail);
-        // The windows of the stream end with it.
+        // The stream closes here, so only the connection window needs updating.
         self.send_window -= i64::from(announced);
         self.finish(id);
     }
 
-    /// Whether a whole answer can leave at once, in one frame of data.
+    /// Returns whether a complete response with `length` bytes can be sent immediately, in a single
+    /// DATA frame.
     fn has_room_for(&mut self, id: u32, length: usize) -> bool {
         let frame_max = self.peer.max_frame as usize;
         let (is_full, window) = (self.is_output_full(), self.send_window);
@@ -75,8 +78,8 @@ impl Connection {
         is_new && !is_full && length <= window.min(frame_max)
     }
 
-    /// Encodes an envelope, unless that is done. It can be encoded once answers of its kind have
-    /// been sent part by part and the table of the header compression has settled.
+    /// Makes `envelope` the connection's encoded envelope. Returns false until the slow path has
+    /// sent responses of this kind and cached their header blocks against a stable HPACK table.
     fn encode_envelope(&mut self, envelope: &'static Envelope) -> bool {
         let generation = self.encoder.generation();
         let is_current = |known: &EncodedEnvelope| {

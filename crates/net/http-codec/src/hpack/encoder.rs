@@ -1,4 +1,4 @@
-//! The encoder: fields that repeat are told once and named by a number then.
+//! The HPACK encoder. Frequently repeated fields are sent once and then referenced by index.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,8 @@ use super::{
     ENTRY_OVERHEAD, FIRST_DYNAMIC, STATIC, TABLE_BYTES, write_integer, write_literal_bytes,
 };
 
-/// The fields whose values repeat from response to response. Others would push these out.
+/// Headers whose values repeat across responses. Only these enter the dynamic table, so that others
+/// cannot evict them.
 const REPEATED: [&[u8]; 8] = [
     b"content-type",
     b"grpc-status",
@@ -17,24 +18,25 @@ const REPEATED: [&[u8]; 8] = [
     b"vary",
     b"x-etcd-cluster-id",
 ];
-/// Bytes of a value that may be remembered.
+/// Maximum length of a value that is added to the dynamic table.
 const REMEMBERED_VALUE_BYTES: usize = 128;
 
-/// A name and a value that the other side remembers.
+/// An entry of the dynamic table.
 #[derive(Debug)]
 struct Entry {
     name: Box<[u8]>,
     value: Box<[u8]>,
 }
 
-/// Encodes the header blocks of one connection, in the order in which they are sent.
+/// Encodes the header blocks of one connection. Blocks must be sent in the order in which they are
+/// encoded.
 #[derive(Debug)]
 pub struct Encoder {
-    /// Newest first.
+    /// The dynamic table, newest entry first.
     dynamic: VecDeque<Entry>,
     bytes: usize,
     max_bytes: usize,
-    /// The other side wants another table, and was not told yet that it has it.
+    /// Whether the peer changed the table size, so the next block must start with a size update.
     resized: bool,
     generation: u64,
 }
@@ -47,19 +49,20 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// Changes whenever the table does. A block that left it as it was may be sent again, byte for
-    /// byte, while it is the same.
+    /// Returns a counter that changes whenever the dynamic table does. An encoded block that did
+    /// not change it can be resent verbatim until it changes.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// The other side keeps a table of this many bytes.
+    /// Applies the peer's HEADER_TABLE_SIZE setting.
     pub fn set_table_bytes(&mut self, bytes: usize) {
         let bytes = bytes.min(TABLE_BYTES);
         if bytes != self.max_bytes {
             self.max_bytes = bytes;
-            // The next block says so first. To a table that shrank and grew again between two
-            // blocks the standard wants both told; the smallest is then told by emptying ours.
+            // The next block announces the new size. If the size shrinks and grows between two
+            // blocks, the RFC requires announcing the minimum too. Clearing the table and
+            // announcing zero first covers that.
             self.dynamic.clear();
             self.bytes = 0;
             self.resized = true;
@@ -67,14 +70,14 @@ impl Encoder {
         }
     }
 
-    /// Appends a block of these fields.
+    /// Appends the header block for `fields` to `out`.
     pub fn encode<'a>(
         &mut self,
         out: &mut Vec<u8>,
         fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) {
         if std::mem::take(&mut self.resized) {
-            // Zero first, which empties the table over there as ours is.
+            // Announce size zero first, which clears the peer's table to match the local one.
             write_integer(out, 0x20, 5, 0);
             if self.max_bytes > 0 {
                 write_integer(out, 0x20, 5, self.max_bytes);
@@ -137,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_repeats_costs_a_byte() {
+    fn repeated_field_encodes_as_one_byte() {
         let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
         assert_eq!(check(&mut encoder, &mut decoder, &OK), 19);
         let generation = encoder.generation();
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_follows_the_other_side() {
+    fn table_size_follows_peer_setting() {
         let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
         check(&mut encoder, &mut decoder, &OK);
         for bytes in [0, 10_000, 64, 4096, 0] {

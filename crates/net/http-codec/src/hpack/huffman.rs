@@ -1,15 +1,15 @@
-//! Huffman-coded strings of HPACK (RFC 7541, section 5.2).
+//! Huffman decoding for HPACK strings (RFC 7541, section 5.2).
 //!
-//! The code is canonical: the lengths alone determine it, so the lengths are all that is written
-//! down here.
+//! The code is canonical, so the table of code lengths fully determines it.
 
 use crate::ProtocolError;
 
-/// The bytes, and an end-of-string symbol: its first bits pad a string, the whole never occurs.
+/// Number of symbols: 256 byte values plus EOS. A prefix of EOS pads a string; the full code is
+/// invalid in one.
 const SYMBOLS: usize = 257;
 const MAX_LENGTH: usize = 30;
 
-/// Bits of the code of each symbol (RFC 7541, appendix B).
+/// Code length of each symbol, in bits (RFC 7541, appendix B).
 #[rustfmt::skip]
 const LENGTHS: [u8; SYMBOLS] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,
@@ -25,13 +25,14 @@ const LENGTHS: [u8; SYMBOLS] = [
     26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26, 30,
 ];
 
-/// The canonical code, in the form a decoder wants it.
+/// Decoding tables for the canonical Huffman code.
 struct Code {
     /// For each length, the first code of that length.
     first: [u32; MAX_LENGTH + 1],
-    /// For each length, where its symbols begin in `symbols`; one more entry closes the last.
+    /// For each length, the offset of its first symbol in `symbols`. The extra entry is the end of
+    /// the last range.
     start: [usize; MAX_LENGTH + 2],
-    /// Symbols by length, then by number.
+    /// Symbols sorted by code length, then by value.
     symbols: [u16; SYMBOLS],
 }
 
@@ -62,7 +63,7 @@ const fn build() -> Code {
     code
 }
 
-/// Decodes a whole string.
+/// Decodes a complete Huffman-coded string.
 pub(super) fn decode(bytes: &[u8]) -> Result<Vec<u8>, ProtocolError> {
     let mut text = Vec::with_capacity(bytes.len() * 2);
     let mut bits = 0u32;
@@ -74,21 +75,22 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Vec<u8>, ProtocolError> {
             if let Some(symbol) = symbol(bits, length) {
                 // Only the end-of-string symbol does not fit into a byte.
                 let symbol = u8::try_from(symbol);
-                text.push(symbol.map_err(|_| ProtocolError("end of string inside a string"))?);
+                text.push(symbol.map_err(|_| ProtocolError("EOS symbol in a Huffman string"))?);
                 (bits, length) = (0, 0);
             } else if length == MAX_LENGTH {
-                return Err(ProtocolError("a string with an unknown code"));
+                return Err(ProtocolError("invalid Huffman code"));
             }
         }
     }
     let padding_is_ones = bits.count_ones() as usize == length;
     if length > 7 || !padding_is_ones {
-        return Err(ProtocolError("a string with broken padding"));
+        return Err(ProtocolError("invalid Huffman padding"));
     }
     Ok(text)
 }
 
-/// The symbol whose code is these bits, if they are a whole code.
+/// Returns the symbol whose code is the `length` bits in `bits`, or `None` if they are not a
+/// complete code.
 fn symbol(bits: u32, length: usize) -> Option<u16> {
     let offset = usize::try_from(bits.checked_sub(CODE.first[length])?).ok()?;
     let index = CODE.start[length] + offset;
@@ -100,8 +102,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_code_is_complete() {
-        // Kraft: the codes fill the tree exactly, so no length is wrong by itself.
+    fn huffman_code_is_complete() {
+        // Kraft equality: the codes fill the tree exactly, which rules out a single wrong length.
         let filled: u64 =
             LENGTHS.iter().map(|length| 1u64 << (MAX_LENGTH - *length as usize)).sum();
         assert_eq!(filled, 1 << MAX_LENGTH);
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn examples_of_the_standard() {
+    fn rfc_examples_decode() {
         // RFC 7541, C.4 and C.6.
         let cases: [(&[u8], &str); 5] = [
             (
@@ -127,8 +129,8 @@ mod tests {
     }
 
     #[test]
-    fn broken_strings_are_errors() {
-        // Eight bits of padding, padding of zeros, the end-of-string symbol.
+    fn invalid_strings_are_rejected() {
+        // Cases: eight bits of padding, zero padding, and the EOS symbol.
         assert!(decode(&[0x64, 0x02, 0xff]).is_err());
         assert!(decode(&[0x00]).is_err());
         assert!(decode(&[0xff, 0xff, 0xff, 0xff]).is_err());

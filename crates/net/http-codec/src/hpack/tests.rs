@@ -1,4 +1,4 @@
-//! Blocks from RFC 7541, appendix C, and blocks that a hostile server could send.
+//! Decoder tests: the examples of RFC 7541, appendix C, and malformed blocks.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn check(decoder: &mut Decoder, block: &str, expected: &[(&str, &str)]) {
 }
 
 #[test]
-fn requests_of_the_standard() {
+fn rfc_request_examples_decode() {
     let mut decoder = Decoder::default();
     let first = [
         (":method", "GET"),
@@ -43,7 +43,7 @@ fn requests_of_the_standard() {
 }
 
 #[test]
-fn requests_of_the_standard_with_huffman() {
+fn rfc_huffman_request_examples_decode() {
     let mut decoder = Decoder::default();
     let first = [
         (":method", "GET"),
@@ -57,9 +57,9 @@ fn requests_of_the_standard_with_huffman() {
 }
 
 #[test]
-fn old_entries_make_room() {
+fn oldest_entries_are_evicted() {
     let mut decoder = Decoder { max_bytes: 256, ..Decoder::default() };
-    // RFC 7541, C.5: a table of 256 bytes, so that the second response drops `:status 302`.
+    // RFC 7541, C.5: with a 256-byte table, the second response evicts `:status 302`.
     let block = "4803 3330 3258 0770 7269 7661 7465 611d 4d6f 6e2c 2032 3120 4f63 7420 3230 3133
         2032 303a 3133 3a32 3120 474d 546e 1768 7474 7073 3a2f 2f77 7777 2e65 7861 6d70 6c65
         2e63 6f6d";
@@ -76,7 +76,7 @@ fn old_entries_make_room() {
 }
 
 #[test]
-fn the_generation_follows_the_table() {
+fn generation_changes_only_with_table() {
     let mut decoder = Decoder::default();
     check(&mut decoder, "88", &[(":status", "200")]);
     check(&mut decoder, "0003 6162 6301 31", &[("abc", "1")]);
@@ -88,15 +88,15 @@ fn the_generation_follows_the_table() {
 }
 
 #[test]
-fn broken_blocks_are_errors() {
+fn malformed_blocks_are_rejected() {
     let cases = [
         "80",             // index zero
-        "be",             // nothing in the dynamic table yet
-        "7f",             // an integer that does not end
-        "ffffffffffff7f", // an integer of absurd size
-        "0003 6162",      // a name that is cut off
-        "3fe2 1f",        // a table of 4097 bytes
-        "0081 00 00",     // a name with broken Huffman padding
+        "be",             // index into an empty dynamic table
+        "7f",             // truncated integer
+        "ffffffffffff7f", // oversized integer
+        "0003 6162",      // truncated name
+        "3fe2 1f",        // table size of 4097 bytes
+        "0081 00 00",     // name with invalid Huffman padding
     ];
     for block in cases {
         assert!(Decoder::default().decode(&unhex(block), usize::MAX).is_err(), "{block}");
@@ -104,12 +104,12 @@ fn broken_blocks_are_errors() {
 }
 
 #[test]
-fn a_table_of_the_agreed_size_is_fine() {
+fn maximum_table_size_is_accepted() {
     check(&mut Decoder::default(), "3fe1 1f", &[]);
 }
 
 #[test]
-fn integers_survive_the_round_trip() {
+fn integers_round_trip() {
     for value in [0, 1, 30, 31, 127, 128, 1337, 65_535, 1 << 20] {
         for prefix in [4, 5, 6, 7] {
             let mut out = Vec::new();
@@ -122,7 +122,7 @@ fn integers_survive_the_round_trip() {
 }
 
 #[test]
-fn literals_survive_the_round_trip() {
+fn literals_round_trip() {
     let mut block = Vec::new();
     write_literal(&mut block, true, 4, ":path", "/etcdserverpb.KV/Put");
     write_literal(&mut block, false, 0, "te", "trailers");

@@ -1,34 +1,34 @@
-//! The body of a request: so many bytes, or chunks that each begin with their length.
+//! Decodes HTTP/1 request bodies, with either a fixed length or chunked encoding.
 
 use std::fmt;
 
-/// Bytes of a line between chunks.
+/// Maximum length of a chunk size line or trailer line.
 const LINE_BYTES_MAX: usize = 4096;
-/// Bytes of all lines behind the last chunk.
+/// Maximum total size of the trailers.
 const TRAILER_BYTES_MAX: usize = 64 << 10;
 
-/// Reads a body out of what arrives.
+/// Incremental decoder for a request body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BodyDecoder(Expected);
 
-/// What comes next.
+/// The decoder's state: the input that it expects next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Expected {
-    /// So many bytes, and then the end.
+    /// The remaining bytes of a fixed-length body.
     Counted(u64),
-    /// The line with the length of a chunk.
+    /// A chunk size line.
     Length,
-    /// So many bytes of a chunk.
+    /// The remaining bytes of the current chunk.
     Chunk(u64),
-    /// The end of the line behind a chunk.
+    /// The CRLF after a chunk.
     ChunkEnd,
-    /// Lines behind the last chunk, which had so many bytes until now.
+    /// Trailer lines. Holds the number of trailer bytes read so far.
     Trailer(usize),
-    /// Nothing.
+    /// The body is complete.
     End,
 }
 
-/// What is wrong with a body, in Go's words: clients of the v2 API see them.
+/// A body decoding error. The messages are Go's, because v2 API clients see them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BodyError(pub &'static str);
 
@@ -41,26 +41,27 @@ impl fmt::Display for BodyError {
 impl std::error::Error for BodyError {}
 
 impl BodyDecoder {
-    /// A body of this length.
+    /// Creates a decoder for a body of `length` bytes.
     pub fn counted(length: u64) -> Self {
         Self(if length == 0 { Expected::End } else { Expected::Counted(length) })
     }
 
-    /// A body of chunks.
+    /// Creates a decoder for a chunked body.
     pub fn chunked() -> Self {
         Self(Expected::Length)
     }
 
-    /// Whether the body is complete.
+    /// Returns whether the body is complete.
     pub fn is_end(&self) -> bool {
         self.0 == Expected::End
     }
 
-    /// Appends to `body` what `input` has of it. Returns how many bytes of `input` were used; the
-    /// rest is given again with more behind it, or belongs to the next request.
+    /// Decodes body bytes from `input` and appends them to `body`. Returns the number of input
+    /// bytes consumed. The caller must pass the remainder again with more input, unless the body is
+    /// complete and it belongs to the next request.
     ///
     /// # Errors
-    /// If the chunks are malformed. The connection is useless then.
+    /// Fails if the chunked encoding is malformed. The connection must then be closed.
     pub fn decode(&mut self, input: &[u8], body: &mut Vec<u8>) -> Result<usize, BodyError> {
         let mut used = 0;
         while !self.is_end() {
@@ -72,7 +73,8 @@ impl BodyDecoder {
         Ok(used)
     }
 
-    /// Reads one part; nothing if it has not arrived.
+    /// Decodes one element. Returns the bytes consumed and the next state, or `None` if more input
+    /// is needed.
     fn step(
         &self,
         rest: &[u8],
@@ -107,7 +109,7 @@ impl BodyDecoder {
             },
             Expected::Trailer(bytes) => match line(rest)? {
                 Some(line @ (b"" | b"\r")) => Some((line.len() + 1, Expected::End)),
-                // What it says is used by nothing.
+                // Trailers are discarded.
                 Some(line) if bytes + line.len() < TRAILER_BYTES_MAX => {
                     Some((line.len() + 1, Expected::Trailer(bytes + line.len() + 1)))
                 }
@@ -118,7 +120,7 @@ impl BodyDecoder {
     }
 }
 
-/// Returns the first line without its line feed, if it is whole.
+/// Returns the first line without its LF, or `None` if the line is incomplete.
 fn line(rest: &[u8]) -> Result<Option<&[u8]>, BodyError> {
     match memchr::memchr(b'\n', rest) {
         Some(length) if length < LINE_BYTES_MAX => Ok(Some(&rest[..length])),
@@ -127,9 +129,9 @@ fn line(rest: &[u8]) -> Result<Option<&[u8]>, BodyError> {
     }
 }
 
-/// Reads the line before a chunk: its length in hexadecimal, perhaps with something behind it.
+/// Parses a chunk size line: a hex length, optionally followed by extensions.
 fn chunk(line: &[u8]) -> Result<Expected, BodyError> {
-    /// Hexadecimal digits of a length of 64 bits.
+    /// Number of hex digits in a 64-bit length.
     const DIGITS_MAX: usize = 16;
     let digits = line.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii_end();
     let mut length = 0;

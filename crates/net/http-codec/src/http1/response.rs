@@ -1,43 +1,44 @@
-//! The head of a response, as Go's `net/http` writes it.
+//! Serializes HTTP/1 response heads in the format of Go's `net/http`.
 
 use http::header::CONNECTION;
 use http::{HeaderMap, HeaderName, StatusCode, Version};
 
-/// What a client that expects it gets before it sends a body.
+/// The interim response to `Expect: 100-continue`.
 pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-/// How a client finds the end of a response.
+/// The framing of a response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseBody {
-    /// There is no body, and its length is not told either.
+    /// No body, and no `Content-Length` header.
     None,
-    /// It has so many bytes.
+    /// A body with this `Content-Length`.
     Counted(u64),
-    /// It comes in chunks.
+    /// A body with chunked transfer encoding.
     Chunked,
-    /// It ends with the connection.
+    /// A body that is terminated by closing the connection.
     UntilClose,
 }
 
-/// What a response says before its body.
+/// The status line and headers of an HTTP/1 response.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseHead<'a> {
-    /// The version of the request.
+    /// The HTTP version of the request.
     pub version: Version,
-    /// The status.
+    /// The status code.
     pub status: StatusCode,
-    /// The fields, but for those about the connection, the body and the time.
+    /// The response headers, excluding `Connection`, `Date` and the body framing headers, which are
+    /// generated.
     pub headers: &'a HeaderMap,
-    /// The time, as the field `Date` has it.
+    /// The value of the `Date` header.
     pub date: &'a str,
-    /// How the body ends.
+    /// The framing of the body.
     pub body: ResponseBody,
-    /// Whether another request may follow.
+    /// Whether the connection stays open for another request.
     pub keeps_alive: bool,
 }
 
 impl ResponseHead<'_> {
-    /// Appends the head, with the empty line that ends it.
+    /// Appends the head to `out`, including the terminating empty line.
     pub fn write(&self, out: &mut Vec<u8>) {
         let is_10 = self.version == Version::HTTP_10;
         out.extend_from_slice(if is_10 { b"HTTP/1.0 " } else { b"HTTP/1.1 " });
@@ -61,7 +62,7 @@ impl ResponseHead<'_> {
             ResponseBody::Chunked => out.extend_from_slice(b"\r\nTransfer-Encoding: chunked"),
             ResponseBody::None | ResponseBody::UntilClose => {}
         }
-        // Each version is told only what it would not expect.
+        // Send `Connection` only if it differs from the version's default.
         match (is_10, self.keeps_alive) {
             (true, true) => out.extend_from_slice(b"\r\nConnection: keep-alive"),
             (false, false) => out.extend_from_slice(b"\r\nConnection: close"),

@@ -1,10 +1,9 @@
-//! What a real etcd answers to the same bytes is compared by the black-box tests; here are the
-//! values.
+//! Unit tests of the HTTP/1 codec. The black-box tests compare responses with those of a real etcd.
 
 use super::*;
 
 fn parse(head: &str) -> Result<RequestHead, Refusal> {
-    let length = head_length(head.as_bytes(), 0).expect("the head has an end");
+    let length = head_length(head.as_bytes(), 0).expect("the head is complete");
     RequestHead::parse(&Bytes::copy_from_slice(&head.as_bytes()[..length]))
 }
 
@@ -14,12 +13,12 @@ fn refused(head: &str, refusal: Refusal) {
 }
 
 #[test]
-fn a_head_says_what_is_asked_and_what_comes_after_it() {
+fn request_head_is_parsed() {
     let head = parse(
         "PUT /v2/keys/a?b=c HTTP/1.1\r\nHost: h:1\r\nX-Long: one\r\n  two\r\nContent-Length: 7\r\n\
          Expect: 100-Continue\r\nAccept:*/*\r\n\r\nvalue=x",
     );
-    let head = head.expect("it is well formed");
+    let head = head.expect("the head is valid");
     assert_eq!((head.method, head.version), (Method::PUT, Version::HTTP_11));
     assert_eq!(head.target, "/v2/keys/a?b=c");
     assert_eq!(head.headers["x-long"], "one two");
@@ -29,8 +28,8 @@ fn a_head_says_what_is_asked_and_what_comes_after_it() {
 }
 
 #[test]
-fn a_connection_goes_on_unless_a_side_says_no() {
-    let keeps = |head: &str| parse(head).expect("it is well formed").keeps_alive;
+fn keep_alive_depends_on_version_and_connection_header() {
+    let keeps = |head: &str| parse(head).expect("the head is valid").keeps_alive;
     assert!(keeps("GET / HTTP/1.1\r\nHost: h\r\n\r\n"));
     assert!(keeps("GET / HTTP/1.7\nHost: h\n\n"));
     assert!(!keeps("GET / HTTP/1.1\r\nHost: h\r\nConnection: x, Close\r\n\r\n"));
@@ -38,9 +37,9 @@ fn a_connection_goes_on_unless_a_side_says_no() {
     assert!(keeps("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n"));
 }
 
-/// Two servers in a row that believe different lengths can be made to see different requests.
+/// If a proxy and a server disagree on a body's length, an attacker can smuggle requests.
 #[test]
-fn a_request_has_one_length() {
+fn body_length_is_unambiguous() {
     let body = |fields: &str| {
         parse(&format!("PUT / HTTP/1.1\r\nHost: h\r\n{fields}\r\n")).map(|it| it.body)
     };
@@ -58,7 +57,7 @@ fn a_request_has_one_length() {
 }
 
 #[test]
-fn what_is_malformed_is_named_as_go_does() {
+fn malformed_head_errors_match_go() {
     for line in
         ["GET /", "GET  / HTTP/1.1", "GET / x HTTP/1.1", "GET / HTTP/2.0", "GET / HTTP/1.10"]
     {
@@ -77,12 +76,12 @@ fn what_is_malformed_is_named_as_go_does() {
     refused("GET / HTTP/1.1\r\nHost: h\r\nA : b\r\n\r\n", name);
     let value = Refusal::Malformed("invalid header value");
     refused("GET / HTTP/1.1\r\nHost: h\r\nA: \x01\r\n\r\n", value);
-    let text = String::from_utf8(value.response()).expect("it is text");
+    let text = String::from_utf8(value.response()).expect("the response is UTF-8");
     assert!(text.starts_with("HTTP/1.1 400 Bad Request: invalid header value\r\n"), "{text}");
 }
 
 #[test]
-fn the_end_of_a_head_is_found_however_it_arrives() {
+fn head_length_is_found_across_any_split() {
     for (head, length) in [("a\r\n\r\nb", 5), ("a\n\nb", 3), ("a\n\r\nb", 4), ("a\r\nb\n\n", 6)] {
         for cut in 0..length {
             assert_eq!(head_length(&head.as_bytes()[..cut], 0), None, "{head:?} {cut}");
@@ -91,7 +90,7 @@ fn the_end_of_a_head_is_found_however_it_arrives() {
     }
 }
 
-/// Reads a body in pieces of some length; what is left over is the next request.
+/// Decodes a chunked body fed in pieces of `piece` bytes. Returns the body and the leftover input.
 fn decode(input: &[u8], piece: usize) -> Result<(Vec<u8>, Vec<u8>), BodyError> {
     let (mut decoder, mut body, mut kept) = (BodyDecoder::chunked(), Vec::new(), Vec::new());
     for bytes in input.chunks(piece) {
@@ -104,7 +103,7 @@ fn decode(input: &[u8], piece: usize) -> Result<(Vec<u8>, Vec<u8>), BodyError> {
 }
 
 #[test]
-fn chunks_come_in_any_pieces() {
+fn chunked_body_decodes_across_any_split() {
     let input = b"3;a=b\r\nabc\r\nA \r\n0123456789\r\n0\r\nT: x\r\n\r\nGET";
     for piece in 1..=input.len() {
         let (body, rest) = decode(input, piece).expect("the chunks are well formed");
@@ -113,7 +112,7 @@ fn chunks_come_in_any_pieces() {
 }
 
 #[test]
-fn broken_chunks_are_refused_as_go_does() {
+fn malformed_chunk_errors_match_go() {
     let long = [b"1;".to_vec(), vec![b'x'; 5000]].concat();
     for (input, reason) in [
         (&b"zz\r\n"[..], "invalid byte in chunk length"),
@@ -122,7 +121,7 @@ fn broken_chunks_are_refused_as_go_does() {
         (b"1\r\nab", "malformed chunked encoding"),
         (&long, "header line too long"),
     ] {
-        let error = decode(input, input.len()).expect_err("the chunks are broken");
+        let error = decode(input, input.len()).expect_err("the chunks are malformed");
         assert_eq!(error.0, reason);
     }
     let endless = [b"0\r\n".to_vec(), b"a: b\r\n".repeat(20_000)].concat();
@@ -130,7 +129,7 @@ fn broken_chunks_are_refused_as_go_does() {
 }
 
 #[test]
-fn a_response_says_how_it_ends() {
+fn response_head_has_framing_and_connection_headers() {
     let headers = HeaderMap::from_iter([
         (HeaderName::from_static("x-etcd-index"), HeaderValue::from(7)),
         (CONNECTION, HeaderValue::from_static("close")),

@@ -1,8 +1,8 @@
-//! Clients that want to wear the server out: each may do so only to a bounded extent.
+//! Tests that the work and memory that an abusive client can cause are bounded.
 
 use super::*;
 
-/// Opens the next stream and returns it.
+/// Opens the client's stream with the zero-based ordinal `number`, and returns its ID.
 fn open(client: &mut Client, number: u32, flags: u8) -> u32 {
     let stream = 1 + 2 * number;
     assert_eq!(client.request(stream, flags).len(), 1);
@@ -16,11 +16,11 @@ fn settings(values: &[(u16, u32)]) -> Vec<u8> {
 }
 
 #[test]
-fn floods_are_asked_to_calm_down() {
-    // What a client does again and again, and how often it may at once.
+fn floods_close_connection_with_enhance_your_calm() {
+    // Each case has a name, the allowed burst, and the action that the client repeats.
     type Flood = fn(&mut Client, u32) -> Result<Vec<String>, ConnectionError>;
     let floods: [(&str, u32, Flood); 13] = [
-        ("DATA without content", 1_000, |client, number| {
+        ("empty DATA", 1_000, |client, number| {
             if number == 0 {
                 open(client, 0, 0);
             }
@@ -29,9 +29,9 @@ fn floods_are_asked_to_calm_down() {
         ("PRIORITY", 1_000, |client, _| client.frame(Kind::Priority, 0, 7, &[0; 5])),
         ("unknown frames", 1_000, |client, _| client.frame(Kind::Unknown(99), 0, 7, b"")),
         ("GOAWAY", 1_000, |client, _| client.frame(Kind::GoAway, 0, 0, &[0; 8])),
-        ("SETTINGS that acknowledge", 1_000, |client, _| client.frame(Kind::Settings, ACK, 0, b"")),
-        ("PING that acknowledges", 1_000, |client, _| client.frame(Kind::Ping, ACK, 0, &[0; 8])),
-        // One was in the opening.
+        ("SETTINGS ACK", 1_000, |client, _| client.frame(Kind::Settings, ACK, 0, b"")),
+        ("PING ACK", 1_000, |client, _| client.frame(Kind::Ping, ACK, 0, &[0; 8])),
+        // The handshake used one token.
         ("SETTINGS", 99, |client, _| client.frame(Kind::Settings, 0, 0, b"")),
         ("PING", 3, |client, _| client.frame(Kind::Ping, 0, 0, &[0; 8])),
         ("CONTINUATION", 32, |client, number| match number {
@@ -42,15 +42,15 @@ fn floods_are_asked_to_calm_down() {
             let stream = open(client, number, END_STREAM);
             client.frame(Kind::ResetStream, 0, stream, &[0, 0, 0, 8])
         }),
-        // The same, but the client has the server reset them.
+        // Variants of rapid reset in which the client makes the server reset the streams.
         ("malformed requests", 1_000, |client, number| {
             client.frame(Kind::Headers, END_HEADERS, 1 + 2 * number, &[0x82])
         }),
-        ("windows that grow by nothing", 1_000, |client, number| {
+        ("zero window increments", 1_000, |client, number| {
             let stream = open(client, number, END_STREAM);
             client.frame(Kind::WindowUpdate, 0, stream, &[0; 4])
         }),
-        ("DATA behind the end", 1_000, |client, number| {
+        ("DATA after END_STREAM", 1_000, |client, number| {
             let stream = open(client, number, END_STREAM);
             client.frame(Kind::Data, 0, stream, b"more")
         }),
@@ -67,7 +67,7 @@ fn floods_are_asked_to_calm_down() {
 }
 
 #[test]
-fn what_takes_its_time_is_no_flood() {
+fn resets_within_rate_limit_are_allowed() {
     let mut client = Client::new();
     for number in 0..25_000 {
         client.now_ms = u64::from(number);
@@ -77,9 +77,9 @@ fn what_takes_its_time_is_no_flood() {
 }
 
 #[test]
-fn a_small_block_does_not_grow_into_a_large_one() {
-    // An entry of 4,000 bytes in the table costs one byte each time it is named: 16 kB of input
-    // would become 64 MB of fields.
+fn hpack_bomb_is_rejected() {
+    // Each reference to a 4,000-byte table entry costs one byte, so 16 kB of input would expand to
+    // 64 MB of fields.
     let mut client = Client::new();
     let mut bomb = block(&[]);
     hpack::write_literal(&mut bomb, true, 0, "a", &"x".repeat(4_000));
@@ -90,9 +90,9 @@ fn a_small_block_does_not_grow_into_a_large_one() {
 }
 
 #[test]
-fn a_small_block_is_not_kept_as_a_large_head() {
-    // Heads are remembered by their blocks, and a byte may stand for a field: sixteen blocks of
-    // 500 bytes kept 8,000 fields for as long as the connection lasted.
+fn block_with_many_fields_is_not_cached() {
+    // One byte can encode a field, so sixteen cached blocks of 500 bytes would retain 8,000 fields
+    // for the lifetime of the connection.
     let mut client = Client::new();
     let mut fields = block(&[]);
     fields.extend_from_slice(&[0x90; 100]);
@@ -102,9 +102,9 @@ fn a_small_block_is_not_kept_as_a_large_head() {
 }
 
 #[test]
-fn one_frame_changes_all_windows_once() {
-    // Each time that a frame named the setting, all streams were changed: 16 kB of SETTINGS kept a
-    // connection with 10,000 streams busy for 200 ms.
+fn settings_frame_updates_windows_once() {
+    // Updating all streams for each occurrence of the setting would let 16 kB of SETTINGS occupy a
+    // connection with 10,000 streams for 200 ms.
     let mut client = Client::new();
     open(&mut client, 0, END_STREAM);
     client.frame(Kind::WindowUpdate, 0, 1, &0x7000_0000_u32.to_be_bytes()).unwrap();
@@ -113,15 +113,15 @@ fn one_frame_changes_all_windows_once() {
     client.send(&settings(&windows)).unwrap();
     let window = client.connection.streams.get(1).unwrap().send_window;
     assert_eq!(window, 0x7000_0000 + 5);
-    // A value that no window can have is refused wherever it stands.
+    // An invalid window size is rejected even if a later value overrides it.
     let windows = [(INITIAL_WINDOW_SIZE, frame::MAX_31_BIT + 1), (INITIAL_WINDOW_SIZE, 5)];
     assert_eq!(client.send(&settings(&windows)).unwrap_err().code, Code::FlowControl);
 }
 
 #[test]
-fn streams_that_ended_leave_the_line() {
-    // A client that had used up the window of the connection could go on to open and reset streams.
-    // Each kept its place in the line of those that wait, where nobody got a turn any more.
+fn closed_streams_leave_send_queue() {
+    // With the connection window exhausted, the send queue never advances. A client that keeps
+    // opening and resetting streams must not make it grow.
     let mut client = Client::new();
     let stream = open(&mut client, 0, END_STREAM);
     client.connection.send_head(stream, 200, &head(), false);
@@ -136,17 +136,17 @@ fn streams_that_ended_leave_the_line() {
     }
     assert_eq!(client.connection.open_streams(), 1);
     assert!(client.connection.line.len() < 100, "{}", client.connection.line.len());
-    // The first has kept its place.
+    // The first stream is still queued.
     client.frame(Kind::WindowUpdate, 0, 0, &100_000u32.to_be_bytes()).unwrap();
     let sent: usize = client.seen().iter().map(|(.., payload)| payload.len()).sum();
     assert_eq!(sent, 100_000 - 65_535);
 }
 
 #[test]
-fn what_is_late_for_a_stream_that_was_reset_is_no_fault() {
-    // A member that loses its leader ends thousands of streams at once, and their clients have
-    // more on the way. Only the last of these streams were remembered; for the others the client
-    // was held to have broken a rule, until its connection ended with all its other calls.
+fn late_data_on_reset_stream_is_not_an_error() {
+    // A member that loses its leader resets thousands of streams at once, while their clients still
+    // have data in flight. Only the latest closed streams are remembered. Data for the others must
+    // not count as a violation, which would close the connection and fail all its other RPCs.
     let mut client = Client::new();
     for number in 0..5_000 {
         let stream = open(&mut client, number, 0);
@@ -161,9 +161,9 @@ fn what_is_late_for_a_stream_that_was_reset_is_no_fault() {
 }
 
 #[test]
-fn answers_that_nobody_takes_are_bounded() {
-    // A client that kept its windows closed could ask for one large value again and again: 100 kB
-    // of requests had the server hold 900 MB of answers.
+fn unread_responses_are_bounded() {
+    // A client with closed windows can request a large value repeatedly. Without a limit, 100 kB of
+    // requests would make the server hold 900 MB of responses.
     let mut client = Client::new();
     client.send(&settings(&[(INITIAL_WINDOW_SIZE, 0)])).unwrap();
     let answer = Bytes::from(vec![0; LIMITS.waiting_bytes / 2]);
@@ -174,12 +174,12 @@ fn answers_that_nobody_takes_are_bounded() {
     };
     assert_eq!([0, 1, 2].map(|number| ask(&mut client, number)), [true, true, false]);
     assert_eq!(client.seen().last(), Some(&reset(5, Code::EnhanceYourCalm)));
-    // What is taken, or no longer wanted, makes room.
+    // Data that is sent or canceled frees budget.
     client.frame(Kind::ResetStream, 0, 1, &[0, 0, 0, 8]).unwrap();
     assert!(ask(&mut client, 3));
     client.frame(Kind::WindowUpdate, 0, 3, &1_000u32.to_be_bytes()).unwrap();
     assert_eq!(client.connection.waiting_bytes(), LIMITS.waiting_bytes - 1_000);
-    // An event that a thousand watches wait for is in memory once.
+    // Shared data is not counted: an event queued for a thousand watchers is in memory only once.
     client.frame(Kind::ResetStream, 0, 3, &[0, 0, 0, 8]).unwrap();
     let stream = open(&mut client, 4, END_STREAM);
     client.connection.set_shared(stream);
