@@ -1,4 +1,4 @@
-//! Applying one entry.
+//! Applies a single log entry to the store.
 
 use std::sync::Arc;
 
@@ -26,14 +26,14 @@ use crate::tally::RequestKind;
 use crate::view::CompactionHash;
 
 impl Store {
-    /// Applies the entry after the last one, whose reply no client waits for. After a [`Fatal`] the
-    /// state is as before, unless it says otherwise.
+    /// Applies the next log entry, assuming that no client waits for the response. A [`Fatal`]
+    /// error leaves the state unchanged unless its variant documents otherwise.
     pub fn apply(&mut self, index: u64, term: u64, entry: EntryData<'_>) -> Result<Applied, Fatal> {
         self.apply_for(index, term, entry, |_| false)
     }
 
-    /// The same, where `is_awaited` says whether a client waits for the reply to the request with
-    /// an ID. It decides what is kept for the reply, and nothing about the state.
+    /// Applies the next log entry. `is_awaited` reports whether a client is waiting for the given
+    /// request ID. That determines only whether a response is kept, and never affects the state.
     pub fn apply_for(
         &mut self,
         index: u64,
@@ -41,8 +41,8 @@ impl Store {
         entry: EntryData<'_>,
         is_awaited: impl FnOnce(u64) -> bool,
     ) -> Result<Applied, Fatal> {
-        // A gap or a repetition means that the log belongs to another state than this one. Applying
-        // it would make a member that differs from the others in silence.
+        // A gap or a repeated index means that the log does not match this state. Applying the
+        // entry would make this member diverge silently.
         if self.applied.0.checked_add(1) != Some(index) {
             return Err(Fatal::OutOfOrder { index, applied: self.applied.0 });
         }
@@ -53,14 +53,14 @@ impl Store {
             EntryData::Normal(entry) => self.apply_normal(index, entry, is_awaited)?,
             EntryData::ConfChange(entry) => self.apply_conf_change(index, entry, is_awaited)?,
         };
-        // Also for an entry that was refused. Otherwise a restart would apply it again, to a later
-        // state that might accept it.
+        // Advance even if the request was rejected. Otherwise a restart would apply it again, to a
+        // later state that might accept it.
         self.applied = (index, term);
         if index.is_multiple_of(STATE_POINT_EVERY) {
             self.note_state_point();
         }
-        // A little with every entry, so that garbage cannot grow faster than it shrinks in a store
-        // that is never idle.
+        // Collect a little on every entry, so that garbage does not accumulate on a store that is
+        // never idle.
         self.collect(COLLECT_PER_ENTRY);
         Ok(applied)
     }
@@ -74,7 +74,7 @@ impl Store {
         let Envelope { id: request_id, user, request } =
             read(entry).map_err(|problem| problem.at(index))?;
         let is_wanted = is_awaited(request_id);
-        // Noted before the request is carried out, which takes it apart.
+        // Compute these first, because executing the request consumes it.
         let (kind, lease_change) = (kind(&request), lease_change(&request));
         let is_v2 = matches!(request, Request::V2(_));
         if self.auth.is_enabled() {
@@ -88,14 +88,16 @@ impl Store {
             Request::V2(request) => Ok(Found::V2(Box::new(self.cluster.apply_v2(&request)))),
             Request::Nothing => Ok(Found::Nothing),
             Request::Auth(request) => self.run_auth(index, &user, request),
-            // Alarms before rights, as in etcd: they decide the error if both stand in the way.
+            // Check alarms before permissions, as etcd does. The order determines the error when
+            // both checks fail.
             request => match self.admit(&request).and_then(|()| self.authorize(&user, &request)) {
                 Ok(()) => self.run(request, is_wanted),
                 Err(refused) => Err(Failure::from(refused)),
             }
             .map_or_else(|failure| refusal(failure, index).map(Err), |found| Ok(Ok(found)))?,
         };
-        // The lessor of this member must not count down a lease that was refused.
+        // Do not report a rejected lease request, or the lessor would track a lease that does not
+        // exist.
         let lease_change = lease_change.filter(|_| result.is_ok());
         self.count(kind, result.is_ok(), lease_change.as_ref());
         let result = result.map(|found| PendingReply::of(found, is_wanted));
@@ -114,8 +116,8 @@ impl Store {
         }
     }
 
-    /// Applies what an entry that is not empty does to the members and to the store of the v2 API,
-    /// and nothing else in it.
+    /// Applies only the membership and v2 store effects of a non-empty entry, ignoring all other
+    /// requests.
     pub(crate) fn apply_to_cluster(
         cluster: &mut Cluster,
         index: u64,
@@ -128,12 +130,13 @@ impl Store {
         }
     }
 
-    /// Whether [`Self::apply_to_cluster`] does something with an entry, or it cannot be understood.
+    /// Returns whether [`Self::apply_to_cluster`] would act on the entry or fail to interpret it.
     pub(crate) fn concerns_cluster(entry: &Bytes) -> bool {
         !matches!(read_of_cluster(entry), Ok(None))
     }
 
-    /// Whether an etcd of this version can apply an entry, and may run in the cluster after it.
+    /// Returns whether etcd of the given version can apply the entry and remain in the cluster
+    /// afterward.
     #[must_use]
     pub fn is_known_to(entry: EntryData<'_>, version: ClusterVersion) -> bool {
         match entry {
@@ -142,8 +145,8 @@ impl Store {
         }
     }
 
-    /// Whether [`Self::apply`] understands an entry. One that it does not understand ends every
-    /// member that meets it, now and at each restart, so it must not get into the log.
+    /// Returns whether [`Self::apply`] can interpret the entry. Any other entry must be kept out of
+    /// the log, because it would stop every member, again on each restart.
     #[must_use]
     pub fn can_apply(entry: EntryData<'_>) -> bool {
         match entry {
@@ -153,7 +156,6 @@ impl Store {
                     request.ver.parse::<ClusterVersion>().is_ok()
                 }
                 Ok(_) => true,
-                // An entry that cannot be read would stop every member that meets it.
                 Err(_) => false,
             },
             EntryData::ConfChange(entry) => {
@@ -162,15 +164,16 @@ impl Store {
         }
     }
 
-    /// The response for a proposal that depends on a value which this member cannot read. Such an
-    /// entry must stay out of the log: applying it would stop the member at every start.
+    /// Returns an error result if the proposal depends on a stored value that this member cannot
+    /// read. Such an entry must be kept out of the log, because applying it would stop the member
+    /// on every start.
     #[must_use]
     pub fn refuse_unreadable(&self, entry: &Bytes) -> Option<Applied> {
         if !may_read_values(entry) {
             return None;
         }
         let Envelope { id, user, request } = read(entry).ok()?;
-        // Apply reads nothing for such a user either.
+        // If the user is not authorized, apply rejects the request without reading any value.
         self.authorize(&user, &request).ok()?;
         let readable = if let Request::Put(put) = &request {
             self.kv.reader().check_put_readable(put)
@@ -182,14 +185,16 @@ impl Store {
         readable.is_err().then(|| Applied::new(id, Err(Error::Corrupt)))
     }
 
-    /// An estimate of what replaying the entries applied by this store would cost beyond decoding
-    /// them. One unit is about the cost of changing one key. It is not replicated state.
+    /// Returns an estimate of the cost of replaying the entries that this store has applied,
+    /// excluding decoding. One unit is about the cost of changing one key. Not part of the
+    /// replicated state.
     #[must_use]
     pub fn replay_work(&self) -> u64 {
         self.kv.work
     }
 
-    /// Counts the keys that authorizing a request walks: all those of each lease that it names.
+    /// Adds the cost of authorizing a request to the replay work: for a non-root user,
+    /// authorization scans all keys attached to the request's lease.
     fn note_lease_work(&mut self, user: &RequestUser, request: &Request) {
         if Access::new(&self.auth, &self.leases, user).check_root().is_ok() {
             return;
@@ -202,7 +207,7 @@ impl Store {
         }
     }
 
-    /// Refuses what the alarms that are raised do not let through.
+    /// Rejects a request that an active `CORRUPT` or `NOSPACE` alarm forbids.
     fn admit(&self, request: &Request) -> Result<(), Error> {
         let corrupt = self.alarms.corrupt();
         let (reads_or_writes, grows) = match request {
@@ -221,8 +226,8 @@ impl Store {
             | Request::Downgrade(_)
             | Request::V2(_) => (false, false),
         };
-        // Damage before space: in etcd the check for it stands around the other one, and decides
-        // the error when both alarms are raised.
+        // Check `CORRUPT` before `NOSPACE`, as etcd does. The order determines the error when both
+        // alarms are active.
         if corrupt && reads_or_writes {
             return Err(Error::Corrupt);
         }
@@ -232,7 +237,7 @@ impl Store {
         Ok(())
     }
 
-    /// Refuses what the user may not do.
+    /// Rejects a request that `user` is not permitted to make.
     fn authorize(&self, user: &RequestUser, request: &Request) -> Result<(), Error> {
         if !self.auth.is_enabled() {
             return Ok(());
@@ -244,7 +249,7 @@ impl Store {
             Request::DeleteRange(request) => access.check_delete(request),
             Request::Txn(request) => access.check_txn(request),
             Request::LeaseRevoke(request) => access.check_lease_id(request.id),
-            // Who may ask for these was decided before they came into the log, as in etcd.
+            // As in etcd, these requests are authorized before they are proposed.
             Request::Compaction(_)
             | Request::LeaseGrant(_)
             | Request::LeaseCheckpoint(_)
@@ -253,12 +258,12 @@ impl Store {
             | Request::MemberAttributes(_)
             | Request::Downgrade(_)
             | Request::Nothing => Ok(()),
-            // These have users of their own, or decide by themselves.
+            // The v2 API has its own users, and `run_auth` authorizes auth requests.
             Request::V2(_) | Request::Auth(_) => Ok(()),
         }
     }
 
-    /// Carries out a request about users and roles.
+    /// Authorizes and executes a request on users and roles.
     fn run_auth(
         &mut self,
         index: u64,
@@ -272,7 +277,7 @@ impl Store {
         Ok(Found::Done(self.kv.revision, Done::Auth(Box::new(reply))))
     }
 
-    /// Carries out a request. What its reply needs is kept if it is wanted.
+    /// Executes a request. Saves the state needed for the response only if `is_wanted` is set.
     fn run(&mut self, request: Request, is_wanted: bool) -> Result<Found, Failure> {
         let pending = match request {
             Request::Range(request) => {
@@ -282,8 +287,7 @@ impl Store {
             }
             Request::Put(request) => {
                 let mut write = Write::begin(&mut self.kv, &mut self.leases);
-                // Checked as a whole before the first change, because a refused request must leave
-                // nothing behind.
+                // Validate before the first change, because a rejected request must have no effect.
                 write.check_put(&request)?;
                 let pending = write.put(&request, is_wanted)?;
                 write.finish();
@@ -297,8 +301,8 @@ impl Store {
             }
             Request::Txn(request) => {
                 let mut write = Write::begin(&mut self.kv, &mut self.leases);
-                // Finished before the result is looked at. What a refused transaction has compared
-                // was read all the same, and is counted.
+                // Finish the write even on error, so that metrics count the comparisons of a
+                // rejected transaction.
                 let pending = run_txn(&mut write, &request, is_wanted);
                 write.finish();
                 pending?
@@ -308,7 +312,7 @@ impl Store {
         if !is_wanted {
             return Ok(Found::Nothing);
         }
-        // Most replies are to plain puts, and need no hold on the history.
+        // Fast path: most responses are for plain puts and need no reference to the history.
         let is_plain_put = |it: &Pending| matches!(it, Pending::Put { previous: None, .. });
         if let Pending::Put { revision, previous: None } = pending {
             return Ok(Found::Done(revision, Done::Put));
@@ -318,18 +322,18 @@ impl Store {
         {
             return Ok(Found::Done(revision, Done::Txn { succeeded, puts: operations.len() }));
         }
-        // Now, because the garbage of a compaction is collected right after an entry.
+        // Capture the history now, because garbage collection runs right after each entry.
         let history = self.kv.history.view().clone();
         let stored = Stored { history, compacted: self.kv.compacted };
         Ok(Found::Keys(Box::new((pending, stored))))
     }
 
-    /// Carries out a request that is no operation on keys.
+    /// Executes a compaction, lease or alarm request.
     fn run_other(&mut self, request: Request) -> Result<Found, Failure> {
         let done = match request {
             Request::Compaction(request) => {
-                // Watchers that have not caught up still need what the compaction takes away, and
-                // so does the hash by which members compare themselves.
+                // Keep the view from before the compaction: lagging watchers and the compaction
+                // hash still need the compacted records.
                 let before = self.view();
                 self.kv.compact(request.revision)?;
                 self.keep_pre_compaction_view(before.clone());
@@ -341,8 +345,8 @@ impl Store {
                 Done::LeaseGrant { id: request.id, ttl_s: request.ttl }
             }
             Request::LeaseRevoke(request) => {
-                // The lease goes first, so that its keys need not be detached one by one. All of
-                // them are deleted in one revision: a client sees either all or none.
+                // Remove the lease first, so that its keys need not be detached one by one. All
+                // keys are deleted atomically, in one revision.
                 let keys = self.leases.revoke(request.id)?;
                 let mut write = Write::begin(&mut self.kv, &mut self.leases);
                 keys.iter().for_each(|key| write.delete_key(key));
@@ -350,8 +354,8 @@ impl Store {
                 Done::LeaseRevoke
             }
             Request::LeaseCheckpoint(request) => {
-                // A lease that was revoked in the meantime is passed over, or the checkpoint would
-                // bring it back.
+                // `checkpoint` skips leases that were revoked in the meantime, so that it cannot
+                // recreate them.
                 for checkpoint in request.checkpoints {
                     self.leases.checkpoint(checkpoint.id, checkpoint.remaining_ttl);
                 }
@@ -375,8 +379,8 @@ impl Store {
         Ok(Found::Done(self.kv.revision, done))
     }
 
-    /// Raising an alarm answers with it even if it was raised before; clearing answers with it
-    /// only if it was. An action that does not exist has no answer.
+    /// Executes an alarm request. Activating always returns the alarm; deactivating returns it only
+    /// if it was active. Returns `None` for an unknown action.
     fn run_alarm(&mut self, request: AlarmRequest) -> Option<Done> {
         let AlarmRequest { action, member_id, alarm: kind } = request;
         let alarm = AlarmMember { member_id, alarm: kind };
@@ -408,8 +412,8 @@ impl Store {
         let found = Found::Members(Arc::clone(self.cluster.membership()));
         let result = refused.map(|()| PendingReply::of(found, is_wanted));
         if result.is_err() {
-            // As in etcd. Raft has to learn that the change was applied, or it would never accept
-            // another one; for member 0 it changes nothing.
+            // As in etcd, turn a rejected change into a no-op by using node ID 0. Raft must still
+            // see it applied, or it would never accept another membership change.
             change.node_id = 0;
         }
         let request_id = change.id;
@@ -417,7 +421,8 @@ impl Store {
     }
 }
 
-/// Carries out a request that is about what the cluster has agreed on.
+/// Executes a cluster version, member attribute, downgrade or v2 request. Ignores all other
+/// requests.
 fn change_cluster(cluster: &mut Cluster, index: u64, request: Request) -> Result<(), Fatal> {
     match request {
         Request::ClusterVersion(request) => {
@@ -433,11 +438,11 @@ fn change_cluster(cluster: &mut Cluster, index: u64, request: Request) -> Result
             cluster.set_attributes(request.member_id, name, urls);
         }
         Request::Downgrade(request) => {
-            // The old target of a downgrade that was cancelled is still in the request.
+            // A request that cancels a downgrade still carries the old target version.
             let target_version = request.enabled.then_some(request.ver);
             cluster.set_downgrade(Downgrade { target_version });
         }
-        // Only the client learns whether its request was refused.
+        // Discard the result: it matters only to the client.
         Request::V2(request) => drop(cluster.apply_v2(&request)),
         Request::Nothing
         | Request::Range(_)
@@ -454,7 +459,7 @@ fn change_cluster(cluster: &mut Cluster, index: u64, request: Request) -> Result
     Ok(())
 }
 
-/// What a request is counted as.
+/// Returns the request's kind for metrics, or `None` if it is not counted.
 fn kind(request: &Request) -> Option<RequestKind> {
     Some(match request {
         Request::ClusterVersion(_) => RequestKind::ClusterVersionSet,
@@ -473,7 +478,7 @@ fn kind(request: &Request) -> Option<RequestKind> {
     })
 }
 
-/// What a request does to leases if it succeeds.
+/// Returns the change that the request makes to the lease table if it succeeds.
 fn lease_change(request: &Request) -> Option<LeaseChange> {
     match request {
         Request::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
@@ -499,7 +504,8 @@ fn lease_change(request: &Request) -> Option<LeaseChange> {
     }
 }
 
-/// What the entry is answered with; the end of this member if the reason is its own.
+/// Converts a failure to the client's error if it is deterministic, or to `Fatal` if it is local to
+/// this member.
 fn refusal(failure: Failure, index: u64) -> Result<Error, Fatal> {
     match failure {
         Failure::Refused(error) => Ok(error),
@@ -507,7 +513,7 @@ fn refusal(failure: Failure, index: u64) -> Result<Error, Fatal> {
     }
 }
 
-/// The most keys of any lease that a transaction names.
+/// Returns the largest key count among the leases that the transaction's puts reference.
 fn largest_lease(txn: &TxnRequest, keys: &impl Fn(i64) -> u64) -> u64 {
     let of = |operation: &RequestOp| match &operation.request {
         Some(Operation::RequestPut(put)) => keys(put.lease),
@@ -517,13 +523,13 @@ fn largest_lease(txn: &TxnRequest, keys: &impl Fn(i64) -> u64) -> u64 {
     txn.success.iter().chain(&txn.failure).map(of).max().unwrap_or(0)
 }
 
-/// Whether some branch of a transaction puts a key.
+/// Returns whether any branch of the transaction contains a put.
 fn puts(txn: &TxnRequest) -> bool {
     let puts_key = |operation: &RequestOp| match &operation.request {
         Some(Operation::RequestPut(_)) => true,
         Some(Operation::RequestTxn(inner)) => puts(inner),
         Some(Operation::RequestRange(_) | Operation::RequestDeleteRange(_)) | None => false,
     };
-    // Either branch counts, since etcd decides this before it compares.
+    // Check both branches, because etcd makes this decision before it evaluates the comparisons.
     txn.success.iter().chain(&txn.failure).any(puts_key)
 }

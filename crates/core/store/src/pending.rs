@@ -1,4 +1,4 @@
-//! The reply to an entry, made by the client's task that waits for it and not by apply.
+//! Deferred responses to applied entries. The waiting client's task builds the response, not apply.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,32 +17,32 @@ use crate::membership::Membership;
 use crate::store::EntryReply;
 use crate::v2::{Refusal, V2Outcome};
 
-/// What an entry found, as far as its reply needs it. Cloning it copies pointers; it keeps alive
-/// what they point to.
+/// The state that apply saved in order to build an entry's response later. Cloning copies only
+/// pointers. Keeps the referenced index and history alive.
 #[derive(Clone, Default)]
 pub struct PendingReply(Found);
 
 #[derive(Clone, Default)]
 pub(crate) enum Found {
-    /// The entry has no reply, or no client waits for it.
+    /// The entry has no response, or no client is waiting for it.
     #[default]
     Nothing,
-    /// An operation on keys, of which the reply is still to be read.
+    /// A KV operation whose response must still be read from the saved index and history.
     Keys(Box<(Pending, Stored)>),
-    /// What was done besides, and the revision after it.
+    /// The revision after the request, and a result that needs no stored records.
     Done(i64, Done),
-    /// The members after a change of them.
+    /// The membership after a membership change.
     Members(Arc<Membership>),
-    /// What became of a request of the v2 API. In a box, or every reply would be as large.
+    /// The result of a v2 API request. Boxed to keep the enum small.
     V2(Box<Result<V2Outcome, Refusal>>),
 }
 
-/// What a request did whose reply needs nothing that is stored.
+/// The result of a request whose response needs no stored records.
 #[derive(Clone)]
 pub(crate) enum Done {
-    /// A put whose client does not ask for the former pair.
+    /// A put without a previous key-value pair to return.
     Put,
-    /// A transaction that ran nothing but such puts, as the writes of Kubernetes do.
+    /// A transaction that executed only plain puts, which is how Kubernetes writes.
     Txn {
         succeeded: bool,
         puts: usize,
@@ -54,35 +54,36 @@ pub(crate) enum Done {
     },
     LeaseRevoke,
     LeaseCheckpoint,
-    /// The alarms of one kind among those that were raised.
+    /// An alarm listing: the active alarms and the type to filter by.
     Alarms {
         raised: Arc<Alarms>,
         kind: i32,
     },
-    /// The alarm that the request raised or cleared, if there was one.
+    /// The alarm that the request raised or cleared, if any.
     Alarm(Option<AlarmMember>),
-    /// Users and roles were changed or looked at.
+    /// The response to an auth request.
     Auth(Box<AuthReply>),
 }
 
-/// What an operation on keys did, without what it read.
+/// A summary of an applied request's effect, without any data that it read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Effect {
-    /// The revision after it.
+    /// The revision after the request.
     pub revision: i64,
-    /// The keys that it deleted.
+    /// Number of keys deleted.
     pub deleted: i64,
-    /// Whether the comparisons of a transaction held, or a v2 request was carried out.
+    /// Whether a transaction's comparisons held, or whether a v2 request succeeded. `None` for
+    /// other requests.
     pub succeeded: Option<bool>,
 }
 
 impl PendingReply {
-    /// The reply to an entry that found this. Nothing of it is kept if no client waits.
+    /// Wraps the output of apply, or discards it if no client is waiting.
     pub(crate) fn of(found: Found, is_awaited: bool) -> Self {
         Self(if is_awaited { found } else { Found::Nothing })
     }
 
-    /// What the entry did to keys. Nothing is read for it.
+    /// Returns a summary of the entry's effect on keys. Does not read any records.
     pub fn effect(&self) -> Effect {
         let at = |revision| Effect { revision, ..Effect::default() };
         match &self.0 {
@@ -107,8 +108,8 @@ impl PendingReply {
         }
     }
 
-    /// Returns whether the comparisons held, for a transaction and then for each nested one that
-    /// ran, in the order of execution. Empty if no nested transaction ran.
+    /// Returns whether the comparisons held, for the transaction and then for each nested
+    /// transaction that ran, in execution order. Empty if no nested transaction ran.
     pub fn nested_branches(&self) -> Vec<bool> {
         let mut branches = Vec::new();
         if let Found::Keys(keys) = &self.0 {
@@ -117,14 +118,14 @@ impl PendingReply {
         if branches.len() > 1 { branches } else { Vec::new() }
     }
 
-    /// Makes the reply. It says what its entry found, whenever this is called. An error means that
-    /// the stored bytes cannot be read or are damaged; the entry took effect all the same.
+    /// Builds the response from the state that the entry saw, regardless of later writes. An error
+    /// means that stored data is unreadable or corrupt; the entry still took effect.
     pub fn make(&self) -> Result<EntryReply, Error> {
         let mut bound = Bound::NONE;
         self.make_within(&mut bound).map(Option::unwrap_or_default)
     }
 
-    /// The same, or nothing if that takes more than is left of the bound.
+    /// Builds the response, or returns `None` if that would exceed `bound`.
     pub fn make_within(&self, bound: &mut Bound) -> Result<Option<EntryReply>, Error> {
         let (pending, stored) = match &self.0 {
             Found::Nothing => return Ok(Some(EntryReply::None)),
@@ -133,8 +134,8 @@ impl PendingReply {
             Found::Members(membership) => {
                 return Ok(Some(EntryReply::Members(membership.members().cloned().collect())));
             }
-            // The event is part of the state and shared with it. Only what is said of a refusal is
-            // written here.
+            // A successful outcome shares its event with the store. Only an error's text is built
+            // here.
             Found::V2(outcome) => {
                 let outcome = Result::clone(outcome).map_err(|refusal| refusal.to_error());
                 return Ok(Some(EntryReply::V2(outcome)));
@@ -147,13 +148,13 @@ impl PendingReply {
         }
     }
 
-    /// Bytes of memory that the reply takes while it is made. They are found from the index and the
-    /// lengths of what is stored, which takes time for each key.
+    /// Estimates the memory, in bytes, needed to build the response. Uses the index and record
+    /// lengths, and takes time proportional to the number of keys.
     pub fn bytes(&self) -> Result<usize, Error> {
         match &self.0 {
             Found::Keys(keys) => keys.0.bytes(&keys.1).map_err(Failure::into_error),
-            // Everything else is about as small as a request. Only replies about keys can need a
-            // place among the large reads.
+            // Other responses are about as small as a request. Only KV responses can need a permit
+            // from the large-response budget.
             Found::Nothing | Found::Done(..) | Found::Members(_) | Found::V2(_) => Ok(0),
         }
     }

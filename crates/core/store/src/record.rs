@@ -1,9 +1,9 @@
-//! Records: a change of a key as stored bytes.
+//! Encodes and decodes records, the stored form of a key change.
 //!
-//! A record is the canonical encoding of an `mvccpb.KeyValue`, byte for byte what etcd stores,
-//! because hashes of the store are compared between members and cover these bytes:
+//! A record is the canonical protobuf encoding of an `mvccpb.KeyValue`. It must match etcd's
+//! encoding byte for byte, because the KV hash that members compare covers these bytes:
 //!
-//! | tag | field | form |
+//! | tag | field | encoding |
 //! |---|---|---|
 //! | 0x0a | key | length, bytes |
 //! | 0x10 | create revision | varint |
@@ -12,8 +12,8 @@
 //! | 0x2a | value | length, bytes |
 //! | 0x30 | lease | varint |
 //!
-//! Fields come in this order and are left out when zero or empty. The record of a deletion has
-//! the key only.
+//! Fields appear in this order and are omitted when zero or empty. A tombstone record contains only
+//! the key.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encoded_len_varint;
@@ -32,32 +32,32 @@ const VERSION: u8 = 0x20;
 const VALUE: u8 = 0x2a;
 const LEASE: u8 = 0x30;
 
-/// One change as it is stored.
+/// A stored put or deletion of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) revision: Revision,
     pub(crate) tombstone: bool,
-    /// The encoding of the change.
+    /// The encoded `mvccpb.KeyValue`.
     pub(crate) bytes: Bytes,
 }
 
-/// Bytes of a block, in which the records of neighbouring revisions are.
+/// Size in bytes of a memory block shared by consecutive records.
 const BLOCK_BYTES: usize = 64 << 10;
-/// A longer record has memory of its own.
+/// Maximum size in bytes of a record in a shared block. Larger records get their own allocation.
 const SHARED_MAX: usize = BLOCK_BYTES / 8;
 
-/// Encodes new records, many in one block of memory.
+/// Encodes new records into shared memory blocks.
 ///
-/// Each record alone would leave a hole of its size among what lives longer, such as the index. A
-/// block is given back when all of its records are gone.
+/// Allocating each record separately would fragment the heap between longer-lived data such as the
+/// index. A block is freed when all of its records are dropped.
 #[derive(Debug, Default)]
 pub(crate) struct RecordEncoder {
     room: BytesMut,
 }
 
 impl RecordEncoder {
-    /// Encodes a put. The numbers are the revisions of creation and of the put, the version and the
-    /// lease.
+    /// Encodes the record of a put. `numbers` holds the create revision, mod revision, version and
+    /// lease ID.
     pub(crate) fn put(&mut self, key: &[u8], numbers: [i64; 4], value: &[u8]) -> Bytes {
         let [create_revision, mod_revision, version, lease] = numbers;
         self.encode(length(key.len(), numbers, value.len()), |out| {
@@ -70,7 +70,7 @@ impl RecordEncoder {
         })
     }
 
-    /// Encodes a deletion.
+    /// Encodes the record of a deletion.
     pub(crate) fn tombstone(&mut self, key: &[u8]) -> Bytes {
         self.encode(bytes_len(key.len()), |out| put_bytes(out, KEY, key))
     }
@@ -89,7 +89,8 @@ impl RecordEncoder {
     }
 }
 
-/// Copies records into one block, so that they keep no other ones in memory.
+/// Copies small records into one new block, so that they no longer keep their original shared
+/// blocks allocated.
 pub(crate) fn copied<'a>(
     records: impl Iterator<Item = &'a Record> + Clone,
 ) -> impl Iterator<Item = Record> {
@@ -105,25 +106,27 @@ pub(crate) fn copied<'a>(
     })
 }
 
-/// Encodes a put that is given as the pair that readers get.
+/// Encodes a `KeyValue` as the record of a put.
 #[cfg(test)]
 pub(crate) fn encode(pair: &KeyValue) -> Bytes {
     let numbers = [pair.create_revision, pair.mod_revision, pair.version, pair.lease];
     RecordEncoder::default().put(&pair.key, numbers, &pair.value)
 }
 
-/// Bytes of the record of a put with these numbers, whose key and value have these lengths.
+/// Returns the encoded size of a put record, given its key length, numeric fields and value length.
 pub(crate) fn length(key_bytes: usize, numbers: [i64; 4], value_bytes: usize) -> usize {
     bytes_len(key_bytes) + bytes_len(value_bytes) + numbers.map(number_len).iter().sum::<usize>()
 }
 
-/// Bytes of the value whose field, with its tag and its length, takes `field_bytes`.
+/// Returns the length of a value, given the encoded size of its field including the tag and length
+/// prefix.
 pub(crate) fn value_length(field_bytes: usize) -> usize {
     let mut candidates = (2..=6).map(|head_bytes| field_bytes.saturating_sub(head_bytes));
     candidates.find(|bytes| bytes_len(*bytes) == field_bytes).unwrap_or(0)
 }
 
-/// Decodes a record without copying: key and value are parts of it. None if it is not canonical.
+/// Decodes a record without copying the key or value. Returns `None` if the encoding is not
+/// canonical.
 pub(crate) fn decode(record: &Bytes) -> Option<KeyValue> {
     let mut reader = Reader { record, at: 0 };
     let pair = KeyValue {
@@ -134,18 +137,18 @@ pub(crate) fn decode(record: &Bytes) -> Option<KeyValue> {
         value: reader.bytes(VALUE)?,
         lease: reader.number(LEASE)?,
     };
-    // Bytes after the last known field would be lost when the pair is encoded again, and then this
-    // member would have another hash than the others.
+    // Reject trailing bytes: re-encoding would drop them, and this member's hash would then differ
+    // from the others'.
     (reader.at == record.len()).then_some(pair)
 }
 
-/// The key of a record, as a part of it.
+/// Returns the key of a record as a zero-copy slice.
 pub(crate) fn key(record: &Bytes) -> Option<Bytes> {
     Reader { record, at: 0 }.bytes(KEY)
 }
 
-/// Whether a change at a main revision can have this record, which decodes to `pair`: a deletion
-/// has the key only.
+/// Returns whether `record`, which decodes to `pair`, is valid for a change at main revision
+/// `main`. A tombstone must contain only the key.
 pub(crate) fn is_of(record: &Bytes, pair: &KeyValue, main: i64, tombstone: bool) -> bool {
     if tombstone {
         record.len() == bytes_len(pair.key.len())
@@ -154,10 +157,12 @@ pub(crate) fn is_of(record: &Bytes, pair: &KeyValue, main: i64, tombstone: bool)
     }
 }
 
-/// Whether a put can have this record at a main revision; there must be a next version. An empty
-/// record can be anywhere: the offline tool of etcd writes one where it moves the revision of a
-/// restored store to, and hashes cover it. An empty key is no client's, as no server lets it
-/// through; but apply would carry it out, and so it can be stored.
+/// Returns whether `record` is a valid put at main revision `main`, with a version that can still
+/// be incremented.
+///
+/// An empty record is valid at any revision: `etcdutl` writes one when it bumps the revision of a
+/// restored store, and hashes cover it. An empty key is also accepted, because apply would store it
+/// even though servers reject it from clients.
 fn is_put_at(record: &Bytes, pair: &KeyValue, main: i64) -> bool {
     let fits = pair.mod_revision == main
         && (1..=main).contains(&pair.create_revision)
@@ -169,7 +174,8 @@ fn bytes_len(bytes: usize) -> usize {
     if bytes == 0 { 0 } else { 1 + encoded_len_varint(bytes as u64) + bytes }
 }
 
-/// A negative number takes ten bytes, as protobuf has it.
+/// Returns the encoded size of an integer field. As in protobuf, a negative value takes ten bytes
+/// plus the tag.
 fn number_len(number: i64) -> usize {
     if number == 0 { 0 } else { 1 + encoded_len_varint(number as u64) }
 }
@@ -189,14 +195,15 @@ fn put_number(out: &mut BytesMut, tag: u8, number: i64) {
     }
 }
 
-/// Reads the fields in their order.
+/// Decodes the fields of a record in canonical order.
 struct Reader<'a> {
     record: &'a Bytes,
     at: usize,
 }
 
 impl Reader<'_> {
-    /// The field if it comes next, or nothing.
+    /// Reads the bytes field `tag` if it is next, or else returns empty bytes. Returns `None` if
+    /// the field is malformed or not canonical.
     fn bytes(&mut self, tag: u8) -> Option<Bytes> {
         if !self.take_tag(tag) {
             return Some(Bytes::new());
@@ -205,17 +212,17 @@ impl Reader<'_> {
         let end = self.at.checked_add(length).filter(|end| *end <= self.record.len())?;
         let bytes = self.record.slice(self.at..end);
         self.at = end;
-        // The canonical form leaves empty fields out, so one that is written would be lost in the
-        // same way.
+        // The canonical encoding omits empty fields, so reject an explicitly encoded one.
         (length > 0).then_some(bytes)
     }
 
-    /// The field if it comes next, or zero.
+    /// Reads the integer field `tag` if it is next, or else returns 0. Returns `None` if the field
+    /// is malformed or not canonical.
     fn number(&mut self, tag: u8) -> Option<i64> {
         if !self.take_tag(tag) {
             return Some(0);
         }
-        // The same for a zero that is written.
+        // The canonical encoding omits zero fields, so reject an explicitly encoded one.
         self.varint().filter(|number| *number != 0).map(|number| number as i64)
     }
 
@@ -225,11 +232,11 @@ impl Reader<'_> {
         found
     }
 
-    /// A varint in its shortest form.
+    /// Reads a varint. Returns `None` unless it uses the shortest encoding.
     fn varint(&mut self) -> Option<u64> {
         let start = self.at;
         let number = varint::read_at(self.record, &mut self.at)?;
-        // A last byte of 0 adds nothing: the shorter form is the canonical one.
+                // A trailing zero byte means that the encoding is not the shortest.
         (self.at == start + 1 || self.record[self.at - 1] != 0).then_some(number)
     }
 }

@@ -1,8 +1,8 @@
-//! From the bytes of an entry to the one request in it.
+//! Decodes a log entry into the single request that it contains.
 //!
-//! Entries of today are an `InternalRaftRequest` with one of its fields set. Requests of the v2 API
-//! stand on their own, or inside the other. Members of etcd up to 3.5 publish themselves and the
-//! cluster version as such a request.
+//! An entry is normally an `InternalRaftRequest` with one request field set. A v2 API request is
+//! either the whole entry or wrapped in an `InternalRaftRequest`. etcd 3.5 and earlier also use v2
+//! requests to publish member attributes and the cluster version.
 
 use bytes::Bytes;
 use prost::Message;
@@ -24,7 +24,7 @@ mod common;
 
 pub(crate) use common::may_read_values;
 
-/// What an entry asks for.
+/// The decoded request of a log entry.
 pub(crate) enum Request {
     ClusterVersion(ClusterVersionSetRequest),
     MemberAttributes(ClusterMemberAttrSetRequest),
@@ -43,27 +43,27 @@ pub(crate) enum Request {
     V2(V2Request),
 }
 
-/// Why an entry has no request for us.
+/// The reason that an entry could not be decoded into a supported request.
 pub(crate) enum Problem {
     Undecodable(String),
     NotUnderstood(String),
 }
 
-/// A request, its ID, and who made it.
+/// A decoded request with its ID and the user who made it.
 pub(crate) struct Envelope {
     pub(crate) id: u64,
     pub(crate) user: RequestUser,
     pub(crate) request: Request,
 }
 
-/// Reads an entry that is not empty.
+/// Decodes a non-empty entry, trying the fast path first.
 pub(crate) fn read(entry: &Bytes) -> Result<Envelope, Problem> {
     common::read(entry).map_or_else(|| read_any(entry), Ok)
 }
 
 fn read_any(entry: &Bytes) -> Result<Envelope, Problem> {
-    // In this order, as etcd 3.5 does: what can be read in the form of today is never taken for the
-    // old one.
+    // Try `InternalRaftRequest` first, as etcd 3.5 does, so that an entry valid in both formats is
+    // never treated as a v2 request.
     match InternalRaftRequest::decode(entry.clone()) {
         Ok(envelope) => read_envelope(envelope),
         Err(error) => match V2Request::decode(entry.clone()) {
@@ -73,8 +73,8 @@ fn read_any(entry: &Bytes) -> Result<Envelope, Problem> {
     }
 }
 
-/// Reads the request of an entry that is not empty if it changes what the cluster has agreed on:
-/// its members, or the store of the v2 API.
+/// Decodes a non-empty entry if it affects the membership or the v2 store. Returns `None` for all
+/// other entries.
 pub(crate) fn read_of_cluster(entry: &Bytes) -> Result<Option<Request>, Problem> {
     let is_of_cluster = InternalRaftRequest::decode(entry.clone()).map(|envelope| {
         envelope.v2.is_some()
@@ -82,12 +82,12 @@ pub(crate) fn read_of_cluster(entry: &Bytes) -> Result<Option<Request>, Problem>
             || envelope.cluster_member_attr_set.is_some()
             || envelope.downgrade_info_set.is_some()
     });
-    // What is no envelope is a request of the v2 API.
+    // An entry that is not an `InternalRaftRequest` must be a v2 request.
     if is_of_cluster.unwrap_or(true) { read(entry).map(|it| Some(it.request)) } else { Ok(None) }
 }
 
-/// Whether an etcd of this version can apply an entry that is not empty, and may run in the cluster
-/// after it.
+/// Returns whether etcd of the given version can apply a non-empty entry and remain in the cluster
+/// afterward.
 pub(crate) fn is_known_to(entry: &Bytes, version: ClusterVersion) -> bool {
     let since = |minor| version >= ClusterVersion { major: 3, minor, patch: 0 };
     if let Ok(envelope) = InternalRaftRequest::decode(entry.clone()) {
@@ -95,12 +95,11 @@ pub(crate) fn is_known_to(entry: &Bytes, version: ClusterVersion) -> bool {
             || envelope.cluster_member_attr_set.is_some()
             || envelope.downgrade_info_set.is_some();
         if about_members && !since(5) || envelope.downgrade_version_test.is_some() && !since(6) {
-            // An etcd that meets a field which it does not know stops, and stops again at each
-            // start.
+            // etcd crashes on an unknown request field, and again on every restart.
             return false;
         }
     } else if since(7) {
-        // etcd 3.7 reads no requests of the v2 API any more and stops at such an entry.
+        // etcd 3.7 cannot decode bare v2 requests and crashes on such an entry.
         return false;
     }
     match read(entry).map(|it| it.request) {
@@ -108,7 +107,7 @@ pub(crate) fn is_known_to(entry: &Bytes, version: ClusterVersion) -> bool {
             request.ver.parse().is_ok_and(|wanted: ClusterVersion| wanted <= version)
         }
         Ok(Request::V2(_)) => !since(6),
-        // The members of an older etcd would give the user an empty password.
+        // etcd before 3.5 ignores the hashed password and would give the user an empty one.
         Ok(Request::Auth(request)) => since(5) || !request.has_hashed_password(),
         Ok(_) => true,
         Err(_) => false,
@@ -116,7 +115,7 @@ pub(crate) fn is_known_to(entry: &Bytes, version: ClusterVersion) -> bool {
 }
 
 impl Problem {
-    /// The problem as one with the entry at `index`.
+    /// Converts to a `Fatal` error for the entry at `index`.
     pub(crate) fn at(self, index: u64) -> Fatal {
         match self {
             Self::Undecodable(reason) => Fatal::Undecodable { index, reason },
@@ -125,13 +124,14 @@ impl Problem {
     }
 }
 
-/// If several fields are set, the first one in etcd's order counts.
+/// Extracts the request from an `InternalRaftRequest`. If several request fields are set, the first
+/// in etcd's dispatch order wins.
 fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, Problem> {
     if let Some(request) = envelope.v2 {
         return read_v2(request);
     }
-    // The ID has moved into the header over the years. Where both are set, etcd believes the old
-    // place.
+    // The request ID is either in the legacy top-level field or in the header. As in etcd, the
+    // top-level field takes precedence.
     let RequestHeader { id, username, auth_revision } = envelope.header.clone().unwrap_or_default();
     let id = if envelope.id != 0 { envelope.id } else { id };
     let user = RequestUser { name: username, auth_revision };
@@ -164,15 +164,17 @@ fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, Problem> {
     } else if let Some(request) = AuthRequest::of(envelope) {
         Request::Auth(request)
     } else {
-        // Passing over it is no way out. Members that know the request carry it out, and from then
-        // on this one would differ from them.
+        // Skipping an unknown request is not safe: members that support it would apply it, and this
+        // member would diverge.
         let what = "it is newer than this release";
         return Err(Problem::NotUnderstood(what.to_owned()));
     };
     Ok(Envelope { id, user, request })
 }
 
-/// As in etcd, a condition in the request makes it one of the tree, whatever its path is.
+/// Decodes a v2 request, translating unconditional PUTs of the cluster version or member attributes
+/// into their v3 equivalents. As in etcd, a conditional request is always a plain v2 store
+/// operation.
 fn read_v2(request: V2Request) -> Result<Envelope, Problem> {
     let id = request.id;
     let of = |request| Envelope { id, user: RequestUser::default(), request };
@@ -184,8 +186,8 @@ fn read_v2(request: V2Request) -> Result<Envelope, Problem> {
     let path = String::from_utf8_lossy(&request.path);
     let refused = || Problem::NotUnderstood(format!("v2 {} {path}", request.method));
     if path == CLUSTER_VERSION_PATH {
-        // All members must read the same version here or stop, because it decides what later
-        // entries do.
+        // Fail on an invalid version: it affects how later entries are applied, so all members must
+        // either agree on it or stop.
         let ver = String::from_utf8(request.val.to_vec()).map_err(|_| refused())?;
         let version = ClusterVersionSetRequest { ver };
         return Ok(of(Request::ClusterVersion(version)));

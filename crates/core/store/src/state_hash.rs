@@ -1,22 +1,22 @@
-//! The hash of the replicated state, by which members find out that one of them has another one.
+//! An incremental hash of the replicated state, which members compare to detect divergence.
 //!
-//! It is a sum of numbers, one for each part of the state. An entry takes away the numbers of what
-//! it replaces and adds those of what it makes, so it costs what the entry changes and never what
-//! the store holds.
+//! The hash is built from sums with one term per element of the state. An entry subtracts the terms
+//! of the elements that it replaces and adds those of the new ones, so the cost depends on the size
+//! of the change, not on the size of the store.
 //!
-//! | part | what it covers |
+//! | part | covers |
 //! |---|---|
-//! | live keys | of each: revision, creation, version, lease |
-//! | leases | their IDs |
-//! | the rest | revision, alarms, voters, revision of users and roles |
+//! | live keys | each key's mod revision, create revision, version and lease |
+//! | leases | lease IDs |
+//! | other state | store revision, alarms, voters, auth revision and whether auth is enabled |
 //!
-//! The numbers of a key name the change that made it, and so stand for its value. Values that
-//! differ although the changes are the same are not found here; their checksums are for that.
+//! A key's revisions identify the change that wrote it, and so represent its value. Values that
+//! differ at the same revision are detected by record checksums, not by this hash.
 //!
-//! Not in it: what a member may have otherwise if it took its state from an etcd: the tree of the
-//! v2 API, what is left of leases, and how far a compaction has come.
+//! The hash excludes state that may legitimately differ on a member that got its state from etcd:
+//! the v2 store, remaining lease TTLs and compaction progress.
 //!
-//! Not here: who compares (`quoin_cluster`).
+//! See `quoin_cluster` for the comparison between members.
 
 use quoin_api::etcdserverpb::AlarmType;
 
@@ -24,10 +24,10 @@ use crate::alarm::Alarms;
 use crate::auth::Auth;
 use crate::membership::Membership;
 
-/// Entries from one that is compared to the next.
+/// Interval, in log entries, at which the state hash is recorded for comparison.
 pub const STATE_POINT_EVERY: u64 = 64;
 
-/// Odd numbers without a pattern, to multiply with.
+/// Odd, random-looking multipliers for `mix`.
 const FACTORS: [u64; 5] = [
     0x9e37_79b9_7f4a_7c15,
     0xc2b2_ae3d_27d4_eb4f,
@@ -36,35 +36,36 @@ const FACTORS: [u64; 5] = [
     0xc4ce_b9fe_1a85_ec53,
 ];
 
-/// What members compare after the same entry.
+/// The state hash at a log index, which members compare with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatePoint {
-    /// The last entry applied.
+    /// Index of the last applied entry.
     pub index: u64,
-    /// The hash of the state. Members that differ here have other states.
+    /// The state hash. Members with different hashes at the same index have diverged.
     pub state: u64,
 }
 
-/// The sum over the live keys.
+/// The wrapping sum of the hashes of all live keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeySums {
     live: u64,
 }
 
 impl KeySums {
-    /// Replaces what is known of a key: five numbers, or nothing if it is not live.
+    /// Updates the sum for a change of one key. `old` and `new` are the key's hash inputs, or
+    /// `None` if the key is not live.
     pub(crate) fn replace(&mut self, old: Option<[u64; 5]>, new: Option<[u64; 5]>) {
         let (old, new) = (old.map_or(0, mix), new.map_or(0, mix));
         self.live = self.live.wrapping_sub(old).wrapping_add(new);
     }
 
-    /// Adds a key that was there before the member began.
+    /// Adds a key loaded from storage to the sum.
     pub(crate) fn restore(&mut self, known: Option<[u64; 5]>) {
         self.replace(None, known);
     }
 }
 
-/// What the state consists of beside keys.
+/// The inputs to the state hash other than the keys.
 pub(crate) struct Rest<'a> {
     pub(crate) revision: i64,
     pub(crate) leases: u64,
@@ -73,16 +74,17 @@ pub(crate) struct Rest<'a> {
     pub(crate) membership: &'a Membership,
 }
 
-/// Which hash [`point`] returns. Whoever changes what it covers, or how, gives it the next number:
-/// members with different hashes of the same state must not compare them.
+/// Version of the hash that [`point`] computes. Increment it whenever the inputs or the algorithm
+/// change: members must not compare hashes of different versions.
 pub const STATE_HASH_VERSION: u32 = 2;
 
-/// Returns the hash of a state after an entry.
+/// Computes the state hash after the entry at `index`.
 pub(crate) fn point(index: u64, keys: KeySums, rest: &Rest<'_>) -> StatePoint {
     let add = |sum: u64, number: u64| sum.wrapping_add(number);
     let alarms = rest.alarms.of_kind(AlarmType::None as i32).into_iter();
     let alarms = alarms.map(|it| mix([it.member_id, it.alarm as u64, 0, 0, 0])).fold(0, add);
-    // A learner can be deferred on one member and present in a snapshot that another one loaded.
+    // Exclude learners: one member may have deferred a learner's addition while another loaded a
+    // snapshot that contains it.
     let voters = rest.membership.members().filter(|member| !member.is_learner);
     let members = voters.map(|it| mix([it.id, 0, 1, 0, 0])).fold(0, add);
     let auth = mix([rest.auth.revision(), rest.auth.is_enabled().into(), 0, 0, 0]);
@@ -91,12 +93,13 @@ pub(crate) fn point(index: u64, keys: KeySums, rest: &Rest<'_>) -> StatePoint {
     StatePoint { index, state }
 }
 
-/// Returns the number of a lease.
+/// Returns the hash of a lease ID.
 pub(crate) fn lease_number(id: i64) -> u64 {
     mix([id as u64, 0, 0, 0, 0])
 }
 
-/// Makes one number of five. They do not wait for each other, which matters for every put.
+/// Hashes five words into one. The multiplications are independent, so the CPU can run them in
+/// parallel; this runs for every put.
 fn mix(words: [u64; 5]) -> u64 {
     let sum = words.iter().zip(FACTORS).fold(0, |sum: u64, (word, factor)| {
         let product = word.wrapping_add(factor).wrapping_mul(factor);
@@ -133,16 +136,16 @@ mod tests {
         store.view().state_point()
     }
 
-    /// Members of two releases compare their hashes during an upgrade. If this fails although the
-    /// store of the test is as it was, [`STATE_HASH_VERSION`] must be the next one.
+    /// Members of different releases compare hashes during an upgrade. If this test fails and the
+    /// test store is unchanged, increment [`STATE_HASH_VERSION`].
     #[test]
-    fn each_version_has_one_hash() {
+    fn hash_is_stable_within_a_version() {
         let StatePoint { index, state } = full_store().view().state_point();
         assert_eq!((STATE_HASH_VERSION, index, state), (2, 13, 0x01bf_0ab2_a197_96a3));
     }
 
     #[test]
-    fn whatever_differs_changes_the_hash() {
+    fn different_states_have_different_hashes() {
         let key = Bytes::from_static(b"a");
         let delete_range = Some(DeleteRangeRequest { key, ..DeleteRangeRequest::default() });
         let delete = InternalRaftRequest { delete_range, ..InternalRaftRequest::default() };

@@ -1,12 +1,11 @@
-//! The store: what log entries do, one after another.
+//! The store: applies committed log entries in order.
 //!
-//! [`Store::apply`] is a pure function of the state and the entry. An entry that asks for
-//! something that cannot be done is answered with an error and is applied all the same; every
-//! member gives the same answer. An entry that cannot be understood ends with [`Fatal`]: other
-//! members may have changed their state by it, so this one must stop.
+//! [`Store::apply`] is a pure function of the state and the entry. An invalid request still counts
+//! as applied and yields the same error on every member. An entry that cannot be interpreted yields
+//! [`Fatal`]: other members may have applied it, so this member must stop.
 //!
-//! Not here: checks that depend on the request alone (see `check`), quotas, and who may do what
-//! (`auth`).
+//! See `check` for stateless request validation and `auth` for permissions. Quotas are enforced
+//! outside the store.
 
 use std::sync::Arc;
 
@@ -34,15 +33,15 @@ mod tests;
 
 use crate::pending::PendingReply;
 
-/// Keys that each entry looks at for garbage, and records of it that it drops, so that garbage
-/// shrinks also in a store that is never idle.
+/// Garbage collection work (keys scanned plus records dropped) done per applied entry, so that
+/// collection also progresses on a store that is never idle.
 pub(crate) const COLLECT_PER_ENTRY: usize = 4;
 
-/// Views from before compactions that are kept until they are taken, which is after every batch of
+/// Maximum number of pre-compaction views to retain. The caller takes them after every batch of
 /// entries.
 const PRE_COMPACTION_VIEWS_MAX: usize = 16;
 
-/// The replicated state.
+/// The replicated state machine.
 pub struct Store {
     pub(crate) kv: Kv,
     pub(crate) leases: Leases,
@@ -50,50 +49,51 @@ pub struct Store {
     pub(crate) auth: Arc<Auth>,
     pub(crate) cluster: Cluster,
     pub(crate) applied: (u64, u64),
-    /// Tells this store from another one that takes its place.
+    /// Identity token that distinguishes this store from one that replaces it.
     pub(crate) lineage: Arc<()>,
-    /// The states right before the last compactions, until they are taken.
+    /// Views from just before recent compactions, until `take_pre_compaction_views` is called.
     pre_compaction_views: Vec<View>,
-    /// What the last compaction leaves behind, until it is taken.
+    /// The pending hash of the last compaction, until `take_compaction` is called.
     pub(crate) compaction: Option<CompactionHash>,
-    /// What happened to users and roles, until it is taken.
+    /// Changes to users and roles, until `take_auth_changes` is called.
     pub(crate) auth_changes: Vec<AuthChange>,
-    /// What other members compare, until it is taken.
+    /// The most recently recorded state hash, until `take_state_point` is called.
     state_point: Option<StatePoint>,
 }
 
-/// How much the segment files hold, and how much of it is still needed.
+/// Disk usage of the segment files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentUse {
-    /// How many files there are.
+    /// Number of segment files.
     pub files: usize,
-    /// Bytes of the files.
+    /// Total size of the files in bytes.
     pub bytes: u64,
-    /// Bytes of the records in them that were not dropped.
+    /// Bytes used by records that compaction has not dropped.
     pub live_bytes: u64,
 }
 
-/// What an entry carries.
+/// The payload of a log entry.
 #[derive(Clone, Copy, Debug)]
 pub enum EntryData<'a> {
-    /// A request, or nothing in the first entry of a leader.
+    /// An encoded request, or empty for the no-op entry of a new leader.
     Normal(&'a Bytes),
-    /// A change of members.
+    /// An encoded membership change.
     ConfChange(&'a Bytes),
 }
 
-/// What an entry did.
+/// The result of applying a log entry.
 #[derive(Clone, Debug)]
 pub struct Applied {
-    /// The ID by which the proposer waits for the reply; 0 if none can wait.
+    /// The request ID on which the proposer waits, or 0 if the entry has none.
     pub request_id: u64,
-    /// The reply, or why the entry was refused. Without a client that waits, the reply is empty.
+    /// The deferred response, or the reason that the request was rejected. The response is empty if
+    /// no client is waiting.
     pub result: Result<PendingReply, Error>,
-    /// The change of members to hand to Raft, which goes to no member if it was refused.
+    /// The membership change to pass to Raft. Its node ID is 0 if the change was rejected.
     pub conf_change: Option<Box<ConfChange>>,
-    /// What the entry did to leases, for the member that counts their time.
+    /// The entry's change to the lease table, which the lessor needs in order to track expiry.
     pub lease_change: Option<LeaseChange>,
-    /// Whether the entry is a request of the v2 API, which etcd 3.6 and later cannot replay.
+    /// Whether the entry is a v2 API request, which etcd 3.6 and later cannot replay.
     pub is_v2: bool,
 }
 
@@ -102,74 +102,75 @@ impl Applied {
         Self { request_id, result, conf_change: None, lease_change: None, is_v2: false }
     }
 
-    /// Makes the reply; see [`PendingReply::make`].
+    /// Builds the response; see [`PendingReply::make`].
     pub fn reply(&self) -> Result<EntryReply, Error> {
         self.result.as_ref().map_err(|error| *error)?.make()
     }
 }
 
-/// The answer to a request. Of headers only the revision is filled; responses inside a transaction
-/// have no more than that in etcd either.
+/// The response to an applied request. Headers have only the revision set, which for responses
+/// inside a transaction is also all that etcd sets.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum EntryReply {
-    /// The entry has no reply, or no client waits for it.
+    /// The entry has no response, or no client is waiting for it.
     #[default]
     None,
-    /// Keys were read.
+    /// The response to a range.
     Range(RangeResponse),
-    /// A key was put.
+    /// The response to a put.
     Put(PutResponse),
-    /// Keys were deleted.
+    /// The response to a delete.
     DeleteRange(DeleteRangeResponse),
-    /// A transaction ran.
+    /// The response to a transaction.
     Txn(TxnResponse),
-    /// Older revisions became unreachable.
+    /// The response to a compaction.
     Compaction(CompactionResponse),
-    /// A lease was granted.
+    /// The response to a lease grant.
     LeaseGrant(LeaseGrantResponse),
-    /// A lease and its keys are gone.
+    /// The response to a lease revocation.
     LeaseRevoke(LeaseRevokeResponse),
-    /// What is left of leases was noted.
+    /// The response to a lease checkpoint.
     LeaseCheckpoint(LeaseCheckpointResponse),
-    /// Alarms were listed, raised or cleared.
+    /// The response to listing, raising or clearing alarms.
     Alarm(AlarmResponse),
-    /// Users and roles were changed or looked at, at this revision of the store.
+    /// The store revision and the response to an auth request.
     Auth(i64, AuthReply),
-    /// The members after a change of them.
+    /// The member list after a membership change.
     Members(Vec<Member>),
-    /// A request of the v2 API was carried out or refused.
+    /// The result of a v2 API request.
     V2(Result<V2Outcome, V2Error>),
 }
 
-/// An entry that this member cannot apply although others may have. The process must stop.
+/// An entry that this member cannot apply, although other members may have applied it. The process
+/// must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
-    /// The bytes are no request.
+    /// The entry does not decode as a request.
     #[error("entry {index} cannot be decoded: {reason}")]
     Undecodable {
         /// Index of the entry.
         index: u64,
-        /// What the decoder says.
+        /// The decoder's error message.
         reason: String,
     },
-    /// The request is one that this release does not know or does not support.
+    /// The request is unknown to, or unsupported by, this release.
     #[error("entry {index} has a request that is not understood: {what}")]
     NotUnderstood {
         /// Index of the entry.
         index: u64,
-        /// Which request.
+        /// A description of the request.
         what: String,
     },
-    /// The change of members is malformed.
+    /// The membership change is malformed.
     #[error("entry {index} changes members in a way that is not understood: {reason}")]
     ConfChange {
         /// Index of the entry.
         index: u64,
-        /// What is wrong with it.
+        /// The reason that the change is malformed.
         reason: BadChange,
     },
-    /// The history of this member cannot be read, or is damaged. The entry may have been applied
-    /// in part.
+    /// The entry needs a stored value that is unreadable or corrupt on this member. The entry may
+    /// have been partially applied.
     #[error(
         "entry {index} needs a stored value that cannot be read: {reason}; replace this member, or \
          run `etcdutl salvage` if no other member has the data"
@@ -177,15 +178,15 @@ pub enum Fatal {
     Unreadable {
         /// Index of the entry.
         index: u64,
-        /// Which file, and what is wrong with it.
+        /// The affected file and its error.
         reason: String,
     },
-    /// The entry is not the one after the last.
+    /// The entry does not directly follow the last applied entry.
     #[error("entry {index} does not follow entry {applied}")]
     OutOfOrder {
         /// Index of the entry.
         index: u64,
-        /// Index of the last entry applied.
+        /// Index of the last applied entry.
         applied: u64,
     },
 }
@@ -197,7 +198,7 @@ impl Default for Store {
 }
 
 impl Store {
-    /// A store before the first entry.
+    /// Creates an empty store with no applied entries.
     pub fn new() -> Self {
         Self {
             kv: Kv::new(),
@@ -214,7 +215,7 @@ impl Store {
         }
     }
 
-    /// The store as a checkpoint has it.
+    /// Creates a store from the state loaded from a checkpoint.
     pub(crate) fn restored(
         index: u64,
         term: u64,
@@ -228,35 +229,35 @@ impl Store {
         Self { kv, leases, alarms, auth, cluster, applied, ..Self::new() }
     }
 
-    /// Index and term of the last entry applied.
+    /// Returns the index and term of the last applied entry.
     pub fn applied(&self) -> (u64, u64) {
         self.applied
     }
 
-    /// The newest revision.
+    /// Returns the current revision.
     pub fn revision(&self) -> i64 {
         self.kv.revision
     }
 
-    /// The members of the cluster.
+    /// Returns the cluster membership.
     pub fn membership(&self) -> &Membership {
         self.cluster.membership()
     }
 
-    /// The lease with an ID.
+    /// Returns the lease with the given ID, if it exists.
     pub fn lease(&self, id: i64) -> Option<Lease> {
         self.leases.get(id)
     }
 
-    /// All leases by ID.
+    /// Returns all leases in ascending ID order.
     pub fn leases(&self) -> impl Iterator<Item = Lease> + '_ {
         self.leases.iter_from(i64::MIN)
     }
 
-    /// The state after the last entry applied, for readers.
+    /// Returns an immutable view of the state after the last applied entry.
     pub fn view(&self) -> View {
-        // Pointers and numbers only. There is a new view after every batch of entries, and the next
-        // batch waits for it.
+        // Must stay cheap (pointers and numbers only): a view is taken after every batch of
+        // entries, and delays the next batch.
         View {
             index: self.kv.index.clone(),
             history: self.kv.history.view().clone(),
@@ -274,34 +275,33 @@ impl Store {
         }
     }
 
-    /// The store of the v2 API.
+    /// Returns the v2 API store.
     pub fn v2(&self) -> &V2Store {
         self.cluster.v2()
     }
 
-    /// Takes what happened in the store of the v2 API since the last call.
+    /// Returns and clears the v2 store changes accumulated since the last call.
     pub fn take_v2_changes(&mut self) -> V2Changes {
         self.cluster.take_v2_changes()
     }
 
-    /// Takes what happened to users and roles since the last call.
+    /// Returns and clears the user and role changes accumulated since the last call.
     pub fn take_auth_changes(&mut self) -> Vec<AuthChange> {
         std::mem::take(&mut self.auth_changes)
     }
 
-    /// Users, roles and what they may do.
+    /// Returns the users, roles and permissions.
     pub fn auth(&self) -> &Auth {
         &self.auth
     }
 
-    /// Lowers the cluster version for a copy of the state that goes to an older etcd, which refuses
-    /// a later one.
+    /// Lowers the cluster version in a copy of the state that is exported to an older etcd, which
+    /// would reject a newer version.
     pub fn lower_version(&mut self, version: ClusterVersion) {
         self.cluster.lower_version(version);
     }
 
-    /// Takes the hash of the state after the last entry that members compare, if there was one
-    /// since the last call.
+    /// Returns the latest periodic state hash, if one was recorded since the last call.
     pub fn take_state_point(&mut self) -> Option<StatePoint> {
         self.state_point.take()
     }
@@ -313,41 +313,42 @@ impl Store {
         self.state_point = Some(state_hash::point(self.applied.0, self.kv.sums, &rest));
     }
 
-    /// Takes the hash that the last compaction leaves behind, if it was not taken yet.
+    /// Returns the pending hash of the last compaction, unless it was already taken.
     pub fn take_compaction(&mut self) -> Option<CompactionHash> {
         self.compaction.take()
     }
 
-    /// Takes what was counted since the last call.
+    /// Returns and resets the metric counters.
     pub fn take_tally(&mut self) -> Tally {
         std::mem::take(&mut self.kv.tally)
     }
 
-    /// Sets how many bytes of records may be in memory although they are in files. Others are read
-    /// from there.
+    /// Sets the size limit, in bytes, of the in-memory cache of flushed records. Uncached records
+    /// are read from disk.
     pub fn set_memory_budget(&mut self, bytes: usize) {
         self.kv.history.set_cache_budget(bytes);
     }
 
-    /// Bytes of the records that are in no file and so must be in memory, until a checkpoint was
-    /// written and [placed](Self::placed).
+    /// Returns the size in bytes of the records that exist only in memory. They cannot be evicted
+    /// until a checkpoint is written and [installed](Self::placed).
     pub fn unflushed_bytes(&self) -> usize {
         self.kv.history.unflushed_bytes()
     }
 
-    /// Bytes of files, and how many of them the next checkpoint would give back.
+    /// Returns the total size of the segment files, and how many of those bytes the next checkpoint
+    /// would reclaim.
     pub fn file_bytes(&self) -> (u64, u64) {
         let listed = self.kv.history.segments().by_number.values();
         listed.fold((0, 0), |(all, dead), listed| {
-            // A segment gives its dead bytes back only when it is rewritten, and that happens only
-            // if most of it is dead.
+            // Dead bytes are reclaimed only when a segment is rewritten, which requires its live
+            // fraction to fall below a threshold.
             let is_spare = listed.is_mostly_dead();
             let spare = if is_spare { listed.length - listed.live_bytes } else { 0 };
             (all + listed.length, dead + spare)
         })
     }
 
-    /// The segment files that the newest checkpoint names.
+    /// Returns the disk usage of the segments that the latest checkpoint references.
     pub fn segments(&self) -> SegmentUse {
         let listed = &self.kv.history.segments().by_number;
         let (bytes, live_bytes) = listed.values().fold((0, 0), |(bytes, live), listed| {
@@ -356,48 +357,49 @@ impl Store {
         SegmentUse { files: listed.len(), bytes, live_bytes }
     }
 
-    /// Returns what was wrong with a stored record that somebody read, if anything ever was. What
-    /// is damaged is never served, but other members still have it.
+    /// Returns the error message of a failed segment read, if any has occurred. Corrupt records are
+    /// never served; other members still have intact copies.
     pub fn damage(&self) -> Option<String> {
         let listed = &self.kv.history.segments().by_number;
         listed.values().find_map(|listed| listed.segment.damage()).map(str::to_owned)
     }
 
-    /// Whether the work of a checkpoint's job is being taken over.
+    /// Returns whether the result of a checkpoint is still being installed.
     pub fn is_placing(&self) -> bool {
         self.kv.history.is_installing()
     }
 
-    /// Continues [`Self::placed`] for up to `chunks` chunks of a thousand records; true if some
-    /// are left. Nothing that can be seen changes.
+    /// Continues the installation started by [`Self::placed`] for up to `chunks` chunks of about
+    /// 1,000 records each. Returns `true` if work remains. Has no effect on read results.
     pub fn place(&mut self, chunks: usize) -> bool {
         self.kv.history.install(chunks)
     }
 
-    /// Takes the states right before the compactions since the last call, the oldest first. They
-    /// still have the events that a compaction took before watchers had them.
+    /// Returns and clears the views from just before each compaction since the last call, oldest
+    /// first. They contain compacted events that watchers may not have received yet.
     pub fn take_pre_compaction_views(&mut self) -> Vec<View> {
         std::mem::take(&mut self.pre_compaction_views)
     }
 
     pub(crate) fn keep_pre_compaction_view(&mut self, view: View) {
         if self.pre_compaction_views.len() == PRE_COMPACTION_VIEWS_MAX {
-            // The oldest goes. Watchers that still needed it learn that compaction has overtaken
-            // them, which they have to handle anyway.
+            // Drop the oldest view. Watchers that still need it get a compaction error, which they
+            // must handle anyway.
             self.pre_compaction_views.remove(0);
         }
         self.pre_compaction_views.push(view);
     }
 
-    /// Collects garbage of compactions: looks at keys and drops records, up to `limit` together,
-    /// and returns whether some are left. Entries do a little of it; this is for the time between
-    /// them. It reads no file, and changes what the store holds in memory and nothing that can be
-    /// seen.
+    /// Runs one step of post-compaction garbage collection, scanning keys and dropping records up
+    /// to a combined `limit`. Returns `true` if work remains.
+    ///
+    /// Applying an entry also collects a little; call this when idle. Does no file I/O and has no
+    /// effect on read results.
     pub fn collect(&mut self, limit: usize) -> bool {
         self.kv.collect(limit)
     }
 
-    /// Whether garbage of compactions is left.
+    /// Returns whether garbage collection after a compaction is still in progress.
     pub fn has_garbage(&self) -> bool {
         self.kv.has_garbage()
     }

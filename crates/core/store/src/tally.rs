@@ -1,44 +1,44 @@
-//! What a store has done since the counts were last taken, for metrics.
+//! Counters of store activity, for metrics.
 //!
-//! They say what this member did, not what the cluster knows: they are in no checkpoint, in no
-//! hash and in no answer, and a store that was restored or received begins at nothing.
+//! The counters are local to this member. They are not part of any checkpoint, hash or response,
+//! and a restored store starts at zero.
 //!
-//! Not here: durations, because the store has no clock, and what reads of a view did.
+//! They cover neither durations, because the store has no clock, nor reads served from a view.
 
-/// How many kinds of requests an entry can carry.
+/// Number of `RequestKind` variants.
 const KINDS: usize = 12;
 
-/// What an entry asked for, under the name that etcd gives it in its metrics.
+/// The type of an applied request, named as in etcd's metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequestKind {
-    /// A change of the cluster version.
+    /// Sets the cluster version.
     ClusterVersionSet,
-    /// The name and the client URLs of a member.
+    /// Publishes a member's name and client URLs.
     ClusterMemberAttrSet,
-    /// A downgrade that begins or ends.
+    /// Enables or cancels a downgrade.
     DowngradeInfoSet,
-    /// A read that went through the log.
+    /// A range that was proposed through the Raft log.
     Range,
     /// A put.
     Put,
-    /// A deletion.
+    /// A delete.
     DeleteRange,
     /// A transaction.
     Txn,
     /// A compaction.
     Compaction,
-    /// A grant of a lease.
+    /// A lease grant.
     LeaseGrant,
-    /// The end of a lease.
+    /// A lease revocation.
     LeaseRevoke,
-    /// What is left of leases.
+    /// A checkpoint of remaining lease TTLs.
     LeaseCheckpoint,
-    /// An alarm that is listed, raised or cleared.
+    /// Lists, raises or clears alarms.
     Alarm,
 }
 
 impl RequestKind {
-    /// All kinds, in the order of their numbers.
+    /// All kinds, in discriminant order.
     pub const ALL: [Self; KINDS] = [
         Self::ClusterVersionSet,
         Self::ClusterMemberAttrSet,
@@ -55,30 +55,32 @@ impl RequestKind {
     ];
 }
 
-/// Counts since the last call of [`Store::take_tally`](crate::Store::take_tally).
+/// Metric counters accumulated since the last call to
+/// [`Store::take_tally`](crate::Store::take_tally).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Keys that were put.
+    /// Number of keys put.
     pub puts: u64,
-    /// Bytes of the keys and values that were put.
+    /// Total size in bytes of the keys and values put.
     pub put_bytes: u64,
-    /// Requests to delete keys, however many keys each deleted.
+    /// Number of delete operations, regardless of how many keys each deleted.
     pub deletes: u64,
-    /// Reads: ranges in transactions, comparisons, and previous values that writes asked for.
+    /// Number of reads: ranges in transactions, comparisons, and previous values that writes
+    /// requested.
     pub ranges: u64,
-    /// Requests that did more than one of these.
+    /// Number of requests with more than one put, delete or read.
     pub txns: u64,
-    /// Records that were dropped because a compaction made them unreachable.
+    /// Number of records dropped by garbage collection after compactions.
     pub collected: u64,
-    /// The seconds to live of the leases that were granted.
+    /// The TTL, in seconds, of each granted lease.
     pub granted_ttls_s: Vec<i64>,
-    /// Leases that ended.
+    /// Number of leases revoked.
     pub revoked: u64,
-    /// Entries by the number of their kind.
+    /// Applied entry counts, indexed by `RequestKind`.
     applied: [ByOutcome; KINDS],
 }
 
-/// How many entries were refused, and how many were carried out.
+/// Counts of rejected and successful entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct ByOutcome {
     refused: u32,
@@ -86,7 +88,8 @@ struct ByOutcome {
 }
 
 impl Tally {
-    /// Entries of one kind, as far as they were refused, or were not.
+    /// Returns the number of entries of `kind` that succeeded, or that were rejected if `success`
+    /// is `false`.
     pub fn applied(&self, kind: RequestKind, success: bool) -> u32 {
         let counts = self.applied[kind as usize];
         if success { counts.succeeded } else { counts.refused }
@@ -95,23 +98,23 @@ impl Tally {
     pub(crate) fn note_applied(&mut self, kind: RequestKind, success: bool) {
         let counts = &mut self.applied[kind as usize];
         let count = if success { &mut counts.succeeded } else { &mut counts.refused };
-        // A long replay can come between two calls that take the counts.
+        // Saturate, because a long log replay can run before the counters are taken.
         *count = count.saturating_add(1);
     }
 
-    /// Notes what one request did, given as reads, puts and deletes.
+    /// Adds the reads, puts and deletes of one request.
     pub(crate) fn note_operations(&mut self, operations: Operations) {
         let Operations { ranges, puts, put_bytes, deletes } = operations;
         self.ranges += ranges;
         self.puts += puts;
         self.put_bytes += put_bytes;
         self.deletes += deletes;
-        // etcd calls only a request with more than one operation a transaction here.
+        // etcd's metric counts a request as a transaction only if it has more than one operation.
         self.txns += u64::from(ranges + puts + deletes > 1);
     }
 }
 
-/// What one request did to the key space.
+/// The operation counts of one request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Operations {
     pub(crate) ranges: u64,
@@ -125,14 +128,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_numbered_in_the_order_of_the_list() {
+    fn all_lists_kinds_in_discriminant_order() {
         for (number, kind) in RequestKind::ALL.into_iter().enumerate() {
             assert_eq!(kind as usize, number, "{kind:?}");
         }
     }
 
     #[test]
-    fn a_request_that_did_one_thing_is_no_transaction() {
+    fn single_operation_is_not_counted_as_a_txn() {
         let mut tally = Tally::default();
         let put = Operations { puts: 1, put_bytes: 7, ..Operations::default() };
         tally.note_operations(put);

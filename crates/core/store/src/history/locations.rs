@@ -2,7 +2,7 @@
 //!
 //! | bytes per record | column |
 //! |---|---|
-//! | 0, 4 or 8 | main revision: implicit if consecutive, else a delta from the first, else in full |
+//! | 0, 4 or 8 | main revision: implicit if consecutive, or a delta from the first, or in full |
 //! | 0 or 4 | sub revision; omitted if all are 0 |
 //! | 4 | offset in the segment |
 //! | 4 | length and tombstone flag |

@@ -11,7 +11,7 @@ fn pair(key: &[u8], value: &[u8], numbers: [i64; 4]) -> KeyValue {
     KeyValue { key, value, create_revision, mod_revision, version, lease }
 }
 
-/// These bytes are part of the contract between members: a store that writes others has another
+/// Pins the record encoding. A member that encodes records differently computes a different KV
 /// hash.
 #[test]
 fn golden_bytes() {
@@ -28,10 +28,10 @@ fn golden_bytes() {
     assert!(encode(&negative).ends_with(tail));
 }
 
-/// A record that outlives its neighbours must not keep their memory: it is copied into a block of
-/// its own then, unless it had one already.
+/// A record that outlives its neighbors must not keep their shared block allocated. Small records
+/// are copied to a new block; large ones already have their own allocation.
 #[test]
-fn copies_keep_no_neighbours() {
+fn copied_records_release_their_shared_block() {
     let mut encoder = RecordEncoder::default();
     let lengths = [10, super::SHARED_MAX, 20, 2 * super::BLOCK_BYTES];
     let record = |length: usize| {
@@ -42,20 +42,20 @@ fn copies_keep_no_neighbours() {
     assert!(!records[0].bytes.is_unique(), "short records share a block");
     let copies: Vec<Record> = copied(records.iter().skip(2)).collect();
     assert_eq!(copies, records[2..]);
-    let [short, long] = &copies[..] else { unreachable!("two were copied") };
-    assert!(short.bytes.is_unique(), "the only record of its block");
-    assert_eq!(long.bytes.as_ptr(), records[3].bytes.as_ptr(), "it has no neighbours");
+    let [short, long] = &copies[..] else { unreachable!("two records were copied") };
+    assert!(short.bytes.is_unique(), "the copy is the only record in its block");
+    assert_eq!(long.bytes.as_ptr(), records[3].bytes.as_ptr(), "a large record is not copied");
 }
 
 #[test]
-fn refuses_what_is_not_canonical() {
+fn non_canonical_encodings_are_rejected() {
     let cases: [&[u8]; 7] = [
-        b"\x0a\x05foo",                                             // cut short
+        b"\x0a\x05foo",                                             // truncated
         b"\x10\x02\x0a\x03foo",                                     // out of order
-        b"\x0a\x03foo\x10\x00",                                     // a zero that is written
-        b"\x0a\x03foo\x2a\x00",     // an empty value that is written
-        b"\x0a\x03foo\x10\x82\x00", // a varint that is too long
-        b"\x0a\x03foo\x38\x01",     // an unknown field
+        b"\x0a\x03foo\x10\x00",                                     // an explicit zero
+        b"\x0a\x03foo\x2a\x00",                                     // an explicit empty value
+        b"\x0a\x03foo\x10\x82\x00",                                 // an overlong varint
+        b"\x0a\x03foo\x38\x01",                                     // an unknown field
         b"\x0a\x03foo\x10\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02", // more than 64 bits
     ];
     for case in cases {
@@ -67,7 +67,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn is_protobuf_and_comes_back(
+    fn encoding_matches_protobuf_and_round_trips(
         name in prop::collection::vec(any::<u8>(), 0..200),
         value in prop::collection::vec(any::<u8>(), 0..300),
         numbers in any::<[i64; 4]>(),
@@ -80,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+    fn arbitrary_bytes_round_trip_or_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
         let bytes = Bytes::from(bytes);
         if let Some(pair) = decode(&bytes) {
             prop_assert_eq!(encode(&pair), bytes);
@@ -89,7 +89,7 @@ proptest! {
 }
 
 #[test]
-fn the_length_of_a_value_follows_from_that_of_its_field() {
+fn value_length_inverts_the_field_size() {
     let edges = [7, 14, 21, 28].into_iter().flat_map(|bits| (1 << bits) - 8..(1 << bits) + 8);
     for bytes in (0..8).chain(edges) {
         assert_eq!(super::value_length(super::bytes_len(bytes)), bytes);

@@ -1,11 +1,11 @@
-//! Entries as nearly all are: an ID, who asks, and a put or a transaction, and nothing else.
+//! Fast path for decoding the most common entries: a header plus a put or a transaction.
 //!
-//! The library makes a place for each field that an envelope can have, which takes longer than to
-//! apply a put. So these are read by hand. What looks different in any way is left to the library,
-//! also a transaction inside another.
+//! prost initializes every field of an `InternalRaftRequest`, which costs more than applying a put,
+//! so these entries are decoded by hand. Anything else, including nested transactions, falls back
+//! to prost.
 //!
-//! Invariant: what is read here, the library reads alike. Members that read an entry differently
-//! would have different states.
+//! Invariant: any entry that this module accepts decodes identically with prost. Otherwise members
+//! would diverge.
 
 use std::ops::Range;
 
@@ -21,11 +21,11 @@ use quoin_api::varint;
 use super::{Envelope, Request};
 use crate::auth::RequestUser;
 
-/// Tags of the envelope: the number of a field, and the type of its value.
+/// Protobuf tags (field number and wire type) of `InternalRaftRequest`.
 const PUT: u64 = tag(4, BYTES);
 const TXN: u64 = tag(6, BYTES);
 const HEADER: u64 = tag(100, BYTES);
-/// The types.
+/// Protobuf wire types.
 const NUMBER: u64 = 0;
 const BYTES: u64 = 2;
 
@@ -33,7 +33,7 @@ const fn tag(field: u64, kind: u64) -> u64 {
     field << 3 | kind
 }
 
-/// Reads an entry; nothing if it looks different.
+/// Decodes an entry, or returns `None` if it needs the general decoder.
 pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
     let mut fields = Fields::of(entry, 0..entry.len());
     let (mut request, mut header) = (None, None);
@@ -44,7 +44,7 @@ pub(super) fn read(entry: &Bytes) -> Option<Envelope> {
             HEADER => &mut header,
             _ => return None,
         };
-        // The library merges messages that come twice.
+        // Fall back on a repeated message field, which prost would merge.
         if place.replace((tag, value)).is_some() {
             return None;
         }
@@ -87,7 +87,7 @@ fn read_put(entry: &Bytes, range: Range<usize>) -> Option<PutRequest> {
     let mut put = PutRequest::default();
     let mut fields = Fields::of(entry, range);
     while !fields.is_at_end() {
-        // Of a field that comes twice the last one counts.
+        // As in protobuf, the last occurrence of a repeated scalar field wins.
         match fields.number()? {
             KEY => put.key = entry.slice(fields.bytes()?),
             VALUE => put.value = entry.slice(fields.bytes()?),
@@ -118,8 +118,8 @@ fn read_txn(entry: &Bytes, range: Range<usize>) -> Option<TxnRequest> {
     Some(txn)
 }
 
-/// Appends to a list that mostly stays with one element. These are large, and a list that grows by
-/// itself begins with room for four.
+/// Appends to a list that usually has one element. Avoids `Vec`'s initial capacity of four, because
+/// the elements are large.
 fn push<T>(list: &mut Vec<T>, element: T) {
     if list.is_empty() {
         list.reserve_exact(1);
@@ -175,7 +175,7 @@ fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
     const DELETE_RANGE: u64 = tag(3, BYTES);
     let mut fields = Fields::of(entry, range);
     let (tag, part) = (fields.number()?, fields.bytes()?);
-    // The library merges what comes after.
+    // Fall back on trailing fields, which prost would merge.
     if !fields.is_at_end() {
         return None;
     }
@@ -190,13 +190,13 @@ fn read_operation(entry: &Bytes, range: Range<usize>) -> Option<RequestOp> {
     Some(RequestOp { request: Some(request) })
 }
 
-/// Whether applying an entry may read stored values. Every proposal comes through here, so nothing
-/// is decoded or allocated. An entry that looks unusual counts as one that may.
+/// Returns whether applying the entry may read stored values. Runs for every proposal, so it only
+/// scans tags and does not allocate. Returns `true` for any entry that it cannot parse.
 pub(crate) fn may_read_values(entry: &Bytes) -> bool {
     find_read(entry, 0..entry.len(), Part::Envelope).unwrap_or(true)
 }
 
-/// The messages that [`may_read_values`] looks into.
+/// The protobuf message types that [`may_read_values`] descends into.
 #[derive(Clone, Copy)]
 enum Part {
     Envelope,
@@ -221,7 +221,8 @@ fn find_read(entry: &Bytes, range: Range<usize>, part: Part) -> Option<bool> {
             (BYTES, Part::Envelope, 6) => find_read(entry, fields.bytes()?, Part::Txn)?,
             (BYTES, Part::Txn, 1) => find_read(entry, fields.bytes()?, Part::Compare)?,
             (BYTES, Part::Txn, 2 | 3) => find_read(entry, fields.bytes()?, Part::Operation)?,
-            // A nested transaction is left to the decoder, which bounds the depth.
+            // Assume that a nested transaction reads. The full decoder then handles it, with a
+            // depth limit.
             (BYTES, Part::Operation, 4) => true,
             (BYTES, ..) => fields.bytes().map(|_| false)?,
             _ => return None,
@@ -233,14 +234,15 @@ fn find_read(entry: &Bytes, range: Range<usize>, part: Part) -> Option<bool> {
     Some(false)
 }
 
-/// Reads numbers and bytes one after the other; nothing where the message has none.
+/// A cursor over the varints and length-delimited fields of a protobuf message. Reads return `None`
+/// on malformed or truncated input.
 struct Fields<'a> {
     message: &'a [u8],
     at: usize,
 }
 
 impl<'a> Fields<'a> {
-    /// Reads the message that is a part of an entry.
+    /// Creates a cursor over the message at `range` within `entry`.
     fn of(entry: &'a Bytes, range: Range<usize>) -> Self {
         Self { message: &entry[..range.end], at: range.start }
     }
@@ -253,7 +255,7 @@ impl<'a> Fields<'a> {
         varint::read_at(self.message, &mut self.at)
     }
 
-    /// Where the bytes are that come next, after their length.
+    /// Reads a length-delimited field and returns its byte range within the entry.
     fn bytes(&mut self) -> Option<Range<usize>> {
         let length = usize::try_from(self.number()?).ok()?;
         let end = self.at.checked_add(length).filter(|end| *end <= self.message.len())?;

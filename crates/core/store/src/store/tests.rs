@@ -1,5 +1,4 @@
-//! Entries as etcd encodes them, and a plain model of the store that random requests are compared
-//! with.
+//! Store tests that apply etcd-encoded entries, and a reference model for randomized testing.
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -32,7 +31,7 @@ fn apply(store: &mut Store, request: InternalRaftRequest) -> Result<EntryReply, 
     let entry = Bytes::from(request.encode_to_vec());
     let (index, _) = store.applied();
     let applied = store.apply_for(index + 1, 1, EntryData::Normal(&entry), |_| true);
-    applied.expect("the request is understood").reply()
+    applied.expect("the entry is applied without a fatal error").reply()
 }
 
 fn apply_bytes(store: &mut Store, entry: &[u8]) -> Result<Applied, Fatal> {
@@ -82,7 +81,7 @@ fn alarm_request(action: i32, member_id: u64, alarm: AlarmType) -> InternalRaftR
     InternalRaftRequest { alarm, ..InternalRaftRequest::default() }
 }
 
-/// The revision in the header of an answer.
+/// Returns the revision in a response header.
 fn revision_of(reply: Result<EntryReply, Error>) -> i64 {
     let header = match reply.expect("the request succeeds") {
         EntryReply::Auth(revision, _) => return revision,
@@ -97,13 +96,13 @@ fn revision_of(reply: Result<EntryReply, Error>) -> i64 {
         EntryReply::LeaseCheckpoint(response) => response.header,
         EntryReply::Alarm(response) => response.header,
     };
-    header.expect("the answer has a header").revision
+    header.expect("the response has a header").revision
 }
 
-/// A chunk of a streamed range had as many keys as the last one fitted: after many small keys, one
-/// had thousands of values of a megabyte. It ends before the key that makes it too long.
+/// A page of a streamed range is limited by bytes, even when large values follow many small ones.
+/// The page stops before the key that would exceed the limit.
 #[test]
-fn a_page_ends_at_its_bytes() {
+fn range_page_stops_at_the_byte_limit() {
     let mut store = Store::new();
     for n in 0..50_u8 {
         let value = Bytes::from(vec![b'v'; if n < 40 { 1 } else { 10_000 }]);
@@ -132,7 +131,7 @@ fn a_page_ends_at_its_bytes() {
     (range.key, range.limit) = (Bytes::from(vec![0]), 40);
     assert_eq!(page(&range), (40, true, 0));
     (range.key, range.limit) = (Bytes::from(vec![48]), 1);
-    assert_eq!(page(&range), (1, true, 0), "the limit cuts, too");
+    assert_eq!(page(&range), (1, true, 0), "the key limit also applies");
     let mut bound = Bound { keys: 5, bytes: 1 << 20 };
     assert_eq!(view.range_page_within(&range, 20_000, &mut bound).unwrap().unwrap().kvs.len(), 1);
     (range.key, range.limit) = (Bytes::from(vec![0]), 0);
@@ -140,9 +139,9 @@ fn a_page_ends_at_its_bytes() {
     assert_eq!(view.range_page_within(&range, 20_000, &mut bound), Ok(None));
 }
 
-/// Beyond twice the limit, keys that are cut are let go of while others are still to come.
+/// Covers the periodic pruning of candidates that starts at twice the limit.
 #[test]
-fn a_limit_cuts_after_sorting_however_many_keys_there_are() {
+fn limit_applies_after_sorting_for_large_ranges() {
     let mut store = Store::new();
     for n in 0..1500_u32 {
         let key = Bytes::from((n * 7 % 1000).to_be_bytes().to_vec());
@@ -174,7 +173,7 @@ fn a_limit_cuts_after_sorting_however_many_keys_there_are() {
 }
 
 #[test]
-fn entries_come_one_after_another() {
+fn entries_must_have_consecutive_indexes() {
     let mut store = Store::new();
     let empty = Bytes::new();
     let gap = store.apply(2, 1, EntryData::Normal(&empty)).unwrap_err();
@@ -187,7 +186,7 @@ fn entries_come_one_after_another() {
 }
 
 #[test]
-fn revisions_count_requests_that_change_something() {
+fn only_requests_that_change_keys_advance_the_revision() {
     let mut store = Store::new();
     assert_eq!(store.view().revision(), 1);
     assert_eq!(revision_of(apply(&mut store, delete_request("a"))), 1);
@@ -196,11 +195,11 @@ fn revisions_count_requests_that_change_something() {
     assert_eq!(apply(&mut store, put_request(lost)), Err(Error::LeaseNotFound));
     assert_eq!(revision_of(apply(&mut store, txn_request(vec![]))), 2);
     assert_eq!(revision_of(apply(&mut store, delete_request("a"))), 3);
-    assert_eq!(store.applied(), (5, 1), "an entry that fails is applied all the same");
+    assert_eq!(store.applied(), (5, 1), "a rejected entry still counts as applied");
 }
 
 #[test]
-fn the_id_of_the_request_is_in_the_entry_or_in_its_header() {
+fn request_id_comes_from_the_entry_or_its_header() {
     let mut store = Store::new();
     let header = Some(RequestHeader { id: 7, ..RequestHeader::default() });
     let request = InternalRaftRequest { header, ..put_request(put("a", "1")) };
@@ -211,10 +210,10 @@ fn the_id_of_the_request_is_in_the_entry_or_in_its_header() {
     assert_eq!(applied.request_id, 8);
 }
 
-/// A transaction that etcd 3.5 and 3.6 treat differently on different members: a range at a
-/// revision that does not exist beside a put. It fails as a whole, on every member.
+/// A transaction with a put and a range at an unavailable revision must fail as a whole, on every
+/// member. In etcd 3.5 and 3.6, members diverge on it.
 #[test]
-fn a_transaction_with_a_bad_revision_changes_nothing() {
+fn txn_with_an_invalid_revision_changes_nothing() {
     for revision in [-5, 1, 2, 9] {
         let mut store = Store::new();
         for value in ["1", "2", "3"] {
@@ -230,11 +229,11 @@ fn a_transaction_with_a_bad_revision_changes_nothing() {
     }
 }
 
-/// Everything was deleted and one key put again, all at one revision. Our hash there did not cover
-/// what the compaction before had left: a reader saw the key, while etcd sees its deletion and so
-/// no key at all. The hashes are those of etcd 3.7.1 after the same requests.
+/// One transaction deletes all keys and puts one again. At that revision etcd's hash sees the
+/// deletion and treats the store as empty, so it covers everything that the previous compaction
+/// kept. The expected hashes come from etcd 3.7.1.
 #[test]
-fn a_key_deleted_and_put_at_the_hashed_revision_is_as_good_as_gone() {
+fn hash_treats_a_key_recreated_at_its_revision_as_deleted() {
     let mut store = Store::new();
     for (key, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
         apply(&mut store, put_request(put(key, value))).unwrap();
@@ -252,10 +251,10 @@ fn a_key_deleted_and_put_at_the_hashed_revision_is_as_good_as_gone() {
     assert_eq!(hash(&store, 5), 2_619_071_123);
 }
 
-/// With the end that means "all keys", etcd lets a client delete a key and put it in one
-/// transaction. A compaction at just that revision makes etcd lose the key; it must not here.
+/// With the "all keys" range end, etcd allows a transaction to delete and put the same key. etcd
+/// loses the key on a compaction at exactly that revision; quoin must keep it.
 #[test]
-fn a_key_deleted_and_put_in_one_transaction_survives_compaction() {
+fn key_deleted_and_put_in_one_txn_survives_compaction() {
     let mut store = Store::new();
     apply(&mut store, put_request(put("a", "1"))).unwrap();
     let (key, range_end) = (Bytes::from("a"), Bytes::from_static(&[0]));
@@ -265,14 +264,14 @@ fn a_key_deleted_and_put_in_one_transaction_survives_compaction() {
     assert_eq!(revision_of(apply(&mut store, txn_request(operations))), 3);
     apply(&mut store, compact_request(3)).unwrap();
     while store.collect(1) {}
-    let pair = store.view().value_at(b"a", 3).unwrap().expect("the key is there");
+    let pair = store.view().value_at(b"a", 3).unwrap().expect("the key exists");
     assert_eq!((&pair.value[..], pair.create_revision, pair.version), (&b"2"[..], 3, 1));
 }
 
-/// Once, in etcd, the newest revision was a deletion, compaction dropped it, and after a restart
-/// the revision had gone back (issue 17780).
+/// Guards against a known etcd bug: compaction dropped a tombstone at the newest revision, so the
+/// revision went backward after a restart.
 #[test]
-fn compaction_at_a_deletion_keeps_it_until_the_next_one() {
+fn tombstone_at_the_compacted_revision_is_kept_until_the_next_compaction() {
     let mut store = Store::new();
     apply(&mut store, put_request(put("a", "1"))).unwrap();
     apply(&mut store, delete_request("a")).unwrap();
@@ -292,7 +291,7 @@ fn compaction_at_a_deletion_keeps_it_until_the_next_one() {
 }
 
 #[test]
-fn compaction_has_its_limits() {
+fn compaction_rejects_compacted_and_future_revisions() {
     let mut store = Store::new();
     assert_eq!(apply(&mut store, compact_request(-1)), Err(Error::Compacted));
     assert_eq!(revision_of(apply(&mut store, compact_request(0))), 1);
@@ -303,7 +302,7 @@ fn compaction_has_its_limits() {
 }
 
 #[test]
-fn leases_end_with_their_keys() {
+fn revoking_a_lease_deletes_its_keys() {
     let mut store = Store::new();
     assert_eq!(apply(&mut store, grant_request(0, 10)), Err(Error::LeaseNotFound));
     assert_eq!(apply(&mut store, grant_request(1, 9_000_000_001)), Err(Error::LeaseTtlTooLarge));
@@ -334,7 +333,7 @@ fn leases_end_with_their_keys() {
 }
 
 #[test]
-fn what_is_left_of_a_lease_is_noted() {
+fn lease_checkpoint_stores_the_remaining_ttl() {
     let mut store = Store::new();
     apply(&mut store, grant_request(5, 100)).unwrap();
     let checkpoints = [(5, 40), (6, 40)];
@@ -348,7 +347,7 @@ fn what_is_left_of_a_lease_is_noted() {
 }
 
 #[test]
-fn alarms_change_what_is_accepted() {
+fn alarms_restrict_accepted_requests() {
     const RAISE: i32 = 1;
     const CLEAR: i32 = 2;
     let mut store = Store::new();
@@ -393,7 +392,7 @@ fn add_member(store: &mut Store, id: u64, url: &str) -> Applied {
 }
 
 #[test]
-fn a_refused_change_of_members_goes_to_no_member() {
+fn rejected_conf_change_has_node_id_zero() {
     let mut store = Store::new();
     let added = add_member(&mut store, 5, "http://a:1");
     assert_eq!(added.request_id, 77);
@@ -405,9 +404,10 @@ fn a_refused_change_of_members_goes_to_no_member() {
     assert_eq!(store.applied(), (2, 1));
 }
 
-/// Members of etcd 3.5 publish in the old form, members of 3.6 and 3.7 in the new one.
+/// etcd 3.5 publishes member attributes as v2 requests; 3.6 and 3.7 use `InternalRaftRequest`
+/// fields.
 #[test]
-fn members_publish_themselves_in_two_forms() {
+fn member_attributes_are_accepted_in_v2_and_v3_form() {
     let mut store = Store::new();
     add_member(&mut store, 0xabc, "http://a:1");
     let old = |path: &str, val: &str| V2Request {
@@ -450,7 +450,7 @@ fn members_publish_themselves_in_two_forms() {
 }
 
 #[test]
-fn what_is_not_understood_is_fatal_and_changes_nothing() {
+fn unsupported_entry_is_fatal_and_changes_nothing() {
     let mut store = Store::new();
     apply(&mut store, put_request(put("a", "1"))).unwrap();
     let version = ClusterVersionSetRequest { ver: "latest".to_owned() };
@@ -461,7 +461,7 @@ fn what_is_not_understood_is_fatal_and_changes_nothing() {
     let cases = [
         b"\xff\xff".to_vec(),
         InternalRaftRequest { id: 5, ..Default::default() }.encode_to_vec(),
-        b"\xc2\xbb\x01\x00".to_vec(), // a field of some later release
+        b"\xc2\xbb\x01\x00".to_vec(), // a field from a future release
         version.encode_to_vec(),
         v2_version.encode_to_vec(),
     ];
@@ -474,7 +474,7 @@ fn what_is_not_understood_is_fatal_and_changes_nothing() {
     assert_eq!(store.view().revision(), 2);
 }
 
-/// What stands in for an entry that somebody broke or made up.
+/// Generates corrupted or entirely random entries.
 fn hostile_entry() -> impl Strategy<Value = Vec<u8>> {
     let valid = prop_oneof![
         Just(put_request(PutRequest { lease: 3, prev_kv: true, ..put("a", "1") })),
@@ -497,7 +497,7 @@ fn hostile_entry() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![4 => damaged, 1 => vec(any::<u8>(), 0..60)]
 }
 
-/// What an entry did, but for its reply.
+/// Formats the result of applying an entry, excluding the response.
 fn did(outcome: &Result<Applied, Fatal>) -> String {
     let did = outcome.as_ref().map(|applied| {
         let Applied { request_id, result, conf_change, lease_change, .. } = applied;
@@ -509,10 +509,9 @@ fn did(outcome: &Result<Applied, Fatal>) -> String {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever an entry is, two members do the same with it, or neither goes on and both are as
-    /// before.
+    /// For any entry, two members either apply it identically, or both fail and keep their state.
     #[test]
-    fn any_entry_has_one_outcome(entries in vec((any::<bool>(), hostile_entry()), 1..40)) {
+    fn apply_is_deterministic_for_arbitrary_entries(entries in vec((any::<bool>(), hostile_entry()), 1..40)) {
         let (mut left, mut right) = (Store::new(), Store::new());
         for (is_change, entry) in entries {
             let entry = Bytes::from(entry);
@@ -523,7 +522,7 @@ proptest! {
             };
             let before = (left.applied(), left.view().hash_kv(0));
             let outcome = left.apply(index, 1, data);
-            // Somebody waits at one of them, which must make no difference.
+            // A client waits on only one of the members, which must not affect the result.
             let awaited = right.apply_for(index, 1, data, |_| true);
             prop_assert_eq!(did(&outcome), did(&awaited));
             if outcome.is_err() {
@@ -536,9 +535,9 @@ proptest! {
     }
 }
 
-/// A store belongs to one thread; what it publishes goes to all.
+/// A store is owned by one thread, but its views and checkpoints are shared between threads.
 #[test]
-fn what_is_published_can_be_shared() {
+fn views_and_checkpoints_are_send_and_sync() {
     fn shared<T: Send + Sync + Clone>() {}
     fn sent<T: Send>() {}
     shared::<crate::View>();
@@ -548,7 +547,7 @@ fn what_is_published_can_be_shared() {
 }
 
 #[test]
-fn what_was_done_is_counted_once_and_changes_nothing() {
+fn tally_counts_each_operation_once_and_does_not_affect_state() {
     let previous = PutRequest { prev_kv: true, ..put("a", "new") };
     let requests = [
         grant_request(7, 60),
@@ -571,7 +570,7 @@ fn what_was_done_is_counted_once_and_changes_nothing() {
         drop(apply(&mut counted, request.clone()));
         drop(apply(&mut uncounted, request));
     }
-    assert_eq!((last.deletes, last.revoked), (1, 1), "the revocation alone");
+    assert_eq!((last.deletes, last.revoked), (1, 1), "only the revocation is counted");
     let kinds = |tally: &Tally, kind| [false, true].map(|success| tally.applied(kind, success));
     let tally = uncounted.take_tally();
     assert_eq!((tally.puts, tally.put_bytes), (4, 4 + 4 + 2 + 2));
@@ -581,6 +580,6 @@ fn what_was_done_is_counted_once_and_changes_nothing() {
     assert_eq!(kinds(&tally, RequestKind::Txn), [0, 1]);
     assert_eq!(kinds(&tally, RequestKind::Compaction), [0, 1]);
     assert_eq!(uncounted.take_tally(), Tally::default());
-    let hash = |store: &Store| store.view().hash_kv(0).expect("the newest revision");
+    let hash = |store: &Store| store.view().hash_kv(0).expect("the current revision can be hashed");
     assert_eq!(hash(&counted), hash(&uncounted));
 }

@@ -1,4 +1,4 @@
-//! Building a tree from keys that are already sorted, in one pass from the leaves up.
+//! Bulk-loads a tree from sorted keys, in one bottom-up pass.
 
 use std::sync::Arc;
 
@@ -7,15 +7,16 @@ use super::column::{Column, Entry};
 use super::node::{Inner, Leaf, MAX_LEAF_BYTES, Node};
 use super::packed::{PackedKeys, separator};
 
-/// How full the builder makes nodes: the next keys find room without a split.
+/// Number of entries per bulk-loaded node. Less than the maximum, so that the next inserts do not
+/// split.
 const FILL: usize = 56;
 
-/// Takes keys in ascending order and makes a tree of them.
+/// Builds a tree from keys supplied in ascending order.
 pub(crate) struct Builder<V: Entry> {
     keys: Vec<Vec<u8>>,
     values: V::Column,
     size: usize,
-    /// Finished leaves, each with the separator before it.
+    /// Completed leaves, each with the separator to its left.
     leaves: Vec<(Vec<u8>, Arc<Node<V>>)>,
     last: Vec<u8>,
 }
@@ -26,11 +27,10 @@ impl<V: Entry> Builder<V> {
         Self { keys, values, size: 0, leaves, last: Vec::new() }
     }
 
-    /// Adds a key, which is above all keys added before.
+    /// Adds a key, which must be greater than all keys added so far.
     pub(crate) fn push(&mut self, key: Vec<u8>, value: V) {
         debug_assert!(self.keys.last().is_none_or(|last| *last < key), "keys are ascending");
-        // The size is that of the whole keys, although their common prefix will be stored once. How
-        // long that is, only the last key of the leaf tells.
+        // Count full key lengths, because the leaf's common prefix is not known until its last key.
         if self.keys.len() == FILL || self.size + key.len() > MAX_LEAF_BYTES {
             self.finish_leaf();
         }
@@ -39,7 +39,7 @@ impl<V: Entry> Builder<V> {
         self.values.insert(self.keys.len() - 1, value);
     }
 
-    /// The tree of all keys added.
+    /// Returns the tree containing all added keys.
     pub(crate) fn finish(mut self) -> Tree<V> {
         self.finish_leaf();
         let mut level = self.leaves;
@@ -51,13 +51,12 @@ impl<V: Entry> Builder<V> {
 
     fn finish_leaf(&mut self) {
         let Some(last) = self.keys.last().cloned() else { return };
-        // Nothing is left of the first leaf, so any key may go there.
+        // The first leaf has no left neighbor, so its separator is unused.
         let before = match self.leaves.is_empty() {
             true => Vec::new(),
             false => separator(&self.last, &self.keys[0]),
         };
-        // Leaves of a store that was just loaded may not change for long, so no room is left for
-        // growth.
+        // Release spare capacity, since a freshly loaded leaf may not change for a long time.
         let mut values = std::mem::take(&mut self.values);
         let live = values.live_before(values.len());
         values.shrink();
@@ -74,8 +73,7 @@ fn level_above<V: Entry>(level: Vec<(Vec<u8>, Arc<Node<V>>)>) -> Vec<(Vec<u8>, A
     let mut nodes = level.into_iter().peekable();
     while nodes.peek().is_some() {
         let (mut separators, mut children): (Vec<_>, Vec<_>) = nodes.by_ref().take(FILL).unzip();
-        // The separator before the first child is not needed in this node, but between it and the
-        // one on its left.
+        // The separator before the first child moves up to the parent level.
         let before = separators.remove(0);
         let counts = children.iter().map(|child| child.count()).collect();
         let separators = PackedKeys::pack(&separators);

@@ -1,11 +1,11 @@
-//! What the tree must know about its values, and how a leaf keeps them.
+//! Traits for tree values and for their storage within a leaf.
 
-/// A value of the tree.
+/// A value that can be stored in the tree.
 pub(crate) trait Entry: Clone + Default {
-    /// How the values of a leaf are kept.
+    /// The container in which a leaf stores values of this type.
     type Column: Column<Self>;
 
-    /// Whether the value counts as live.
+    /// Returns whether the value is included in the tree's live key counts.
     fn is_live(&self) -> bool;
 }
 
@@ -17,42 +17,42 @@ impl Entry for () {
     }
 }
 
-/// The values of a leaf, in the order of its keys. Positions are those of the keys.
+/// The values of a leaf, stored at the same positions as their keys.
 pub(crate) trait Column<V>: Clone + Default {
-    /// How many values there are.
+    /// Returns the number of values.
     fn len(&self) -> usize;
 
-    /// The value at a position.
+    /// Returns a copy of the value at position `at`.
     fn get(&self, at: usize) -> V;
 
-    /// Whether the value at a position is live.
+    /// Returns whether the value at position `at` is live.
     fn is_live(&self, at: usize) -> bool;
 
-    /// Inserts a value before the one at a position.
+    /// Inserts `value` at position `at`, shifting later values to the right.
     fn insert(&mut self, at: usize, value: V);
 
-    /// Changes the value at a position.
+    /// Modifies the value at position `at`.
     fn change<R>(&mut self, at: usize, change: impl FnOnce(&mut V) -> R) -> R;
 
-    /// Removes the value at a position.
+    /// Removes and returns the value at position `at`.
     fn remove(&mut self, at: usize) -> V;
 
-    /// Keeps the values before a position and returns the others.
+    /// Removes and returns the values from position `at` on.
     fn split_off(&mut self, at: usize) -> Self;
 
-    /// Appends the values of the right neighbour.
+    /// Appends the values of the right sibling leaf.
     fn append(&mut self, right: Self);
 
-    /// Gives back memory that is kept for more values.
+    /// Releases spare capacity.
     fn shrink(&mut self);
 
-    /// How many of the values before a position are live.
+    /// Counts the live values before position `at`.
     fn live_before(&self, at: usize) -> usize {
         (0..at).filter(|at| self.is_live(*at)).count()
     }
 }
 
-/// Values that are not kept in a form of their own.
+/// The default column, for value types that need no packed format.
 impl<V: Entry> Column<V> for Vec<V> {
     fn len(&self) -> usize {
         self.len()

@@ -1,14 +1,14 @@
-//! Walking over a part of the tree in key order.
+//! Iteration over a key range of the tree.
 
 use super::column::{Column, Entry};
 use super::node::{Inner, Leaf, Node, Slot};
 
-/// A walk in ascending order; each step gives a [`Slot`].
+/// An iterator that yields a [`Slot`] for each key, in ascending order.
 pub(crate) struct Cursor<'a, V: Entry> {
-    /// The inner nodes above the leaf, each with the child to visit next.
+    /// The stack of the current leaf's ancestors, each with the index of the next child to visit.
     above: Vec<(&'a Inner<V>, usize)>,
     leaf: Option<&'a Leaf<V>>,
-    /// The next slot of the leaf, and the first one that is not wanted.
+    /// The next position in the current leaf; `stop` is the exclusive end.
     next: usize,
     stop: usize,
     end: Option<&'a [u8]>,
@@ -16,7 +16,7 @@ pub(crate) struct Cursor<'a, V: Entry> {
 }
 
 impl<'a, V: Entry> Cursor<'a, V> {
-    /// Begins at the first key that is not below `from`.
+    /// Creates a cursor at the first key that is at least `from`.
     pub(super) fn at_key(root: Option<&'a Node<V>>, from: &[u8], end: Option<&'a [u8]>) -> Self {
         let mut cursor = Self::new(end, false);
         let mut node = root;
@@ -24,7 +24,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
             node = match current {
                 Node::Inner(inner) => {
                     let at = inner.child_for(from);
-                    // This child is entered now, so the walk comes back for the one after it.
+                    // Descend into child `at` now, and resume at the following child.
                     cursor.above.push((inner, at + 1));
                     Some(&inner.children[at])
                 }
@@ -37,7 +37,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
         cursor
     }
 
-    /// Begins at the live key that has `position` live keys before it, and passes over the others.
+    /// Creates a cursor over live keys only, skipping the first `position` of them.
     pub(super) fn at_live(
         root: Option<&'a Node<V>>,
         position: usize,
@@ -50,8 +50,8 @@ impl<'a, V: Entry> Cursor<'a, V> {
             node = match current {
                 Node::Inner(inner) => {
                     let mut at = 0;
-                    // The last child is entered even if the position is beyond all live keys: then
-                    // no slot of its leaf is found either, and the walk is at its end.
+                    // If `position` is past all live keys, this descends into the last leaf, finds
+                    // no slot there, and the cursor yields nothing.
                     while at + 1 < inner.children.len() && skip >= inner.counts[at].live {
                         skip -= inner.counts[at].live;
                         at += 1;
@@ -74,7 +74,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
         Self { above: Vec::new(), leaf: None, next: 0, stop: 0, end, live_only }
     }
 
-    /// Passes over keys whose value is not live, and over whole parts of the tree without any.
+    /// Restricts the cursor to live keys, skipping whole subtrees that have none.
     pub(crate) fn live_only(mut self) -> Self {
         self.live_only = true;
         self
@@ -84,20 +84,19 @@ impl<'a, V: Entry> Cursor<'a, V> {
         self.leaf = Some(leaf);
         self.next = from;
         self.stop = self.end.map_or(leaf.values.len(), |end| leaf.keys.lower_bound(end));
-        // The end lies in this leaf, so all leaves after it are beyond the end. Nothing is left to
-        // come back for.
+        // The range ends in this leaf, so no later leaf needs to be visited.
         if self.stop < leaf.values.len() {
             self.above.clear();
         }
     }
 
-    /// Goes to the next leaf; false at the end of the tree.
+    /// Advances to the next leaf. Returns `false` if there is none.
     fn next_leaf(&mut self) -> bool {
-        // Only nodes with more to visit go back on the stack, so it is never deeper than the tree.
+        // The stack holds at most one node per level, so its size is bounded by the tree depth.
         while let Some((inner, at)) = self.above.pop() {
             let mut candidates = at..inner.children.len();
-            // Deleted keys stay in the tree until a compaction. Where a client has deleted a long
-            // range, a walk over live keys must not look at each of them.
+            // Tombstones stay in the tree until compaction. Skip subtrees without live keys, so
+            // that a large deleted range is not scanned.
             let wanted = |at: &usize| !self.live_only || inner.counts[*at].live > 0;
             let Some(child) = candidates.find(wanted) else { continue };
             self.above.push((inner, child + 1));

@@ -1,29 +1,30 @@
-//! The nodes of the tree: how a change travels down, and how nodes split and merge on the way up.
+//! B+tree nodes: lookup, insertion, removal, splitting and merging.
 
 use std::sync::Arc;
 
 use super::column::{Column, Entry};
 use super::packed::{PackedKeys, separator};
 
-/// A leaf holds at most this many keys, an inner node this many children.
+/// Maximum number of keys in a leaf, or of children in an inner node.
 pub(super) const MAX_WIDTH: usize = 64;
-/// A leaf with more bytes of keys than this splits unless it has only one key, which bounds what
-/// a change has to copy.
+/// Key bytes above which a leaf with more than one key splits. Bounds the cost of copying a leaf on
+/// write.
 pub(super) const MAX_LEAF_BYTES: usize = 16 * 1024;
-/// A node narrower than this looks for a neighbour to merge with.
+/// A node with fewer entries than this tries to merge with a sibling.
 const MIN_WIDTH: usize = 16;
-/// What a merge may produce, with room for the next keys.
+/// Size limits for a merged node. They are below the split thresholds, so that the next inserts do
+/// not split it.
 const MERGED_WIDTH: usize = 48;
 const MERGED_LEAF_BYTES: usize = 12 * 1024;
 
-/// One node of the tree.
+/// A node of the B+tree.
 #[derive(Clone)]
 pub(super) enum Node<V: Entry> {
     Leaf(Leaf<V>),
     Inner(Inner<V>),
 }
 
-/// Keys and their values. The keys are shared, because most changes are of values alone.
+/// A leaf node. The keys are behind their own `Arc`, because most writes change only a value.
 #[derive(Clone, Default)]
 pub(super) struct Leaf<V: Entry> {
     pub(super) keys: Arc<PackedKeys>,
@@ -31,28 +32,28 @@ pub(super) struct Leaf<V: Entry> {
     pub(super) live: usize,
 }
 
-/// Children, the separators between them and how many keys each has.
+/// An inner node: its children, the separators between them, and each child's key counts.
 #[derive(Clone)]
 pub(super) struct Inner<V: Entry> {
     pub(super) separators: Arc<PackedKeys>,
     pub(super) children: Vec<Arc<Node<V>>>,
     pub(super) counts: Vec<Count>,
-    /// The sum of the counts.
+    /// The sum of `counts`.
     pub(super) total: Count,
 }
 
-/// The right part of a node that became too wide, and the separator before it.
+/// The result of splitting a node: the new right sibling and the separator to its left.
 pub(super) struct Split<V: Entry> {
     pub(super) separator: Vec<u8>,
     pub(super) right: Arc<Node<V>>,
 }
 
-/// How many keys a part of the tree has.
+/// The key counts of a subtree or key range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Count {
-    /// All keys.
+    /// Number of keys, live or not.
     pub(crate) total: usize,
-    /// Keys whose value is live.
+    /// Number of keys whose value is live.
     pub(crate) live: usize,
 }
 
@@ -66,7 +67,7 @@ impl Count {
     }
 }
 
-/// One key and its value, where they are stored.
+/// A reference to one entry of a leaf.
 pub(crate) struct Slot<'a, V: Entry> {
     pub(super) leaf: &'a Leaf<V>,
     pub(super) at: usize,
@@ -78,40 +79,40 @@ impl<'a, V: Entry> Slot<'a, V> {
     }
 
     pub(crate) fn is_live(&self) -> bool {
-        // Mostly all keys are live, and the value need not be looked at.
+        // Fast path: usually all keys of the leaf are live, so the value need not be inspected.
         self.leaf.live == self.leaf.values.len() || self.leaf.values.is_live(self.at)
     }
 
-    /// The values of the leaf, and which of them is the one here.
+    /// Returns the leaf's value column and this entry's position in it.
     pub(crate) fn column(&self) -> (&'a V::Column, usize) {
         (&self.leaf.values, self.at)
     }
 
-    /// Assembles the key.
+    /// Returns a copy of the full key.
     pub(crate) fn key(&self) -> Vec<u8> {
         self.leaf.keys.key(self.at)
     }
 
-    /// Assembles the key in a buffer, in place of what that holds.
+    /// Replaces the contents of `buffer` with the full key.
     pub(crate) fn copy_key(&self, buffer: &mut Vec<u8>) {
         buffer.clear();
         buffer.extend_from_slice(self.leaf.keys.prefix());
         buffer.extend_from_slice(self.leaf.keys.suffix(self.at));
     }
 
-    /// Bytes of the key.
+    /// Returns the length of the key in bytes.
     pub(crate) fn key_len(&self) -> usize {
         self.leaf.keys.key_len(self.at)
     }
 }
 
 impl<V: Entry> Node<V> {
-    /// A leaf without keys.
+    /// Creates an empty leaf.
     pub(super) fn empty() -> Self {
         Self::Leaf(Leaf::default())
     }
 
-    /// A new root above the two parts of the old one.
+    /// Creates a new root over the two halves of a split root.
     pub(super) fn above(left: Arc<Self>, split: Split<V>) -> Self {
         let counts = vec![left.count(), split.right.count()];
         let separators = PackedKeys::pack(&[split.separator]);
@@ -129,7 +130,7 @@ impl<V: Entry> Node<V> {
         self.width() == 0
     }
 
-    /// The child of an inner node that has no other.
+    /// Returns the child of an inner node that has exactly one.
     pub(super) fn only_child(&self) -> Option<Arc<Self>> {
         match self {
             Self::Inner(inner) if inner.children.len() == 1 => Some(inner.children[0].clone()),
@@ -137,7 +138,7 @@ impl<V: Entry> Node<V> {
         }
     }
 
-    /// Where `key` is.
+    /// Returns the entry for `key` in this subtree, if present.
     pub(super) fn find(&self, key: &[u8]) -> Option<Slot<'_, V>> {
         let mut node = self;
         loop {
@@ -150,7 +151,7 @@ impl<V: Entry> Node<V> {
         }
     }
 
-    /// How many keys are below `key`.
+    /// Counts the keys in this subtree that are less than `key`.
     pub(super) fn rank(&self, key: &[u8]) -> Count {
         let mut below = Count::default();
         let mut node = self;
@@ -158,7 +159,8 @@ impl<V: Entry> Node<V> {
             match node {
                 Self::Leaf(leaf) => {
                     let total = leaf.keys.lower_bound(key);
-                    // Mostly all keys are live, and then the values need not be looked at.
+                    // Fast path: usually all keys of the leaf are live, so the values need not be
+                    // inspected.
                     let all_live = leaf.live == leaf.values.len();
                     let live = if all_live { total } else { leaf.values.live_before(total) };
                     return below.plus(Count { total, live });
@@ -172,8 +174,8 @@ impl<V: Entry> Node<V> {
         }
     }
 
-    /// Changes the value of `key`, inserting the default one first if there is none. Returns the
-    /// right part of this node if it had to split.
+    /// Modifies the value for `key`, first inserting the default value if the key is absent.
+    /// Returns the new right sibling if this node split.
     pub(super) fn edit<R>(
         &mut self,
         key: &[u8],
@@ -185,7 +187,7 @@ impl<V: Entry> Node<V> {
         }
     }
 
-    /// Removes `key`, which is there.
+    /// Removes `key` from this subtree and returns its value.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<V> {
         match self {
             Self::Leaf(leaf) => {
@@ -213,7 +215,7 @@ impl<V: Entry> Node<V> {
         }
     }
 
-    /// Whether the two neighbours fit into one node.
+    /// Returns whether this node and its right sibling are small enough to merge.
     fn merges_with(&self, right: &Self) -> bool {
         let size = match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => {
@@ -225,7 +227,8 @@ impl<V: Entry> Node<V> {
         self.width() + right.width() <= MERGED_WIDTH && size <= MERGED_LEAF_BYTES
     }
 
-    /// Appends the right neighbour, which `separator` was before.
+    /// Merges the right sibling into this node. `separator` is the parent's separator between the
+    /// two.
     fn merge(&mut self, separator: Vec<u8>, right: Self) {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => {
@@ -241,7 +244,7 @@ impl<V: Entry> Node<V> {
                 left.total = left.total.plus(right.total);
             }
             (Self::Leaf(_), Self::Inner(_)) | (Self::Inner(_), Self::Leaf(_)) => {
-                unreachable!("neighbours have the same depth")
+                unreachable!("siblings are at the same depth")
             }
         }
     }
@@ -253,10 +256,9 @@ impl<V: Entry> Leaf<V> {
         key: &[u8],
         edit: impl FnOnce(&mut V::Column, usize) -> R,
     ) -> (R, Option<Split<V>>) {
-        // A key at either end does not have to be packed with the others. If it does not share
-        // their prefix, all of them would have to repeat it, and the leaf could grow to many times
-        // its size. In the middle that cannot happen: a key between two others has what these have
-        // in common.
+        // Put a new first or last key into its own leaf if it would overflow this one. Such a key
+        // can shorten the common prefix, which every other key would then have to repeat, growing
+        // the leaf many times over. A key between two existing keys always shares their prefix.
         let found = self.keys.search(key);
         if let Err(at) = found
             && self.values.len() > 0
@@ -274,21 +276,20 @@ impl<V: Entry> Leaf<V> {
                 at
             }
         };
-        // The change may make the key live or dead. Counting it out before and in after needs no
-        // case for each. Mostly all keys are live, and the value need not be looked at.
+        // The edit may change whether the key is live, so subtract it before and add it back after.
+        // If all keys are live, the old value need not be inspected.
         let all_live = self.live == self.values.len();
         self.live -= usize::from(all_live || self.values.is_live(at));
         let result = edit(&mut self.values, at);
         self.live += usize::from(self.values.is_live(at));
-        // A single key larger than the limit stays as it is. A change of a value never splits, as
-        // it adds no key.
+        // Split only after inserting a key, and never split a leaf with a single oversized key.
         let too_large = self.values.len() > MAX_WIDTH || self.keys.size() > MAX_LEAF_BYTES;
         let split = (found.is_err() && too_large && self.values.len() > 1).then(|| self.split(at));
         (result, split)
     }
 
-    /// Puts a key that belongs at one end of this leaf into a leaf of its own, because here it
-    /// would take too much room, most of all if it does not have the prefix of the other keys.
+    /// Inserts `key`, which sorts before or after all keys of this leaf, into a new sibling leaf.
+    /// Used when the key would overflow this leaf, typically by shortening the common prefix.
     fn split_beside<R>(
         &mut self,
         at: usize,
@@ -300,7 +301,7 @@ impl<V: Entry> Leaf<V> {
         alone.values.insert(0, V::default());
         let result = edit(&mut alone.values, 0);
         alone.live = usize::from(alone.values.is_live(0));
-        // A split always returns the right part, so here the old keys are what moves out.
+        // A split always returns the right node, so swap if the new key belongs on the left.
         if at == 0 {
             std::mem::swap(self, &mut alone);
         }
@@ -309,8 +310,8 @@ impl<V: Entry> Leaf<V> {
         (result, Some(Split { separator, right: Arc::new(Node::Leaf(alone)) }))
     }
 
-    /// Splits in the middle, or before the key that was just appended, so that keys which arrive
-    /// in order leave full leaves behind.
+    /// Splits the leaf in the middle, or just before the last key if that key was just inserted, so
+    /// that ascending inserts produce full leaves.
     fn split(&mut self, inserted: usize) -> Split<V> {
         let last = self.values.len() - 1;
         let at = if inserted == last { last } else { self.values.len() / 2 };
@@ -333,7 +334,7 @@ impl<V: Entry> Inner<V> {
         Self { separators: Arc::new(separators), children, counts, total }
     }
 
-    /// Which child holds `key`.
+    /// Returns the index of the child whose range contains `key`.
     pub(super) fn child_for(&self, key: &[u8]) -> usize {
         self.separators.upper_bound(key)
     }
@@ -346,8 +347,8 @@ impl<V: Entry> Inner<V> {
         let at = self.child_for(key);
         let child = Arc::make_mut(&mut self.children[at]);
         let (result, split) = child.edit(key, edit);
-        // Only what the child had and has is counted: each put comes through here, and the other
-        // children have not changed.
+        // Update the total incrementally instead of summing all children, because this runs for
+        // every put.
         let count = child.count();
         self.total = self.total.minus(self.counts[at]).plus(count);
         self.counts[at] = count;
@@ -364,7 +365,7 @@ impl<V: Entry> Inner<V> {
     fn split(&mut self, inserted: usize) -> Split<V> {
         let last = self.children.len() - 1;
         let at = if inserted == last { last } else { self.children.len() / 2 };
-        // The separator between the two parts moves up to the parent, and is in neither of them.
+        // The separator between the two halves moves up to the parent and stays in neither half.
         let mut separators = Arc::make_mut(&mut self.separators).split_off(at - 1);
         let separator = separators.key(0);
         separators.remove(0);
@@ -375,20 +376,19 @@ impl<V: Entry> Inner<V> {
         Split { separator, right: Arc::new(Node::Inner(right)) }
     }
 
-    /// Drops the child at `at` if it became empty, or merges it with a neighbour if it became
-    /// narrow.
+    /// Removes child `at` if it is empty, or merges it with a sibling if it is underfull.
     fn rebalance(&mut self, at: usize) {
         let width = self.children[at].width();
-        // There is room between this and what a merge may produce, so a key that comes and goes
-        // does not split and merge the same nodes each time.
+        // The gap between the merge and split thresholds prevents thrashing when one key is
+        // repeatedly inserted and removed.
         if width >= MIN_WIDTH {
             return;
         }
         if width == 0 {
             self.children.remove(at);
             self.counts.remove(at);
-            // The neighbour on the left takes over the range of the child that is gone. Of the
-            // first child, the one on the right does.
+            // The left sibling takes over the removed child's key range, or the right sibling if it
+            // was the first child.
             if self.separators.len() > 0 {
                 Arc::make_mut(&mut self.separators).remove(at.saturating_sub(1));
             }
@@ -399,7 +399,7 @@ impl<V: Entry> Inner<V> {
             self.children[left].merges_with(right).then_some(left)
         };
         let Some(left) = fits(at).or_else(|| fits(at.checked_sub(1)?)) else { return };
-        // A snapshot may still hold the node. Then its children are copied, but only as pointers.
+        // If a reader still shares the node, this makes a shallow copy of it.
         let right = Arc::unwrap_or_clone(self.children.remove(left + 1));
         self.counts.remove(left + 1);
         let separator = self.separators.key(left);

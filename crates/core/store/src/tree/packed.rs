@@ -1,29 +1,30 @@
-//! A short sorted list of byte keys in one buffer: the common prefix once, then the suffixes.
+//! A short, sorted, prefix-compressed list of keys in one buffer.
 
 use std::cmp::Ordering;
 
-/// Room reserved at a time, so that a list that grows does not double what it holds.
+/// Growth steps for the list's buffers. They waste less memory than doubling.
 const GROW_KEYS: usize = 8;
 const GROW_BYTES: usize = 1024;
 
-/// Sorted keys. They are unique because the callers search before they insert.
+/// A prefix-compressed list of sorted keys. Callers keep the keys unique by searching before they
+/// insert.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PackedKeys {
-    /// The prefix, then the suffixes in order.
+    /// The common prefix, followed by each key's suffix in order.
     bytes: Vec<u8>,
     /// Length of the prefix that all keys share.
     prefix_len: u32,
-    /// Where in `bytes` each suffix ends.
+    /// End offset of each suffix in `bytes`.
     ends: Vec<u32>,
 }
 
 impl PackedKeys {
-    /// Packs sorted keys.
+    /// Packs `keys`, which must be sorted.
     pub(crate) fn pack(keys: &[Vec<u8>]) -> Self {
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
             return Self::default();
         };
-        // The keys are sorted, so what the first and the last have in common, all have.
+        // The keys are sorted, so the common prefix of the first and last is common to all.
         let shared = common_prefix(first, last);
         let suffixes: usize = keys.iter().map(|key| key.len() - shared).sum();
         let mut packed = Self {
@@ -43,12 +44,12 @@ impl PackedKeys {
         self.ends.len()
     }
 
-    /// Bytes held by the keys.
+    /// Returns the packed size of the keys in bytes.
     pub(crate) fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Bytes that the keys will take with `key` among them, which may shorten their prefix.
+    /// Returns the packed size in bytes after inserting `key`, which may shorten the common prefix.
     pub(crate) fn size_with(&self, key: &[u8]) -> usize {
         if self.ends.is_empty() {
             return key.len();
@@ -57,7 +58,7 @@ impl PackedKeys {
         self.unpacked_size() + key.len() - shared * self.len()
     }
 
-    /// Bytes that the keys of both will take in one list.
+    /// Returns the packed size in bytes of the concatenation of both lists.
     pub(crate) fn joint_size(left: &Self, right: &Self) -> usize {
         if left.ends.is_empty() || right.ends.is_empty() {
             return left.size() + right.size();
@@ -67,15 +68,16 @@ impl PackedKeys {
         left.unpacked_size() + right.unpacked_size() - shared * others
     }
 
-    /// Bytes of the keys if each had its prefix.
+    /// Returns the total size of the keys without prefix compression.
     fn unpacked_size(&self) -> usize {
         self.size() + self.prefix_len as usize * self.len().saturating_sub(1)
     }
 
-    /// Where `key` is, or where it would have to be inserted.
+    /// Binary-searches for `key`. Returns `Ok` with its position, or `Err` with the insertion
+    /// point.
     pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let prefix = self.prefix();
-        // A key without the prefix is below or above all keys here, so nothing has to be searched.
+        // A key without the common prefix sorts before or after all keys in the list.
         let Some(rest) = key.strip_prefix(prefix) else {
             let below = key.cmp(prefix) == Ordering::Less;
             return Err(if below { 0 } else { self.len() });
@@ -85,7 +87,8 @@ impl PackedKeys {
         while low < high {
             let middle = low + (high - low) / 2;
             let (start, end) = (self.start(middle), self.ends[middle] as usize);
-            // Each change and each read of a key comes through here, and mostly a few bytes decide.
+            // Hot path for every read and write: compare the first eight bytes as an integer, which
+            // usually decides.
             let order = match head(&self.bytes[start..], end - start) {
                 Some(head) if head != wanted => head.cmp(&wanted),
                 Some(_) | None => self.bytes[start..end].cmp(rest),
@@ -99,14 +102,14 @@ impl PackedKeys {
         Err(low)
     }
 
-    /// How many keys are below `key`.
+    /// Returns the number of keys less than `key`.
     pub(crate) fn lower_bound(&self, key: &[u8]) -> usize {
         match self.search(key) {
             Ok(at) | Err(at) => at,
         }
     }
 
-    /// How many keys are not above `key`.
+    /// Returns the number of keys less than or equal to `key`.
     pub(crate) fn upper_bound(&self, key: &[u8]) -> usize {
         match self.search(key) {
             Ok(at) => at + 1,
@@ -114,9 +117,10 @@ impl PackedKeys {
         }
     }
 
-    /// Inserts `key` at the place that `search` gave.
+    /// Inserts `key` at position `at`, which must be the insertion point returned by `search`.
     pub(crate) fn insert(&mut self, at: usize, key: &[u8]) {
-        // A single key is all prefix. The next one shortens that to what both have in common.
+        // The first key is stored entirely as the prefix. Later inserts shorten the prefix as
+        // needed.
         if self.ends.is_empty() {
             self.bytes = key.to_vec();
             self.prefix_len = offset(key.len());
@@ -127,8 +131,8 @@ impl PackedKeys {
         self.shorten_prefix(shared);
         let suffix = &key[shared..];
         let start = self.start(at);
-        // A vector that grows by itself doubles. There are as many of these lists as the store has
-        // leaves, so their spare room adds up to a good part of the memory.
+        // Grow in small steps instead of doubling. There is one list per leaf, so spare capacity
+        // adds up to a significant share of memory.
         if self.bytes.capacity() - self.bytes.len() < suffix.len() {
             self.bytes.reserve_exact(suffix.len().max(GROW_BYTES.min(suffix.len() * GROW_KEYS)));
         }
@@ -156,27 +160,27 @@ impl PackedKeys {
         }
     }
 
-    /// Keeps the keys before `at` and returns the others.
+    /// Removes and returns the keys from position `at` on.
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
-        // Each part may have a longer prefix than both together, so they are packed from the start.
+        // Repack both halves, since each may have a longer common prefix than the whole.
         let keys = self.to_keys();
         *self = Self::pack(&keys[..at]);
         Self::pack(&keys[at..])
     }
 
-    /// The keys of `left`, then those of `right`, which are all above.
+    /// Concatenates two lists. All keys of `right` must be greater than those of `left`.
     pub(crate) fn concat(left: &Self, right: &Self) -> Self {
         let mut keys = left.to_keys();
         keys.extend(right.to_keys());
         Self::pack(&keys)
     }
 
-    /// The key at `at`.
+    /// Returns a copy of the key at position `at`.
     pub(crate) fn key(&self, at: usize) -> Vec<u8> {
         [self.prefix(), self.suffix(at)].concat()
     }
 
-    /// Bytes of the key at `at`.
+    /// Returns the length in bytes of the key at position `at`.
     pub(crate) fn key_len(&self, at: usize) -> usize {
         self.prefix().len() + self.suffix(at).len()
     }
@@ -200,14 +204,14 @@ impl PackedKeys {
         &self.bytes[self.start(at)..self.ends[at] as usize]
     }
 
-    /// Moves the end of a prefix that no longer fits all keys into their suffixes.
+    /// Shortens the common prefix to `shared` bytes, moving the rest of it into each suffix.
     fn shorten_prefix(&mut self, shared: usize) {
         let prefix_len = self.prefix_len as usize;
         if shared == prefix_len {
             return;
         }
-        // Suffixes only grow here. A prefix is made longer again when the leaf is split or merged,
-        // not when keys are removed: that would copy the leaf each time.
+        // The prefix grows again only when the leaf is split or merged. Extending it on removal
+        // would repack the leaf every time.
         let moved = prefix_len - shared;
         let mut bytes = Vec::with_capacity(self.bytes.len() + moved * self.len());
         let mut ends = Vec::with_capacity(self.ends.capacity());
@@ -221,20 +225,21 @@ impl PackedKeys {
     }
 }
 
-/// The shortest key that is above `left` and not above `right`.
+/// Returns the shortest key that is greater than `left` and at most `right`.
 pub(crate) fn separator(left: &[u8], right: &[u8]) -> Vec<u8> {
     debug_assert!(left < right, "keys are ascending");
     right[..right.len().min(common_prefix(left, right) + 1)].to_vec()
 }
 
-/// The first eight bytes of a key, as a number that sorts as they do; what a shorter key lacks are
-/// zeros. `bytes` begins with the key, and others may follow. Nothing if all are fewer than eight.
+/// Returns the first eight bytes of a key as a big-endian integer, zero-padded if the key's
+/// `length` is less. `bytes` starts with the key and may extend past it. Returns `None` if `bytes`
+/// is shorter than eight.
 fn head(bytes: &[u8], length: usize) -> Option<u64> {
     let word = u64::from_be_bytes(*bytes.first_chunk()?);
     Some(if length < 8 { word & !(u64::MAX >> (8 * length)) } else { word })
 }
 
-/// The same of a key that has fewer.
+/// Returns a key shorter than eight bytes as a zero-padded big-endian integer.
 fn short_head(key: &[u8]) -> u64 {
     key.iter().zip(1..).fold(0, |head, (&byte, at)| head | u64::from(byte) << (64 - 8 * at))
 }
@@ -243,7 +248,8 @@ fn common_prefix(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
-/// Offsets are 32 bits wide: a leaf is split long before, and one key is smaller than a message.
+/// Converts a buffer offset to 32 bits. It always fits, because leaves split at a far smaller size
+/// and the message size limits a single key.
 fn offset(at: usize) -> u32 {
     u32::try_from(at).expect("a leaf holds less than 4 GiB of keys")
 }

@@ -27,7 +27,7 @@ enum Step {
     Snapshot,
 }
 
-/// Keys that are prefixes of one another, with the extreme bytes, and sometimes long ones.
+/// Generates keys that are prefixes of each other, contain the bytes 0 and 0xff, or are long.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let byte = prop_oneof![Just(0_u8), Just(0xff), Just(b'a'), Just(b'b'), Just(b'/')];
     prop_oneof![
@@ -63,7 +63,7 @@ fn check_invariants(tree: &Tree<Number>) {
     let keys: Vec<_> = tree.iter().map(|slot| slot.key()).collect();
     assert!(keys.windows(2).all(|pair| pair[0] < pair[1]), "keys are not ascending");
     for key in &keys {
-        assert!(tree.get(key).is_some(), "{key:?} is not found from the root");
+        assert!(tree.get(key).is_some(), "lookup of {key:?} from the root failed");
     }
 }
 
@@ -163,7 +163,7 @@ proptest! {
 }
 
 #[test]
-fn ascending_keys_leave_full_leaves() {
+fn ascending_inserts_produce_full_leaves() {
     let mut tree = Tree::<()>::default();
     for n in 0_u32..100_000 {
         tree.upsert(&n.to_be_bytes(), |()| ());
@@ -186,7 +186,7 @@ fn count_leaves<V: Entry>(node: &Node<V>, leaves: &mut usize) {
 }
 
 #[test]
-fn removing_everything_leaves_nothing() {
+fn removing_all_keys_empties_the_tree() {
     let mut tree = Tree::<Number>::default();
     let keys: Vec<Vec<u8>> = (0..5000_u32).map(|n| format!("{n:x}").into_bytes()).collect();
     for (n, key) in (0..).zip(&keys) {

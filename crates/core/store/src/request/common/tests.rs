@@ -63,21 +63,22 @@ fn envelope() -> impl Strategy<Value = InternalRaftRequest> {
     })
 }
 
-/// What both readers make of an entry, as text.
+/// Returns whether the fast path accepts `entry`, and if so asserts that prost decodes it
+/// identically.
 fn check(entry: &Bytes) -> bool {
     let Some(found) = read(entry) else { return false };
-    let Ok(expected) = read_any(entry) else { panic!("only one reads {entry:x?}") };
+    let Ok(expected) = read_any(entry) else { panic!("only the fast path decodes {entry:x?}") };
     assert_eq!((found.id, found.user), (expected.id, expected.user));
     match (found.request, expected.request) {
         (Request::Put(put), Request::Put(expected)) => assert_eq!(put, expected),
         (Request::Txn(txn), Request::Txn(expected)) => assert_eq!(txn, expected),
-        _ => panic!("another request is read from {entry:x?}"),
+        _ => panic!("the decoders return different request types for {entry:x?}"),
     }
     true
 }
 
 #[test]
-fn unusual_entries_are_left_to_the_library() {
+fn uncommon_entries_fall_back_to_prost() {
     let put = Some(PutRequest { key: "k".into(), ..PutRequest::default() });
     let usual = InternalRaftRequest { put: put.clone(), ..Default::default() };
     let usual_bytes = usual.encode_to_vec();
@@ -85,7 +86,7 @@ fn unusual_entries_are_left_to_the_library() {
     let unusual = [
         InternalRaftRequest { id: 7, ..usual.clone() }.encode_to_vec(),
         InternalRaftRequest { range: Some(Default::default()), ..usual }.encode_to_vec(),
-        // The same message twice, which is merged, and an unknown field.
+        // A repeated message (which prost merges), an unknown field and a truncated entry.
         [&usual_bytes[..], &usual_bytes].concat(),
         [&usual_bytes[..], b"\x7a\x00"].concat(),
         usual_bytes[..usual_bytes.len() - 1].to_vec(),
@@ -99,13 +100,13 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn usual_entries_are_read_as_the_library_does(envelope in envelope()) {
+    fn common_entries_decode_like_prost(envelope in envelope()) {
         prop_assert!(check(&Bytes::from(envelope.encode_to_vec())));
     }
 
-    /// Some bytes of a message are others than they were.
+    /// Overwrites a few random bytes of a valid entry.
     #[test]
-    fn damaged_entries_are_read_as_the_library_does_or_not_at_all(
+    fn corrupted_entries_decode_like_prost_or_fall_back(
         envelope in envelope(),
         damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {

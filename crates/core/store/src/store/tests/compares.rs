@@ -1,4 +1,4 @@
-//! What comparisons cost, counted in keys that are looked at and bytes that are read.
+//! Tests the cost of transaction comparisons, in keys scanned and bytes read.
 
 use quoin_api::etcdserverpb::Compare;
 use quoin_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -7,7 +7,7 @@ use super::*;
 
 const VALUE_BYTES: usize = 1 << 20;
 
-/// A store with some keys whose values have a megabyte each.
+/// Creates a store with `keys` keys, each with a 1 MiB value.
 fn store_of(keys: usize) -> Store {
     let mut store = Store::new();
     for key in 0..keys {
@@ -28,8 +28,7 @@ fn compare(key: &str, result: CompareResult, value: impl Into<Bytes>) -> Compare
     }
 }
 
-/// Whether the comparisons hold, how many keys they look at, and how many bytes of records they
-/// read.
+/// Evaluates the comparisons and returns (succeeded, keys scanned, record bytes read).
 fn cost(store: &Store, compare: Vec<Compare>) -> (bool, usize, usize) {
     let request = TxnRequest { compare, ..TxnRequest::default() };
     let mut bound = Bound::NONE;
@@ -37,24 +36,24 @@ fn cost(store: &Store, compare: Vec<Compare>) -> (bool, usize, usize) {
     (response.succeeded, usize::MAX - bound.keys, usize::MAX - bound.bytes)
 }
 
-/// A client sent transactions of 128 comparisons with a value of a megabyte. Each comparison read
-/// the whole record, on the thread that orders all writes.
+/// 128 comparisons against a 1 MiB value must not read the record when the lengths decide, because
+/// comparisons run on the consensus thread.
 #[test]
-fn values_of_other_lengths_are_not_read() {
+fn value_is_not_read_if_its_length_decides() {
     let store = store_of(2);
     for (result, holds) in [(CompareResult::Equal, false), (CompareResult::NotEqual, true)] {
         let same = || compare("k0000", result, "short");
         let (succeeded, _, bytes) = cost(&store, vec![same(); 128]);
         assert_eq!((succeeded, bytes), (holds, 0), "{result:?}");
     }
-    // Whatever a value is, it is not less than the empty one.
+    // Every non-empty value is greater than the empty value.
     let compares = vec![compare("k0000", CompareResult::Greater, ""); 128];
-    assert_eq!(cost(&store, compares), (true, 1, 0), "one look for all");
+    assert_eq!(cost(&store, compares), (true, 1, 0), "one key lookup serves all comparisons");
 }
 
-/// The same, with comparisons that need the value.
+/// Uses 128 comparisons that do need the stored value.
 #[test]
-fn a_value_is_read_once_for_all_comparisons_with_it() {
+fn value_is_read_once_for_all_its_comparisons() {
     let store = store_of(2);
     let keys = (0..128).map(|n| if n % 2 == 0 { "k0000" } else { "k0001" });
     let compares: Vec<Compare> =
@@ -64,10 +63,10 @@ fn a_value_is_read_once_for_all_comparisons_with_it() {
     assert!(bytes < 2 * VALUE_BYTES + 100, "{bytes} bytes were read");
 }
 
-/// A transaction compared the values of a range, and then the version of one key, which was another
-/// one: all values had been read for nothing.
+/// A transaction compares the values of a range and then the version of one key. The version
+/// comparison fails, so no value may be read.
 #[test]
-fn no_value_is_read_where_the_index_decides() {
+fn values_are_not_read_if_an_index_comparison_fails() {
     let store = store_of(10);
     let all =
         Compare { range_end: Bytes::from_static(b"l"), ..compare("k", CompareResult::Less, "w") };

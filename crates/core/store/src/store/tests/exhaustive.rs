@@ -1,17 +1,17 @@
-//! Every script of a few operations over two keys, with a crash after every operation and in the
-//! middle of collecting what its compactions left: no combination is left to chance.
+//! Exhaustively tests all short operation sequences over two keys, with a crash after each
+//! operation and during garbage collection.
 //!
-//! A crash keeps the state of a checkpoint and applies the rest of the script to it. What the store
-//! answers, shows and hashes must be what etcd's rules say, whether there was a crash or not.
+//! A crash reloads the store from a checkpoint, then applies the rest of the sequence. Responses,
+//! views and hashes must match the model of etcd's rules, with or without a crash.
 
 use super::model::Model;
 use super::random::{Files, Step, compare, run};
 use super::*;
 
-/// Operations of a script; with `SLOW_TESTS=1` the longer one.
+/// Maximum sequence length. `SLOW_TESTS=1` selects `LENGTH_SLOW`.
 const LENGTH: u32 = 4;
 const LENGTH_SLOW: u32 = 6;
-/// How often a record is collected before a crash.
+/// Maximum number of garbage collection steps before a crash.
 const COLLECTED_MAX: usize = 2;
 
 fn put(key: &'static [u8]) -> Step {
@@ -24,14 +24,14 @@ fn delete(key: &'static [u8], range_end: &'static [u8]) -> Step {
     Step::Delete(DeleteRangeRequest { key, range_end, prev_kv: true })
 }
 
-/// Compactions at the newest revision and at the one before it.
+/// Returns all operations: puts, deletes, and compactions at the current and the previous revision.
 fn operations() -> Vec<Step> {
     let writes = [put(b"a"), put(b"b"), delete(b"a", b""), delete(b"b", b""), delete(b"a", b"c")];
     writes.into_iter().chain([Step::Compact(0), Step::Compact(1)]).collect()
 }
 
-/// Runs a script with a crash after the operation at `crash`, before which some records were
-/// collected.
+/// Runs a sequence and compares the store with the model. `crash` holds the position of the
+/// operation to crash after, and the number of garbage collection steps to run first.
 fn check(script: &[&Step], crash: Option<(usize, usize)>) {
     let (mut store, mut model, mut files) = (Store::new(), Model::new(), Files::new());
     for (position, step) in script.iter().enumerate() {
@@ -49,7 +49,7 @@ fn check(script: &[&Step], crash: Option<(usize, usize)>) {
 }
 
 #[test]
-fn all_short_scripts_follow_the_rules() {
+fn all_short_sequences_match_the_model() {
     let slow = std::env::var_os("SLOW_TESTS").is_some_and(|value| value == "1");
     let operations = operations();
     let length = if slow { LENGTH_SLOW } else { LENGTH };
@@ -75,7 +75,7 @@ fn all_short_scripts_follow_the_rules() {
                 }
                 checks
             });
-            let Ok(checks) = checked else { panic!("the script is {script:?}") };
+            let Ok(checks) = checked else { panic!("failing sequence: {script:?}") };
             (scripts, crashes) = (scripts + 1, crashes + checks);
         }
     }

@@ -1,4 +1,4 @@
-//! The store once more, as plainly as possible: a full copy of all keys for each revision.
+//! A naive reference model of the store that keeps a full copy of all keys for each revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,15 +21,15 @@ pub(super) type Keys = BTreeMap<Bytes, KeyValue>;
 
 #[derive(Clone)]
 pub(super) struct Model {
-    /// All keys at each revision; the first one is revision 1.
+    /// All keys at each revision, starting at revision 1.
     states: Vec<Keys>,
     pub(super) compacted: i64,
     pub(super) leases: BTreeSet<i64>,
-    /// Every change there ever was.
+    /// All changes, including compacted ones, as (revision, is delete, pair).
     pub(super) changes: Vec<(Revision, bool, KeyValue)>,
 }
 
-/// A request in progress.
+/// An in-progress write request.
 struct Work {
     main: i64,
     keys: Keys,
@@ -298,7 +298,7 @@ impl Model {
         Ok(RangeResponse { header, kvs: pairs, more, count })
     }
 
-    /// The changes that are left after the last compaction.
+    /// Returns the changes that remain after the last compaction.
     fn physical(&self) -> Vec<&(Revision, bool, KeyValue)> {
         let newest = |key: &Bytes| {
             let up_to = |change: &&(Revision, bool, KeyValue)| change.0.main <= self.compacted;
@@ -313,7 +313,7 @@ impl Model {
         left.collect()
     }
 
-    /// The hash that etcd computes, by its description.
+    /// Computes the KV hash according to etcd's specification.
     pub(super) fn hash(&self, at: i64) -> u32 {
         let visible: BTreeSet<i64> = self.at(at).values().map(|pair| pair.mod_revision).collect();
         let keys = self.at(at);

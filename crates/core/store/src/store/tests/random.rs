@@ -1,6 +1,6 @@
-//! Random requests to the store and to the model. In between garbage is collected, checkpoints are
-//! written while the store goes on, records leave memory and files are rewritten, and the store is
-//! read back. Answers, history and hashes must be the same.
+//! Applies random requests to both the store and the model, and compares responses, history and
+//! hashes. Interleaves garbage collection, concurrent checkpoints, cache eviction, segment rewrites
+//! and reloads.
 
 use std::path::Path;
 
@@ -25,17 +25,17 @@ pub(super) enum Step {
     Put(PutRequest),
     Delete(DeleteRangeRequest),
     Txn(TxnRequest),
-    /// Compacts this many revisions before the newest one.
+    /// Compacts at this many revisions before the current one.
     Compact(i64),
     Grant(i64),
     Revoke(i64),
     Range(RangeRequest),
     Collect(usize),
-    /// Takes a checkpoint to be written later.
+    /// Starts a checkpoint, to be written by a later step.
     Take,
-    /// Writes the checkpoint that was taken.
+    /// Writes the started checkpoint.
     Write,
-    /// Takes over what was written, for so many chunks.
+    /// Installs up to this many chunks of the written checkpoint.
     Place(usize),
     Budget(usize),
     Reload,
@@ -48,7 +48,7 @@ fn key() -> impl Strategy<Value = Bytes> {
     prop::sample::select(&KEYS[..]).prop_map(Bytes::from_static)
 }
 
-/// The end of a range: none, all keys, or some key.
+/// Generates a range end: empty, "all keys" or a key.
 fn end() -> impl Strategy<Value = Bytes> {
     prop_oneof![3 => Just(Bytes::new()), 2 => Just(Bytes::from_static(&[0])), 3 => key()]
 }
@@ -134,7 +134,7 @@ fn wrap(operations: Vec<Operation>) -> Vec<RequestOp> {
     operations.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
 }
 
-/// A transaction with others inside, up to a depth.
+/// Generates a transaction with up to `depth` levels of nesting.
 fn a_txn(depth: u32) -> BoxedStrategy<TxnRequest> {
     let lists = (vec(a_compare(), 0..3), vec(operation(), 0..4), vec(operation(), 0..3));
     let leaf = lists.prop_map(|(compare, success, failure)| TxnRequest {
@@ -177,8 +177,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// No key is put that the same transaction deleted before or put before: clients cannot ask for
-/// it, but for one way that has a test of its own, and etcd does not survive it.
+/// Filters out transactions that put a key that they already put or deleted. Validation rejects
+/// those, except for one case that has its own test and that etcd mishandles.
 fn is_allowed(step: &Step) -> bool {
     match step {
         Step::Txn(txn) => {
@@ -190,7 +190,8 @@ fn is_allowed(step: &Step) -> bool {
     }
 }
 
-/// Replaces the end that means all keys by one that the check understands.
+/// Replaces the "all keys" range end of each delete with an explicit one, which the overlap check
+/// handles.
 fn make_ends_literal(txn: &mut TxnRequest) {
     for operation in txn.success.iter_mut().chain(&mut txn.failure) {
         match operation.request.as_mut() {
@@ -203,7 +204,7 @@ fn make_ends_literal(txn: &mut TxnRequest) {
     }
 }
 
-/// Writes the store to a file of etcd and reads it back.
+/// Exports the store to an etcd database and imports it again.
 fn reload_database(store: &mut Store) -> Store {
     let fs = MemFs::new();
     let path = Path::new("db");
@@ -216,12 +217,12 @@ fn reload_database(store: &mut Store) -> Store {
     import.into_loaded_with_members(term, store.membership().clone()).store
 }
 
-/// The files of the store, and the job that writes them.
+/// The store's in-memory file system and the state of its checkpoint job.
 pub(super) struct Files {
     fs: MemFs,
     taken: Option<Checkpoint>,
     written: Option<Written>,
-    /// Replies that were not made yet, and what they will be.
+    /// Deferred responses not yet built, each with its expected value.
     replies: Vec<(PendingReply, EntryReply)>,
 }
 
@@ -236,7 +237,7 @@ impl Files {
 
     fn write(&mut self, store: &mut Store) {
         let Some(checkpoint) = self.taken.take() else { return };
-        // The work of one job is taken over before the next one begins.
+        // Finish installing the previous checkpoint before writing the next.
         self.place(store, usize::MAX);
         let options = WriteOptions { segment_bytes: 200 };
         let written = checkpoint.write_paced(&self.fs, Path::new(DIR), &options, &mut |_| ());
@@ -264,7 +265,7 @@ impl Files {
     }
 }
 
-/// Applies a request, whose reply is made at once, or when everything else has happened.
+/// Applies a request and checks its response, either immediately or at the end of the test.
 fn check(
     store: &mut Store,
     files: &mut Files,
@@ -323,7 +324,7 @@ pub(super) fn run(store: &mut Store, model: &mut Model, files: &mut Files, step:
         Step::Collect(limit) => {
             store.collect(limit);
         }
-        // Only one job at a time.
+        // Only one checkpoint may be in progress at a time.
         Step::Take if files.written.is_none() && files.taken.is_none() && !store.place(0) => {
             files.taken = Some(store.checkpoint(ConfState::default()));
         }
@@ -341,7 +342,7 @@ pub(super) fn run(store: &mut Store, model: &mut Model, files: &mut Files, step:
     }
 }
 
-/// Compares what an answer is measured to take with what it takes.
+/// Checks the estimated size of a range response against its actual size.
 fn check_bytes(view: &View, range: &RangeRequest, expected: Result<&RangeResponse, &Error>) {
     let measured = view.range_bytes(range);
     let response = match expected {
@@ -365,7 +366,7 @@ fn check_bytes(view: &View, range: &RangeRequest, expected: Result<&RangeRespons
     }
 }
 
-/// Compares a range whose pairs go into the response as they are stored with the whole response.
+/// Checks that a range whose records are copied without decoding matches the decoded response.
 fn check_chosen(view: &View, range: &RangeRequest, response: &RangeResponse, bytes: usize) {
     let mut bound = Bound { keys: 1000, bytes };
     match view.range_or_chosen(range, &mut bound).unwrap() {
@@ -377,8 +378,9 @@ fn check_chosen(view: &View, range: &RangeRequest, response: &RangeResponse, byt
             let rest = RangeResponse { kvs: Vec::new(), ..response.clone() };
             assert_eq!(chosen.response(), &rest);
         }
-        Some(RangeRead::Response(_)) => panic!("over its bound: {range:?}"),
-        // Records that are read to filter or to sort are charged as they are read.
+        Some(RangeRead::Response(_)) => panic!("the read exceeded its budget: {range:?}"),
+        // Records read for filtering or sorting are charged immediately, so they can exhaust the
+        // budget.
         None => {
             let is_by_position = [SortTarget::Key, SortTarget::Mod].contains(&range.sort_target());
             let has_filter = range.min_create_revision != 0 || range.max_create_revision != 0;
@@ -387,7 +389,7 @@ fn check_chosen(view: &View, range: &RangeRequest, response: &RangeResponse, byt
     }
 }
 
-/// Compares everything that a view shows.
+/// Asserts that all observable state of `view` matches `model`.
 pub(super) fn compare(view: &View, model: &Model) {
     assert_eq!(view.revision(), model.revision());
     assert_eq!(view.compact_revision(), model.compacted);
@@ -452,7 +454,7 @@ proptest! {
         for (pending, expected) in &files.replies {
             let reply = pending.make();
             assert_eq!(reply.as_ref(), Ok(expected));
-            assert_eq!(pending.make(), reply, "it is made again as it was");
+            assert_eq!(pending.make(), reply, "building the response again gives the same result");
         }
         compare(&reload_database(&mut store).view(), &model);
     }

@@ -1,4 +1,5 @@
-//! Replies: none is made for nobody, and one says what its entry found, however late it is made.
+//! Tests that responses are built only for waiting clients, and do not depend on when they are
+//! built.
 
 use super::*;
 
@@ -17,7 +18,7 @@ fn apply_for(store: &mut Store, request: &InternalRaftRequest, is_awaited: bool)
     store.apply_for(index + 1, 1, EntryData::Normal(&entry), |_| is_awaited).unwrap()
 }
 
-/// One request of each kind whose reply used to be made while it was applied.
+/// Returns one request of each non-KV kind: v2, lease, alarm and compaction.
 fn requests() -> Vec<InternalRaftRequest> {
     let value = Bytes::from(vec![b'v'; 1 << 20]);
     let checkpoints = vec![LeaseCheckpoint { id: 7, remaining_ttl: 30 }];
@@ -40,10 +41,10 @@ fn requests() -> Vec<InternalRaftRequest> {
     ]
 }
 
-/// Every member that followed, and each that replayed its log, wrote the replies of the v2 API, of
-/// alarms and of leases for nobody. The refusal of a comparison copied a value of a megabyte.
+/// Followers and replaying members must not build v2, alarm or lease responses. For example, the
+/// error for a failed v2 comparison would copy a 1 MiB value.
 #[test]
-fn no_reply_is_made_for_nobody() {
+fn no_response_is_built_without_a_waiting_client() {
     let mut store = Store::new();
     for (number, request) in requests().iter().enumerate() {
         let reply = apply_for(&mut store, request, false).reply();
@@ -51,10 +52,10 @@ fn no_reply_is_made_for_nobody() {
     }
 }
 
-/// The same requests where somebody waits: the reply that is made at once is the one that is made
-/// after all others.
+/// With a waiting client, a response built immediately must equal one built after all later
+/// requests.
 #[test]
-fn a_reply_says_what_its_entry_found_however_late_it_is_made() {
+fn response_does_not_depend_on_when_it_is_built() {
     let mut store = Store::new();
     let applied: Vec<(Applied, Result<EntryReply, Error>)> = requests()
         .iter()
@@ -65,7 +66,7 @@ fn a_reply_says_what_its_entry_found_however_late_it_is_made() {
         Ok(EntryReply::Alarm(response)) => response.alarms.len(),
         other => panic!("{other:?}"),
     };
-    assert_eq!([7, 8, 9, 10].map(alarms), [1, 1, 1, 0], "raised, listed, cleared, not there");
+    assert_eq!([7, 8, 9, 10].map(alarms), [1, 1, 1, 0], "raised, listed, cleared, absent");
     let refusal = |at: usize| match &applied[at].1 {
         Ok(EntryReply::V2(Err(error))) => (error.code as u16, error.cause.clone(), error.index),
         other => panic!("{other:?}"),
