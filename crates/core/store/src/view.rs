@@ -1,7 +1,7 @@
-//! Views: the state after some entry, for everybody who only reads.
+//! Immutable views of the store, for readers.
 //!
-//! A view is a few pointers. It stays as it is while the store changes, and keeps alive what it
-//! shows. Answers refer to the stored bytes and copy none.
+//! A view consists of a few pointers. It is unaffected by later writes and keeps the data that it
+//! references alive. Responses share the stored bytes instead of copying them.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub use hash::{CompactionHash, HashKv};
 pub(crate) use kept::KeptRevisions;
 pub use usage::Usage;
 
-/// The state after one entry. Cloning it copies pointers.
+/// An immutable view of the store after one log entry. Cloning copies only pointers.
 #[derive(Clone)]
 pub struct View {
     pub(crate) index: Index,
@@ -48,39 +48,39 @@ pub struct View {
     pub(crate) sums: KeySums,
 }
 
-/// A change of a key, in the order in which changes happened.
+/// A put or deletion of a key, as read from the history.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// When it happened.
+    /// The revision of the change.
     pub revision: Revision,
     /// Whether the key was deleted.
     pub is_delete: bool,
-    /// What was stored; a deletion has the key and the revision only.
+    /// The stored key-value pair. For a deletion, only the key and the mod revision are set.
     pub pair: KeyValue,
 }
 
 impl View {
-    /// The tree of the v2 API.
+    /// Returns the view of the v2 API store.
     pub fn v2(&self) -> &V2View {
         &self.v2
     }
 
-    /// The newest revision.
+    /// Returns the current revision.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// The revision that was compacted last, or -1.
+    /// Returns the revision of the last compaction, or -1 if there was none.
     pub fn compact_revision(&self) -> i64 {
         self.compacted
     }
 
-    /// Index and term of the last entry applied.
+    /// Returns the index and term of the last applied entry.
     pub fn applied(&self) -> (u64, u64) {
         self.applied
     }
 
-    /// The hash of this state, which is the same on all members after the same entry.
+    /// Returns the state hash, which is equal on all members at the same applied index.
     pub fn state_point(&self) -> StatePoint {
         let Self { revision, alarms, auth, membership, .. } = self;
         let (revision, leases) = (*revision, self.leases.sum());
@@ -88,34 +88,33 @@ impl View {
         state_hash::point(self.applied.0, self.sums, &rest)
     }
 
-    /// Bytes of the records that are kept, which is what the keys and values of all reachable
-    /// revisions take.
+    /// Returns the data size in bytes: all records not yet garbage collected, plus the v2 store.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// Bytes of values that are in memory although they are in files: what
-    /// [`Store::set_memory_budget`](crate::Store::set_memory_budget) bounds.
+    /// Returns the size in bytes of the cache of flushed records, which
+    /// [`Store::set_memory_budget`](crate::Store::set_memory_budget) limits.
     pub fn cached_bytes(&self) -> usize {
         self.history.cached_bytes()
     }
 
-    /// Whether records are left that a compaction made unreachable.
+    /// Returns whether garbage collection after a compaction is still in progress.
     pub fn has_garbage(&self) -> bool {
         self.has_garbage
     }
 
-    /// How many keys are live.
+    /// Returns the number of live keys.
     pub fn keys(&self) -> usize {
         self.index.count().live
     }
 
-    /// Answers a range that was checked. Of the header only the revision is filled.
+    /// Executes a validated range request. Only the revision is set in the response header.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         self.reader().range(request).map_err(Failure::into_error)
     }
 
-    /// The same, or nothing if that takes more than is left of the bound.
+    /// Executes a range request, or returns `None` if that would exceed `bound`.
     pub fn range_within(
         &self,
         request: &RangeRequest,
@@ -124,8 +123,9 @@ impl View {
         unless_over(self.reader().range_within(request, bound))
     }
 
-    /// The same; but if the keys of the answer are within the bound and their values are not, they
-    /// are kept to be read later. So are many keys: their pairs are sent as they are stored.
+    /// Executes a range request, or returns `None` if selecting its keys would exceed `bound`.
+    /// Returns only the selected keys if their values exceed the byte budget, or if there are so
+    /// many that the records are better sent without decoding.
     pub fn range_or_chosen(
         &self,
         request: &RangeRequest,
@@ -135,9 +135,9 @@ impl View {
         unless_over(self.reader().range_or_chosen(request, DECODED_MAX, bound))
     }
 
-    /// Answers the beginning of a range that is neither sorted nor filtered: as many keys as take
-    /// up to `bytes_max` bytes, one at least. There is no count. Returns nothing if that takes more
-    /// than is left of the bound.
+    /// Returns the first page of an unsorted, unfiltered range: as many keys as fit in `bytes_max`
+    /// bytes, but at least one. Does not set `count`. Returns `None` if the read would exceed
+    /// `bound`.
     pub fn range_page_within(
         &self,
         request: &RangeRequest,
@@ -147,30 +147,30 @@ impl View {
         unless_over(self.reader().page_within(request, bytes_max, bound))
     }
 
-    /// Bytes of memory that the answer to a range takes while it is made. They are found from the
-    /// index and the lengths of what is stored, which takes time for each key.
+    /// Estimates the memory, in bytes, needed to build a range response. Uses the index and record
+    /// lengths, and takes time proportional to the number of keys.
     pub fn range_bytes(&self, request: &RangeRequest) -> Result<usize, Error> {
         self.reader().range_bytes(request).map_err(Failure::into_error)
     }
 
-    /// Answers a transaction that only reads (see [`is_txn_readonly`](crate::is_txn_readonly));
-    /// one that writes is refused. Of the header only the revision is filled.
+    /// Executes a read-only transaction (see [`is_txn_readonly`](crate::is_txn_readonly)) and
+    /// rejects one that writes. Only the revision is set in the response header.
     pub fn txn_readonly(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let mut bound = Bound::NONE;
-        // There is always a response where no bound can end it.
+        // With an unlimited budget, the response is always `Some`.
         let response = self.txn_within(request, &mut bound)?;
         Ok(response.map(|(response, _)| response).unwrap_or_default())
     }
 
-    /// The same, with how often the transaction read, or nothing if all of it together takes more
-    /// than is left of the bound.
+    /// Executes a read-only transaction and returns its response and number of reads, or `None` if
+    /// it would exceed `bound`.
     pub fn txn_within(
         &self,
         request: &TxnRequest,
         bound: &mut Bound,
     ) -> Result<Option<(TxnResponse, u64)>, Error> {
-        // Comparisons and ranges draw on the same bound, or a transaction could look at twice as
-        // much as a range.
+        // Comparisons and ranges share one budget. Otherwise a transaction could read twice as much
+        // as a range.
         let planned = unless_over(kv::plan_readonly(self.reader(), request, bound))?;
         let Some((pending, ranges)) = planned else { return Ok(None) };
         let response = unless_over(pending.response(&self.stored(), bound))?;
@@ -180,7 +180,7 @@ impl View {
         })
     }
 
-    /// Bytes of memory that the answer to a transaction that only reads takes while it is made.
+    /// Estimates the memory, in bytes, needed to build the response to a read-only transaction.
     pub fn txn_bytes(&self, request: &TxnRequest) -> Result<usize, Error> {
         let mut bound = Bound::NONE;
         let planned = unless_over(kv::plan_readonly(self.reader(), request, &mut bound))?;
@@ -188,16 +188,16 @@ impl View {
         pending.bytes(&self.stored()).map_err(Failure::into_error)
     }
 
-    /// The value of `key` as a reader at main revision `at` sees it, from the compacted revision
-    /// on. An error means that the stored bytes cannot be read or are damaged.
+    /// Returns the key-value pair of `key` at main revision `at`, which must not precede the
+    /// compacted revision. An error means that the stored record is unreadable or corrupt.
     pub fn value_at(&self, key: &[u8], at: i64) -> Result<Option<KeyValue>, Error> {
         let reader = self.reader();
         let found = reader.found(Span::Key(key), at).next();
         found.map(|found| reader.pair(found.revision)).transpose().map_err(|_| Error::Corrupt)
     }
 
-    /// The changes from main revision `from` on, which must not be older than the compacted
-    /// revision. An error among them means that the stored bytes cannot be read or are damaged.
+    /// Returns the events from main revision `from` on, or an error if `from` is compacted. An
+    /// error item means that a stored record is unreadable or corrupt.
     pub fn events_from(
         &self,
         from: i64,
@@ -205,13 +205,13 @@ impl View {
         self.events_at(Revision::first_of(from))
     }
 
-    /// The same, from a change within a revision on.
+    /// Returns the events from `from` on, which may be in the middle of a main revision.
     pub(crate) fn events_at(
         &self,
         from: Revision,
     ) -> Result<impl Iterator<Item = Result<Event, Error>> + '_, Error> {
-        // The compacted revision itself is still whole, also its deletions: a watch may begin
-        // exactly there.
+        // All events at the compacted revision, including deletions, are still available, so a
+        // watch may start exactly there.
         if from.main < self.compacted {
             return Err(Error::Compacted);
         }
@@ -219,8 +219,8 @@ impl View {
         Ok(records.map(|record| {
             let record = record.map_err(|_| Error::Corrupt)?;
             let mut pair = record::decode(&record.bytes).ok_or(Error::Corrupt)?;
-            // The record of a deletion has the key only, as in etcd. Clients learn from the event
-            // when it happened.
+            // As in etcd, a tombstone record contains only the key, so set the event's mod revision
+            // here.
             if record.tombstone {
                 pair.mod_revision = record.revision.main;
             }
@@ -228,37 +228,37 @@ impl View {
         }))
     }
 
-    /// The lease with an ID.
+    /// Returns the lease with the given ID, if it exists.
     pub fn lease(&self, id: i64) -> Option<Lease> {
         self.leases.get(id)
     }
 
-    /// All leases by ID.
+    /// Returns all leases in ascending ID order.
     pub fn leases(&self) -> impl Iterator<Item = Lease> + '_ {
         self.leases.iter_from(i64::MIN)
     }
 
-    /// How many leases there are.
+    /// Returns the number of leases.
     pub fn lease_count(&self) -> usize {
         self.leases.len()
     }
 
-    /// The alarms of one kind, or all for the kind `None`.
+    /// Returns the active alarms of one type, or all alarms if `kind` is `AlarmType::None`.
     pub fn alarms(&self, kind: quoin_api::etcdserverpb::AlarmType) -> Vec<AlarmMember> {
         self.alarms.of_kind(kind as i32)
     }
 
-    /// Users, roles and what they may do.
+    /// Returns the users, roles and permissions.
     pub fn auth(&self) -> &Auth {
         &self.auth
     }
 
-    /// What a user may do in this state.
+    /// Returns a permission checker for `user` in this view.
     pub fn access<'a>(&'a self, user: &'a RequestUser) -> Access<'a> {
         Access::new(&self.auth, &self.leases, user)
     }
 
-    /// The members of the cluster.
+    /// Returns the cluster membership.
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
@@ -277,7 +277,7 @@ impl View {
     }
 }
 
-/// What was read, or nothing if it would be over the bound.
+/// Maps an exceeded read budget to `Ok(None)`, and other failures to client errors.
 fn unless_over<T>(read: Result<T, Halt>) -> Result<Option<T>, Error> {
     match read {
         Ok(read) => Ok(Some(read)),

@@ -1,39 +1,43 @@
-//! The hash of the key space that members compare with each other.
+//! The etcd-compatible KV hash (`HashKV`), which members compare to detect corruption.
 //!
-//! It is a CRC-32C over the word `key` and then, in order, over the row key and the record of each
-//! change up to the revision asked for. Of the changes up to the compacted revision only those
-//! count that a reader at the revision asked for still sees; if he sees no key at all, those count
-//! that the compaction kept. A key that was deleted and put again at exactly the revision asked for
-//! is none that he sees, because etcd finds the deletion and looks no further. Deletions exactly at
-//! the compacted revision never count, because some releases of etcd keep them and some do not.
+//! The hash is a CRC-32C over the bucket name `key`, followed by the row key and record of each
+//! change up to the requested revision, in order. These rules match etcd:
+//!
+//! - A change at or before the compacted revision is included only if it is visible at the
+//!   requested revision. If no key is visible there, all changes that the compaction kept are
+//!   included instead.
+//! - For that emptiness test, a key deleted and recreated at exactly the requested revision is not
+//!   visible, because etcd stops at the tombstone.
+//! - Deletions exactly at the compacted revision are never included, because only some etcd
+//!   releases keep them.
 
 use quoin_api::error::Error;
 
 use super::View;
 use crate::record::{self, Record};
 
-/// The name of the table that etcd hashes.
+/// The name of the bbolt bucket that etcd hashes.
 const TABLE: &[u8] = b"key";
 
-/// A hash and what it covers.
+/// A KV hash and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
-    /// The hash.
+    /// The CRC-32C of the covered changes.
     pub hash: u32,
-    /// The compacted revision at that time, or -1.
+    /// The compacted revision when the hash was computed, or -1 if there was none.
     pub compact_revision: i64,
-    /// The newest revision that is covered.
+    /// The newest revision that the hash covers.
     pub hash_revision: i64,
 }
 
-/// The hash that a compaction leaves behind, not computed yet: what lay between the compaction
-/// before and this one is still in the view. Members compare these hashes, because all of them
-/// compute them for the same revisions.
+/// The not yet computed KV hash of a compaction. Holds the pre-compaction view, which still has the
+/// changes between the previous compaction and this one. Members can compare these hashes because
+/// they all compute them for the same revisions.
 #[derive(Debug)]
 pub struct CompactionHash {
-    /// The state before the compaction.
+    /// The view from just before the compaction.
     view: View,
-    /// The main revision that was compacted.
+    /// The compaction's main revision.
     revision: i64,
 }
 
@@ -42,25 +46,25 @@ impl CompactionHash {
         Self { view, revision }
     }
 
-    /// Returns the main revision that was compacted.
+    /// Returns the compaction's main revision.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Computes the hash, which covers the changes up to the compacted revision as they were
-    /// before it. It reads all of them.
+    /// Computes the hash by reading all changes up to the compaction revision from the
+    /// pre-compaction view.
     pub fn compute(&self) -> Result<HashKv, Error> {
         let Self { view, revision } = self;
-        // If a compaction leaves no key, etcd has no list of what to keep, and then counts all that
-        // it has not removed yet. A deletion exactly at the compacted revision is kept, so then
-        // there is a list.
+        // If a compaction keeps no key, etcd's keep set is empty and etcd hashes every row that it
+        // has not yet removed. A tombstone exactly at the compaction revision is kept, which makes
+        // the set non-empty.
         let keeps_nothing = view.sees_nothing(*revision) && !view.ends_with_deletion(*revision)?;
         view.hash_up_to(*revision, keeps_nothing)
     }
 }
 
 impl View {
-    /// Hashes the changes up to main revision `revision`; 0 means all.
+    /// Computes the KV hash up to main revision `revision`, where 0 means the current revision.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
         if revision > 0 && revision < self.compacted {
             return Err(Error::Compacted);
@@ -72,7 +76,8 @@ impl View {
         self.hash_up_to(at, self.sees_nothing(at))
     }
 
-    /// Hashes the changes up to main revision `at`, at which a reader sees nothing if `empty`.
+    /// Hashes the changes up to main revision `at`. `empty` specifies that no key is visible at
+    /// that revision.
     fn hash_up_to(&self, at: i64, empty: bool) -> Result<HashKv, Error> {
         let mut hash = crc32c::crc32c(TABLE);
         for record in self.records_from(crate::Revision::first_of(0)) {
@@ -89,16 +94,18 @@ impl View {
         Ok(HashKv { hash, compact_revision: self.compacted, hash_revision: at })
     }
 
-    /// Whether a reader at main revision `at` finds no key at all but such as were put again there.
+    /// Returns whether no key is visible at main revision `at`, ignoring keys deleted and recreated
+    /// at exactly that revision.
     fn sees_nothing(&self, at: i64) -> bool {
         let slots = self.index.iter();
-        // Almost always the first live key ends this search. At an older revision keys that are
-        // dead now may have been live.
+        // The search usually stops at the first live key. At an older revision, deleted keys must
+        // be checked too, since they may have been live then.
         let mut slots = if at == self.revision { slots.live_only() } else { slots };
         !slots.any(|slot| slot.visible_at(at).is_some() && !slot.was_deleted_at(at))
     }
 
-    /// Whether a key was deleted exactly at main revision `at`: a compaction there keeps that.
+    /// Returns whether some key's last change at main revision `at` is a deletion, which a
+    /// compaction at `at` keeps.
     fn ends_with_deletion(&self, at: i64) -> Result<bool, Error> {
         for record in self.history.iter_from(crate::Revision::first_of(at)) {
             let record = record.map_err(|_| Error::Corrupt)?;
@@ -106,7 +113,7 @@ impl View {
                 break;
             }
             let key = record::key(&record.bytes).expect("stored records are canonical");
-            // A key that was put again in the same revision is not deleted there.
+            // Ignore the tombstone if the key was recreated in the same revision.
             let newest = self.index.find(&key).and_then(|slot| slot.newest_at(at));
             if record.tombstone && newest.is_some_and(|newest| newest.revision == record.revision) {
                 return Ok(true);
@@ -120,8 +127,8 @@ impl View {
         if main > self.compacted {
             return true;
         }
-        // Releases from 3.5.16 on keep such a deletion and older ones remove it. Members of both
-        // must arrive at one hash.
+        // etcd 3.5.16 and later keep a tombstone at the compacted revision, and older releases
+        // remove it. Exclude it so that both compute the same hash.
         if main == self.compacted && record.tombstone {
             return false;
         }
@@ -133,8 +140,8 @@ impl View {
         slot.and_then(|slot| slot.visible_at(at)) == Some(record.revision)
     }
 
-    /// Whether no compaction so far has made a record unreachable. It may be there although one
-    /// has.
+    /// Returns whether `record` has survived all compactions. The history can also contain
+    /// compacted records that have not been swept yet.
     pub(crate) fn is_kept(&self, record: &Record) -> bool {
         if record.revision.main > self.compacted {
             return true;

@@ -1,7 +1,7 @@
-//! Which records compaction has kept, decided without reading them.
+//! Determines which records survived compaction, without reading them.
 //!
-//! Compacted records stay in the history until their chunk is swept. Corruption in one of them must
-//! not fail a checkpoint, a hash or a snapshot.
+//! Compacted records stay in the history until their chunk is swept. Corruption in such a record
+//! must not fail a checkpoint, a hash or a snapshot.
 
 use std::cell::OnceCell;
 
@@ -10,11 +10,11 @@ use crate::file_error::CheckpointError;
 use crate::record::Record;
 use crate::revision::Revision;
 
-/// The revisions that a view can still reach. The first query for a compacted revision scans the
-/// index, so [`View::is_kept`] is the right choice for a readable record.
+/// The set of revisions that survived compaction in a view. The first query at or below the
+/// compacted revision scans the whole index, so prefer [`View::is_kept`] for a readable record.
 pub(crate) struct KeptRevisions<'a> {
     view: &'a View,
-    /// The kept revisions up to the compacted one, ascending.
+    /// The surviving revisions up to the compacted revision, sorted. Computed on first use.
     survivors: OnceCell<Vec<Revision>>,
 }
 
@@ -37,8 +37,8 @@ impl<'a> KeptRevisions<'a> {
 }
 
 impl View {
-    /// The records from a revision on, possibly with compacted ones. The walk ends with an error
-    /// only at an unreadable record that compaction has kept.
+    /// Iterates over the records from revision `from` on, possibly including compacted ones. Skips
+    /// unreadable compacted records, and stops with an error at any other unreadable record.
     pub(crate) fn records_from(
         &self,
         from: Revision,

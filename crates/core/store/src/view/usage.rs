@@ -1,7 +1,8 @@
-//! How much a range of keys holds, computed from the index and the lengths of records.
+//! Computes the storage usage of a key range from the index and record lengths.
 //!
-//! No record is read and no sum is maintained, so writes pay nothing for this. The price is one
-//! step for each change in the range: call it off the consensus and network threads.
+//! No records are read and no running totals are maintained, so writes have no overhead. The cost
+//! is proportional to the number of changes in the range, so do not call this on the consensus
+//! thread or a network thread.
 
 use super::View;
 use crate::history::HistoryView;
@@ -11,31 +12,32 @@ use crate::record;
 use crate::revision::Revision;
 use crate::tree::Slot;
 
-/// Records whose lengths are looked up together: 8 MB of [`Lookup`]s.
+/// Number of record lengths to look up in one batch (8 MB of [`Lookup`]s).
 const BATCH_MAX: usize = if cfg!(test) { 5 } else { 512 << 10 };
 
-/// What a range of keys holds. It is the same on all members after the same entry.
+/// The storage usage of a key range. Equal on all members at the same applied index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Live keys.
+    /// Number of live keys.
     pub keys: u64,
-    /// Bytes of the live keys.
+    /// Total size of the live keys in bytes.
     pub key_bytes: u64,
-    /// Bytes of their current values.
+    /// Total size of the live keys' current values in bytes.
     pub value_bytes: u64,
-    /// Bytes of the records of earlier values and of deletions that compaction has not passed.
+    /// Total size in bytes of the uncompacted records of earlier values and deletions.
     pub history_bytes: u64,
 }
 
 impl Usage {
-    /// Bytes of the live keys and their values.
+    /// Returns the total size in bytes of the live keys and their values.
     pub fn live_bytes(&self) -> u64 {
         self.key_bytes + self.value_bytes
     }
 }
 
 impl View {
-    /// The usage of the keys that `key` and `range_end` name, as they do in a range request.
+    /// Returns the usage of the keys selected by `key` and `range_end`, interpreted as in a range
+    /// request.
     pub fn usage(&self, key: &[u8], range_end: &[u8]) -> Usage {
         let mut counter =
             Counter { history: &self.history, batch: Vec::new(), usage: Usage::default() };
@@ -48,8 +50,8 @@ impl View {
         counter.usage
     }
 
-    /// The length of the current value of a key. Unlike [`View::usage`] it is one lookup, however
-    /// long the history of the key is.
+    /// Returns the length of a key's current value, or `None` if the key does not exist. Unlike
+    /// [`View::usage`], this takes one lookup regardless of the key's history.
     pub fn value_bytes(&self, key: &[u8]) -> Option<usize> {
         let latest = Some(self.index.find(key)?.latest()).filter(|latest| !latest.tombstone)?;
         let numbers = [latest.created, latest.modified.main, latest.version, latest.lease];
@@ -58,17 +60,18 @@ impl View {
         Some(record::value_length(record_bytes.saturating_sub(other_bytes)))
     }
 
-    /// The first key in `from..end` that can have a usage, be it live or deleted.
+    /// Returns the first key in `from..end` that is in the index, whether live or deleted.
     pub fn first_stored_key(&self, from: &[u8], end: Option<&[u8]>) -> Option<Vec<u8>> {
         self.index.range(from, end).next().map(|slot| slot.key())
     }
 }
 
-/// A record whose length is needed. A [`Revision`] as a field would make it half as large again.
+/// A pending lookup of a record's length. Stores `main` and `sub` separately, because a
+/// [`Revision`] field would add 50% in padding.
 struct Lookup {
     main: i64,
     sub: u32,
-    /// For a current value, the bytes of all other fields of the record; 0 for history.
+    /// For a current value, the encoded size of the record's other fields. 0 for a history record.
     other_bytes: u32,
 }
 
@@ -80,7 +83,7 @@ struct Counter<'a> {
 
 impl Counter<'_> {
     fn add(&mut self, slot: &Slot<'_, KeyState>, compacted: i64) {
-        // Garbage is collected at each member's own pace, and must not count in the meantime.
+        // Exclude compacted changes, because each member garbage collects them at its own pace.
         let is_kept = |at: Revision| at.main > compacted || slot.survivor(compacted) == Some(at);
         let latest = slot.visit_earlier(|change| {
             if is_kept(change.revision) {
@@ -107,7 +110,8 @@ impl Counter<'_> {
     }
 
     fn flush(&mut self) {
-        // In key order each lookup would be a search of the whole history, with its cache misses.
+        // Sort by revision for locality. In key order, each lookup would search the whole history
+        // and miss the CPU cache.
         self.batch.sort_unstable_by_key(|lookup| lookup.main);
         let mut previous = None;
         for Lookup { main, sub, other_bytes } in self.batch.drain(..) {
@@ -116,7 +120,8 @@ impl Counter<'_> {
             if other_bytes == 0 {
                 self.usage.history_bytes += located.bytes as u64;
             } else {
-                // The record that marks a bumped revision is empty, whatever the index says.
+                // Saturate, because the marker record of a revision bump is empty regardless of its
+                // index entry.
                 let field_bytes = located.bytes.saturating_sub(other_bytes as usize);
                 self.usage.value_bytes += record::value_length(field_bytes) as u64;
             }
