@@ -166,7 +166,7 @@ fn read_envelope(envelope: InternalRaftRequest) -> Result<Envelope, Problem> {
     } else {
         // Skipping an unknown request is not safe: members that support it would apply it, and this
         // member would diverge.
-        let what = "it is newer than this release";
+        let what = "the request type is newer than this release";
         return Err(Problem::NotUnderstood(what.to_owned()));
     };
     Ok(Envelope { id, user, request })

@@ -154,7 +154,7 @@ pub enum Fatal {
         reason: String,
     },
     /// The request is unknown to, or unsupported by, this release.
-    #[error("entry {index} has a request that is not understood: {what}")]
+    #[error("entry {index} contains an unsupported request: {what}")]
     NotUnderstood {
         /// Index of the entry.
         index: u64,
@@ -162,7 +162,7 @@ pub enum Fatal {
         what: String,
     },
     /// The membership change is malformed.
-    #[error("entry {index} changes members in a way that is not understood: {reason}")]
+    #[error("entry {index} contains an invalid membership change: {reason}")]
     ConfChange {
         /// Index of the entry.
         index: u64,

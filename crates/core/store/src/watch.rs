@@ -1,32 +1,36 @@
-//! Watch: which clients are sent which changes, and what they have been sent.
+//! Watch: matches events to watchers and queues their encoded responses.
 //!
-//! A [`WatchHub`] is a value without threads, clock and sockets. Its owner gives it each new view
-//! ([`WatchHub::publish`]), lets it work in slices ([`WatchHub::dispatch`] for synced watchers,
-//! [`WatchHub::catch_up`] for the unsynced ones of a stream), passes on what clients ask
-//! ([`WatchHub::request`]), and takes the responses of each stream as bytes ([`WatchHub::take`]).
+//! A [`WatchHub`] is a state machine with no threads, clock or sockets. Its owner passes it each
+//! new view ([`WatchHub::publish`]) and each client request ([`WatchHub::request`]), and takes each
+//! stream's encoded responses ([`WatchHub::take`]). Work is done in bounded steps called *slices*:
+//! [`WatchHub::dispatch`] serves the synced watchers, and [`WatchHub::catch_up`] serves the
+//! unsynced watchers of one stream.
 //!
-//! A watcher is *synced* while it has been offered every event up to the published revision. It is
-//! *unsynced* because it began in the past, or because its stream had no room for an event. An
-//! event is offered to the synced watchers of all streams at once. Unsynced ones read the history,
-//! at the speed at which their own client takes responses, and slow no other client.
+//! A watcher is *synced* if it has processed every event up to the published revision. It is
+//! *unsynced* if it started at a past revision or its stream's queue was full. New events are
+//! dispatched to the synced watchers of all streams together. Unsynced watchers read the history as
+//! fast as their own client consumes responses, so they never delay other clients.
 //!
 //! Invariants:
-//! - A watcher gets the events it wants in order, each once, none left out. If compaction has taken
-//!   an event before the watcher had it, the watcher is cancelled with the compacted revision.
-//! - The events of a revision come in one response, unless the watcher allows fragments.
-//! - A slice of work is bounded, however many events a revision has (`large`).
-//! - Many bytes of events that go to many streams are in memory once (`encoded`).
-//! - A revision in a progress notification is never newer than what has been queued before it.
-//! - What waits for clients is bounded ([`WatchLimits`]), up to one response beyond. A stream that
-//!   catches up may have the events of one slice beside that, once for all its watchers.
+//! - A watcher receives its events in order, exactly once and without gaps. If an event is
+//!   compacted before delivery, the watcher is canceled with the compacted revision.
+//! - All events of a revision are in one response, unless the watcher allows fragments.
+//! - The work per slice is bounded, regardless of how many events a revision has (see `large`).
+//! - Large event payloads are stored once, however many streams receive them (see `encoded`).
+//! - A progress notification never reports a revision whose events have not been queued before it.
+//! - Queued bytes exceed [`WatchLimits`] by at most one response. A stream that is catching up may
+//!   also hold the events of one slice, shared by all of its watchers.
 //!
-//! In reading order: `watcher`, `request` (what clients ask), `dispatch` (synced watchers),
-//! `catch_up` (unsynced ones), `large` (revisions that take more than a slice), `stream` (progress,
-//! and the end of a watcher); below them `recipients`, `matcher` and `intervals` (who wants an
-//! event), `batch` and `encoded` (events as bytes), `response` and `queue` (what waits on a
-//! stream).
+//! Submodules, in reading order:
+//! - `watcher`, `request`: watcher state and client requests.
+//! - `dispatch`, `catch_up`: delivery to synced and to unsynced watchers.
+//! - `large`: revisions that need more than one slice.
+//! - `stream`: progress notifications and cancellation.
+//! - `recipients`, `matcher`, `intervals`: finding the watchers of an event.
+//! - `batch`, `encoded`: event encoding.
+//! - `response`, `queue`: response encoding and per-stream queues.
 //!
-//! Not here: gRPC, who may watch what, when a notification is due.
+//! The caller handles gRPC, authorization and the timer for progress notifications.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -60,54 +64,55 @@ use stream::Stream;
 pub use watcher::WatchStreamId;
 use watcher::Watcher;
 
-/// Views that wait until their events are dispatched. Only those from right before a compaction are
-/// kept; beyond this number, synced watchers may be cancelled as overtaken by compaction.
+/// Maximum number of views queued for dispatch. Only the newest view and those from just before a
+/// compaction are kept. Beyond this limit, synced watchers may be canceled as compacted.
 const VIEWS_MAX: usize = 16;
 
-/// The settings of a hub.
+/// Configuration of a `WatchHub`.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchOptions {
-    /// The cluster, for headers.
+    /// The cluster ID for response headers.
     pub cluster_id: u64,
-    /// The member, for headers.
+    /// The member ID for response headers.
     pub member_id: u64,
-    /// Bytes from which on a response is fragmented, if the watcher allows it.
+    /// Response size, in bytes, at which a response is fragmented if the watcher allows it.
     pub fragment_bytes: usize,
-    /// A random number. With one that clients can guess, they could choose ranges that make lookups
-    /// slow.
+    /// Seed for the interval tree. Must be unpredictable, or clients could choose ranges that make
+    /// lookups slow.
     pub seed: u64,
-    /// What bounds memory and slices of work.
+    /// Limits on memory and on the work per slice.
     pub limits: WatchLimits,
 }
 
-/// What bounds the memory of a hub and its slices of work.
+/// Limits on a hub's memory and on the work per slice (one call to `dispatch` or `catch_up`).
 #[derive(Clone, Copy, Debug)]
 pub struct WatchLimits {
-    /// Watchers of all streams.
+    /// Maximum number of watchers across all streams.
     pub watchers: usize,
-    /// Watchers on one stream.
+    /// Maximum number of watchers on one stream.
     pub stream_watchers: usize,
-    /// Bytes that may wait on one stream before its watchers become unsynced.
+    /// Maximum bytes queued on one stream before its watchers become unsynced.
     pub stream_bytes: usize,
-    /// Bytes that a stream may have waiting whatever the other streams have.
+    /// Bytes that each stream may always queue, even when `hub_bytes` is exhausted.
     pub floor_bytes: usize,
-    /// Bytes that may wait on all streams before the watchers of those above the floor become
-    /// unsynced.
+    /// Maximum bytes queued across all streams. Beyond this, watchers become unsynced on streams
+    /// that exceed `floor_bytes`.
     pub hub_bytes: usize,
-    /// Responses that a slice may have for one stream. Beyond that, revisions share responses.
+    /// Maximum number of single-revision responses per stream in one slice. Beyond this, several
+    /// revisions are combined into each response.
     pub burst_responses: usize,
-    /// Bytes of events in a response that revisions share, unless one revision has more.
+    /// Maximum event bytes in a response that combines revisions. A single revision may exceed it.
     pub response_bytes: usize,
-    /// Bytes of the longest message. A watcher whose response would be longer is cancelled.
+    /// Maximum message size in bytes. A watcher whose response would be larger is canceled.
     pub message_bytes: usize,
-    /// Neighbouring events with at least this many bytes are shared by streams, and others are
-    /// copied.
+    /// Minimum size in bytes at which a run of consecutive events is shared between streams instead
+    /// of copied.
     pub shared_min_bytes: usize,
-    /// A slice ends after this many deliveries: an event for two watchers is two of them.
+    /// Maximum deliveries per slice. One event sent to two watchers counts as two deliveries.
     pub slice_deliveries: usize,
-    /// A slice ends after this many bytes for watchers.
+    /// Maximum event bytes per slice, summed over all receiving watchers.
     pub slice_bytes: usize,
-    /// A slice ends after this many events, wanted or not.
+    /// Maximum events scanned per slice, whether or not they match a watcher.
     pub slice_events: usize,
 }
 
@@ -119,10 +124,11 @@ impl Default for WatchLimits {
             stream_bytes: 512 << 10,
             floor_bytes: 32 << 10,
             hub_bytes: 64 << 20,
-            // Twice what etcd queues for a stream before it takes its watchers to be behind.
+            // Twice the number of responses that etcd buffers for a stream before it treats the
+            // watchers as slow.
             burst_responses: 256,
             response_bytes: 256 << 10,
-            // The largest message that gRPC libraries send.
+            // The maximum message size of gRPC libraries.
             message_bytes: i32::MAX as usize,
             shared_min_bytes: 8 << 10,
             slice_deliveries: 16 << 10,
@@ -132,51 +138,51 @@ impl Default for WatchLimits {
     }
 }
 
-/// How much a hub has to do, and what it has done.
+/// Gauges and counters of a `WatchHub`, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchStats {
-    /// Streams.
+    /// Number of open streams.
     pub streams: usize,
-    /// Watchers of all streams.
+    /// Number of watchers across all streams.
     pub watchers: usize,
-    /// Those of them that have not been offered everything that was published.
+    /// Number of unsynced watchers, which are behind the published revision.
     pub unsynced: usize,
-    /// Bytes that wait for clients.
+    /// Bytes queued for clients.
     pub queued_bytes: usize,
-    /// Events among them.
+    /// Events queued for clients.
     pub queued_events: usize,
-    /// Events that were taken since the beginning.
+    /// Total events taken from the queues since the hub was created.
     pub taken_events: u64,
 }
 
-/// Streams, their watchers, and what waits for each client.
+/// Manages a set of watch streams, their watchers and their outgoing queues.
 #[derive(Debug)]
 pub struct WatchHub {
     options: WatchOptions,
     encoder: ResponseEncoder,
-    /// Views whose events are not dispatched, the newest one last. Empty before the first one.
+    /// Views awaiting dispatch, oldest first. The newest is kept while any stream is open.
     views: VecDeque<View>,
-    /// Events up to this revision have been offered to all synced watchers.
+    /// Events up to this revision have been dispatched to all synced watchers.
     published: i64,
-    /// The first revision after that, while slices of it are offered to them.
+    /// The revision after `published`, while it is being dispatched over several slices.
     large: Option<LargeRevision>,
     synced: Matcher,
     watchers: Slots<Watcher>,
     streams: Slots<Stream>,
-    /// Bytes that wait on all streams, each on one of them.
+    /// Total queued bytes that belong to a single stream.
     own_queued: usize,
-    /// Bytes that streams share.
+    /// Total queued bytes that are shared between streams.
     shared: SharedBytes,
-    /// Events that were taken.
+    /// Total events taken from the queues.
     taken_events: u64,
-    /// Streams that have something to do. Each of them is marked, so that it is here once.
+    /// Streams with output or catch-up work. Each stream's `is_ready` flag prevents duplicates.
     ready: Vec<WatchStreamId>,
-    /// Streams whose client has asked for the progress and was not sent it yet.
+    /// Streams with an outstanding progress request.
     progress_waiting: BTreeSet<WatchStreamId>,
 }
 
 impl WatchHub {
-    /// A hub without streams and views.
+    /// Creates a hub with no streams.
     pub fn new(options: WatchOptions) -> Self {
         Self {
             options,
@@ -195,30 +201,32 @@ impl WatchHub {
         }
     }
 
-    /// Sets the term for headers.
+    /// Sets the Raft term for response headers.
     pub fn set_term(&mut self, term: u64) {
         self.encoder.set_term(term);
     }
 
-    /// Adds a view. Its events wait for [`WatchHub::dispatch`]. The last view before a compaction
-    /// is kept until its events are dispatched.
+    /// Queues a new view, whose events [`WatchHub::dispatch`] delivers later. The last view before
+    /// a compaction is retained until its events are dispatched.
     pub fn publish(&mut self, view: View) {
-        // A view keeps all that it shows in memory, and there is no watcher that needs one.
+        // Without streams no view is needed, and keeping one would pin its memory.
         if self.streams.len() == 0 {
             return;
         }
         let Some(last) = self.views.back_mut() else {
-            // The first watchers begin after this view, or read what is before it as unsynced ones.
+            // First view: new watchers either start after it, or read earlier events as unsynced
+            // watchers.
             self.published = self.published.max(view.revision());
             self.views.push_back(view);
             return;
         };
-        // A compaction may follow while the caller is bringing the view before it, so views can
-        // come out of order. An older one has nothing new.
+        // Views can arrive out of order if a compaction races with the caller's delivery of an
+        // earlier view. An older view has no new events.
         if view.revision() < last.revision() {
             return;
         }
-        // Without a compaction between them, the newer view has all events of the older one too.
+        // Replace the last view if its events are already dispatched, or if the new view also has
+        // them because no compaction came in between.
         if last.compact_revision() == view.compact_revision() || last.revision() <= self.published {
             *last = view;
         } else {
@@ -229,10 +237,10 @@ impl WatchHub {
         }
     }
 
-    /// The streams that have something to take or to catch up with since the last call.
+    /// Returns the streams that gained output or catch-up work since the last call.
     pub fn take_ready(&mut self) -> Vec<WatchStreamId> {
         for id in &self.ready {
-            // The stream may have been closed since, and its number may be that of another one.
+            // The stream may have been closed in the meantime, and its ID may have been reused.
             if let Some(stream) = self.streams.get_mut(id.0) {
                 stream.is_ready = false;
             }
@@ -240,8 +248,8 @@ impl WatchHub {
         std::mem::take(&mut self.ready)
     }
 
-    /// Takes the next bytes for the client: messages, each after the five bytes that gRPC puts
-    /// before one. A message with many bytes comes in pieces.
+    /// Dequeues the next chunk of a stream's output: responses, each with gRPC's five-byte length
+    /// prefix. A large response may span several chunks.
     pub fn take(&mut self, id: WatchStreamId) -> Option<Bytes> {
         let chunk = self.stream_mut(id).queue.take()?;
         self.own_queued -= chunk.own_bytes;
@@ -249,55 +257,56 @@ impl WatchHub {
         Some(chunk.bytes)
     }
 
-    /// Returns true while the stream can take more responses. While it cannot, its client's
-    /// requests should wait.
+    /// Returns whether the stream's queue can accept more responses. If not, the caller should stop
+    /// reading that client's requests.
     pub fn has_room(&self, id: WatchStreamId) -> bool {
         self.room(id) > 0
     }
 
-    /// Bytes that the stream can take before it has no room.
+    /// Returns the remaining capacity of the stream's queue in bytes.
     fn room(&self, id: WatchStreamId) -> usize {
         self.room_beside(id, self.streams[id.0].queue.bytes())
     }
 
-    /// Returns true while a slice of catching up can queue more. Only copies count against the
-    /// stream: what its watchers share is in memory once, and the slice has bounded that.
+    /// Returns whether a catch-up slice may queue more on the stream. Only copied bytes count
+    /// against the stream limit: shared bytes are stored once and already bounded by the slice.
     fn has_room_for_copies(&self, id: WatchStreamId) -> bool {
         self.room_beside(id, self.streams[id.0].queue.own_bytes()) > 0
     }
 
-    /// Bytes that the stream can take if `counted` of its bytes count against its own limit.
+    /// Returns the remaining capacity of the stream's queue, with `counted` bytes charged against
+    /// the per-stream limit.
     fn room_beside(&self, id: WatchStreamId, counted: usize) -> usize {
         let bytes = self.streams[id.0].queue.bytes();
         let limits = &self.options.limits;
         let in_hub = limits.hub_bytes.saturating_sub(self.queued());
         let in_stream = limits.stream_bytes.saturating_sub(counted);
-        // Clients that do not read can fill what all streams share. Each stream has a little that
-        // they cannot take, so that a client that reads still gets its events.
+        // Stalled clients can exhaust the hub-wide budget. The per-stream floor guarantees that a
+        // client that is reading still receives its events.
         in_stream.min(in_hub).max(limits.floor_bytes.saturating_sub(bytes))
     }
 
-    /// Bytes in memory for clients; those that streams share are counted once.
+    /// Returns the total bytes queued for clients, counting shared bytes once.
     fn queued(&self) -> usize {
         self.own_queued + self.shared.count()
     }
 
-    /// How many watchers there are.
+    /// Returns the number of watchers.
     pub fn watchers(&self) -> usize {
         self.watchers.len()
     }
 
-    /// How many streams there are.
+    /// Returns the number of open streams.
     pub fn streams(&self) -> usize {
         self.streams.len()
     }
 
-    /// `key` and `range_end` of each watcher, as in its request.
+    /// Returns each watcher's `key` and `range_end`, in the form of a create request.
     pub fn watched_ranges(&self) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
         self.watchers.iter().map(|watcher| watcher.keys.to_request())
     }
 
-    /// Counts what there is, which takes a look at every stream.
+    /// Returns the hub's statistics. Takes time proportional to the number of streams.
     pub fn stats(&self) -> WatchStats {
         WatchStats {
             streams: self.streams.len(),
@@ -309,9 +318,9 @@ impl WatchHub {
         }
     }
 
-    /// The newest view.
+    /// Returns the most recently published view.
     fn newest(&self) -> &View {
-        self.views.back().expect("a hub has a view before it has a stream")
+        self.views.back().expect("a hub with streams has a view")
     }
 
     fn stream_mut(&mut self, id: WatchStreamId) -> &mut Stream {

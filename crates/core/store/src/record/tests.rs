@@ -80,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_round_trip_or_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+    fn any_bytes_round_trip_or_fail(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
         let bytes = Bytes::from(bytes);
         if let Some(pair) = decode(&bytes) {
             prop_assert_eq!(encode(&pair), bytes);

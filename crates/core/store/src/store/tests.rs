@@ -511,7 +511,7 @@ proptest! {
 
     /// For any entry, two members either apply it identically, or both fail and keep their state.
     #[test]
-    fn apply_is_deterministic_for_arbitrary_entries(entries in vec((any::<bool>(), hostile_entry()), 1..40)) {
+    fn apply_is_deterministic(entries in vec((any::<bool>(), hostile_entry()), 1..40)) {
         let (mut left, mut right) = (Store::new(), Store::new());
         for (is_change, entry) in entries {
             let entry = Bytes::from(entry);

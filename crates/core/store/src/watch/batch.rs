@@ -1,14 +1,14 @@
-//! A batch: the events of some whole revisions, encoded once, and who wants them.
+//! A batch: the encoded events of one or more revisions, with their recipients.
 //!
-//! An event is encoded once for all watchers that want it, and once more for those that want its
-//! previous value too. All streams share the encoded bytes (`encoded`).
+//! Each event is encoded at most twice: once without and once with its previous value. All streams
+//! share the encoded bytes (see `encoded`).
 //!
-//! Events in a row that go to the same watchers are one delivery to each of them, so the work for
-//! the watchers of a busy prefix hardly grows with the number of events.
+//! Consecutive events with the same recipients form one delivery per watcher, so the per-watcher
+//! cost for a busy prefix barely grows with the number of events.
 //!
 //! Invariants:
-//! - The events of a revision are in one batch.
-//! - The events of a watcher are in the order in which they happened.
+//! - All events of a revision are in the same batch.
+//! - Each watcher's events are in revision order.
 
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -21,60 +21,62 @@ use super::slots::Slot;
 use crate::revision::Revision;
 use crate::view::{Event, View};
 
-/// Field `events` of a `WatchResponse`, and the fields of an `Event`.
+/// Protobuf tags of `WatchResponse.events` and of the fields of `Event`.
 const EVENTS: u8 = 0x5a;
 const TYPE: u8 = 0x08;
 const DELETE: u8 = 1;
 const PAIR: u8 = 0x12;
 const PREVIOUS: u8 = 0x1a;
 
-/// What a slice has collected.
+/// How far a slice got in collecting events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Covered {
-    /// Every event up to this revision.
+    /// Collected every event up to and including this main revision.
     UpTo(i64),
-    /// The events of its first revision before this one.
+    /// Stopped within the slice's first main revision, just before this event.
     Within(Revision),
 }
 
-/// Events and who wants them.
+/// Encoded events and the watchers that receive them.
 #[derive(Debug)]
 pub(super) struct Batch {
     events: Vec<EncodedEvent>,
     plain: Encoded,
     with_previous: Encoded,
     deliveries: Vec<Delivery>,
-    /// Where the deliveries begin that end with the last event.
+    /// Index in `deliveries` of the first delivery that ends with the latest event and can still be
+    /// extended.
     last_deliveries: usize,
-    /// The events of all deliveries.
+    /// Total number of events across all deliveries.
     delivered_events: usize,
-    /// Bytes that sending all this takes, without the heads of responses.
+    /// Total event bytes across all deliveries, excluding response headers.
     delivery_bytes: usize,
-    /// Those of them that will be copied because they are too few to be shared. The deliveries that
-    /// end with the last event are not counted: they may still grow.
+    /// The part of `delivery_bytes` in deliveries that are too small to share and will be copied.
+    /// Excludes deliveries that can still be extended.
     copied_bytes: usize,
     shared_min_bytes: usize,
 }
 
-/// Where the bytes of an event are.
+/// An event's revision and the location of its encoded bytes.
 #[derive(Debug)]
 struct EncodedEvent {
     revision: i64,
-    /// How many revisions the batch has up to this event.
+    /// Number of distinct revisions in the batch, up to and including this event.
     revisions: usize,
     plain: Option<Span>,
     with_previous: Option<Span>,
 }
 
 impl EncodedEvent {
-    /// Whether the bytes of `next` follow without a gap, in each form that both have.
+    /// Returns whether the bytes of `next` directly follow this event's, in every encoding that
+    /// both have.
     fn adjoins(&self, next: &Self) -> bool {
         let forms = [self.plain.zip(next.plain), self.with_previous.zip(next.with_previous)];
         forms.into_iter().flatten().all(|(mut span, next)| span.join(next))
     }
 }
 
-/// Some events in a row for a watcher. Their bytes are one span.
+/// A run of consecutive events for one watcher, whose encoded bytes are contiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Delivery {
     to: Recipient,
@@ -91,13 +93,13 @@ impl Delivery {
         (self.last - self.first) as usize + 1
     }
 
-    /// The place among all deliveries, as one number: there are many to compare.
+    /// Returns the sort key (watcher, first event), packed into one integer for fast comparison.
     fn order(&self) -> u64 {
         u64::from(self.to.slot) << 32 | u64::from(self.first)
     }
 }
 
-/// The same events in the same order, each as a delivery of its own.
+/// Splits `deliveries` into single-event deliveries, preserving the event order.
 pub(super) fn singly(deliveries: &[Delivery]) -> Vec<Delivery> {
     let mut single = Vec::with_capacity(deliveries.iter().map(Delivery::events).sum());
     for same in deliveries.chunk_by(|left, right| left.first == right.first) {
@@ -108,20 +110,20 @@ pub(super) fn singly(deliveries: &[Delivery]) -> Vec<Delivery> {
     single
 }
 
-/// The runs of deliveries that are for one watcher.
+/// Groups consecutive deliveries by watcher.
 pub(super) fn by_watcher(deliveries: &[Delivery]) -> impl Iterator<Item = (Slot, &[Delivery])> {
     deliveries.chunk_by(|left, right| left.slot() == right.slot()).map(|run| (run[0].slot(), run))
 }
 
-/// A watcher that wants an event.
+/// A watcher that receives an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Recipient {
     pub(super) slot: Slot,
-    /// Whether it wants the previous value too.
+    /// Whether the watcher requested the previous value (`prev_kv`).
     pub(super) previous: bool,
 }
 
-/// Neighbouring events for one watcher, as they are in a response.
+/// The encoded bytes of consecutive events, as they appear in one watcher's response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EventRun {
     span: Span,
@@ -129,14 +131,15 @@ pub(super) struct EventRun {
 }
 
 impl EventRun {
-    /// Makes this one longer if `next` follows it without a gap.
+    /// Extends this run with `next` if they are contiguous. Returns whether it did.
     pub(super) fn join(&mut self, next: Self) -> bool {
         self.with_previous == next.with_previous && self.span.join(next.span)
     }
 }
 
 impl Batch {
-    /// An empty batch, whose runs of at least `shared_min_bytes` streams share.
+    /// Creates an empty batch. Runs of at least `shared_min_bytes` are shared between streams
+    /// instead of copied.
     pub(super) fn new(shared: &SharedBytes, shared_min_bytes: usize) -> Self {
         let encoded = || Encoded::new(shared.clone(), shared_min_bytes);
         Self {
@@ -152,7 +155,7 @@ impl Batch {
         }
     }
 
-    /// Number of events for watchers; one for two watchers counts twice.
+    /// Returns the number of events to deliver, counting an event once per recipient.
     pub(super) fn delivered_events(&self) -> usize {
         self.delivered_events
     }
@@ -165,7 +168,7 @@ impl Batch {
         self.delivery_bytes
     }
 
-    /// Adds an event for the watchers that want it.
+    /// Encodes an event and adds a delivery of it for each recipient.
     pub(super) fn add(
         &mut self,
         view: &View,
@@ -175,8 +178,8 @@ impl Batch {
         if recipients.is_empty() {
             return Ok(());
         }
-        // Mostly all watchers of a key want the same: those of Kubernetes ask for the previous
-        // value, and most others do not. Then the event is encoded once.
+        // Encode only the forms that are needed. The watchers of a key usually agree: Kubernetes
+        // requests the previous value, and most other clients do not.
         let want_previous = recipients.iter().filter(|recipient| recipient.previous).count();
         let want_plain = recipients.len() - want_previous;
         let plain = (want_plain > 0).then(|| self.plain.append(|out| append(out, event, None)));
@@ -196,9 +199,10 @@ impl Batch {
         Ok(())
     }
 
-    /// Adds an event to the last deliveries if they are for the same watchers, or begins new ones.
+    /// Extends the latest deliveries with `event` if they have the same recipients, or else starts
+    /// new ones.
     fn deliver(&mut self, event: EncodedEvent, recipients: &[Recipient]) {
-        let number = u32::try_from(self.events.len()).expect("a batch is cut long before");
+        let number = u32::try_from(self.events.len()).expect("a batch has fewer than 2^32 events");
         let last = &mut self.deliveries[self.last_deliveries..];
         if self.events.last().is_some_and(|before| before.adjoins(&event))
             && last.iter().map(|delivery| &delivery.to).eq(recipients)
@@ -217,40 +221,40 @@ impl Batch {
         self.events.push(event);
     }
 
-    /// Bytes of encoded events, however many watchers want them.
+    /// Returns the size of the encoded events in bytes, regardless of the number of recipients.
     pub(super) fn encoded_bytes(&self) -> usize {
         self.plain.bytes() + self.with_previous.bytes()
     }
 
-    /// About the memory that the events take once they are queued.
+    /// Estimates the memory, in bytes, that the events will use once queued.
     pub(super) fn memory_bytes(&self) -> usize {
         self.encoded_bytes().max(self.copied_bytes)
     }
 
-    /// Drops the events from `revision` on.
+    /// Removes the deliveries of all events at or after `revision`.
     pub(super) fn truncate(&mut self, revision: i64) {
-        // The encoded bytes stay. The batch ends here, so they are gone soon.
+        // Leave the encoded bytes in place. The batch is complete, so they are freed soon.
         let kept = self.events.partition_point(|event| event.revision < revision);
-        let kept = u32::try_from(kept).expect("each event has such a number");
+        let kept = u32::try_from(kept).expect("a batch has fewer than 2^32 events");
         self.deliveries.retain(|delivery| delivery.first < kept);
         self.deliveries.iter_mut().for_each(|delivery| delivery.last = delivery.last.min(kept - 1));
     }
 
-    /// Brings the deliveries of each watcher together.
+    /// Sorts the deliveries by watcher, keeping each watcher's events in order.
     pub(super) fn sort(&mut self) {
-        // By watcher and then by the number of the event, which keeps the events of a watcher in
-        // order.
         self.deliveries.sort_unstable_by_key(Delivery::order);
     }
 
-    /// Takes out the deliveries for some watchers, sorted in that way.
+    /// Removes and returns the deliveries of the watchers that match `is_taken`, sorted by watcher
+    /// and event.
     pub(super) fn take_sorted(&mut self, is_taken: impl Fn(Slot) -> bool) -> Vec<Delivery> {
         let mut taken: Vec<_> = self.deliveries.extract_if(.., |it| is_taken(it.slot())).collect();
         taken.sort_unstable_by_key(Delivery::order);
         taken
     }
 
-    /// Sorts by revision, and within each by watcher. Most have one event, and need no sorting.
+    /// Orders the deliveries by revision, then by watcher. Skips the sort for single-event
+    /// revisions, the common case.
     pub(super) fn sort_each_revision(&mut self) {
         self.deliveries = singly(&self.deliveries);
         let (mut rest, mut end) = (&mut self.deliveries[..], 0);
@@ -265,7 +269,7 @@ impl Batch {
         }
     }
 
-    /// Ends a slice: drops who wants what, and keeps the encoded bytes.
+    /// Clears the deliveries at the end of a slice, but keeps the encoded bytes.
     pub(super) fn clear_deliveries(&mut self) {
         self.events.clear();
         self.deliveries.clear();
@@ -273,7 +277,7 @@ impl Batch {
         self.copied_bytes = 0;
     }
 
-    /// No event follows: streams can share what there is.
+    /// Marks the batch as complete, so that streams can share its encoded bytes.
     pub(super) fn seal(&mut self) {
         self.plain.seal();
         self.with_previous.seal();
@@ -287,33 +291,33 @@ impl Batch {
         self.events[delivery.last as usize].revision
     }
 
-    /// Of how many revisions a delivery has events.
+    /// Returns the number of distinct revisions in a delivery.
     pub(super) fn revisions(&self, delivery: Delivery) -> usize {
         let up_to = |event: u32| self.events[event as usize].revisions;
         up_to(delivery.last) - up_to(delivery.first) + 1
     }
 
-    /// How many bytes the events take in a response.
+    /// Returns the encoded size in bytes of the events in `deliveries`.
     pub(super) fn length(&self, deliveries: &[Delivery]) -> usize {
         deliveries.iter().map(|delivery| self.length_of(*delivery)).sum()
     }
 
-    /// Where the bytes of a delivery are.
+    /// Returns the location of a delivery's encoded bytes.
     pub(super) fn run(&self, delivery: Delivery) -> EventRun {
         let with_previous = delivery.to.previous;
         let span_of = |number: u32| {
             let event = &self.events[number as usize];
             let span = if with_previous { event.with_previous } else { event.plain };
-            span.expect("an event is encoded as its watchers want it")
+            span.expect("an event is encoded in every form that its recipients need")
         };
         EventRun { span: span_of(delivery.first).through(span_of(delivery.last)), with_previous }
     }
 
-    /// Writes the events of one watcher; neighbours are shared or copied at once.
+    /// Writes one watcher's events to `out`, coalescing contiguous deliveries.
     pub(super) fn write(&self, deliveries: &[Delivery], out: &mut Output) {
         let Some((first, others)) = deliveries.split_first() else { return };
-        // A watcher of a whole prefix gets most events of a batch, one after another. They are one
-        // run then, which is shared or copied at once.
+        // A prefix watcher typically gets most of the batch's events consecutively, so they can be
+        // shared or copied as one run.
         let mut run = self.run(*first);
         for delivery in others {
             let next = self.run(*delivery);
@@ -325,7 +329,7 @@ impl Batch {
         self.write_run(run, out);
     }
 
-    /// Writes neighbouring events.
+    /// Writes a run of consecutive events to `out`.
     pub(super) fn write_run(&self, run: EventRun, out: &mut Output) {
         let encoded = if run.with_previous { &self.with_previous } else { &self.plain };
         encoded.write(run.span, out);
@@ -336,11 +340,11 @@ impl Batch {
     }
 }
 
-/// The value that the event replaced, if compaction has left it.
+/// Returns the key-value pair that the event replaced, or `None` if the key was new or the previous
+/// revision is compacted.
 fn previous(view: &View, event: &Event) -> Result<Option<KeyValue>, Error> {
     let (pair, before) = (&event.pair, event.revision.main - 1);
-    // A created key had no value before. And where the revision before is compacted, etcd sends the
-    // event without a previous value, not an error.
+    // If the previous revision is compacted, etcd omits the previous value instead of failing.
     let is_create = !event.is_delete && pair.create_revision == pair.mod_revision;
     if is_create || before < view.compact_revision() {
         return Ok(None);
@@ -349,7 +353,7 @@ fn previous(view: &View, event: &Event) -> Result<Option<KeyValue>, Error> {
 }
 
 fn append(out: &mut Vec<u8>, event: &Event, previous: Option<&KeyValue>) {
-    // A put is type 0, which protobuf leaves out.
+    // A put has event type 0, which protobuf omits.
     let pair = event.pair.encoded_len();
     let kind = if event.is_delete { 2 } else { 0 };
     let length = kind + field_len(pair) + previous.map_or(0, |old| field_len(old.encoded_len()));
@@ -371,5 +375,5 @@ fn field_len(length: usize) -> usize {
 fn put_pair(out: &mut Vec<u8>, tag: u8, length: usize, pair: &KeyValue) {
     out.push(tag);
     encode_varint(length as u64, out);
-    pair.encode(out).expect("a vector grows");
+    pair.encode(out).expect("encoding into a Vec cannot fail");
 }

@@ -1,4 +1,4 @@
-//! Catching up: unsynced watchers read the history, each stream at its own pace.
+//! Catch-up: unsynced watchers read past events from the history, at their own stream's pace.
 
 use std::collections::BTreeSet;
 
@@ -14,16 +14,16 @@ use super::watcher::{CancelReason, WatchStreamId};
 use crate::view::View;
 
 impl WatchHub {
-    /// Sends the unsynced watchers of a stream a slice of the history, if the stream has room.
-    /// Returns true if there is more to do at once.
+    /// Sends one slice of past events to the unsynced watchers of a stream, if its queue has
+    /// capacity. Returns `true` if another call can make progress immediately.
     pub fn catch_up(&mut self, id: WatchStreamId) -> bool {
         if !self.has_room(id) {
             return false;
         }
         if !self.streams[id.0].unsynced.slots.is_empty() {
-            // The oldest view, because a later one may be from after a compaction that took events
-            // which are still to be dispatched, and which these watchers want too.
-            let view = self.views.front().expect("a hub has a view while it has streams").clone();
+            // Use the oldest view: a newer one may follow a compaction that removed events that
+            // these watchers still need.
+            let view = self.views.front().expect("a hub with streams has a view").clone();
             self.cancel_compacted(id, view.compact_revision());
             if self.has_room(id) && self.streams[id.0].unsynced.cursor <= self.dispatched() {
                 self.catch_up_slice(id, &view);
@@ -36,13 +36,13 @@ impl WatchHub {
         !self.streams[id.0].unsynced.slots.is_empty() && self.has_room(id)
     }
 
-    /// Cancels the watchers that need events from before a compaction, as far as there is room to
-    /// tell their client.
+    /// Cancels the stream's watchers that need compacted events, as long as its queue has capacity
+    /// for the cancel responses.
     fn cancel_compacted(&mut self, id: WatchStreamId, compacted: i64) {
         if self.streams[id.0].unsynced.cursor >= compacted {
             return;
         }
-        // Events of the compacted revision itself are still there, as in etcd.
+        // As in etcd, events at the compacted revision itself are still available.
         for slot in self.unsynced(id) {
             if self.watchers[slot as usize].next < compacted && self.has_room(id) {
                 self.cancel_watcher(slot, CancelReason::Compacted(compacted));
@@ -51,15 +51,15 @@ impl WatchHub {
         self.find_cursor(id);
     }
 
-    /// Sends the events of some revisions from the cursor on, or does a part of a large one.
+    /// Sends one slice of revisions starting at the stream's cursor, or continues a large revision.
     fn catch_up_slice(&mut self, id: WatchStreamId, view: &View) {
         if let Some(large) = self.streams[id.0].unsynced.large.take() {
             return self.catch_up_large(id, large, view);
         }
         let unsynced = &self.streams[id.0].unsynced;
         let from = unsynced.cursor;
-        // What the stream refuses is read and encoded in vain. The rest of its room is for the last
-        // revision and the heads of responses.
+        // Collect at most 3/4 of the queue's capacity, because events that do not fit are encoded
+        // for nothing. The rest covers the last revision and the response headers.
         let bytes = self.room(id) / 4 * 3;
         let wanted = Wanted { among: &unsynced.matcher, to: self.dispatched(), bytes };
         let (mut batch, covered) = self.collect(view, from, wanted);
@@ -67,7 +67,7 @@ impl WatchHub {
         let end = match covered {
             Ok(Covered::UpTo(end)) => end,
             Ok(Covered::Within(next)) => {
-                // While a watcher catches up, etcd puts its newest revision into the header.
+                // During catch-up, etcd puts the current revision in the header.
                 let mut large = Box::new(LargeRevision::new(batch, next, view.revision()));
                 self.assign_events(&mut large);
                 self.streams[id.0].unsynced.large = Some(large);
@@ -77,8 +77,8 @@ impl WatchHub {
         };
         let mut refused = BTreeSet::new();
         let grouping = Grouping::CatchUp { newest: view.revision() };
-        // Those that are furthest behind come first. Otherwise the same ones would be refused each
-        // time, and every slice would walk the growing gap between them and the others.
+        // Serve the watchers that are furthest behind first. Otherwise the same watchers would
+        // starve whenever the queue fills, and each slice would rescan a growing gap.
         let mut watchers: Vec<_> = by_watcher(batch.deliveries()).collect();
         watchers.sort_by_key(|(slot, _)| self.watchers[*slot as usize].next);
         for (slot, deliveries) in watchers {
@@ -88,8 +88,8 @@ impl WatchHub {
                 refused.insert(slot);
             }
         }
-        // Those that wanted none of the events have come as far as the others. Without that, the
-        // next slice would begin with the same events again.
+        // Also advance the watchers that matched no event, or the next slice would scan the same
+        // events again.
         for slot in self.unsynced(id) {
             if !refused.contains(&slot) {
                 let watcher = &mut self.watchers[slot as usize];
@@ -99,16 +99,17 @@ impl WatchHub {
         self.find_cursor(id);
     }
 
-    /// Does a slice of a large revision. What was collected is kept while the stream has no room.
+    /// Processes one slice of a large revision. Keeps the collected events while the stream's queue
+    /// is full.
     fn catch_up_large(&mut self, id: WatchStreamId, mut large: Box<LargeRevision>, view: &View) {
         match self.advance_large(&mut large, view, Some(id)) {
             Ok(Progress::More | Progress::Refused(_)) => {
-                // If its last watcher was cancelled, no one is left to take the rest.
+                // Drop the revision if the stream's last unsynced watcher was canceled.
                 let unsynced = &mut self.streams[id.0].unsynced;
                 unsynced.large = Some(large).filter(|_| !unsynced.slots.is_empty());
             }
             Ok(Progress::Done) => {
-                // Those that wanted nothing of it have been offered it too.
+                // Also advance the watchers that matched no event of the revision.
                 for slot in self.unsynced(id) {
                     let watcher = &mut self.watchers[slot as usize];
                     watcher.next = watcher.next.max(large.revision.saturating_add(1));
@@ -119,10 +120,10 @@ impl WatchHub {
         }
     }
 
-    /// Cancels the watchers of a stream that need a revision which cannot be read.
+    /// Cancels the stream's watchers that need an unreadable revision.
     fn cancel_unreadable(&mut self, id: WatchStreamId, revision: i64, error: Error) {
-        // Its client may watch again from there, and another member can have a sound copy. A gap
-        // that nobody is told of would be worse.
+        // Cancel instead of leaving a silent gap. The client can resume on another member, which
+        // may have an intact copy.
         for slot in self.unsynced(id) {
             if self.watchers[slot as usize].next <= revision && self.has_room(id) {
                 self.cancel_watcher(slot, CancelReason::Failed(error.message()));
@@ -131,7 +132,7 @@ impl WatchHub {
         self.find_cursor(id);
     }
 
-    /// Makes the unsynced watchers of a stream synced: they have been offered everything.
+    /// Moves the stream's unsynced watchers, which have caught up, to the synced set.
     fn move_to_synced(&mut self, id: WatchStreamId) {
         for slot in self.unsynced(id) {
             let watcher = &mut self.watchers[slot as usize];
@@ -141,12 +142,12 @@ impl WatchHub {
         }
     }
 
-    /// Makes a watcher unsynced; `next` is the first revision that it has not been offered.
+    /// Marks a watcher as unsynced. `next` is the first revision that it has not processed.
     pub(super) fn unsync(&mut self, slot: Slot, next: i64) {
         let watcher = &mut self.watchers[slot as usize];
         self.synced.remove(&watcher.keys, slot);
-        // One that begins in the future, or has been sent a part of what follows, is further
-        // already.
+        // Never move backward: the watcher may start at a future revision, or already have received
+        // later events.
         watcher.next = watcher.next.max(next);
         watcher.is_unsynced = true;
         let stream = watcher.stream;
@@ -154,8 +155,8 @@ impl WatchHub {
         self.set_ready(stream);
     }
 
-    /// Makes all watchers unsynced that may want an event up to `revision`, which counts as
-    /// published then. Each of them reads for itself what is left of the history.
+    /// Marks as unsynced every watcher that may need an event up to `revision`, and advances
+    /// `published` to it. Those watchers then catch up from the remaining history.
     pub(super) fn unsync_all(&mut self, revision: i64) {
         let next = self.published.saturating_add(1);
         self.large = None;

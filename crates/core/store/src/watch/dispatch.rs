@@ -1,4 +1,4 @@
-//! Dispatching: synced watchers of all streams are offered each new event together.
+//! Dispatch: delivers new events to the synced watchers of all streams together.
 
 use quoin_api::error::Error;
 
@@ -15,15 +15,15 @@ use crate::revision::Revision;
 use crate::view::View;
 
 impl WatchHub {
-    /// Offers a slice of the newest events to the synced watchers. Returns true if there is more.
+    /// Delivers one slice of new events to the synced watchers. Returns `true` if events remain.
     pub fn dispatch(&mut self) -> bool {
         while let Some(view) = self.views.front().cloned() {
             if self.published < view.revision() {
                 if self.synced.is_empty() {
                     (self.large, self.published) = (None, view.revision());
                 } else if self.published.saturating_add(1) < view.compact_revision() {
-                    // More compactions came than views are kept. Not every watcher has missed an
-                    // event; each finds out when it reads the history.
+                    // Undispatched events were compacted because the view queue overflowed.
+                    // Catch-up determines which watchers are affected.
                     self.unsync_all(view.revision());
                 } else {
                     self.dispatch_slice(&view);
@@ -33,7 +33,7 @@ impl WatchHub {
                     return true;
                 }
             }
-            // The newest view stays for requests and for unsynced watchers.
+            // Keep the newest view for requests and for catch-up.
             if self.views.len() == 1 {
                 return false;
             }
@@ -42,7 +42,7 @@ impl WatchHub {
         false
     }
 
-    /// Dispatches some whole revisions of the view, or a part of a large one.
+    /// Dispatches one slice: several whole revisions, or part of a large revision.
     fn dispatch_slice(&mut self, view: &View) {
         if let Some(large) = self.large.take() {
             return self.dispatch_large(large, view);
@@ -54,7 +54,8 @@ impl WatchHub {
             Ok(Covered::UpTo(end)) => {
                 let bursts = self.take_bursts(&mut batch);
                 self.offer(Grouping::Burst, &batch, &bursts);
-                // In this order, all responses of a revision share their encoded header.
+                // Send in revision order, so that all responses of a revision reuse one encoded
+                // header.
                 batch.sort_each_revision();
                 self.offer(Grouping::EachRevision, &batch, batch.deliveries());
                 self.published = end;
@@ -65,13 +66,13 @@ impl WatchHub {
                 self.assign_events(&mut large);
                 self.large = Some(large);
             }
-            // The next revision cannot be read. Its watchers are cancelled when they catch up, and
-            // only those that need it.
+            // The next revision is unreadable. Catch-up cancels only the watchers that need it.
             Err(_) => self.unsync_all(view.revision()),
         }
     }
 
-    /// Takes the deliveries out of a batch whose streams are due too many responses at once.
+    /// Removes and returns the deliveries of streams that would get more than `burst_responses`
+    /// responses from this batch.
     fn take_bursts(&mut self, batch: &mut Batch) -> Vec<Delivery> {
         let limit = self.options.limits.burst_responses;
         if batch.delivered_events() <= limit {
@@ -80,7 +81,7 @@ impl WatchHub {
         for delivery in batch.deliveries() {
             self.streams[self.watchers[delivery.slot() as usize].stream.0].due_responses = 0;
         }
-        // Revisions count, not events: a large transaction is one response, and no burst.
+        // Count revisions, not events: a large transaction is a single response.
         for &delivery in batch.deliveries() {
             let watcher = &mut self.watchers[delivery.slot() as usize];
             let again = usize::from(watcher.last_due == batch.first_revision(delivery));
@@ -91,25 +92,26 @@ impl WatchHub {
         batch.take_sorted(|slot| stream_of(slot).due_responses > limit)
     }
 
-    /// Queues deliveries for synced watchers.
+    /// Queues deliveries for synced watchers, and marks a watcher as unsynced if its stream's queue
+    /// is full.
     fn offer(&mut self, grouping: Grouping, batch: &Batch, deliveries: &[Delivery]) {
         for (slot, deliveries) in by_watcher(deliveries) {
-            // An earlier revision of this batch may have cancelled or unsynced it.
+            // An earlier revision of this batch may have canceled or unsynced the watcher.
             if self.watchers.get_mut(slot as usize).is_none_or(|it| it.is_unsynced) {
                 continue;
             }
-            // A stream without room must not hold up the others. Its watchers read from the history
-            // what they were refused here.
+            // A full stream must not block the others. Its watcher catches up from the history
+            // later.
             if let Err(refused) = self.send(slot, grouping, batch, deliveries) {
                 self.unsync(slot, refused);
             }
         }
     }
 
-    /// Offers a slice of a large revision to the synced watchers.
+    /// Processes one slice of a large revision for the synced watchers.
     fn dispatch_large(&mut self, mut large: LargeRevision, view: &View) {
-        // A refusal costs little, so the slice goes on with the next watcher. But each unsyncs one,
-        // and there may be very many.
+        // Skipping a watcher whose stream is full is cheap, so continue within this slice. Bound
+        // the loop, because there may be very many such watchers.
         for _ in 0..self.options.limits.slice_deliveries.max(1) {
             match self.advance_large(&mut large, view, None) {
                 Ok(Progress::Refused(slot)) => {
@@ -127,13 +129,13 @@ impl WatchHub {
         self.large = Some(large);
     }
 
-    /// Synced watchers have been offered the events up to this revision, or a part of its events.
+    /// Returns the newest revision whose dispatch to synced watchers has started or completed.
     pub(super) fn dispatched(&self) -> i64 {
         self.large.as_ref().map_or(self.published, |large| large.revision)
     }
 
-    /// Collects what watchers want from a revision on, up to the end of a slice. Returns
-    /// what the batch covers, or why not even one revision can be read.
+    /// Collects one slice of matching events from revision `from` on. Returns the batch and how far
+    /// it got, or an error if the first revision is unreadable.
     pub(super) fn collect(
         &self,
         view: &View,
@@ -148,7 +150,8 @@ impl WatchHub {
         (batch, covered)
     }
 
-    /// Adds to a batch what watchers want of the events from a revision on.
+    /// Adds one slice of matching events, from `from` on, to an existing batch. Returns how far it
+    /// got.
     pub(super) fn collect_into(
         &self,
         batch: &mut Batch,
@@ -157,7 +160,7 @@ impl WatchHub {
         wanted: Wanted<'_>,
     ) -> Result<Covered, Error> {
         let Wanted { among, to, bytes } = wanted;
-        // The revision of the last event that was added. All before it are whole.
+        // The revision of the last event added. All earlier revisions are complete.
         let mut last = from.main;
         let mut recipients = Recipients::new(among, &self.watchers);
         for (number, event) in view.events_at(from)?.enumerate() {
@@ -175,8 +178,8 @@ impl WatchHub {
                 }
                 last = revision;
                 batch.add(view, &event, recipients.of(&event))?;
-                // An event for very many watchers ends the slice by itself, or the next event could
-                // double what is already too much.
+                // End the slice right after an event with very many recipients, or the next event
+                // could double the overshoot.
                 if batch.delivered_events() < self.options.limits.slice_deliveries.saturating_mul(2)
                 {
                     return Ok(None);
@@ -188,8 +191,8 @@ impl WatchHub {
                 Ok(None) => {}
                 Ok(Some(covered)) => return Ok(covered),
                 Err(error) => {
-                    // It is not known which revision the unreadable event has. Events of `last` may
-                    // be missing, so only those before it are sent.
+                    // The unreadable event's revision is unknown and may be `last`, so deliver only
+                    // the revisions before `last`.
                     batch.truncate(last);
                     let is_later = last > from.main;
                     return if is_later { Ok(Covered::UpTo(last - 1)) } else { Err(error) };
@@ -199,7 +202,7 @@ impl WatchHub {
         Ok(Covered::UpTo(to))
     }
 
-    /// Whether a slice has done its share after a number of events.
+    /// Returns whether the slice has reached a work limit after scanning `events` events.
     fn is_slice_full(&self, batch: &Batch, events: usize) -> bool {
         let limits = &self.options.limits;
         events >= limits.slice_events
@@ -207,7 +210,8 @@ impl WatchHub {
             || batch.delivery_bytes() >= limits.slice_bytes
     }
 
-    /// Queues a watcher's events. An error is the first revision that its stream has no room for.
+    /// Queues the responses for one watcher's deliveries. If the stream's queue fills up, returns
+    /// `Err` with the first revision that was not queued.
     pub(super) fn send(
         &mut self,
         slot: Slot,
@@ -218,7 +222,7 @@ impl WatchHub {
         let is_grouped = grouping != Grouping::EachRevision;
         let limit = if is_grouped { self.options.limits.response_bytes } else { 0 };
         let is_one = is_grouped && batch.length(deliveries) <= limit;
-        // Responses end between revisions, which may be within a delivery.
+        // Responses are split at revision boundaries, which may fall inside a delivery.
         let single = (is_grouped && !is_one).then(|| singly(deliveries));
         let mut rest = single.as_deref().unwrap_or(deliveries);
         while let Some(first) = rest.first() {
@@ -240,7 +244,7 @@ impl WatchHub {
             if watcher.options.fragments && length >= self.options.fragment_bytes {
                 self.send_fragments(stream, head, batch, &singly(response));
             } else if length > self.options.limits.message_bytes {
-                // Leaving out the revision would break the order that the client relies on.
+                // Cancel, because skipping the revision would leave a gap in the client's events.
                 self.cancel_watcher(slot, CancelReason::Failed(TOO_LARGE));
                 return Ok(());
             } else {
@@ -255,7 +259,8 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Splits a response as etcd does: each part stays below the limit unless it is one event.
+    /// Queues a response as fragments. As in etcd, each fragment is below the size limit unless it
+    /// holds a single event.
     fn send_fragments(
         &mut self,
         stream: WatchStreamId,
@@ -294,7 +299,7 @@ impl WatchHub {
         self.queue_events(id, head, size, |out| batch.write(deliveries, out));
     }
 
-    /// Queues a response with events, which `write` writes.
+    /// Queues a response on a stream. `write` must append the encoded events, which total `size`.
     pub(super) fn queue_events(
         &mut self,
         id: WatchStreamId,
@@ -308,18 +313,19 @@ impl WatchHub {
     }
 }
 
-/// Ends a slice that began at `from` before the event `next`, which is not the first of its
-/// revision.
+/// Ends a slice that started at `from` and stopped in the middle of a revision, just before the
+/// event `next`.
 fn end_within(batch: &mut Batch, from: Revision, next: Revision) -> Covered {
     if next.main == from.main {
         return Covered::Within(next);
     }
-    // Whole revisions are sent at once. This one begins the next slice.
+    // Send only the complete revisions. The partial one starts the next slice.
     batch.truncate(next.main);
     Covered::UpTo(next.main - 1)
 }
 
-/// How many of a watcher's single events go into its next response: whole revisions.
+/// Returns how many of a watcher's single-event deliveries go into its next response: as many whole
+/// revisions as fit in `limit` bytes, but at least one.
 fn response_len(batch: &Batch, deliveries: &[Delivery], limit: usize) -> usize {
     if deliveries.len() == 1 {
         return 1;

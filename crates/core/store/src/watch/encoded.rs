@@ -1,13 +1,13 @@
-//! Encoded events, which the queues of many streams share.
+//! Buffers of encoded events, shared between the queues of many streams.
 //!
-//! The bytes are in chunks. A finished chunk is shared by reference: a stream that is sent a long
-//! span of it holds the chunk, and copies nothing. Short spans are copied, because a reference to a
-//! few bytes would keep a whole chunk in memory.
+//! The bytes are stored in chunks. A stream that receives a long span of a finished chunk holds a
+//! reference to it instead of a copy. Short spans are copied, because a reference would keep the
+//! whole chunk in memory.
 //!
 //! Invariants:
-//! - The bytes of an event are in one chunk.
-//! - A shared chunk is counted from when it is finished until the last reference to it is dropped,
-//!   once, however many streams share it.
+//! - An event never spans two chunks.
+//! - A chunk is counted once, however many streams share it, from when it is finished until its
+//!   last reference is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,32 +16,32 @@ use bytes::Bytes;
 
 use super::queue::Output;
 
-/// A chunk is finished when it has this many bytes; its last event may go beyond.
+/// Size in bytes at which a chunk is finished. The last event may exceed it.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The bytes of all shared chunks of a hub that are in memory.
+/// Counts the bytes of all shared chunks of a hub that are still in memory.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SharedBytes(Arc<AtomicUsize>);
 
 impl SharedBytes {
     pub(super) fn count(&self) -> usize {
-        // The count bounds memory and orders nothing, so it may be a little late.
+        // Relaxed is sufficient: the count only limits memory and may be slightly stale.
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// The bytes of events, one after the other.
+/// An append-only buffer of encoded events.
 #[derive(Debug)]
 pub(super) struct Encoded {
     finished: Vec<Bytes>,
     last: Vec<u8>,
-    /// Bytes of all events.
+    /// Total size of all events in bytes.
     bytes: usize,
     shared: SharedBytes,
     shared_min_bytes: usize,
 }
 
-/// Neighbouring events in one chunk.
+/// The byte range of consecutive events within one chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     chunk: usize,
@@ -54,12 +54,13 @@ impl Span {
         self.end - self.start
     }
 
-    /// From the start of this one to the end of `last`, which is in the same chunk.
+    /// Returns the span from the start of `self` to the end of `last`, which must be in the same
+    /// chunk.
     pub(super) fn through(self, last: Self) -> Self {
         Self { end: last.end, ..self }
     }
 
-    /// Makes this one longer if `next` follows it without a gap.
+    /// Extends this span with `next` if they are contiguous. Returns whether it did.
     pub(super) fn join(&mut self, next: Self) -> bool {
         let follows = self.chunk == next.chunk && self.end == next.start;
         if follows {
@@ -74,32 +75,32 @@ impl Encoded {
         Self { finished: Vec::new(), last: Vec::new(), bytes: 0, shared, shared_min_bytes }
     }
 
-    /// Bytes of all events that were appended.
+    /// Returns the total size of all appended events in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Appends an event, which `write` writes.
+    /// Appends one event, encoded by `write`, and returns its span.
     pub(super) fn append(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> Span {
         if self.last.len() >= CHUNK_BYTES {
             self.finish();
         }
-        // An event is never cut, so each has one span, and a chunk can become a little longer than
-        // its limit.
+        // An event is never split, so the chunk may exceed `CHUNK_BYTES`.
         let start = self.last.len();
         write(&mut self.last);
         self.bytes += self.last.len() - start;
         Span { chunk: self.finished.len(), start, end: self.last.len() }
     }
 
-    /// Finishes the last chunk, if it is long enough to be shared.
+    /// Finishes the last chunk if it is large enough to be shared.
     pub(super) fn seal(&mut self) {
         if self.last.len() >= self.shared_min_bytes {
             self.finish();
         }
     }
 
-    /// Writes a span: a reference if it is long enough and its chunk is finished, or else a copy.
+    /// Appends a span to `out`: by reference if it is large enough and its chunk is finished,
+    /// otherwise as a copy.
     pub(super) fn write(&self, span: Span, out: &mut Output) {
         match self.finished.get(span.chunk) {
             Some(chunk) if span.length() >= self.shared_min_bytes => {
@@ -113,14 +114,14 @@ impl Encoded {
     fn finish(&mut self) {
         let bytes = std::mem::take(&mut self.last);
         self.shared.0.fetch_add(bytes.len(), Ordering::Relaxed);
-        // Streams are read by other threads, and the last of them to drop the chunk is not known
-        // here. The chunk itself subtracts its bytes then.
+        // The last reference may be dropped on any thread, so the chunk subtracts its own size in
+        // `Drop`.
         let chunk = SharedChunk { bytes, shared: self.shared.clone() };
         self.finished.push(Bytes::from_owner(chunk));
     }
 }
 
-/// A finished chunk, which subtracts itself from the count when it is dropped.
+/// A finished chunk that subtracts its size from `SharedBytes` when dropped.
 struct SharedChunk {
     bytes: Vec<u8>,
     shared: SharedBytes,

@@ -1,12 +1,12 @@
-//! Ranges of keys, searched by a key that they contain.
+//! An interval tree that finds the watched ranges containing a key.
 //!
-//! A treap ordered by (start, end): each node knows the furthest end below it, so a search leaves
-//! out every subtree that ends before the key. Priorities come from a seed.
+//! The tree is a treap ordered by (start, end), with seeded random priorities. Each node stores the
+//! maximum end in its subtree, so a search skips subtrees whose ranges all lie before the key.
 //!
 //! Invariants:
-//! - A node's priority is not lower than its children's.
-//! - `furthest` is the greatest end in the subtree.
-//! - No node is without watchers.
+//! - A node's priority is at least that of its children.
+//! - `furthest` is the maximum end in the subtree.
+//! - Every node has at least one watcher.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -16,17 +16,17 @@ use fastrand::Rng;
 
 use super::slots::Slot;
 
-/// Where a range ends. The order is that of the ends: `Never` is after all keys.
+/// The upper bound of a key range. `Never` sorts after every bounded end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum End {
-    /// Before this key.
+    /// An exclusive upper bound.
     Before(Bytes),
-    /// After all keys.
+    /// No upper bound.
     Never,
 }
 
 impl End {
-    /// Returns true if a range with this end has keys from `key` on.
+    /// Returns whether `key` is below this upper bound.
     pub(super) fn is_after(&self, key: &[u8]) -> bool {
         match self {
             Self::Before(end) => key < &end[..],
@@ -37,7 +37,7 @@ impl End {
 
 type Link = Option<Box<Node>>;
 
-/// Watchers by range.
+/// An interval tree that maps key ranges to their watchers.
 #[derive(Debug)]
 pub(super) struct Intervals {
     root: Link,
@@ -60,10 +60,9 @@ impl Intervals {
         Self { root: None, random: Rng::with_seed(seed) }
     }
 
-    /// Adds a watcher; false if it is there.
+    /// Adds a watcher of the range `from..end`. Returns `false` if it was already present.
     pub(super) fn insert(&mut self, from: &Bytes, end: &End, slot: Slot) -> bool {
-        // Many clients watch the same range. They share a node, so a lookup costs one step for all
-        // of them.
+        // Watchers of the same range share a node, so a lookup visits all of them in one step.
         if let Some(node) = find(&mut self.root, from, end) {
             return node.slots.insert(slot);
         }
@@ -80,7 +79,7 @@ impl Intervals {
         true
     }
 
-    /// Removes a watcher; false if it is not there.
+    /// Removes a watcher of the range `from..end`. Returns `false` if it was not present.
     pub(super) fn remove(&mut self, from: &Bytes, end: &End, slot: Slot) -> bool {
         let Some(node) = find(&mut self.root, from, end) else { return false };
         let found = node.slots.remove(&slot);
@@ -106,11 +105,12 @@ impl Node {
         from.cmp(&self.from).then_with(|| end.cmp(&self.end))
     }
 
-    /// Restores `furthest` after a change below.
+    /// Recomputes `furthest` after a change to the node's children.
     fn update(&mut self) {
         let below = [&self.left, &self.right].into_iter().flatten().map(|child| &child.furthest);
-        let furthest = below.chain([&self.end]).max().expect("the node's own end is there");
-        // Mostly it is the same, and then the count of the shared key bytes is not touched.
+        let furthest =
+            below.chain([&self.end]).max().expect("the iterator includes the node's own end");
+        // Skip the clone if unchanged, the common case, to avoid an atomic reference count update.
         if self.furthest != *furthest {
             self.furthest = furthest.clone();
         }
@@ -128,9 +128,9 @@ fn find<'a>(link: &'a mut Link, from: &Bytes, end: &End) -> Option<&'a mut Node>
 
 fn place(link: Link, mut node: Box<Node>) -> Box<Node> {
     let Some(mut top) = link else { return node };
-    // The new node goes where its priority puts it, and takes apart what is there. So the shape
-    // depends on the priorities alone: however clients order their requests, the tree is as deep as
-    // a random one.
+    // Insert the node at the depth that its priority dictates, splitting the subtree there. The
+    // shape then depends only on the random priorities, so no order of client requests can
+    // unbalance the tree.
     if node.priority > top.priority {
         (node.left, node.right) = split(Some(top), &node.from, &node.end);
         node.update();
@@ -145,7 +145,7 @@ fn place(link: Link, mut node: Box<Node>) -> Box<Node> {
     top
 }
 
-/// Splits a tree in what comes before and what comes after a range.
+/// Splits a tree into the ranges that sort before `from..end` and those that sort after it.
 fn split(link: Link, from: &Bytes, end: &End) -> (Link, Link) {
     let Some(mut top) = link else { return (None, None) };
     if top.compare(from, end) == Ordering::Less {
@@ -161,13 +161,13 @@ fn split(link: Link, from: &Bytes, end: &End) -> (Link, Link) {
     }
 }
 
-/// Joins two trees of which the first comes before the second.
+/// Joins two trees. Every range in `before` must sort before those in `after`.
 fn join(before: Link, after: Link) -> Link {
     match (before, after) {
         (None, link) | (link, None) => link,
         (Some(mut left), Some(mut right)) => {
-            // The order of the priorities must hold, or removing nodes would slowly make a list of
-            // the tree.
+            // Preserve the heap order of priorities, or removals would gradually unbalance the
+            // tree.
             if left.priority > right.priority {
                 left.right = join(left.right.take(), Some(right));
                 left.update();
@@ -194,13 +194,13 @@ fn unlink(link: Link, from: &Bytes, end: &End) -> Link {
 
 fn visit<'a>(link: &'a Link, key: &[u8], found: &mut impl FnMut(&'a BTreeSet<Slot>)) {
     let Some(node) = link.as_deref() else { return };
-    // All ranges below have ended before the key.
+    // Every range in this subtree lies before the key.
     if !node.furthest.is_after(key) {
         return;
     }
     visit(&node.left, key, found);
-    // Ranges on the right begin no earlier than this one, so they are left out if this one begins
-    // after the key.
+    // Ranges in the right subtree start at or after `node.from`, so skip them if that is past the
+    // key.
     if &node.from[..] <= key {
         if node.end.is_after(key) {
             found(&node.slots);

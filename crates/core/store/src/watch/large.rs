@@ -1,20 +1,19 @@
-//! Large revisions: ones with more events for watchers than a slice may have.
+//! Delivery of large revisions, which have more events or recipients than one slice allows.
 //!
-//! The events of a revision come in one response, so no watcher can be sent any of them before all
-//! are collected. A [`LargeRevision`] keeps what is known between slices. First the events are
-//! encoded, and each watcher is assigned the runs of neighbouring events that it gets. Then one
-//! watcher after another is sent its runs, which refer to the same encoded bytes.
+//! All events of a revision go into one response, so nothing can be sent until all are collected. A
+//! [`LargeRevision`] holds the state between slices. In the first phase, the events are encoded and
+//! each watcher is assigned its runs of consecutive events. In the second phase, the runs are
+//! queued for one watcher after another, all referencing the same encoded bytes.
 //!
-//! A message begins with its length, so none of it can leave before all events are collected. Once
-//! it has begun all of it must follow, however late a client reads and whatever compaction takes
-//! meanwhile. So the encoded bytes of the revision are kept, once for all streams, and no more of
-//! them than a message can have.
+//! A gRPC message starts with its length, so it cannot be streamed while events are collected. Once
+//! started, it must be completed regardless of slow reads or compactions. The encoded revision is
+//! therefore kept in memory, once for all streams, and limited by the maximum message size.
 //!
 //! Invariants:
-//! - A watcher is pending from its first event until it is sent all of them, or is removed.
-//! - The events of a watcher are in few runs: a request that deletes many keys does so in their
-//!   order, and other requests have few operations. So sending a watcher its runs copies little,
-//!   and refers to the rest.
+//! - A watcher is pending from its first matching event until all of its events are queued or it is
+//!   removed.
+//! - A watcher's events form few runs, because a range delete emits events in key order and other
+//!   requests have few operations. Queuing them therefore copies little and shares the rest.
 
 use std::collections::BTreeMap;
 
@@ -30,26 +29,27 @@ use super::watcher::{CancelReason, WatchStreamId, Watcher};
 use crate::revision::Revision;
 use crate::view::View;
 
-/// A revision on its way to watchers that are at the same point of the history.
+/// A revision that is being delivered over several slices, to watchers that have all processed the
+/// earlier revisions.
 #[derive(Debug)]
 pub(super) struct LargeRevision {
-    /// The revision.
+    /// The main revision being delivered.
     pub(super) revision: i64,
-    /// The revision in the headers of its responses.
+    /// The revision to put in the response headers.
     at: i64,
-    /// The next event to collect; none when all were.
+    /// The next event to collect, or `None` once all are collected.
     next: Option<Revision>,
     batch: Batch,
     pending: BTreeMap<Slot, Pending>,
 }
 
-/// What a watcher is to be sent: one response, or as many as fragments.
+/// The events collected for one watcher: a single response, or several fragments.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     fragments: Vec<Fragment>,
 }
 
-/// Events in one response.
+/// The events of one response message.
 #[derive(Debug, Default)]
 struct Fragment {
     runs: Vec<EventRun>,
@@ -74,31 +74,33 @@ impl Fragment {
 }
 
 impl LargeRevision {
-    /// A revision of which the batch has the events before `next`.
+    /// Starts a large revision from a `batch` that holds its events before `next`. `at` is the
+    /// revision for response headers.
     pub(super) fn new(batch: Batch, next: Revision, at: i64) -> Self {
         let pending = BTreeMap::new();
         Self { revision: next.main, at, next: Some(next), batch, pending }
     }
 
-    /// A watcher is sent nothing more.
+    /// Discards the pending events of a watcher.
     pub(super) fn remove(&mut self, slot: Slot) {
         self.pending.remove(&slot);
     }
 }
 
-/// How far a slice has come.
+/// The result of processing one slice of a large revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// There is more of the revision.
+    /// More slices are needed.
     More,
-    /// All watchers were sent all of it.
+    /// The revision has been queued for all of its watchers.
     Done,
-    /// This watcher's stream has no room. It is still pending.
+    /// This watcher's stream queue is full. The watcher remains pending.
     Refused(Slot),
 }
 
 impl WatchHub {
-    /// Assigns the events in the batch to the watchers that get them, and begins the next slice.
+    /// Moves the batch's deliveries to each watcher's pending response, and resets the batch for
+    /// the next slice.
     pub(super) fn assign_events(&self, large: &mut LargeRevision) {
         let LargeRevision { batch, pending, at, .. } = large;
         for (slot, deliveries) in by_watcher(batch.deliveries()) {
@@ -108,8 +110,8 @@ impl WatchHub {
         batch.clear_deliveries();
     }
 
-    /// Splits as etcd does, if the watcher allows it: each part stays below the limit unless it is
-    /// one event.
+    /// Appends events to a watcher's pending response. If the watcher allows fragments, splits as
+    /// etcd does: each fragment is below the size limit unless it holds a single event.
     fn add_deliveries(
         &self,
         watcher: &Watcher,
@@ -121,7 +123,7 @@ impl WatchHub {
         let head = ResponseHead { revision: at, watch_id: watcher.id, fragment: true };
         for delivery in &singly(deliveries) {
             let bytes = batch.length(std::slice::from_ref(delivery));
-            // Without fragments all goes into one response, however long.
+            // Without fragmentation, all events go into one response regardless of its size.
             let is_full = pending.fragments.last().is_none_or(|last| {
                 let length = self.encoder.length(head, last.size.bytes + bytes);
                 watcher.options.fragments && length >= self.options.fragment_bytes
@@ -135,9 +137,9 @@ impl WatchHub {
         }
     }
 
-    /// Collects a slice of the events of a large revision, or sends it to a slice of the watchers:
-    /// to the synced ones, or to the unsynced ones of a stream. An error means that the events
-    /// cannot be read.
+    /// Runs one slice of a large revision: collects events or, once all are collected, queues them
+    /// for some watchers. Serves the unsynced watchers of the given stream, or the synced watchers
+    /// if `unsynced` is `None`. Fails if the events are unreadable.
     pub(super) fn advance_large(
         &mut self,
         large: &mut LargeRevision,
@@ -157,17 +159,16 @@ impl WatchHub {
         large.batch.sort();
         self.assign_events(large);
         self.cancel_too_large(large);
-        // From now on streams can refer to the bytes instead of copying them, which they could not
-        // while more were being added.
+        // All events are collected, so streams can share the bytes instead of copying them.
         if large.next.is_none() {
             large.batch.seal();
         }
         Ok(Progress::More)
     }
 
-    /// Cancels the watchers whose response is longer than a message can be, before all events are
-    /// collected. One request can delete all keys of a store, and a watcher that wants the previous
-    /// values would have all of them in memory before it turns out that they cannot be sent.
+    /// Cancels, during collection, the watchers whose response already exceeds the maximum message
+    /// size. Otherwise, deleting all keys under a `prev_kv` watcher would load every value into
+    /// memory for a response that cannot be sent.
     fn cancel_too_large(&mut self, large: &mut LargeRevision) {
         let message_bytes = self.options.limits.message_bytes;
         if large.batch.encoded_bytes() <= message_bytes {
@@ -185,7 +186,7 @@ impl WatchHub {
         }
     }
 
-    /// Sends some watchers all that they get of a revision.
+    /// Queues the complete revision for as many pending watchers as one slice allows.
     fn send_large(&mut self, large: &mut LargeRevision) -> Progress {
         let limits = self.options.limits;
         let (mut work, own_before) = (0, self.own_queued);
@@ -195,8 +196,8 @@ impl WatchHub {
                 return Progress::Refused(slot);
             }
             let pending = entry.remove();
-            // Runs that are shared cost the same however long they are. Those that are copied count
-            // as bytes, too.
+            // A shared run has constant cost regardless of its size. Copied runs also count against
+            // `slice_bytes`.
             work += 1 + pending.fragments.iter().map(|part| part.runs.len()).sum::<usize>();
             self.send_pending(slot, large, pending);
             let copied = self.own_queued.saturating_sub(own_before);
@@ -220,8 +221,8 @@ impl WatchHub {
             return self.cancel_watcher(slot, CancelReason::Failed(TOO_LARGE));
         }
         if length < self.options.fragment_bytes {
-            // It was split by the length of a head that says "fragment". Without those two bytes,
-            // all of it fits into one response.
+            // The split assumed the two-byte `fragment` field. Without it, all events fit into one
+            // response.
             let events = pending.fragments.iter().map(|part| part.size.events).sum();
             return self.queue_events(id, head, EventsSize { bytes, events }, |out| {
                 pending.fragments.iter().for_each(|part| part.write(&large.batch, out));

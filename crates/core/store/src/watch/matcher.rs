@@ -1,8 +1,8 @@
-//! Which watchers want the events of a key.
+//! Finds the watchers of a key.
 //!
 //! Invariants:
-//! - A look-up costs the logarithm of the distinct keys and ranges and those that are found,
-//!   however many watchers there are.
+//! - A lookup is logarithmic in the number of distinct keys and ranges, plus the number of matches.
+//!   It does not depend on the number of watchers.
 //! - Watchers of the same key or range share one entry.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,17 +12,17 @@ use bytes::Bytes;
 use super::intervals::{End, Intervals};
 use super::slots::Slot;
 
-/// The keys that a watcher wants.
+/// The key or key range that a watcher watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Keys {
-    /// One key.
+    /// A single key.
     One(Bytes),
-    /// The keys from the first to before the end.
+    /// A range with an inclusive start and an exclusive or unbounded end.
     Range(Bytes, End),
 }
 
 impl Keys {
-    /// `key` and `range_end` of a request for these keys.
+    /// Converts to the `key` and `range_end` fields of a create request.
     pub(super) fn to_request(&self) -> (Bytes, Bytes) {
         match self {
             Self::One(key) => (key.clone(), Bytes::new()),
@@ -32,7 +32,7 @@ impl Keys {
     }
 }
 
-/// Watchers by the keys they want.
+/// An index of watchers by watched key or range.
 #[derive(Debug)]
 pub(super) struct Matcher {
     keys: BTreeMap<Bytes, BTreeSet<Slot>>,
@@ -40,26 +40,26 @@ pub(super) struct Matcher {
     watchers: usize,
 }
 
-/// What a slice collects.
+/// Parameters for collecting one slice of events.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wanted<'a> {
-    /// For which watchers.
+    /// The watchers to match events against.
     pub(super) among: &'a Matcher,
-    /// The last revision.
+    /// The last revision to collect.
     pub(super) to: i64,
-    /// Once the batch takes this many bytes of memory, no further revision is begun.
+    /// Memory limit in bytes. Once the batch reaches it, no further revision is started.
     pub(super) bytes: usize,
 }
 
 impl<'a> Wanted<'a> {
-    /// As much as a slice takes.
+    /// Collects up to revision `to`, with no memory limit beyond the slice limits.
     pub(super) fn all(among: &'a Matcher, to: i64) -> Self {
         Self { among, to, bytes: usize::MAX }
     }
 }
 
 impl Matcher {
-    /// The seed decides the shape of the structure and nothing that can be seen.
+    /// Creates an empty matcher. `seed` affects only the shape of the interval tree.
     pub(super) fn new(seed: u64) -> Self {
         Self { keys: BTreeMap::new(), ranges: Intervals::new(seed), watchers: 0 }
     }
@@ -73,7 +73,7 @@ impl Matcher {
             Keys::One(key) => self.keys.entry(key.clone()).or_default().insert(slot),
             Keys::Range(from, end) => self.ranges.insert(from, end, slot),
         };
-        assert!(fresh, "a watcher is in a matcher once");
+        assert!(fresh, "a watcher is inserted only once");
         self.watchers += 1;
     }
 
@@ -83,7 +83,7 @@ impl Matcher {
                 let slots = self.keys.get_mut(key);
                 let (found, is_empty) =
                     slots.map_or((false, false), |slots| (slots.remove(&slot), slots.is_empty()));
-                // Clients that watch ever new keys would leave an entry for each.
+                // Remove empty entries, or clients that keep watching new keys would leak memory.
                 if is_empty {
                     self.keys.remove(key);
                 }
@@ -91,7 +91,7 @@ impl Matcher {
             }
             Keys::Range(from, end) => self.ranges.remove(from, end, slot),
         };
-        assert!(found, "only a watcher that is in a matcher is removed from it");
+        assert!(found, "the removed watcher is in the matcher");
         self.watchers -= 1;
     }
 
@@ -103,9 +103,9 @@ impl Matcher {
         self.ranges.visit(key, found);
     }
 
-    /// All watchers.
+    /// Returns the slots of all watchers.
     pub(super) fn slots(&self) -> Vec<Slot> {
-        // A list, because the caller moves the watchers to other matchers while it goes over them.
+        // Return an owned list, because the caller moves watchers between matchers while iterating.
         let mut slots: Vec<Slot> = self.keys.values().flatten().copied().collect();
         self.ranges.for_each(&mut |slot| slots.push(slot));
         slots

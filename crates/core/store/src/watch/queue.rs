@@ -1,107 +1,108 @@
-//! What waits to be sent on one stream: messages, in chunks.
+//! The outgoing queue of one watch stream: encoded messages, stored in chunks.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Bytes of a chunk of own bytes, unless a single message has more.
+/// Maximum size in bytes of a chunk of copied data, unless a single message is larger.
 const CHUNK_BYTES: usize = 64 << 10;
-/// A stream that has filled a chunk with shorter messages than this probably fills the next too.
+/// If a message smaller than this fills a chunk, the next chunk will probably fill too and is
+/// allocated at full size.
 const SMALL_BYTES: usize = CHUNK_BYTES / 16;
-/// The flag and the length before a message.
+/// Size of the gRPC message prefix: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
-/// Enough for a prefix and what a message has before its events, so that small writes do not grow
-/// the buffer again and again.
+/// Minimum buffer allocation. Fits the gRPC prefix and the fields before the events, which avoids
+/// repeated small reallocations.
 const HEAD_BYTES: usize = 64;
 
-/// The output of a stream. Each message has the five bytes before it that gRPC wants there, so that
-/// it is not copied again. A chunk may end within a message, where bytes that streams share begin
-/// or end.
+/// The queued output of a stream. Messages already include gRPC's five-byte prefix, so they need no
+/// further copy. A message spans several chunks if it includes shared bytes.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     output: Output,
     events: usize,
 }
 
-/// How large some events are.
+/// The encoded size and count of a group of events.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct EventsSize {
     pub(super) bytes: usize,
-    /// How many there are.
+    /// Number of events.
     pub(super) events: usize,
 }
 
-/// Bytes in chunks: own ones, and ones that other streams have too.
+/// A byte queue that mixes chunks owned by this stream with chunks shared with other streams.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     chunks: VecDeque<Chunk>,
     tail: Vec<u8>,
-    /// The length of the last tail, which the next one probably has too.
+    /// Predicted size of the next `tail` buffer, based on the previous one.
     expected_bytes: usize,
-    /// Events in the tail.
+    /// Number of events in the messages that start in `tail`.
     tail_events: usize,
-    /// All bytes, own and shared.
+    /// Total queued bytes, owned and shared.
     bytes: usize,
-    /// Those that no other stream has.
+    /// Queued bytes that only this stream holds.
     own_bytes: usize,
 }
 
-/// Some bytes of a stream.
+/// A contiguous piece of a stream's output.
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub(super) bytes: Bytes,
-    /// Bytes among them that no other stream has.
+    /// Number of these bytes that only this stream holds.
     pub(super) own_bytes: usize,
-    /// Events of the messages that begin here.
+    /// Number of events in the messages that start in this chunk.
     pub(super) events: usize,
 }
 
 impl Queue {
-    /// Bytes that wait.
+    /// Returns the number of queued bytes.
     pub(super) fn bytes(&self) -> usize {
         self.output.bytes
     }
 
-    /// Bytes that wait on this stream alone.
+    /// Returns the number of queued bytes that are not shared with other streams.
     pub(super) fn own_bytes(&self) -> usize {
         self.output.own_bytes
     }
 
-    /// Events in what waits.
+    /// Returns the number of queued events.
     pub(super) fn events(&self) -> usize {
         self.events
     }
 
-    /// Appends a message with some events, which `write` writes. Returns the bytes that it takes on
-    /// this stream alone.
+    /// Appends a message of the given `size`, whose body `write` produces. Returns the number of
+    /// unshared bytes added.
     pub(super) fn push(&mut self, size: EventsSize, write: impl FnOnce(&mut Output)) -> usize {
-        let announced = u32::try_from(size.bytes).expect("longer responses are refused before");
+        let announced =
+            u32::try_from(size.bytes).expect("oversized responses are rejected earlier");
         let output = &mut self.output;
         let (before, own_before) = (output.bytes, output.own_bytes);
-        // Growing would copy a full chunk for the sake of its last message.
+        // Start a new chunk, because growing the buffer would copy a full chunk for one message.
         if output.tail.len() + PREFIX_BYTES + size.bytes > CHUNK_BYTES {
             output.end_tail();
             output.expected_bytes = if size.bytes < SMALL_BYTES { CHUNK_BYTES } else { 0 };
         }
-        // A buffer that grows from nothing is copied again and again on its way.
+        // Preallocate to avoid repeated reallocation.
         if output.tail.is_empty() {
             output.tail.reserve_exact(output.expected_bytes.max(HEAD_BYTES).next_power_of_two());
         }
         let [a, b, c, d] = announced.to_be_bytes();
         output.copy(&[0, a, b, c, d]);
-        // A message can continue in later chunks. Its events are counted where it begins.
+        // A message may span chunks. Count its events in the chunk where it starts.
         output.tail_events += size.events;
         write(output);
         let written = output.bytes - before;
-        // A wrong length would make the client read the next message from the middle of this one.
-        assert_eq!(written, PREFIX_BYTES + size.bytes, "a message has the length it announces");
+        // A wrong length prefix would corrupt the framing of all later messages.
+        assert_eq!(written, PREFIX_BYTES + size.bytes, "the message length matches its prefix");
         self.events += size.events;
         output.own_bytes - own_before
     }
 
-    /// Takes the oldest chunk.
+    /// Removes and returns the oldest chunk.
     pub(super) fn take(&mut self) -> Option<Chunk> {
-        // The last messages are handed out early only if the client would get nothing else.
+        // Flush the partial tail buffer only if no complete chunk is available.
         if self.output.chunks.is_empty() {
             self.output.end_tail();
         }
@@ -114,13 +115,13 @@ impl Queue {
 }
 
 impl Output {
-    /// Appends a copy.
+    /// Appends a copy of `bytes`.
     #[inline]
     pub(super) fn copy(&mut self, bytes: &[u8]) {
         self.write(|out| out.extend_from_slice(bytes));
     }
 
-    /// Appends what `write` writes.
+    /// Calls `write` to append directly to the tail buffer.
     pub(super) fn write(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let before = self.tail.len();
         write(&mut self.tail);
@@ -129,9 +130,9 @@ impl Output {
         self.own_bytes += written;
     }
 
-    /// Appends bytes that other streams have too.
+    /// Appends shared bytes by reference.
     pub(super) fn share(&mut self, bytes: Bytes) {
-        // What was copied before them comes first.
+        // Flush the tail first to preserve the byte order.
         self.end_tail();
         self.bytes += bytes.len();
         self.chunks.push_back(Chunk { bytes, own_bytes: 0, events: 0 });

@@ -1,7 +1,7 @@
-//! Who is sent an event.
+//! Computes the recipients of each event.
 //!
-//! Events in a row mostly go to the same watchers, who may be thousands. They are looked at one by
-//! one only when the event matches other keys or ranges than the one before it.
+//! Consecutive events usually go to the same watchers, of which there may be thousands. The
+//! recipient list is therefore reused as long as events match the same keys and ranges.
 
 use std::collections::BTreeSet;
 use std::ptr;
@@ -12,17 +12,18 @@ use super::slots::{Slot, Slots};
 use super::watcher::{Watcher, WatcherOptions};
 use crate::view::Event;
 
-/// Finds the recipients of events that come in the order of their revisions.
+/// Finds the recipients of a sequence of events, which must be in revision order.
 #[derive(Debug)]
 pub(super) struct Recipients<'a> {
     among: &'a Matcher,
     watchers: &'a Slots<Watcher>,
-    /// The watchers of each key and range that the last event matched.
+    /// The watcher sets of the key and ranges that the previous event matched.
     matched: Vec<&'a BTreeSet<Slot>>,
     is_delete: bool,
-    /// The revision at which one of them begins that was left out so far.
+    /// The earliest start revision of a matched watcher that is not yet in `list`. The list must be
+    /// rebuilt at this revision.
     next_joins: i64,
-    /// Those of them that got the last event.
+    /// The recipients of the previous event.
     list: Vec<Recipient>,
 }
 
@@ -32,7 +33,8 @@ impl<'a> Recipients<'a> {
         Self { among, watchers, matched, is_delete: false, next_joins: i64::MAX, list }
     }
 
-    /// The watchers that want an event and have not been offered it.
+    /// Returns the watchers whose keys and filters match `event` and that have not yet processed
+    /// its revision.
     pub(super) fn of(&mut self, event: &Event) -> &[Recipient] {
         let revision = event.revision.main;
         let is_same_match = self.match_key(&event.pair.key);
@@ -54,12 +56,13 @@ impl<'a> Recipients<'a> {
         &self.list
     }
 
-    /// Notes what a key matches. Returns true if the key before it matched the same.
+    /// Stores the watcher sets that match `key`. Returns `true` if they are the same as for the
+    /// previous key.
     fn match_key(&mut self, key: &[u8]) -> bool {
         let before = self.matched.len();
         self.among.visit(key, &mut |slots| self.matched.push(slots));
         let (old, new) = self.matched.split_at(before);
-        // The matcher is borrowed, so the same address means the same watchers.
+        // The matcher is immutably borrowed, so equal addresses imply equal watcher sets.
         let is_same =
             old.len() == new.len() && old.iter().zip(new).all(|(old, new)| ptr::eq(*old, *new));
         self.matched.drain(..before);

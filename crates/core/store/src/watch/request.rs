@@ -1,4 +1,4 @@
-//! What a client asks: to create a watcher, to cancel one, to be sent the progress of all.
+//! Handles the create, cancel and progress requests of a watch stream.
 
 use std::ops::Not as _;
 
@@ -15,9 +15,9 @@ use super::slots::Slot;
 use super::stream::IdState;
 use super::watcher::{CancelReason, WatchStreamId, Watcher, WatcherOptions};
 
-/// The ID in the response to a request that created nothing.
+/// The watch ID in the response to a failed create request.
 const NO_WATCHER: i64 = -1;
-/// The ID in a request that leaves the choice to the server.
+/// The watch ID by which a client asks the server to assign one.
 const ANY_ID: i64 = 0;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -25,15 +25,15 @@ const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const TOO_MANY: &str = "etcdserver: too many watchers";
 
 impl WatchHub {
-    /// Does what a client asks. The newest view must have been published, so that a watcher that
-    /// names no start begins after everything that its client knows.
+    /// Handles a client's watch request. Publish the newest view first, so that a watcher without a
+    /// start revision starts after every write that its client has seen.
     pub fn request(&mut self, id: WatchStreamId, request: WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(id, create),
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(id, cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => {
-                // The client may have written up to this revision, and asks whether its watchers
-                // have seen that. An older answer would say nothing.
+                // The client may have written up to this revision and wants to know whether its
+                // watchers have reached it, so the response must not report an older one.
                 let newest = self.newest().revision();
                 let stream = &mut self.streams[id.0];
                 let has_watchers =
@@ -44,7 +44,7 @@ impl WatchHub {
                     self.send_progress(id);
                 }
             }
-            // An empty request, or one of a later release.
+            // Ignore empty requests and request types from newer releases.
             None => {}
         }
     }
@@ -56,8 +56,8 @@ impl WatchHub {
                 let response =
                     WatchResponse { watch_id, created: true, ..WatchResponse::default() };
                 self.send_control(id, revision, response);
-                // As in etcd, the watcher is created first and cancelled then: clients wait for the
-                // first response before they look at the second.
+                // As in etcd, confirm the creation before canceling: clients wait for the created
+                // response first.
                 let compacted = self.newest().compact_revision();
                 if request.start_revision > 0 && request.start_revision < compacted {
                     self.cancel_watcher(slot, CancelReason::Compacted(compacted));
@@ -67,7 +67,7 @@ impl WatchHub {
         }
     }
 
-    /// Answers that a watcher was not created, and why.
+    /// Queues a response that rejects a create request with the given reason.
     pub fn refuse(&mut self, id: WatchStreamId, reason: &str) {
         let response = WatchResponse {
             watch_id: NO_WATCHER,
@@ -79,7 +79,8 @@ impl WatchHub {
         self.send_control(id, self.newest().revision(), response);
     }
 
-    /// Adds a watcher, or says why not.
+    /// Creates a watcher and returns its watch ID and slot, or the reason for rejecting the
+    /// request.
     fn add_watcher(
         &mut self,
         id: WatchStreamId,
@@ -98,7 +99,7 @@ impl WatchHub {
             return Err(TOO_MANY);
         }
         let watch_id = if request.watch_id == ANY_ID {
-            // The client may have chosen some of these IDs itself.
+            // Skip IDs that the client assigned itself.
             while stream.watchers.contains_key(&stream.next_id) {
                 stream.next_id += 1;
             }
@@ -112,8 +113,8 @@ impl WatchHub {
         if start > revision {
             stream.future.insert((start, watch_id));
         }
-        // A revision that is being dispatched in slices counts as past: the synced watchers that
-        // get it are fixed. One that begins there reads it from the history.
+        // A partly dispatched large revision counts as past, because its set of recipients is
+        // fixed. A watcher that starts there catches up from the history.
         let watcher = Watcher {
             stream: id,
             id: watch_id,
@@ -124,7 +125,8 @@ impl WatchHub {
             is_idle: true,
             options: options_of(request),
         };
-        let slot = Slot::try_from(self.watchers.insert(watcher)).expect("watchers are bounded");
+        let slot = Slot::try_from(self.watchers.insert(watcher))
+            .expect("the number of watchers is limited");
         stream.watchers.insert(watch_id, IdState::Active(slot));
         let watcher = &self.watchers[slot as usize];
         if watcher.is_unsynced {
@@ -148,10 +150,11 @@ impl WatchHub {
     }
 }
 
-/// Returns the keys that a request names. They are copied, because a slice of a request keeps all
-/// of it in memory.
+/// Returns the key or range to watch. Copies the keys, because a slice would keep the whole request
+/// in memory.
 fn keys_of(request: &WatchCreateRequest) -> Result<Keys, &'static str> {
-    // As in etcd, no key means the smallest one, and the end 0 means that there is none.
+    // As in etcd, an empty key means the smallest key, and a range end of one zero byte means
+    // unbounded.
     let smallest: &[u8] = &[0];
     let key = if request.key.is_empty() { smallest } else { &request.key };
     let end = match &request.range_end[..] {

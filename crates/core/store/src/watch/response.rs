@@ -1,4 +1,4 @@
-//! Writing responses: the head of each by hand, its events as the batch has them.
+//! Encodes watch responses: a per-watcher head, followed by the batch's already encoded events.
 
 use prost::Message;
 use prost::encoding::encoded_len_varint;
@@ -11,46 +11,48 @@ const HEADER: u8 = 0x0a;
 const WATCH_ID: u8 = 0x10;
 const FRAGMENT: u8 = 0x38;
 
-/// Why a watcher is cancelled whose response would be larger.
+/// The cancel reason for a watcher whose response exceeds the maximum message size.
 pub(super) const TOO_LARGE: &str = "etcdserver: watch response is too large";
 
-/// What all headers share.
+/// Encodes watch responses, and holds the header fields that are common to all of them.
 #[derive(Debug)]
 pub(super) struct ResponseEncoder {
     cluster_id: u64,
     member_id: u64,
     term: u64,
-    /// The header that was written last. All watchers of an event have the same.
+    /// The most recently encoded header, reused for all watchers of the same revision.
     last: EncodedHeader,
 }
 
-/// The header of a revision, with its tag and its length.
+/// An encoded `ResponseHeader`, including its field tag and length.
 #[derive(Debug, Default)]
 struct EncodedHeader {
     revision: i64,
-    /// Empty if there is none.
+    /// Empty if no header is cached.
     bytes: Vec<u8>,
 }
 
-/// A response with events.
+/// The fields of a watch response that precede its events.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ResponseHead {
-    /// The revision in the header.
+    /// The revision in the response header.
     pub(super) revision: i64,
     pub(super) watch_id: i64,
-    /// More of the revision follows in the next response.
+    /// Whether the next response continues this one.
     pub(super) fragment: bool,
 }
 
-/// Which revisions share a response.
+/// How revisions are grouped into responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grouping {
-    /// None. Clients count on that while they keep up, as etcd sends it so: some take only the
-    /// first event of a response, and some wait for as many responses as they write.
+    /// One response per revision, as etcd sends to synced watchers. Clients rely on this: some read
+    /// only the first event of a response, and some expect one response per write.
     EachRevision,
-    /// As many as fit: the stream is due more responses at once than etcd would queue for it.
+    /// As many revisions per response as fit. Used when a stream would otherwise get more responses
+    /// at once than etcd would buffer for it.
     Burst,
-    /// The same for an unsynced watcher, whose headers have the newest revision.
+    /// As many revisions per response as fit, for an unsynced watcher. Headers carry the `newest`
+    /// revision.
     CatchUp { newest: i64 },
 }
 
@@ -75,7 +77,7 @@ impl ResponseEncoder {
         ResponseHeader { cluster_id, member_id, revision, raft_term: term }
     }
 
-    /// The length of a response with this head and with events of some bytes.
+    /// Returns the encoded size of a response with this head and `events` bytes of events.
     pub(super) fn length(&self, head: ResponseHead, events: usize) -> usize {
         let fragment = if head.fragment { 2 } else { 0 };
         let header = if self.last.is_of(head.revision) {
@@ -84,25 +86,24 @@ impl ResponseEncoder {
             let header = self.header(head.revision).encoded_len();
             1 + encoded_len_varint(header as u64) + header
         };
-        // The length comes before the message, so it must be known before anything is written.
         header + number_len(head.watch_id as u64) + fragment + events
     }
 
-    /// The encoded header of a revision.
+    /// Returns the encoded header for `revision`, reusing the cached one if possible.
     fn encoded_header(&mut self, revision: i64) -> &[u8] {
         if !self.last.is_of(revision) {
             let header = self.header(revision);
             let bytes = &mut self.last.bytes;
             bytes.clear();
             bytes.push(HEADER);
-            header.encode_length_delimited(bytes).expect("a vector grows");
+            header.encode_length_delimited(bytes).expect("encoding into a Vec cannot fail");
             self.last.revision = revision;
         }
         &self.last.bytes
     }
 
-    /// Queues a response with events, which `write` writes. Returns the bytes that it takes on this
-    /// stream alone.
+    /// Queues a response whose encoded events `write` appends. Returns the number of unshared bytes
+    /// added to the queue.
     pub(super) fn push_events(
         &mut self,
         queue: &mut Queue,
@@ -111,14 +112,14 @@ impl ResponseEncoder {
         write: impl FnOnce(&mut Output),
     ) -> usize {
         let message = EventsSize { bytes: self.length(head, size.bytes), ..size };
-        // The head differs for each watcher, the events do not: only the head is encoded again.
+        // Only the head is encoded per watcher; the events are already encoded.
         queue.push(message, |out| {
             out.write(|out| self.put_head(head, out));
             write(out);
         })
     }
 
-    /// Queues a response without events. Returns the bytes it takes there.
+    /// Queues a response without events. Returns the number of bytes added to the queue.
     pub(super) fn push_control(
         &self,
         queue: &mut Queue,
@@ -127,14 +128,14 @@ impl ResponseEncoder {
     ) -> usize {
         let message = WatchResponse { header: Some(self.header(revision)), ..body };
         queue.push(EventsSize { bytes: message.encoded_len(), events: 0 }, |out| {
-            out.write(|out| message.encode(out).expect("the buffer grows"));
+            out.write(|out| message.encode(out).expect("encoding into a Vec cannot fail"));
         })
     }
 
-    /// Writes what comes before the events.
+    /// Encodes the response fields that precede the events.
     fn put_head(&mut self, head: ResponseHead, out: &mut Vec<u8>) {
-        // The fields come in the order of their numbers, as etcd writes them. The events have
-        // number 11 and so come last, and can be shared as they are.
+        // Write fields in field number order, as etcd does. `events` is field 11 and comes last, so
+        // its bytes can be shared unchanged.
         out.extend_from_slice(self.encoded_header(head.revision));
         put_number(out, WATCH_ID, head.watch_id as u64);
         if head.fragment {

@@ -1,11 +1,11 @@
-//! Values by number. The number of a value that was removed is used again.
+//! A slab: values stored by integer index, with the indexes of removed values reused.
 
 use std::ops::{Index, IndexMut};
 
-/// The number of a watcher in the hub.
+/// The index of a watcher in the hub's slab.
 pub(super) type Slot = u32;
 
-/// Values by number.
+/// A slab of values with reusable integer indexes.
 #[derive(Debug)]
 pub(super) struct Slots<T> {
     values: Vec<Option<T>>,
@@ -41,7 +41,7 @@ impl<T> Slots<T> {
     }
 
     pub(super) fn remove(&mut self, number: usize) -> T {
-        let value = self.values[number].take().expect("only what is there is removed");
+        let value = self.values[number].take().expect("the removed slot is occupied");
         self.free.push(number);
         value
     }
@@ -51,12 +51,12 @@ impl<T> Index<usize> for Slots<T> {
     type Output = T;
 
     fn index(&self, number: usize) -> &T {
-        self.values[number].as_ref().expect("a number is used while its value is there")
+        self.values[number].as_ref().expect("the indexed slot is occupied")
     }
 }
 
 impl<T> IndexMut<usize> for Slots<T> {
     fn index_mut(&mut self, number: usize) -> &mut T {
-        self.values[number].as_mut().expect("a number is used while its value is there")
+        self.values[number].as_mut().expect("the indexed slot is occupied")
     }
 }

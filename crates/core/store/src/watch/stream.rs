@@ -1,4 +1,4 @@
-//! Streams: the watchers of one client, and what waits for it.
+//! Watch streams: opening and closing, progress notifications and watcher cancellation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,52 +12,53 @@ use super::slots::Slot;
 use super::watcher::{CancelReason, WatchStreamId, Watcher};
 use crate::view::View;
 
-/// The ID in a response that is about no watcher, or about all of the stream.
+/// The watch ID in a progress response that applies to all watchers of the stream.
 const ALL_WATCHERS: i64 = -1;
 
-/// The watchers of one client.
+/// One client's watch stream, with its watchers and outgoing queue.
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, IdState>,
-    /// The ID of the next watcher that names none.
+    /// The next watch ID to assign if the client does not choose one.
     pub(super) next_id: i64,
     pub(super) queue: Queue,
     pub(super) unsynced: Unsynced,
-    /// Watchers whose start is newer than what has been published, by start and ID.
+    /// Watchers that start after the published revision, as (start revision, watch ID).
     pub(super) future: BTreeSet<(i64, i64)>,
-    /// The client asked for the progress when this was the newest revision.
+    /// The current revision at the time of the outstanding progress request, if there is one.
     pub(super) progress_since: Option<i64>,
-    /// Responses of single revisions that the last large slice had for it.
+    /// Scratch counter for burst detection: the number of single-revision responses that the
+    /// current batch has for this stream.
     pub(super) due_responses: usize,
     pub(super) is_ready: bool,
 }
 
-/// What an ID stands for.
+/// The state of a watch ID on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IdState {
-    /// A watcher.
+    /// The ID belongs to the active watcher in this slot.
     Active(Slot),
-    /// A watcher that the server has cancelled. Its ID is in use until the client cancels it too,
-    /// as in etcd.
+    /// The server canceled the watcher. As in etcd, the ID stays in use until the client also
+    /// cancels it.
     Canceled,
 }
 
-/// The watchers of a stream that have not been offered everything that was published.
+/// The watchers of a stream that are behind the published revision.
 #[derive(Debug)]
 pub(super) struct Unsynced {
     pub(super) matcher: Matcher,
     pub(super) slots: BTreeSet<Slot>,
-    /// The first revision that one of them has not been offered.
+    /// The lowest revision that any of these watchers still needs.
     pub(super) cursor: i64,
-    /// That revision, while slices of it are offered to them.
+    /// The revision at `cursor`, while it is being delivered over several slices.
     pub(super) large: Option<Box<LargeRevision>>,
 }
 
 impl Unsynced {
     pub(super) fn insert(&mut self, watcher: &Watcher, slot: Slot) {
         if self.large.as_ref().is_some_and(|large| watcher.next <= large.revision) {
-            // Events of this revision were collected without the new watcher. The others have been
-            // sent none of them, so the revision is collected again for all.
+            // The large revision was partly collected without the new watcher, so restart its
+            // collection. No pending watcher has received any of its events.
             self.large = None;
         }
         self.cursor = self.cursor.min(watcher.next);
@@ -78,7 +79,7 @@ impl Unsynced {
 }
 
 impl WatchHub {
-    /// Opens a stream. The view is the newest one.
+    /// Opens a stream and publishes `view`, which must be the newest view.
     pub fn open(&mut self, view: View) -> WatchStreamId {
         let unsynced = Unsynced {
             matcher: Matcher::new(self.options.seed),
@@ -101,7 +102,7 @@ impl WatchHub {
         id
     }
 
-    /// Closes a stream and removes its watchers. What was not taken is lost.
+    /// Closes a stream, removing its watchers and discarding its queued output.
     pub fn close(&mut self, id: WatchStreamId) {
         let states: Vec<IdState> = self.streams[id.0].watchers.values().copied().collect();
         for state in states {
@@ -113,14 +114,14 @@ impl WatchHub {
         self.own_queued -= stream.queue.own_bytes();
         self.progress_waiting.remove(&id);
         if self.streams.len() == 0 {
-            // A view keeps what it shows in memory, and the next stream brings a new one.
+            // Release the views, which pin memory. The next `open` supplies a new one.
             self.views.clear();
             self.large = None;
         }
     }
 
-    /// Sends a progress notification to each watcher of a stream that wants them, is synced and was
-    /// sent nothing since the last call.
+    /// Sends a periodic progress notification to each watcher of the stream that requested them, is
+    /// synced, and has received no events since the previous call.
     pub fn notify_progress(&mut self, id: WatchStreamId) {
         self.begin_future(id);
         let states: Vec<IdState> = self.streams[id.0].watchers.values().copied().collect();
@@ -130,7 +131,7 @@ impl WatchHub {
             if !watcher.options.progress {
                 continue;
             }
-            // A watcher that was sent events lately knows the revision from them.
+            // A watcher that recently received events already knows the revision.
             let was_idle = std::mem::replace(&mut watcher.is_idle, true);
             let (watch_id, next) = (watcher.id, watcher.next);
             let is_synced = !watcher.is_unsynced && next <= self.published.saturating_add(1);
@@ -142,7 +143,7 @@ impl WatchHub {
         }
     }
 
-    /// Sends the progress to the streams whose client has asked for it, as far as they are synced.
+    /// Responds to the outstanding progress requests of all streams that are synced.
     pub(super) fn send_waiting_progress(&mut self) {
         let waiting: Vec<WatchStreamId> = self.progress_waiting.iter().copied().collect();
         for id in waiting {
@@ -150,16 +151,16 @@ impl WatchHub {
         }
     }
 
-    /// Sends the progress to a stream whose client has asked for it, if all its watchers have been
-    /// offered all events up to the published revision, and if that is not older than the request.
+    /// Responds to the stream's outstanding progress request, once all of its watchers have reached
+    /// the published revision and that revision is at least the one at request time.
     pub(super) fn send_progress(&mut self, id: WatchStreamId) {
         self.begin_future(id);
         let (published, has_room) = (self.published, self.has_room(id));
         let stream = &mut self.streams[id.0];
         let Some(since) = stream.progress_since else { return };
         let is_synced = stream.unsynced.slots.is_empty() && stream.future.is_empty();
-        // Some synced watchers may have been sent a revision that others still wait for. The client
-        // must not be sent an older revision than that, so this waits until all have it.
+        // While a large revision is being dispatched, some watchers may already have received it.
+        // Wait until it completes, so that the reported revision does not go backward.
         let is_synced = is_synced && self.large.is_none();
         if is_synced && since <= published && has_room {
             stream.progress_since = None;
@@ -169,8 +170,7 @@ impl WatchHub {
         }
     }
 
-    /// Removes the watchers of a stream from those that begin in the future if their start has been
-    /// published.
+    /// Removes from the stream's `future` set the watchers whose start revision has been published.
     fn begin_future(&mut self, id: WatchStreamId) {
         let (published, future) = (self.published, &mut self.streams[id.0].future);
         while future.first().is_some_and(|(start, _)| *start <= published) {
@@ -178,7 +178,7 @@ impl WatchHub {
         }
     }
 
-    /// Cancels a watcher and tells its client.
+    /// Cancels a watcher and queues the cancel response for its client.
     pub(super) fn cancel_watcher(&mut self, slot: Slot, reason: CancelReason) {
         let watcher = self.remove_watcher(slot);
         let stream = &mut self.streams[watcher.stream.0];
@@ -194,11 +194,11 @@ impl WatchHub {
             cancel_reason,
             ..WatchResponse::default()
         };
-        // etcd sends no revision here.
+        // etcd leaves the header revision at 0 in this response.
         self.send_control(watcher.stream, 0, response);
     }
 
-    /// Removes a watcher from everywhere but the IDs of its stream.
+    /// Removes a watcher from the hub, except for its entry in the stream's watch ID map.
     pub(super) fn remove_watcher(&mut self, slot: Slot) -> Watcher {
         let watcher = self.watchers.remove(slot as usize);
         let stream = &mut self.streams[watcher.stream.0];

@@ -1,4 +1,4 @@
-//! The hub against a model, and its parts against simple ones.
+//! Tests of the watch hub and its components against simple reference models.
 
 mod large;
 mod matcher;

@@ -1,48 +1,49 @@
-//! One watcher: what it wants, and how far it has come.
+//! The state of a single watcher: its keys, options and progress.
 
 use super::matcher::Keys;
 
-/// A stream of a hub.
+/// Identifies a stream within a `WatchHub`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchStreamId(pub(super) usize);
 
-/// One watcher.
+/// A watcher of a key or key range on a stream.
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub(super) stream: WatchStreamId,
-    /// The ID by which its client knows it. Other streams may have the same one.
+    /// The client-visible watch ID. Unique only within the stream.
     pub(super) id: i64,
     pub(super) keys: Keys,
-    /// The watcher is never sent an event from before this revision: it was offered all of them, or
-    /// does not want them. Of a synced watcher, the published revision may be ahead of this.
+    /// The lowest revision that may still be sent to this watcher. For a synced watcher, this can
+    /// lag behind the published revision.
     pub(super) next: i64,
-    /// The last revision that was counted for it among its stream's due responses.
+    /// The last revision that burst detection counted for this watcher in its stream's
+    /// `due_responses`.
     pub(super) last_due: i64,
-    /// Whether its stream reads the history for it.
+    /// Whether the watcher is catching up from the history.
     pub(super) is_unsynced: bool,
-    /// Whether nothing was sent since the last time that progress was due.
+    /// Whether no events were sent since the last progress interval.
     pub(super) is_idle: bool,
     pub(super) options: WatcherOptions,
 }
 
-/// What a watcher wants, besides its keys.
+/// The filters and flags from a watcher's create request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatcherOptions {
     pub(super) puts: bool,
     pub(super) deletes: bool,
-    /// The value before each event.
+    /// Whether events include the previous key-value pair.
     pub(super) previous: bool,
-    /// Whether a large response may come in parts.
+    /// Whether a large response may be split into fragments.
     pub(super) fragments: bool,
-    /// Progress notifications while there are no events.
+    /// Whether to send periodic progress notifications while idle.
     pub(super) progress: bool,
 }
 
-/// Why the server cancels a watcher.
+/// The reason that the server canceled a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CancelReason {
-    /// A compaction at this revision took events that the watcher has not been sent.
+    /// A compaction at this revision removed events that the watcher had not received.
     Compacted(i64),
-    /// Its events cannot be read or sent.
+    /// The watcher's events are unreadable or too large to send.
     Failed(&'static str),
 }

@@ -1,4 +1,4 @@
-//! Revisions with very many events, and events with very many watchers.
+//! Tests of revisions with very many events, and of events with very many watchers.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -40,7 +40,7 @@ fn put(store: &mut Store, key: String, value: Bytes) {
     apply(store, &InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() });
 }
 
-/// A store with many keys.
+/// Creates a store with `KEYS` keys.
 fn full_store() -> Store {
     let mut store = Store::new();
     (0..KEYS).for_each(|key| put(&mut store, format!("k{key:08}"), Bytes::from_static(b"value")));
@@ -60,7 +60,7 @@ fn watch_all(hub: &mut WatchHub, stream: WatchStreamId, create: WatchCreateReque
     hub.request(stream, WatchRequest { request_union });
 }
 
-/// Takes all responses of a stream, catching up where it must. Returns the slices it took.
+/// Drains a stream, catching up as needed. Returns the responses and the number of slices used.
 fn read(hub: &mut WatchHub, stream: WatchStreamId) -> (Vec<WatchResponse>, usize) {
     let (mut bytes, mut responses, mut slices) = (BytesMut::new(), Vec::new(), 0);
     loop {
@@ -75,7 +75,7 @@ fn read(hub: &mut WatchHub, stream: WatchStreamId) -> (Vec<WatchResponse>, usize
             break;
         }
     }
-    assert!(bytes.is_empty(), "half a message waits for nothing");
+    assert!(bytes.is_empty(), "the stream stopped in the middle of a message");
     (responses, slices)
 }
 
@@ -87,11 +87,10 @@ fn dispatch(hub: &mut WatchHub) -> usize {
     slices
 }
 
-/// Somebody deleted 200,000 keys with one request, which is one revision, while 60 clients watched
-/// them. A slice of dispatching ended only between revisions, so the event loop of the clients'
-/// thread stood still for 1.35 s; and the revision was copied to each stream, 60 times.
+/// One request deletes many keys while many clients watch them. Dispatch must split that revision
+/// into slices so that it does not stall the event loop, and must not copy it for each stream.
 #[test]
-fn a_large_revision_is_dispatched_in_slices_and_kept_once() {
+fn large_revision_is_dispatched_in_slices_and_stored_once() {
     let (mut store, mut hub) = (full_store(), hub(LIMITS));
     let streams: Vec<WatchStreamId> = (0..STREAMS).map(|_| hub.open(store.view())).collect();
     for stream in &streams {
@@ -105,22 +104,21 @@ fn a_large_revision_is_dispatched_in_slices_and_kept_once() {
     let events_per_slice = LIMITS.slice_deliveries + STREAMS;
     assert!(slices > KEYS * STREAMS / events_per_slice, "only {slices} slices");
     let waiting = hub.streams[streams[0].0].queue.bytes();
-    assert!(waiting > KEYS * 20, "{waiting} bytes wait on a stream");
-    assert!(hub.queued() < 2 * waiting, "{} bytes are kept for all", hub.queued());
+    assert!(waiting > KEYS * 20, "{waiting} bytes are queued on one stream");
+    assert!(hub.queued() < 2 * waiting, "{} bytes are queued in total", hub.queued());
     for stream in streams {
         let (responses, _) = read(&mut hub, stream);
-        assert_eq!(responses.len(), 1, "a revision comes in one response");
+        assert_eq!(responses.len(), 1, "a revision is sent in one response");
         assert_eq!(responses[0].header.as_ref().unwrap().revision, revision);
         let keys = responses[0].events.iter().map(|event| event.kv.as_ref().unwrap().key.clone());
         assert!(keys.eq((0..KEYS).map(|key| format!("k{key:08}"))));
     }
-    assert_eq!(hub.queued(), 0, "shared bytes go with the last that had them");
+    assert_eq!(hub.queued(), 0, "shared bytes are freed with the last reference");
 }
 
-/// The same for those that read the history later, each at its own pace, with previous values, and
-/// in fragments.
+/// Covers unsynced watchers of a large revision, with and without previous values and fragments.
 #[test]
-fn a_large_revision_is_caught_up_with_in_slices() {
+fn catch_up_delivers_a_large_revision_in_slices() {
     let (mut store, mut hub) = (full_store(), hub(LIMITS));
     let before = store.view().revision();
     delete_all(&mut store);
@@ -139,7 +137,7 @@ fn a_large_revision_is_caught_up_with_in_slices() {
         let had: Vec<i64> = had.map(|pair| pair.mod_revision).collect();
         assert_eq!(had.len(), if prev_kv { KEYS } else { 0 });
         assert!(had.iter().all(|revision| *revision <= before));
-        // Created, the revision, and the one after it.
+        // The responses are: created, the large revision, and the following revision.
         let marks: Vec<bool> = responses[1..].iter().map(|response| response.fragment).collect();
         let parts = marks.len() - 1;
         assert!(if fragment { parts > 2 } else { parts == 1 }, "{parts} parts");
@@ -148,11 +146,10 @@ fn a_large_revision_is_caught_up_with_in_slices() {
     }
 }
 
-/// Between the slices of a revision a client cancels its watcher and another creates one that
-/// begins with that revision: the first gets nothing, the second everything, those beside them
-/// once.
+/// Between the slices of a revision, one watcher is canceled and another is created at that
+/// revision. The first gets no events; the new one and all others get each event once.
 #[test]
-fn watchers_come_and_go_between_the_slices_of_a_revision() {
+fn watchers_can_be_added_and_removed_between_slices() {
     let (mut store, mut hub) = (full_store(), hub(LIMITS));
     let (one, other) = (hub.open(store.view()), hub.open(store.view()));
     (0..3).for_each(|_| watch_all(&mut hub, one, WatchCreateRequest::default()));
@@ -163,7 +160,7 @@ fn watchers_come_and_go_between_the_slices_of_a_revision() {
     assert!(hub.dispatch() && hub.large.is_some());
     let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 1 });
     hub.request(one, WatchRequest { request_union: Some(cancel) });
-    // The place of the watcher that went is used again.
+    // The new watcher reuses the canceled watcher's slot.
     watch_all(&mut hub, one, WatchCreateRequest { start_revision, ..Default::default() });
     hub.close(other);
     let (early, _) = read(&mut hub, one);
@@ -178,10 +175,10 @@ fn watchers_come_and_go_between_the_slices_of_a_revision() {
     assert_eq!(events, [KEYS, 0, KEYS, KEYS]);
 }
 
-/// One event that more watchers want than a slice may have is sent in slices, too; and a large
-/// value is in memory once, however many streams get it.
+/// An event with more recipients than a slice allows is also sent in slices, and its large value is
+/// stored once for all streams.
 #[test]
-fn an_event_for_very_many_watchers_is_sent_in_slices() {
+fn event_with_many_watchers_is_sent_in_slices() {
     let limits = WatchLimits { slice_deliveries: 10, ..LIMITS };
     let (mut store, mut hub) = (Store::new(), hub(limits));
     let streams: Vec<WatchStreamId> = (0..100).map(|_| hub.open(store.view())).collect();
@@ -192,7 +189,7 @@ fn an_event_for_very_many_watchers_is_sent_in_slices() {
     (0..3).for_each(|_| put(&mut store, "k".to_owned(), Bytes::from(vec![b'v'; 1 << 20])));
     hub.publish(store.view());
     assert!(dispatch(&mut hub) >= 3 * 100 / 10);
-    assert!(hub.queued() < 4 << 20, "{} bytes are kept", hub.queued());
+    assert!(hub.queued() < 4 << 20, "{} bytes are queued", hub.queued());
     for stream in streams {
         let (responses, _) = read(&mut hub, stream);
         let revisions = responses.iter().flat_map(|response| &response.events);
@@ -200,11 +197,10 @@ fn an_event_for_very_many_watchers_is_sent_in_slices() {
     }
 }
 
-/// A client deleted all keys with one request while another watched them with their previous
-/// values. The member encoded every value of the store before it found that no message can be so
-/// long.
+/// One request deletes all keys under a `prev_kv` watcher. The hub must cancel the watcher at the
+/// maximum message size, instead of first encoding every value in the store.
 #[test]
-fn no_more_of_a_revision_is_encoded_than_a_message_can_have() {
+fn encoding_stops_at_the_maximum_message_size() {
     const VALUE_BYTES: usize = 1000;
     let limits = WatchLimits { message_bytes: 300_000, slice_bytes: 50_000, ..LIMITS };
     let (mut store, mut hub) = (Store::new(), hub(limits));
@@ -228,22 +224,22 @@ fn no_more_of_a_revision_is_encoded_than_a_message_can_have() {
     for stream in [synced, later] {
         let (responses, _) = read(&mut hub, stream);
         let ends: Vec<bool> = responses.iter().map(|response| response.canceled).collect();
-        assert_eq!(ends, [false, true], "created, and ended without an event");
+        assert_eq!(ends, [false, true], "created, then canceled without events");
     }
     let (responses, _) = read(&mut hub, plain);
-    assert_eq!(responses[1].events.len(), 2000, "nobody else suffers from it");
+    assert_eq!(responses[1].events.len(), 2000, "other watchers are unaffected");
 }
 
-/// The revisions of the events in each response of a stream.
+/// Drains a stream and returns the event revisions of each response.
 fn revisions(hub: &mut WatchHub, stream: WatchStreamId) -> Vec<Vec<i64>> {
     let responses = read(hub, stream).0.into_iter().filter(|response| !response.created);
     let events = responses.map(|response| response.events.into_iter());
     events.map(|events| events.map(|event| event.kv.unwrap().mod_revision).collect()).collect()
 }
 
-/// What one client gets must not depend on how many watchers another one has.
+/// The grouping of one client's responses must not depend on how many watchers another client has.
 #[test]
-fn only_a_stream_with_a_burst_gets_revisions_together() {
+fn revisions_are_combined_only_on_the_bursting_stream() {
     let (mut store, mut hub) = (Store::new(), hub(LIMITS));
     let [full, beyond] = [64, 65].map(|watchers| {
         let stream = hub.open(store.view());
@@ -256,7 +252,7 @@ fn only_a_stream_with_a_burst_gets_revisions_together() {
     assert_eq!(revisions(&mut hub, full), [2, 3, 4, 5].map(|one| [[one]; 64]).concat());
     assert_eq!(revisions(&mut hub, beyond), [[2, 3, 4, 5]; 65]);
 
-    // More events than before, but in two revisions.
+    // Many events, but only two revisions, so this is not a burst.
     delete_all(&mut store);
     put(&mut store, "k".to_owned(), Bytes::new());
     hub.publish(store.view());
@@ -264,9 +260,10 @@ fn only_a_stream_with_a_burst_gets_revisions_together() {
     assert_eq!(revisions(&mut hub, beyond), [vec![vec![6; 4]; 65], vec![vec![7]; 65]].concat());
 }
 
-/// A revision counted only for those who wanted the first of its events that anybody wanted.
+/// Burst detection must count a revision once for every watcher that matches any of its events, not
+/// only its first event.
 #[test]
-fn a_revision_counts_once_for_each_of_its_watchers() {
+fn burst_detection_counts_a_revision_once_per_watcher() {
     let (mut store, mut hub) = (Store::new(), hub(WatchLimits { burst_responses: 4, ..LIMITS }));
     let (both, second) = (hub.open(store.view()), hub.open(store.view()));
     watch_all(&mut hub, both, WatchCreateRequest::default());
@@ -281,11 +278,11 @@ fn a_revision_counts_once_for_each_of_its_watchers() {
 }
 
 #[test]
-fn a_burst_is_cut_into_responses_of_bounded_size() {
+fn burst_is_split_into_bounded_responses() {
     let (mut store, mut hub) = (Store::new(), hub(LIMITS));
     let stream = hub.open(store.view());
     watch_all(&mut hub, stream, WatchCreateRequest::default());
-    // These fill several chunks of encoded events.
+    // These puts fill several chunks of encoded events.
     (0..400).for_each(|_| put(&mut store, "k".to_owned(), Bytes::from(vec![b'v'; 1 << 10])));
     hub.publish(store.view());
     dispatch(&mut hub);
@@ -294,11 +291,11 @@ fn a_burst_is_cut_into_responses_of_bounded_size() {
     assert!(responses.concat().into_iter().eq(2..402));
 }
 
-/// The first watchers of a stream took all its room, slice after slice. The last ones got nothing,
-/// and the history from their revision on was read again each time.
+/// The first watchers of a stream must not use up its queue in every slice. That would starve the
+/// last watchers and rescan the history for them each time.
 #[test]
 fn watchers_of_a_stream_catch_up_together() {
-    // With the smaller room, not even one revision fits for all.
+    // With the smaller limit, the queue cannot hold even one revision for all watchers.
     for stream_bytes in [LIMITS.stream_bytes, LIMITS.floor_bytes] {
         let (mut store, mut hub) = (Store::new(), hub(WatchLimits { stream_bytes, ..LIMITS }));
         (0..300).for_each(|_| put(&mut store, "k".to_owned(), Bytes::from(vec![b'v'; 1 << 10])));
@@ -309,7 +306,7 @@ fn watchers_of_a_stream_catch_up_together() {
         for response in read(&mut hub, stream).0 {
             events[response.watch_id as usize] += response.events.len();
             let lead = events.iter().max().unwrap() - events.iter().min().unwrap();
-            // The events of one slice at most.
+            // No watcher is ahead by more than one slice of events.
             assert!(lead <= (LIMITS.slice_bytes / 100).div_ceil(1 << 10), "{events:?}");
         }
         assert_eq!(events, [300; 100]);

@@ -1,4 +1,4 @@
-//! The matcher against a list.
+//! Tests the matcher against a linear search.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::super::intervals::End;
 use super::super::matcher::{Keys, Matcher};
 
 #[test]
-fn finds_what_a_list_finds() {
+fn matcher_agrees_with_linear_search() {
     for seed in 0..30 {
         check(seed);
     }

@@ -1,4 +1,5 @@
-//! Random watchers with random lag against the history of a store: each gets exactly its events.
+//! Randomized test: watchers with random lag must each receive exactly their events from the
+//! store's history.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ fn every_watcher_gets_exactly_its_events() {
         run.finish();
         totals.add(&run.totals);
     }
-    // A run that never meets what it is about proves nothing.
+    // Check that the runs actually exercised each scenario.
     let Totals { events, compacted, fragments, progress, lagging, previous, large, late } = totals;
     println!(
         "{events} events, {compacted} compacted, {fragments} fragments, {progress} progress, \
@@ -50,7 +51,8 @@ struct Totals {
     progress: usize,
     lagging: usize,
     previous: usize,
-    /// Steps while a large revision was on its way to synced watchers, and to late ones.
+    /// Number of steps with a large revision in progress for synced watchers; `late` counts the
+    /// same for unsynced watchers.
     large: usize,
     late: usize,
 }
@@ -68,12 +70,12 @@ impl Totals {
     }
 }
 
-/// A watcher as its client sees it.
+/// The client-side state of a watcher.
 struct Client {
     request: WatchCreateRequest,
-    /// Revisions before this one are done with.
+    /// The first revision not yet fully received.
     next: i64,
-    /// The part of a fragmented revision that has come.
+    /// Number of events received so far from a fragmented revision.
     partial: usize,
     created: bool,
 }
@@ -86,7 +88,7 @@ struct Run {
     /// All events by revision.
     history: BTreeMap<i64, Vec<mvccpb::Event>>,
     streams: Vec<(WatchStreamId, BTreeMap<i64, Client>)>,
-    /// Bytes of each stream that do not end a message yet.
+    /// The bytes of an incomplete message, per stream.
     unread: BTreeMap<usize, BytesMut>,
     totals: Totals,
 }
@@ -100,7 +102,7 @@ impl Run {
             burst_responses: (seed % 5) as usize,
             response_bytes: 400,
             shared_min_bytes: 100,
-            // Slices that end within revisions, and ones that never do.
+            // Vary the limits so that slices stop within revisions for only some seeds.
             slice_deliveries: if seed.is_multiple_of(2) { 12 } else { 2 },
             slice_bytes: 800,
             slice_events: if seed.is_multiple_of(3) { 20 } else { 3 },
@@ -216,7 +218,7 @@ impl Run {
         let next = if start_revision == 0 { newest + 1 } else { start_revision };
         self.ask(stream, RequestUnion::CreateRequest(request.clone()));
         let clients = &mut self.streams[stream].1;
-        // The server counts the IDs of a stream.
+        // The server assigns watch IDs sequentially per stream.
         let id = clients.keys().next_back().map_or(0, |last| last + 1);
         clients.insert(id, Client { request, next, partial: 0, created: false });
     }
@@ -244,7 +246,7 @@ impl Run {
         }
     }
 
-    /// Takes one chunk, or catches up a slice. False if there was nothing to do.
+    /// Takes one chunk or runs one catch-up slice. Returns `false` if there was nothing to do.
     fn read(&mut self, stream: usize) -> bool {
         let id = self.streams[stream].0;
         self.totals.lagging += usize::from(!self.hub.has_room(id));
@@ -270,10 +272,13 @@ impl Run {
                 -1 => self.live(stream),
                 id => vec![id],
             };
-            // A watcher that was created behind this notification is not meant.
+            // The notification does not apply to watchers created after it was queued.
             for id in ids.into_iter().filter(|id| self.streams[stream].1[id].created) {
                 let missed = self.missed(stream, id, header);
-                assert_eq!(missed, None, "seed {seed}: watcher {id} was told progress {header}");
+                assert_eq!(
+                    missed, None,
+                    "seed {seed}: watcher {id} got progress {header} before its events"
+                );
             }
             return;
         }
@@ -288,7 +293,7 @@ impl Run {
                 assert!(response.compact_revision <= compacted);
                 assert_eq!(client.partial, 0);
             }
-            // The ID stays, so that the next one is known.
+            // Keep the entry, so that `create` can predict the next watch ID.
             client.next = i64::MAX;
             return;
         }
@@ -298,7 +303,7 @@ impl Run {
         for event in &response.events {
             let revision = event.kv.as_ref().unwrap().mod_revision;
             let expected = wanted(history, client).next();
-            let (at, expected) = expected.expect("there is no such event");
+            let (at, expected) = expected.expect("the watcher expects another event");
             assert_eq!(revision, at, "seed {seed}: watcher {}", response.watch_id);
             let mut sent = event.clone();
             let mut expected: Vec<_> = expected.into_iter().cloned().collect();
@@ -317,7 +322,8 @@ impl Run {
         assert!(response.fragment || client.partial == 0, "seed {seed}: a revision was split");
     }
 
-    /// The first revision up to `upto` with an event that the watcher wants and did not get.
+    /// Returns the first revision up to `upto` with a matching event that the watcher has not
+    /// received.
     fn missed(&self, stream: usize, id: i64, upto: i64) -> Option<i64> {
         let client = &self.streams[stream].1[&id];
         assert_eq!(client.partial, 0, "seed {}", self.seed);
@@ -348,7 +354,7 @@ impl Run {
     }
 }
 
-/// Takes a message off the front of what a stream has sent, if it is there as a whole.
+/// Decodes and removes the first message in `bytes`, or returns `None` if it is incomplete.
 pub(super) fn next_response(bytes: &mut BytesMut) -> Option<WatchResponse> {
     let prefix = bytes.first_chunk::<5>()?;
     assert_eq!(prefix[0], 0, "responses are not compressed");
@@ -360,7 +366,7 @@ pub(super) fn next_response(bytes: &mut BytesMut) -> Option<WatchResponse> {
     Some(WatchResponse::decode(bytes.split_to(length)).unwrap())
 }
 
-/// The events that a client still wants, by revision.
+/// Returns the matching events that a client has not yet received, grouped by revision.
 fn wanted<'a>(
     history: &'a BTreeMap<i64, Vec<mvccpb::Event>>,
     client: &'a Client,
@@ -374,7 +380,7 @@ fn wanted<'a>(
                 [0] => *key >= request.key,
                 end => *key >= request.key && key[..] < *end,
             };
-            // The filters are numbered like the kinds of events.
+            // Filter types have the same numeric values as event types.
             inside && !request.filters.contains(&event.r#type)
         };
         let events: Vec<_> = events.iter().filter(wants).collect();

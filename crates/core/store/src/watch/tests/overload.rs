@@ -1,4 +1,4 @@
-//! Clients that do not read: what waits for them is bounded, whatever is written.
+//! Tests that queued data stays bounded for clients that do not read.
 
 use bytes::{Buf, Bytes};
 use prost::Message;
@@ -12,7 +12,7 @@ use crate::store::{EntryData, Store};
 use crate::watch::{WatchHub, WatchLimits, WatchOptions, WatchStreamId};
 
 const VALUE_BYTES: usize = 1000;
-/// A put of such a value, in a response.
+/// Upper bound on the size of a response for one put of `VALUE_BYTES`.
 const RESPONSE_BYTES: usize = VALUE_BYTES + 100;
 
 pub(super) fn hub(limits: WatchLimits) -> WatchHub {
@@ -50,7 +50,7 @@ fn apply(store: &mut Store, request: &InternalRaftRequest) {
 }
 
 #[test]
-fn streams_share_what_may_wait() {
+fn queued_bytes_are_bounded_per_stream_and_per_hub() {
     const STREAMS: usize = 50;
     let limits = WatchLimits {
         stream_bytes: 20_000,
@@ -66,13 +66,13 @@ fn streams_share_what_may_wait() {
         hub.publish(store.view());
         while hub.dispatch() {}
         let bound = limits.hub_bytes + STREAMS * (limits.floor_bytes + RESPONSE_BYTES);
-        assert!(hub.queued() < bound, "{} bytes wait", hub.queued());
+        assert!(hub.queued() < bound, "{} bytes are queued", hub.queued());
         for stream in &streams {
             let waiting = hub.streams[stream.0].queue.bytes();
-            assert!(waiting < limits.stream_bytes + RESPONSE_BYTES, "{waiting} bytes wait");
+            assert!(waiting < limits.stream_bytes + RESPONSE_BYTES, "{waiting} bytes are queued");
         }
     }
-    // All of them get everything once they read.
+    // Every stream receives all events once its client reads.
     for stream in streams {
         let mut bytes = 0;
         loop {
@@ -88,10 +88,10 @@ fn streams_share_what_may_wait() {
     assert_eq!(hub.queued(), 0);
 }
 
-/// What the watchers of a stream shared was counted for each of them. A hundred that were behind
-/// got a few events in a response, which were too short to be shared and were copied for each.
+/// Bytes shared by the watchers of a stream must be counted once. Counting them per watcher would
+/// shrink the responses until they are too small to share and are copied for each watcher.
 #[test]
-fn watchers_that_catch_up_together_share_long_responses() {
+fn watchers_catching_up_together_share_large_responses() {
     const WATCHERS: usize = 100;
     const PUTS: usize = 1000;
     let limits = WatchLimits::default();
@@ -106,7 +106,7 @@ fn watchers_that_catch_up_together_share_long_responses() {
     for _ in 0..PUTS {
         while hub.take(stream).is_some() {}
         hub.catch_up(stream);
-        assert!(hub.queued() < 2 * limits.stream_bytes, "{} bytes wait", hub.queued());
+        assert!(hub.queued() < 2 * limits.stream_bytes, "{} bytes are queued", hub.queued());
         copied += hub.own_queued;
     }
     assert_eq!(hub.stats().taken_events, (WATCHERS * PUTS) as u64);
@@ -130,10 +130,10 @@ fn idle_streams_hold_no_bytes_and_no_view() {
     assert!(hub.views.is_empty(), "a hub without streams keeps nothing in memory");
 }
 
-/// Entries are applied in batches, and a compaction may be in the midst of one, right behind writes
-/// that no watcher was told yet.
+/// Entries are applied in batches, so a compaction can directly follow writes that have not been
+/// dispatched yet.
 #[test]
-fn compaction_within_a_batch_takes_nothing_from_synced_watchers() {
+fn synced_watchers_miss_no_events_on_compaction_within_a_batch() {
     let (mut store, mut hub) = (Store::new(), hub(WatchLimits::default()));
     let stream = hub.open(store.view());
     watch(&mut hub, stream, b"a");
@@ -158,8 +158,8 @@ fn compaction_within_a_batch_takes_nothing_from_synced_watchers() {
     assert_eq!(events, (2..12).collect::<Vec<i64>>());
 }
 
-/// Takes all that waits on a stream, and returns the IDs of watchers that were created and why
-/// others were not.
+/// Drains a stream and returns the result of each create request: the watch ID or the cancel
+/// reason.
 fn answers(hub: &mut WatchHub, stream: WatchStreamId) -> Vec<Result<i64, String>> {
     let mut answers = Vec::new();
     while let Some(mut bytes) = hub.take(stream) {
@@ -181,7 +181,7 @@ fn answers(hub: &mut WatchHub, stream: WatchStreamId) -> Vec<Result<i64, String>
 }
 
 #[test]
-fn watchers_are_bounded_on_a_stream_and_in_all() {
+fn watcher_count_is_limited_per_stream_and_per_hub() {
     let too_many = || Err("etcdserver: too many watchers".to_owned());
     let limits = WatchLimits { watchers: 5, stream_watchers: 3, ..WatchLimits::default() };
     let (store, mut hub) = (Store::new(), hub(limits));
@@ -190,7 +190,7 @@ fn watchers_are_bounded_on_a_stream_and_in_all() {
     assert_eq!(answers(&mut hub, one), [Ok(0), Ok(1), Ok(2), too_many()]);
     (0..3).for_each(|_| watch(&mut hub, other, b"a"));
     assert_eq!(answers(&mut hub, other), [Ok(0), Ok(1), too_many()]);
-    // A refusal takes no place, and a watcher that is cancelled gives its own back.
+    // A rejected request does not count against the limit, and canceling a watcher frees its slot.
     let cancel = WatchCancelRequest { watch_id: 1 };
     let request_union = Some(RequestUnion::CancelRequest(cancel));
     hub.request(one, WatchRequest { request_union });
@@ -198,7 +198,7 @@ fn watchers_are_bounded_on_a_stream_and_in_all() {
     assert_eq!(answers(&mut hub, other), [Ok(2)]);
     watch(&mut hub, one, b"a");
     assert_eq!(answers(&mut hub, one), [too_many()]);
-    // So does a stream that is closed.
+    // Closing a stream also frees its watchers' slots.
     hub.close(other);
     (0..2).for_each(|_| watch(&mut hub, one, b"a"));
     assert_eq!(answers(&mut hub, one), [Ok(3), too_many()]);

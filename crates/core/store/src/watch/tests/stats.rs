@@ -1,4 +1,4 @@
-//! What a hub says about itself.
+//! Tests of the hub's statistics.
 
 use bytes::Bytes;
 use prost::Message;
@@ -31,7 +31,7 @@ fn take_all(hub: &mut WatchHub, stream: WatchStreamId) {
 }
 
 #[test]
-fn watchers_and_events_are_counted_while_they_are_there() {
+fn stats_track_watchers_and_queued_events() {
     let options = WatchOptions {
         cluster_id: 1,
         member_id: 2,
@@ -47,7 +47,11 @@ fn watchers_and_events_are_counted_while_they_are_there() {
     request(&mut hub, stream, create(2));
     let stats = hub.stats();
     assert_eq!((stats.streams, stats.watchers, stats.unsynced), (1, 2, 1));
-    assert_eq!((stats.queued_events, stats.taken_events), (0, 0), "answers are no events");
+    assert_eq!(
+        (stats.queued_events, stats.taken_events),
+        (0, 0),
+        "control responses are not events"
+    );
     assert!(stats.queued_bytes > 0);
 
     take_all(&mut hub, stream);

@@ -1,4 +1,4 @@
-//! A history that cannot be read: whoever needs it is told so, and is never left without an event.
+//! Tests of an unreadable history: affected watchers are canceled and never silently miss an event.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,13 +18,13 @@ use crate::store::Store;
 use crate::watch::{WatchHub, WatchLimits, WatchStreamId};
 
 const DIR: &str = "/store";
-/// Revisions 2 to this one are in files.
+/// The newest revision stored on disk.
 const NEWEST: i64 = 120;
 const OLD: i64 = 1;
 const OLD_WITH_PREVIOUS: i64 = 2;
 const SYNCED: i64 = 3;
 
-/// A store whose whole history is in files, and the file system that they are read from.
+/// Returns a store whose history is entirely on disk, and its fault-injecting file system.
 fn cold_store() -> (Store, FaultFs) {
     let fs = FaultFs::new(Arc::new(MemFs::new()));
     let dir = Path::new(DIR);
@@ -51,14 +51,14 @@ fn watch(hub: &mut WatchHub, stream: WatchStreamId, watch_id: i64, start_revisio
     hub.request(stream, WatchRequest { request_union });
 }
 
-/// What a watcher was told.
+/// The event revisions and the cancellation that a watcher received.
 #[derive(Debug, Default)]
 struct Told {
     revisions: Vec<i64>,
     cancelled: Option<(i64, String)>,
 }
 
-/// Lets a stream catch up and takes all that it is told.
+/// Runs dispatch and catch-up to completion, and records the stream's responses in `told`.
 fn drain(hub: &mut WatchHub, stream: WatchStreamId, told: &mut BTreeMap<i64, Told>) {
     loop {
         while hub.dispatch() {}
@@ -71,7 +71,7 @@ fn drain(hub: &mut WatchHub, stream: WatchStreamId, told: &mut BTreeMap<i64, Tol
             let length = bytes.get_u32() as usize;
             let response = WatchResponse::decode(bytes.split_to(length)).unwrap();
             let told = told.entry(response.watch_id).or_default();
-            assert_eq!(told.cancelled, None, "nothing follows the end of a watcher");
+            assert_eq!(told.cancelled, None, "no response follows a cancellation");
             for event in response.events {
                 let revision = event.kv.unwrap().mod_revision;
                 if response.watch_id == OLD_WITH_PREVIOUS && revision > 2 {
@@ -89,8 +89,8 @@ fn drain(hub: &mut WatchHub, stream: WatchStreamId, told: &mut BTreeMap<i64, Tol
     }
 }
 
-/// Watches from the beginning while reads fail as `fail` says, which may be that they go on
-/// failing.
+/// Watches from the first revision while `fail` injects read faults. `goes_on` specifies whether
+/// the faults are persistent.
 fn check(goes_on: bool, fail: impl FnOnce(&FaultFs)) {
     let (mut store, fs) = cold_store();
     let limits =
@@ -112,27 +112,30 @@ fn check(goes_on: bool, fail: impl FnOnce(&FaultFs)) {
         assert!(revisions.iter().copied().eq((2..).take(revisions.len())), "{id}: {revisions:?}");
         match cancelled {
             Some(cancelled) => {
-                assert!(fs.failed() > 0, "{id}: nothing failed");
+                assert!(fs.failed() > 0, "{id}: canceled although no read failed");
                 assert_eq!(*cancelled, (0, Error::Corrupt.message().to_owned()), "{id}");
             }
             None => {
-                assert!(!goes_on || fs.failed() == 0, "{id}: a read failed, again and again");
+                assert!(
+                    !goes_on || fs.failed() == 0,
+                    "{id}: not canceled despite persistent read failures"
+                );
                 assert_eq!(revisions.last(), Some(&(NEWEST + 1)), "{id}");
             }
         }
-        // The client goes on from there, and misses nothing.
+        // A client that resumes from the next revision misses nothing.
         let next = 2 + revisions.len() as i64;
         let again = id + 10;
         watch(&mut hub, stream, again, next);
         drain(&mut hub, stream, &mut told);
         assert!(told[&again].revisions.iter().copied().eq(next..=NEWEST + 1), "{id} from {next}");
     }
-    assert_eq!(told[&SYNCED].revisions, [NEWEST + 1], "it needs no history");
+    assert_eq!(told[&SYNCED].revisions, [NEWEST + 1], "a synced watcher does not read from disk");
     assert_eq!(told[&SYNCED].cancelled, None);
 }
 
 #[test]
-fn a_read_that_fails_once_is_tried_again_or_ends_the_watchers() {
+fn transient_read_failure_is_retried_or_cancels_the_watchers() {
     let (_, fs) = cold_store();
     assert_eq!(fs.count(), 0);
     check(false, |_| ());
@@ -143,7 +146,7 @@ fn a_read_that_fails_once_is_tried_again_or_ends_the_watchers() {
 }
 
 #[test]
-fn reads_that_go_on_failing_end_the_watchers_that_need_them() {
+fn persistent_read_failure_cancels_the_affected_watchers() {
     for reads in [0, 1, 2, 5, 9] {
         println!("reads fail after {reads}");
         check(true, |fs| fs.fail_after(reads, Fault::Device));
