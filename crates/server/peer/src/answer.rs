@@ -1,4 +1,4 @@
-//! Answers to peers: their bodies and their usual forms.
+//! Body type and constructors of the peer port's HTTP responses.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -15,11 +15,11 @@ use time::format_description::well_known::Rfc3339;
 
 use super::writer::StreamBody;
 
-/// The body of an answer to a peer.
+/// The body of a response to a peer.
 pub(super) enum PeerBody {
-    /// A body in memory.
+    /// An in-memory body.
     Fixed(Full<Bytes>),
-    /// A stream of messages, which ends when the connection does.
+    /// A long-lived stream of Raft messages.
     Stream(Box<StreamBody>),
 }
 
@@ -58,7 +58,7 @@ impl Body for PeerBody {
     }
 }
 
-/// A request that is not granted, and why.
+/// A rejected request: the HTTP status and error message to return.
 pub(super) struct Refusal {
     status: StatusCode,
     text: Cow<'static, str>,
@@ -71,12 +71,12 @@ impl Refusal {
 
     pub(super) fn into_response(self) -> Response<PeerBody> {
         let mut response = match self.status {
-            // etcd answers with JSON in this one case.
+            // etcd responds with JSON for this status only.
             StatusCode::FORBIDDEN => json(format!(r#"{{"message":"{}"}}"#, self.text)),
             _ => text_response(self.status, &self.text),
         };
         *response.status_mut() = self.status;
-        // etcd aborts the connection when consensus cannot take a message.
+        // etcd closes the connection when Raft cannot accept a message.
         if self.status == StatusCode::INTERNAL_SERVER_ERROR {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
@@ -84,23 +84,23 @@ impl Refusal {
     }
 }
 
-/// Says that this member is alive and what time it is here.
+/// Returns the response to a health probe, which includes the local time.
 pub(super) fn probing() -> Response<PeerBody> {
     let now = OffsetDateTime::now_utc().format(&Rfc3339);
-    let now = now.expect("the years of the clock have four digits");
+    let now = now.expect("the current year has four digits");
     let text = format!("{{\"OK\":true,\"Now\":\"{now}\"}}");
     let mut response = text_response(StatusCode::OK, &text);
-    // This is no error, and only errors have the header in etcd.
+    // etcd sets this header only on error responses.
     response.headers_mut().remove(X_CONTENT_TYPE_OPTIONS);
     response
 }
 
-/// The same as [`plain_text`], for this crate.
+/// Like [`plain_text`], but with the peer body type.
 pub(super) fn text_response(status: StatusCode, text: &str) -> Response<PeerBody> {
     plain_text(status, text).map(PeerBody::from)
 }
 
-/// Returns an answer in plain text, as Go's HTTP library writes errors.
+/// Returns a plain text response in the format of Go's `http.Error`.
 pub fn plain_text(status: StatusCode, text: &str) -> Response<String> {
     let mut response = Response::new(format!("{text}\n"));
     *response.status_mut() = status;
@@ -110,7 +110,7 @@ pub fn plain_text(status: StatusCode, text: &str) -> Response<String> {
     response
 }
 
-/// Returns the answer for a path that nobody knows.
+/// Returns the 404 response for an unknown path.
 pub(super) fn not_found() -> Response<PeerBody> {
     text_response(StatusCode::NOT_FOUND, "404 page not found")
 }
@@ -119,10 +119,11 @@ pub(super) fn method_not_allowed(allowed: Method) -> Response<PeerBody> {
     wrong_method(allowed).map(PeerBody::from)
 }
 
-/// Returns the answer to a request whose method its path does not have.
+/// Returns a 405 response whose `Allow` header names `allowed`.
 pub fn wrong_method(allowed: Method) -> Response<String> {
     let mut response = plain_text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-    let value = HeaderValue::from_str(allowed.as_str()).expect("a method is header bytes");
+    let value =
+        HeaderValue::from_str(allowed.as_str()).expect("a method name is a valid header value");
     response.headers_mut().insert(ALLOW, value);
     response
 }

@@ -1,21 +1,21 @@
-//! Frames of the two peer streams, as bytes.
+//! Wire format of the two rafthttp streams.
 //!
-//! Encoders append to a buffer; decoders take bytes as they arrive and give frames back. No
-//! socket, clock or task is known here, so hostile input is tested as plain data.
+//! Encoders append to a buffer. Decoders accept bytes incrementally and return complete frames. The
+//! module does no I/O, so hostile input can be tested as plain data.
 //!
 //! All integers are big endian.
 //!
 //! | stream | bytes | frame |
 //! |---|---|---|
-//! | message | u64 length, Message | a message; a heartbeat from 0 to 0 is the link's |
+//! | message | u64 length, Message | a Raft message; a heartbeat from 0 to 0 is a link heartbeat |
 //! | msgapp | 0 | link heartbeat |
-//! | msgapp | 1, u64 n, n x (u64 length, Entry), u64 commit | entries that follow the state |
-//! | msgapp | 2, u64 length, Message | any message; sets the state |
+//! | msgapp | 1, u64 n, n x (u64 length, Entry), u64 commit | entries that continue the stream |
+//! | msgapp | 2, u64 length, Message | any message; resets the stream's term and index |
 //!
 //! Invariants:
-//! - A buffer grows with the bytes that arrived, never with a length that was announced.
-//! - A length above its limit is an error before anything is read for it, and so is one above the
-//!   limit of the kind of message, as soon as that is known.
+//! - Buffers grow with the bytes received, never with a declared length.
+//! - A declared length above the limit fails before its payload is read. The limit for the message
+//!   type is enforced as soon as the type is known.
 
 mod append;
 mod head;
@@ -32,17 +32,17 @@ pub use append::{AppendDecoder, AppendEncoder};
 pub use head::{HEAD_BYTES, Head};
 pub use message::{MessageDecoder, decode_body, encode_message};
 
-/// Which of the two streams of a peer.
+/// The type of a rafthttp stream. Each peer has one stream of each type per direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKind {
-    /// Everything but appends and snapshots.
+    /// Carries all messages except appends and snapshots.
     Message,
-    /// Appends, which a codec with state keeps small.
+    /// Carries appends, in a compact stateful encoding.
     Append,
 }
 
 impl StreamKind {
-    /// Returns the path of the stream, without the dialer's ID.
+    /// Returns the stream's URL path, without the trailing ID of the dialing member.
     pub fn path(self) -> &'static str {
         match self {
             Self::Message => "/raft/stream/message",
@@ -50,7 +50,7 @@ impl StreamKind {
         }
     }
 
-    /// Returns the name that log lines give to the stream.
+    /// Returns the stream's name as it appears in log messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Message => "stream Message",
@@ -59,55 +59,55 @@ impl StreamKind {
     }
 }
 
-/// What a stream carries.
+/// A decoded frame of a peer stream.
 #[expect(clippy::large_enum_variant, reason = "nearly every frame is a message")]
 #[derive(Clone, Debug, PartialEq)]
 pub enum Frame {
-    /// The link is alive; consensus does not care.
+    /// A link heartbeat. It keeps the connection alive and is not passed to Raft.
     Heartbeat,
-    /// A message for consensus.
+    /// A Raft message.
     Message(Message),
 }
 
-/// Why bytes from a peer are not a frame.
+/// An error in decoding a frame from a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// A length exceeds what is accepted.
+    /// A declared length exceeds its limit.
     #[error("length {length} exceeds the limit of {limit} bytes")]
     TooLong {
-        /// The announced length.
+        /// The declared length.
         length: u64,
-        /// The bound that it exceeds.
+        /// The limit that it exceeds.
         limit: u64,
     },
-    /// A message announces or contains more entries than are accepted.
+    /// A message declares or contains too many entries.
     #[error("more than {} entries in a message", limits::MESSAGE_ENTRIES)]
     TooManyEntries,
-    /// A message contains a field that never travels.
+    /// A message contains the `responses` field, which is only for local storage messages.
     #[error("a message for local storage arrived from a peer")]
     LocalField,
-    /// The index of an entry would not fit.
+    /// An entry index overflows `u64`.
     #[error("entry index overflows")]
     IndexOverflow,
-    /// The first byte of a frame is none of the known kinds.
+    /// The first byte of a msgapp frame is not a known frame type.
     #[error("failed to parse type {0} in msgappv2 stream")]
     UnknownKind(u8),
-    /// The payload is not the protobuf message that it must be.
+    /// The payload is not valid protobuf.
     #[error("malformed message: {0}")]
     Malformed(#[from] prost::DecodeError),
 }
 
-/// Turns messages into the bytes of one stream.
+/// Encodes the frames of one stream.
 #[derive(Debug)]
 pub enum Encoder {
-    /// For the message stream.
+    /// The stateless encoder of the message stream.
     Message,
-    /// For the msgapp stream.
+    /// The encoder of the msgapp stream.
     Append(AppendEncoder),
 }
 
 impl Encoder {
-    /// Returns the encoder for a stream that has just been attached.
+    /// Creates the encoder for a newly attached stream.
     pub fn new(kind: StreamKind) -> Self {
         match kind {
             StreamKind::Message => Self::Message,
@@ -132,17 +132,17 @@ impl Encoder {
     }
 }
 
-/// Turns the bytes of one stream into frames.
+/// Decodes the frames of one stream.
 #[derive(Debug)]
 pub enum Decoder {
-    /// For the message stream.
+    /// The decoder of the message stream.
     Message(MessageDecoder),
-    /// For the msgapp stream.
+    /// The decoder of the msgapp stream.
     Append(AppendDecoder),
 }
 
 impl Decoder {
-    /// Returns the decoder for a new stream that `local` reads from `remote`.
+    /// Creates the decoder for a new stream from member `remote` to member `local`.
     pub fn new(kind: StreamKind, local: u64, remote: u64) -> Self {
         match kind {
             StreamKind::Message => Self::Message(MessageDecoder::default()),
@@ -150,7 +150,7 @@ impl Decoder {
         }
     }
 
-    /// Takes bytes that arrived.
+    /// Buffers received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         match self {
             Self::Message(decoder) => decoder.push(bytes),
@@ -158,8 +158,8 @@ impl Decoder {
         }
     }
 
-    /// Returns the next complete frame, or none until more bytes arrive. After an error the
-    /// stream is of no further use.
+    /// Returns the next complete frame, or `None` if more input is needed. After an error, the
+    /// stream must be closed.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         match self {
             Self::Message(decoder) => decoder.next_frame(),
@@ -173,18 +173,18 @@ fn link_heartbeat() -> Message {
     Message { r#type: MessageType::MsgHeartbeat.into(), ..Message::default() }
 }
 
-/// Reports whether a message only keeps the link alive.
+/// Returns whether `message` is a link heartbeat rather than a Raft message.
 fn is_link_heartbeat(message: &Message) -> bool {
-    // No member has the ID 0, so this heartbeat cannot be one of consensus.
+    // No member has ID 0, so this cannot be a Raft heartbeat.
     message.r#type == i32::from(MessageType::MsgHeartbeat) && message.from == 0 && message.to == 0
 }
 
-/// Reports whether a message is an append.
+/// Returns whether `message` is a `MsgApp`.
 pub fn is_append(message: &Message) -> bool {
     message.r#type == i32::from(MessageType::MsgApp)
 }
 
-/// Reports whether a message is a snapshot.
+/// Returns whether `message` is a `MsgSnap`.
 pub(super) fn is_snapshot(message: &Message) -> bool {
     message.r#type == i32::from(MessageType::MsgSnap)
 }
@@ -194,14 +194,14 @@ pub(super) fn type_name(message: &Message) -> &'static str {
     MessageType::try_from(message.r#type).map_or("unknown", |kind| kind.as_str_name())
 }
 
-/// Bytes that arrived and are not decoded yet.
+/// Buffer of received bytes that have not been decoded yet.
 #[derive(Debug, Default)]
 struct Arrived(BytesMut);
 
-/// Bytes of every length and count on the wire.
+/// Size of a length or count field on the wire.
 const LENGTH_BYTES: usize = 8;
 
-/// Size of a payload from which on its buffer is not kept for the next one.
+/// The buffer is freed, not reused, after a payload larger than this.
 const KEPT_BYTES: usize = 1024 * 1024;
 
 impl Arrived {
@@ -209,23 +209,22 @@ impl Arrived {
         self.0.extend_from_slice(bytes);
     }
 
-    /// Returns the integer that starts `at` bytes into the buffer, if it is complete.
+    /// Returns the integer at offset `at`, or `None` if it has not fully arrived.
     fn peek_u64(&self, at: usize) -> Option<u64> {
         self.0.get(at..)?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
     }
 
-    /// Returns the payload of `length` bytes that starts `at` bytes into the buffer, if it is
-    /// complete.
+    /// Returns the `length` bytes at offset `at`, or `None` if they have not all arrived.
     fn peek(&self, at: usize, length: u64) -> Option<&[u8]> {
-        // A sum that overflows stands for bytes that can never arrive.
+        // On overflow, the payload can never be complete.
         let end = at.checked_add(usize::try_from(length).ok()?)?;
         self.0.get(at..end)
     }
 
     fn consume(&mut self, at: usize, length: u64) {
-        let length = usize::try_from(length).expect("a payload in memory has a length in memory");
+        let length = usize::try_from(length).expect("a buffered payload's length fits in usize");
         self.0.advance(at + length);
-        // A stream lives for years; one large append must not hold its memory for as long.
+        // Streams are long-lived, so do not retain the memory of one large append.
         if self.0.is_empty() && length > KEPT_BYTES {
             self.0 = BytesMut::new();
         }
@@ -235,30 +234,30 @@ impl Arrived {
 /// Appends a message, preceded by its length, to `out`.
 fn put_with_length(message: &impl prost::Message, out: &mut BytesMut) {
     let start = out.len();
-    // The length stands in front of what it measures, so its place is filled in afterwards.
+    // Reserve the length prefix and fill it in after encoding.
     out.put_u64(0);
-    // Encoded in place: an append may have many megabytes, and would be copied otherwise.
-    message.encode(out).expect("the buffer grows");
+    // Encode in place to avoid copying an append, which can be many megabytes.
+    message.encode(out).expect("BytesMut grows as needed");
     let length = (out.len() - start - LENGTH_BYTES) as u64;
     out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Refuses a length above `limit`.
+/// Returns an error if `length` exceeds `limit`.
 fn check_length(length: u64, limit: u64) -> Result<(), FrameError> {
     if length > limit { Err(FrameError::TooLong { length, limit }) } else { Ok(()) }
 }
 
-/// Decodes one message, counting what a large one contains first.
+/// Decodes a message. Scans a large payload first, to bound its decoded size.
 fn decode_message(payload: &[u8]) -> Result<Message, FrameError> {
-    // An empty entry has two bytes on the wire and dozens in memory. Heartbeats and votes are too
-    // short for that to matter, and they are most of the messages.
+    // An empty entry takes two bytes on the wire and dozens in memory. Skip the scan for small
+    // messages such as heartbeats and votes, which are the majority and cannot expand much.
     if payload.len() > limits::COUNTED_MESSAGE_BYTES {
         check_contents(payload)?;
     }
     Ok(Message::decode(payload)?)
 }
 
-/// Bounds what the repeated fields of a message become in memory.
+/// Scans an encoded message and rejects it if its repeated fields would use too much memory.
 fn check_contents(mut payload: &[u8]) -> Result<(), FrameError> {
     const ENTRIES: u32 = 7;
     const SNAPSHOT: u32 = 9;
@@ -269,14 +268,14 @@ fn check_contents(mut payload: &[u8]) -> Result<(), FrameError> {
     while payload.has_remaining() {
         let (tag, wire_type) = prost::encoding::decode_key(&mut payload)?;
         let before = payload.len();
-        // Skipping allocates nothing for a message that may be refused.
+        // Skip the field without allocating, since the message may still be rejected.
         prost::encoding::skip_field(wire_type, tag, &mut payload, context.clone())?;
         match tag {
             ENTRIES => entries += 1,
-            // A field that is repeated is merged with the one before, so what counts is the sum.
+            // Protobuf merges repeated occurrences of this field, so limit their total size.
             SNAPSHOT => snapshot_bytes += (before - payload.len()) as u64,
-            // Consensus hands these to its own storage. From a peer they would pass for news of our
-            // disk.
+            // Raft uses `responses` only in messages to its own storage. From a peer, they could be
+            // mistaken for local disk acknowledgments.
             RESPONSES => return Err(FrameError::LocalField),
             _ => {}
         }

@@ -1,7 +1,7 @@
-//! Requests to a peer, over connections that we open.
+//! Outgoing HTTP connections and requests to a peer.
 //!
-//! A connection is driven by the task that uses it: bytes from the socket reach the one who waits
-//! for them without a hand-over between tasks.
+//! Each connection is driven by the task that uses it, so received bytes reach the caller without a
+//! handoff between tasks.
 
 use std::error::Error as _;
 use std::future::Future;
@@ -27,54 +27,54 @@ use super::urls::{PeerUrl, Scheme};
 /// The body of a request to a peer.
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
-/// Moves bytes between the socket and the one who sends requests.
+/// The future that performs a connection's socket I/O.
 pub(super) type Driver = http1::Connection<TokioIo<Deadlined<Stream>>, RequestBody>;
 
-/// An open connection.
+/// An HTTP/1 client connection to a peer.
 pub(super) struct Connection {
     pub(super) sender: http1::SendRequest<RequestBody>,
-    /// None once the connection is of no further use.
+    /// `None` once the connection has closed or failed.
     pub(super) driver: Option<Driver>,
 }
 
-/// Why a request to a peer failed.
+/// An error in a request to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DialError {
     #[error("{0}")]
     Connect(#[from] ConnectError),
     #[error("{}", with_source(.0))]
     Http(#[from] hyper::Error),
-    /// What broke the connection under a request.
+    /// The connection failed while a request was in flight.
     #[error("{}", with_source(.0))]
     Connection(hyper::Error),
-    #[error("cannot read the answer: {0}")]
+    #[error("failed to read the response: {0}")]
     Answer(String),
 }
 
-/// The HTTP library names its own step only; what the socket said is the cause. A peer that is gone
-/// reads as in Go, because operators look for it.
+/// Formats a hyper error together with its underlying cause, which hyper's own message omits. A
+/// disconnect is worded as in Go, because operators search for that text.
 fn with_source(error: &hyper::Error) -> String {
     let Some(source) = error.source() else { return error.to_string() };
     let Some(broken) = source.downcast_ref::<io::Error>() else {
         return format!("{error}: {source}");
     };
-    // A peer that does not trust this member says so when the handshake is over.
+    // A peer that rejects this member's certificate sends its alert after the handshake.
     if let Some(reason) = tls_reason(broken) {
         return reason;
     }
     match broken.kind() {
-        // The library has a text of its own for this, which no search for etcd's finds.
+        // Use Go's wording, so that searches for etcd's message match.
         io::ErrorKind::UnexpectedEof => "unexpected EOF".to_owned(),
         _ => format!("{error}: {source}"),
     }
 }
 
-/// Whether a connection fails when nothing arrives.
+/// Whether reads on a connection time out when no data arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Silence {
-    /// A stream: the peer sends heartbeats.
+    /// Reads time out. Used for streams, on which the peer sends heartbeats.
     Fails,
-    /// A request whose answer may take its time; the caller has its own deadline.
+    /// Reads do not time out. Used for requests whose caller sets its own deadline.
     IsFine,
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn connect(
 ) -> Result<Connection, DialError> {
     let io = open(shared, url).await?;
     let io = match silence {
-        // A write has a deadline in any case: a peer that takes nothing holds our memory.
+        // Writes always time out, because a peer that stops reading would pin local memory.
         Silence::Fails => Deadlined::reads_and_writes(io, limits::IO_DEADLINE),
         Silence::IsFine => Deadlined::writes(io, limits::IO_DEADLINE),
     };
@@ -95,18 +95,18 @@ pub(super) async fn connect(
     Ok(Connection { sender, driver: Some(driver) })
 }
 
-/// Opens the byte stream below HTTP.
+/// Opens the TCP or Unix connection and performs the TLS handshake if needed.
 async fn open(shared: &Shared, url: &PeerUrl) -> Result<Stream, ConnectError> {
     let dialer = &shared.options.dialer;
-    // TCP would retry for minutes at growing intervals, and miss the end of a partition.
+    // Without a timeout, TCP would back off for minutes and be slow to notice a healed partition.
     let late =
         |_| ConnectError::unreachable(url, io::Error::new(io::ErrorKind::TimedOut, "i/o timeout"));
     let socket = timeout(shared.dial_timeout(), dialer.reach(url)).await.map_err(late)??;
     timeout(shared.dial_timeout(), dialer.secure(socket, url)).await.map_err(late)?
 }
 
-/// Runs `work`, which uses the connection, while moving its bytes in the same task. When the
-/// connection breaks, `work` is left to notice, and its error is explained by the connection's.
+/// Runs `work` while driving the connection in the same task. If the connection fails, waits for
+/// `work` to finish and replaces its error with the connection's, which names the cause.
 pub(super) async fn drive<T>(
     driver: &mut Option<Driver>,
     work: impl Future<Output = Result<T, DialError>>,
@@ -114,18 +114,18 @@ pub(super) async fn drive<T>(
     let mut work = pin!(work);
     let Some(running) = driver else { return work.await };
     let broken = tokio::select! {
-        // An answer that came just before the connection broke still counts, so the work is asked
-        // first.
+        // Poll `work` first, so that a response that arrived just before the connection closed is
+        // not lost.
         biased;
         done = &mut work => return done,
         end = running => end.err(),
     };
-    // The caller sees by this that the connection is not worth keeping.
+    // Clearing the driver signals to the caller that the connection cannot be reused.
     *driver = None;
     work.await.map_err(|error| broken.map_or(error, DialError::Connection))
 }
 
-/// Returns a request to a peer, with this member's introduction.
+/// Builds a request to a peer, with this member's identity headers.
 pub(super) fn request(
     shared: &Shared,
     url: &PeerUrl,
@@ -135,7 +135,7 @@ pub(super) fn request(
 ) -> Request<RequestBody> {
     let mut request = Request::new(body);
     *request.method_mut() = method;
-    *request.uri_mut() = path.parse().expect("the paths of the protocol are URIs");
+    *request.uri_mut() = path.parse().expect("peer API paths are valid URIs");
     let headers = request.headers_mut();
     headers.insert(HOST, url.host_header());
     shared.identity.introduce(headers);
@@ -145,7 +145,7 @@ pub(super) fn request(
     request
 }
 
-/// Returns a POST to a peer.
+/// Builds a POST request to a peer.
 pub(super) fn post(
     shared: &Shared,
     url: &PeerUrl,
@@ -158,19 +158,19 @@ pub(super) fn post(
     request
 }
 
-/// Returns a body that is in memory.
+/// Wraps in-memory bytes as a request body.
 pub(super) fn fixed(bytes: impl Into<Bytes>) -> RequestBody {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Reads an answer whole; it must be short.
+/// Reads a short response body completely. Fails if it exceeds the size limit.
 pub(super) async fn answer(response: Response<Incoming>) -> Result<Bytes, DialError> {
-    // An answer is a status and a sentence. What is longer comes from something that is no member.
+    // Members send only a one-line message here, so a longer body does not come from a member.
     let body = Limited::new(response.into_body(), limits::ANSWER_BYTES);
     match body.collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(DialError::Answer("it is too long".to_owned()))
+            Err(DialError::Answer("the body is too long".to_owned()))
         }
         Err(error) => Err(DialError::Answer(error.to_string())),
     }

@@ -1,4 +1,4 @@
-//! Connections to peer URLs, with or without TLS. Whoever uses one sees bytes only.
+//! Opens byte streams to peer URLs, with or without TLS.
 
 use std::io;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use tokio::net::UnixStream;
 
 use super::urls::{PeerUrl, Scheme, UrlError};
 
-/// How this member connects to others. Clones share what they know.
+/// Connects to peers with this member's TLS settings and source address. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
     shared: Arc<Shared>,
@@ -22,29 +22,29 @@ struct Shared {
     local_address: Option<IpAddr>,
 }
 
-/// Why there is no connection to a peer.
+/// An error in connecting to a peer.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// There is no way to its address. The text is Go's, because operators look for it.
+    /// The address is unreachable. The message matches Go's, because operators search for it.
     #[error("dial {network} {address}: {text}", text = connect_text(.reason))]
     Unreachable {
-        /// How Go names the kind of network.
+        /// Go's name for the network type.
         network: &'static str,
-        /// Host and port, or the path of a socket.
+        /// The host and port, or the path of a Unix socket.
         address: String,
-        /// What the system says.
+        /// The underlying I/O error.
         reason: io::Error,
     },
-    /// Its name does not resolve, or no address or proxy accepts the connection.
+    /// The name does not resolve, or no address or proxy accepts the connection.
     #[error("{0}")]
     Dial(#[from] DialError),
-    /// One of the two does not trust the other.
+    /// The TLS handshake failed, for example because a certificate is not trusted.
     #[error("{}", reason(.0))]
     Tls(io::Error),
-    /// This member cannot speak TLS.
+    /// This member's TLS client could not be initialized.
     #[error("{0}")]
     Unusable(String),
-    /// It has no address.
+    /// The peer URL is invalid.
     #[error("{0}")]
     Url(#[from] UrlError),
 }
@@ -57,8 +57,8 @@ impl ConnectError {
 }
 
 impl Dialer {
-    /// Connects over TLS as `tls` says, and without a certificate of its own if that is none.
-    /// Connections come from `local_address`, or from the one that the system chooses.
+    /// Creates a dialer that uses `tls` for TLS URLs, or default settings without a client
+    /// certificate if it is `None`. Connections are bound to `local_address` if given.
     pub fn new(tls: Option<Connector>, local_address: Option<IpAddr>) -> Self {
         let tls = tls.map_or_else(OnceLock::new, OnceLock::from);
         Self { shared: Arc::new(Shared { tls, local_address }) }
@@ -67,7 +67,7 @@ impl Dialer {
     /// Opens a connection to a peer URL.
     ///
     /// # Errors
-    /// If there is no way to it, or if one of the two does not trust the other.
+    /// Fails if the URL is invalid or unreachable, or if the TLS handshake fails.
     pub async fn connect(&self, url: &str) -> Result<Stream, ConnectError> {
         let url = PeerUrl::parse(url)?;
         let socket = self.reach(&url).await?;
@@ -81,19 +81,19 @@ impl Dialer {
         }
     }
 
-    /// Opens the connection below TLS.
+    /// Opens the underlying TCP or Unix connection, without TLS.
     pub(super) async fn reach(&self, url: &PeerUrl) -> Result<Socket, ConnectError> {
         let failed = |error| ConnectError::unreachable(url, error);
         if matches!(url.scheme, Scheme::Unix | Scheme::Unixs) {
             return UnixStream::connect(&url.authority).await.map(Socket::Unix).map_err(failed);
         }
-        // Others hold the address against the certificate that this member shows. Where a machine
-        // has several, the system may choose one that is not in it.
+        // The source address matters because peers check it against this member's certificate. On a
+        // multihomed host, the OS could pick an address that the certificate does not list.
         let route = if url.scheme == Scheme::Http { Route::Forward } else { Route::Tunnel };
         Ok(Socket::Tcp(dial(&url.authority, route, self.shared.local_address).await?))
     }
 
-    /// Makes the handshake if the URL asks for TLS.
+    /// Performs the TLS handshake if the URL's scheme requires it.
     pub(super) async fn secure(
         &self,
         socket: Socket,
@@ -101,8 +101,8 @@ impl Dialer {
     ) -> Result<Stream, ConnectError> {
         match url.scheme {
             Scheme::Http | Scheme::Unix => Ok(Stream::Plain(socket)),
-            // No protocol is offered for what comes after: servers of etcd know only HTTP/2 there,
-            // and speak HTTP/1.1 to those who say nothing.
+            // Offer no ALPN protocol: etcd's server advertises only HTTP/2, and speaks HTTP/1.1 to
+            // clients that do not use ALPN.
             Scheme::Https | Scheme::Unixs => {
                 let connected = self.connector()?.connect(socket, url.host()).await;
                 connected.map_err(ConnectError::Tls)
@@ -110,13 +110,13 @@ impl Dialer {
         }
     }
 
-    /// A cluster without TLS never needs the authorities of the system, so they are read when they
-    /// are.
+    /// Returns the TLS connector, creating a default one on first use. Clusters without TLS then
+    /// never load the system's root CAs.
     fn connector(&self) -> Result<&Connector, ConnectError> {
         if let Some(connector) = self.shared.tls.get() {
             return Ok(connector);
         }
-        // Two tasks may read them at the same time, and one of the two connectors is kept.
+        // Two tasks may race to create the connector; only one is kept.
         let connector = Connector::new(Settings::default()).map_err(ConnectError::Unusable)?;
         Ok(self.shared.tls.get_or_init(|| connector))
     }
@@ -131,18 +131,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn connections_come_from_the_chosen_address() {
+    async fn connections_use_configured_source_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("an address");
-        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        let url = format!("http://{}", listener.local_addr().expect("the listener is bound"));
         for address in [Ipv4Addr::LOCALHOST, Ipv4Addr::new(127, 0, 0, 2)] {
             let dialer = Dialer::new(None, Some(address.into()));
-            let _connection = dialer.connect(&url).await.expect("it listens");
+            let _connection = dialer.connect(&url).await.expect("the listener accepts");
             let (_, remote) = listener.accept().await.expect("a connection");
             assert_eq!(remote.ip(), address);
         }
-        // The system has a way from here to there, and not from everywhere.
+        // Binding to an address that this machine does not have must fail.
         let dialer = Dialer::new(None, Some(Ipv4Addr::new(192, 0, 2, 1).into()));
-        let error = dialer.connect(&url).await.expect_err("no address of this machine");
+        let error = dialer.connect(&url).await.expect_err("the source address is not local");
         assert!(error.to_string().starts_with("dial tcp 127.0.0.1:"), "{error}");
     }
 }

@@ -1,10 +1,8 @@
-//! Answers on the peer port before this member knows what it is.
+//! Responds on the peer port during startup, before the transport exists.
 //!
-//! Members that start together ask each other whether they have run before, while none of them
-//! serves yet. A question to a port that is bound and not served waits for its time limit; an
-//! answer that says "not yet" costs nothing. So somebody answers until the transport does.
-//!
-//! Not here: any answer with content.
+//! Members that start together ask each other whether they have already been bootstrapped, before
+//! any of them serves. A request to a port that is bound but not served would block until its
+//! timeout, so this module responds with 503 immediately until the transport takes over.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -24,7 +22,7 @@ use super::answer::{PeerBody, text_response};
 use super::limits;
 use super::listen::{Listener, open};
 
-/// Answers everybody that this member is starting. Never ends; dropped, it closes its connections.
+/// Responds to every request with 503. Never returns; dropping the future closes its connections.
 pub async fn answer_early(listeners: Vec<Listener>) -> Infallible {
     join_all(listeners.iter().map(answer_on)).await;
     pending().await
@@ -38,9 +36,9 @@ async fn answer_on(listener: &Listener) {
             Ok(stream) if connections.len() < limits::CONNECTIONS => {
                 connections.spawn(answer_one(stream, listener.tls.clone()));
             }
-            // One connection too many is dropped, as by the transport later.
+            // Drop connections over the limit, as the transport does.
             Ok(_) => {}
-            // The transport will see the same and say it.
+            // The transport will hit the same error and log it.
             Err(_) => return,
         }
     }
@@ -49,7 +47,7 @@ async fn answer_on(listener: &Listener) {
 async fn answer_one(stream: Socket, tls: Option<Arc<Acceptor>>) {
     let Some(stream) = open(stream, tls.as_deref(), log::write).await else { return };
     let service = service_fn(|_| async { Ok::<_, Infallible>(starting()) });
-    // Whoever breaks the connection off asks again.
+    // Ignore connection errors; the peer retries.
     http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(limits::HEADER_DEADLINE)
@@ -61,7 +59,7 @@ async fn answer_one(stream: Socket, tls: Option<Arc<Acceptor>>) {
 
 fn starting() -> Response<PeerBody> {
     let mut response = text_response(StatusCode::SERVICE_UNAVAILABLE, "this member is starting");
-    // The next question is for the transport.
+    // Close the connection, so that a retry can reach the transport.
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response
 }

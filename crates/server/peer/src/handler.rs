@@ -1,8 +1,8 @@
-//! What other members ask of this one.
+//! HTTP handlers of the peer port.
 //!
-//! The order of the checks, the codes and the texts are etcd's, because Go peers act on them. One
-//! thing is stricter: 403 is said only to a sender that was removed, since it stops at that, and
-//! never for a message that went to the wrong member.
+//! The order of the checks, the status codes and the messages match etcd, because etcd peers act on
+//! them. One rule is stricter: 403 makes the sender shut down, so it is returned only to a removed
+//! sender, and never for a message addressed to the wrong member.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::transport::Transport;
 use super::{headers, id_text, lease, limits, parse_id};
 
 impl Transport {
-    /// Answers a request that arrived on the peer listener.
+    /// Routes a request from the peer listener to its handler.
     pub(super) async fn handle(
         &self,
         request: Request<Incoming>,
@@ -46,7 +46,7 @@ impl Transport {
         }
     }
 
-    /// Gives a member the stream that it asked for.
+    /// Handles `GET /raft/stream/...` by attaching an outgoing stream to the requesting peer.
     fn stream(&self, request: &Request<Incoming>, shown: &PeerCertificate) -> Response<PeerBody> {
         if request.method() != Method::GET {
             return method_not_allowed(Method::GET);
@@ -74,25 +74,26 @@ impl Transport {
         let Some(from) = parse_id(name) else {
             return refuse(StatusCode::NOT_FOUND, "invalid from");
         };
-        // A removed member must hear so and stop. With the 404 below it would ask for ever.
+        // A removed member must get 410 and shut down. With the 404 below, it would retry forever.
         if self.shared.inbound.is_removed(from) {
             self.log_refused("rejected stream from remote peer because it was removed", from);
             return refuse(StatusCode::GONE, "removed member");
         }
         let local = id_text(self.shared.options.node_id);
         if !self.is_peer(from) {
-            // It may be a member that our log does not name yet, and lead already: it needs our
-            // answers.
+            // The sender may be a member, even the leader, whose addition is not in the local log
+            // yet. Record its URLs so that Raft can respond to it.
             self.remember(Some(from), request.headers());
             self.log_refused("failed to find remote peer in cluster", from);
             return refuse(StatusCode::NOT_FOUND, "error sender not found");
         }
-        // The sender looks for another member, which had this address before.
+        // The sender is looking for another member that used to have this address.
         if headers::text(request.headers(), &headers::RAFT_TO) != local {
             self.log_refused("ignored streaming request; ID mismatch", from);
             return refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch");
         }
-        // A new stream replaces that of the member, and gets all its entries.
+        // Authenticate the sender: the new stream replaces the member's current one and receives
+        // all its entries.
         self.check_certificate(from, shown)?;
         match self.attach(from, kind) {
             Some(body) => Ok(Response::new(PeerBody::Stream(Box::new(body)))),
@@ -100,7 +101,7 @@ impl Transport {
         }
     }
 
-    /// Takes one message.
+    /// Handles `POST /raft`, which delivers a single Raft message.
     async fn pipeline(
         &self,
         request: Request<Incoming>,
@@ -148,7 +149,7 @@ impl Transport {
         }
     }
 
-    /// Takes a snapshot.
+    /// Handles `POST /raft/snapshot`, which delivers a snapshot message and its database.
     async fn snapshot(
         &self,
         request: Request<Incoming>,
@@ -172,20 +173,20 @@ impl Transport {
         body: Incoming,
         shown: &PeerCertificate,
     ) -> Result<Response<PeerBody>, Refusal> {
-        // Each of them writes a whole database to our disk. The sender tries again.
+        // Limit concurrency, because each snapshot writes a full database to disk. The sender
+        // retries.
         let Ok(_permit) = self.snapshots_received.try_acquire() else {
             let text = "too many snapshots are being received";
             return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text));
         };
         let inbound = &self.shared.inbound;
-        // A removed member is no unknown sender: it must hear that it was removed.
+        // Do not treat a removed member as unknown: it must get the 403 that reports its removal.
         let is_stranger = |from| !inbound.is_known(from) && !inbound.is_removed(from);
         let opened = SnapshotBody::open(body, is_stranger).await;
         let (header, body) = opened.map_err(|error| {
             if let HeaderError::Stranger(from) = error {
-                self.log_refused("rejected snapshot from a sender that is no member", from);
-                // Our log may only be behind. The other members are asked, and the next attempt may
-                // be welcome.
+                self.log_refused("rejected snapshot from a sender that is not a member", from);
+                // The local membership may be stale. Start a lookup, so that a retry can succeed.
                 self.shared.inbound.unknown_sender(from);
                 let text = "error processing raft message";
                 return Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, text);
@@ -198,7 +199,7 @@ impl Transport {
             self.log_failed("unexpected Raft message type", codec::type_name(&header).to_owned());
             return Err(Refusal::new(StatusCode::BAD_REQUEST, "wrong raft message type"));
         }
-        // Before the database is read, which may take minutes.
+        // Check before reading the database, which can take minutes.
         self.check_addresses(&header)?;
         self.check_certificate(header.from, shown)?;
         let (from, index) = (header.from, snapshot::index(&header));
@@ -240,7 +241,7 @@ impl Transport {
         response
     }
 
-    /// Refuses a sender of another cluster or of a version too far away.
+    /// Rejects a sender from another cluster or with an incompatible version.
     fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         self.shared.identity.check(headers).map_err(|mismatch| {
             let text = match mismatch {
@@ -261,7 +262,7 @@ impl Transport {
         })
     }
 
-    /// Refuses a message from a removed member, or to another one.
+    /// Rejects a message that is from a removed member or addressed to another member.
     fn check_addresses(&self, message: &Message) -> Result<(), Refusal> {
         if self.shared.inbound.is_removed(message.from) {
             self.log_refused("rejected Raft message from removed member", message.from);
@@ -275,7 +276,8 @@ impl Transport {
         Ok(())
     }
 
-    /// Refuses a sender that speaks in the name of a member on another host.
+    /// If sender verification is on, rejects a sender whose certificate is not valid for any host
+    /// in the peer URLs of member `from`.
     fn check_certificate(&self, from: u64, shown: &PeerCertificate) -> Result<(), Refusal> {
         if !self.shared.options.verifies_sender
             || self.link(from).is_some_and(|link| link.any_host(|host| shown.is_valid_for(host)))
@@ -286,15 +288,16 @@ impl Transport {
             "rejected a sender whose certificate is not valid for its peer URLs",
             from,
         );
-        // Not 403, which a member would take for its removal.
-        Err(Refusal::new(StatusCode::UNAUTHORIZED, "the certificate is not that of the sender"))
+        // Not 403, which the sender would interpret as its removal from the cluster.
+        Err(Refusal::new(StatusCode::UNAUTHORIZED, "the certificate does not match the sender"))
     }
 
-    /// Remembers the addresses of a sender that is not a member here.
+    /// Records the peer URLs in the request headers of an unknown sender, so that Raft can respond
+    /// to it.
     fn remember(&self, from: Option<u64>, headers: &HeaderMap) {
         let from = from.or_else(|| parse_id(headers::text(headers, &headers::SERVER_FROM)));
         let (Some(from), Some(urls)) = (from, headers.get(headers::PEER_URLS)) else { return };
-        // Nobody answers a removed member, and the log knows better where a member is.
+        // Removed members get no responses, and the URLs of known peers are never overridden.
         if self.shared.inbound.is_removed(from) || self.link(from).is_some() {
             return;
         }
@@ -305,24 +308,23 @@ impl Transport {
         }
     }
 
-    /// Reads the body of a POST, which is one message. As soon as its first bytes say what it is
-    /// and who sent it, no more is taken in than such a message needs.
+    /// Reads the body of a pipeline POST, which holds one message. Applies the size limit for the
+    /// message's type and sender as soon as the first bytes reveal them.
     async fn read_whole(&self, mut body: Incoming) -> Result<BytesMut, String> {
         let mut whole = BytesMut::new();
         let mut limit = limits::SHORT_MESSAGE_BYTES;
         let mut is_head_read = false;
         while let Some(chunk) = snapshot::next_chunk(&mut body).await.map_err(|e| e.to_string())? {
             if !is_head_read {
-                // The head may come in pieces, so it is put together from what is here and what has
-                // just come.
+                // The prefix may span chunks, so combine the buffered bytes with the new chunk.
                 let missing = HEAD_BYTES.saturating_sub(whole.len()).min(chunk.len());
                 let head = [&whole[..], &chunk[..missing]].concat();
                 let head = Head::of(&head[..head.len().min(HEAD_BYTES)]);
                 is_head_read = whole.len() + chunk.len() >= HEAD_BYTES;
                 limit = head.limit();
                 if is_head_read && !self.shared.inbound.is_known(head.from) {
-                    // Whoever reaches the port can send this, and the memory is ours until it is
-                    // decoded.
+                    // Use a lower limit for unknown senders, because any host that reaches the port
+                    // could otherwise pin memory.
                     limit = limit.min(limits::STRANGER_MESSAGE_BYTES);
                 }
             }

@@ -1,34 +1,34 @@
-//! The headers with which members introduce themselves, and the checks made on them.
+//! The identity headers that members exchange, and the compatibility checks on them.
 
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue, InvalidHeaderValue};
 
 use super::{Options, id_text};
 
-/// The header by which an answer to `/version` says that it comes from a member of ours, and from
-/// which release. Releases that cannot apply v2 requests did not have it.
+/// Header on `/version` responses that identifies the member as quoin and gives its release. quoin
+/// releases that cannot apply v2 requests do not send it.
 pub const QUOIN_VERSION: HeaderName = HeaderName::from_static("x-quoin-version");
 
-/// The member that a request or an answer comes from.
+/// Header with the sender's member ID.
 pub const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
 pub(super) const SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-version");
 pub(super) const MIN_CLUSTER_VERSION: HeaderName = HeaderName::from_static("x-min-cluster-version");
-/// The cluster that a request or an answer comes from.
+/// Header with the sender's cluster ID.
 pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(super) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 pub(super) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 
-/// Body of the answer to a member whose version does not fit.
+/// Response body for a peer with an incompatible version.
 pub(super) const INCOMPATIBLE_VERSION: &str = "incompatible version";
-/// Body of the answer to a member of another cluster.
+/// Response body for a peer from another cluster.
 pub(super) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 
-/// The version that a member has which sends no version: the first with peers over HTTP.
+/// The version assumed if the header is missing: the first etcd with an HTTP peer protocol.
 const UNSTATED_VERSION: &str = "2.0.0";
-/// The oldest version that has the streams which are spoken here.
+/// The oldest etcd version that supports the message and msgapp v2 streams.
 const OLDEST_STREAMS: Version = Version { major: 2, minor: 1 };
 
-/// The part of a version that decides what members can do together.
+/// A major and minor version. The patch number does not affect compatibility.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Version {
     major: u64,
@@ -36,7 +36,7 @@ pub(super) struct Version {
 }
 
 impl Version {
-    /// Reads `x.y.z`, with or without a pre-release or build suffix.
+    /// Parses `x.y.z`, with an optional pre-release or build suffix.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let release = text.split(['-', '+']).next()?;
         let mut parts = release.split('.').map(|part| {
@@ -45,12 +45,12 @@ impl Version {
         });
         let (major, minor, _patch): (u64, u64, u64) =
             (parts.next()??, parts.next()??, parts.next()??);
-        // Four parts are no version of etcd, and would be compared wrongly.
+        // Reject a fourth component: it is not a valid etcd version and would compare incorrectly.
         parts.next().is_none().then_some(Self { major, minor })
     }
 }
 
-/// Who we are, as header values.
+/// This member's identity, as precomputed header values.
 #[derive(Debug)]
 pub(super) struct Identity {
     from: HeaderValue,
@@ -62,18 +62,18 @@ pub(super) struct Identity {
     min_cluster: Version,
 }
 
-/// Why options cannot be put into headers.
+/// An error in converting the transport options to identity headers.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// A version is not `x.y.z`.
+    /// A version is not of the form `x.y.z`.
     #[error("version {0:?} is not of the form x.y.z")]
     Version(String),
-    /// A URL contains bytes that no header may contain.
-    #[error("peer URLs do not fit into a header")]
+    /// A URL contains bytes that are invalid in a header.
+    #[error("peer URLs are not a valid header value")]
     PeerUrls(#[from] InvalidHeaderValue),
 }
 
-/// Why a request is refused.
+/// The reason why a peer's identity headers are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mismatch {
     Version,
@@ -113,28 +113,27 @@ impl Identity {
         &self.cluster_id
     }
 
-    /// Adds what every request to a peer says about its sender.
+    /// Adds the identity headers that every request to a peer carries.
     pub(super) fn introduce(&self, headers: &mut HeaderMap) {
         headers.insert(SERVER_FROM, self.from.clone());
         headers.insert(SERVER_VERSION, self.version.clone());
         headers.insert(MIN_CLUSTER_VERSION, self.min_cluster_version.clone());
         headers.insert(CLUSTER_ID, self.cluster_id.clone());
-        // An empty header would be read as one address without a host.
+        // An empty header would be parsed as one URL without a host.
         if !self.peer_urls.is_empty() {
             headers.insert(PEER_URLS, self.peer_urls.clone());
         }
     }
 
-    /// Checks that the sender of a request and this member can work together.
+    /// Checks that a request's sender has a compatible version and the same cluster ID.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Mismatch> {
         let server = stated_version(headers, &SERVER_VERSION).ok_or(Mismatch::Version)?;
         let min_cluster = stated_version(headers, &MIN_CLUSTER_VERSION).ok_or(Mismatch::Version)?;
-        // Either side may be the newer one. Each must be new enough for what the other still works
-        // with.
+        // Either side may be newer. Each must be at least the other's minimum cluster version.
         if server < self.min_cluster || min_cluster > self.server {
             return Err(Mismatch::Version);
         }
-        // All members write the number in the same way, so texts are compared.
+        // All members format the ID identically, so compare the strings.
         if headers.get(CLUSTER_ID) != Some(&self.cluster_id) {
             return Err(Mismatch::ClusterId);
         }
@@ -142,12 +141,12 @@ impl Identity {
     }
 }
 
-/// Reports whether a member has, by its answer, the streams spoken here.
+/// Returns whether the server version in a peer's response headers supports these stream types.
 pub(super) fn has_streams(answer: &HeaderMap) -> bool {
     stated_version(answer, &SERVER_VERSION).is_some_and(|remote| remote >= OLDEST_STREAMS)
 }
 
-/// Returns the text of a header, or nothing.
+/// Returns a header's value, or an empty string if it is missing or not ASCII.
 pub(super) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
@@ -162,7 +161,7 @@ mod tests {
     use super::*;
 
     fn identity() -> Identity {
-        Identity::new(&Options::new(0xab, 0xc1, "3.7.1")).expect("the options are well formed")
+        Identity::new(&Options::new(0xab, 0xc1, "3.7.1")).expect("the options are valid")
     }
 
     fn check(version: &str, min_cluster: &str, cluster: &str) -> Result<(), Mismatch> {
@@ -170,7 +169,7 @@ mod tests {
         let names = [(SERVER_VERSION, version), (MIN_CLUSTER_VERSION, min_cluster)];
         for (name, value) in names.into_iter().chain([(CLUSTER_ID, cluster)]) {
             if !value.is_empty() {
-                headers.insert(name, HeaderValue::from_str(value).expect("a plain text"));
+                headers.insert(name, HeaderValue::from_str(value).expect("a valid header value"));
             }
         }
         identity().check(&headers)
@@ -191,7 +190,7 @@ mod tests {
         assert_eq!(check("3.7", "3.0.0", "c1"), Err(Mismatch::Version));
         assert_eq!(check("3.7.1", "3.0.0", "0c1"), Err(Mismatch::ClusterId));
         assert_eq!(check("3.7.1", "3.0.0", ""), Err(Mismatch::ClusterId));
-        // A missing least cluster version counts as 2.0.0, which everyone is above.
+        // A missing minimum cluster version defaults to 2.0.0, which every release satisfies.
         assert_eq!(check("3.7.1", "", "c1"), Ok(()));
     }
 

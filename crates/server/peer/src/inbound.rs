@@ -1,6 +1,6 @@
-//! What the transport asks of the member that it works for, and tells it.
+//! The callbacks through which the transport delivers messages to, and queries, the local member.
 //!
-//! Not here: how questions and snapshots travel (`lease`, `snapshot`).
+//! See `lease` and `snapshot` for the wire formats of those requests.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,57 +14,57 @@ use quoin_api::raftpb::Message;
 use super::lease::{LeaseQuestion, LeaseRefusal};
 use super::snapshot::SnapshotBody;
 
-/// A future that owns everything it needs.
+/// A boxed, `Send` and `'static` future.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Why a message from a peer was not taken.
+/// The reason why the member did not accept a peer's message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
-    /// The queue of incoming messages is full; the sender will try again.
+    /// The incoming message queue is full. The sender will retry.
     #[error("receiving buffer is full")]
     QueueFull,
-    /// The member cannot take messages.
+    /// The member failed to process the message.
     #[error("{0}")]
     Failed(String),
 }
 
-/// What the transport calls upwards. No method may block.
+/// Callbacks from the transport to the local member. No method may block.
 pub trait Inbound: Send + Sync + 'static {
-    /// Takes a message from a peer. It is addressed to this member, and its sender was not
-    /// removed.
+    /// Delivers a Raft message. The transport has checked that it is addressed to this member and
+    /// that its sender has not been removed.
     fn message(&self, message: Message) -> Result<(), Rejected>;
 
-    /// Takes a snapshot: the message, and the database behind it. The sender hears of success
-    /// only after the future has finished, so the snapshot must be durable by then.
+    /// Delivers a snapshot message and its database. The sender gets a success response when the
+    /// future completes, so the snapshot must be durable by then.
     fn snapshot(&self, header: Message, body: SnapshotBody) -> BoxFuture<Result<(), String>>;
 
-    /// Hears that messages to a peer were probably lost.
+    /// Reports that messages to `peer` were probably lost.
     fn unreachable(&self, peer: u64);
 
-    /// Hears how sending a snapshot to a peer ended.
+    /// Reports whether sending a snapshot to `peer` succeeded.
     fn snapshot_status(&self, peer: u64, ok: bool);
 
-    /// Reports whether a member is certainly removed from the cluster.
+    /// Returns whether `peer` is known to have been removed from the cluster.
     fn is_removed(&self, peer: u64) -> bool;
 
-    /// Reports whether a sender is a member, or one has confirmed it. Consensus may know of more
-    /// members than this, those that its log adds.
+    /// Returns whether `peer` is a member, or has been confirmed as one by another member. Raft may
+    /// know further members, whose addition is in its log but not yet applied.
     fn is_known(&self, peer: u64) -> bool;
 
-    /// Hears of a sender that is not known: whether it is a member is to be found out.
+    /// Reports an unknown sender, so that the member can look up whether it belongs to the cluster.
     fn unknown_sender(&self, peer: u64);
 
-    /// Hears that, according to a peer, this member was removed from the cluster.
+    /// Reports that `peer` considers this member removed from the cluster.
     fn removed_by(&self, peer: u64);
 
-    /// Returns the members as the JSON array that `/members` answers.
+    /// Returns the JSON array for the `/members` response.
     fn members(&self) -> String;
 
-    /// Returns the versions as the JSON object that `/version` answers.
+    /// Returns the JSON object for the `/version` response.
     fn versions(&self) -> String;
 
-    /// Answers a question about a lease, with nothing if there is no such lease. Of the answer to a
-    /// renewal only the time to live counts.
+    /// Handles a forwarded lease request. Returns `None` if the lease does not exist. For a
+    /// renewal, only the response's TTL is used.
     fn lease(
         &self,
         _question: LeaseQuestion,
@@ -72,10 +72,11 @@ pub trait Inbound: Send + Sync + 'static {
         Box::pin(async { Err(LeaseRefusal::NotPrimary) })
     }
 
-    /// Hears how long a probe of a peer took, smoothed.
+    /// Reports the smoothed round-trip time of the probes to a peer.
     fn round_trip(&self, _peer: u64, _time: Duration) {}
 
-    /// Answers a request for a path that is not the transport's, if the member knows it.
+    /// Handles a request for a path that the transport does not serve. Returns `None` if the path
+    /// is unknown.
     fn request(&self, _request: Request<Incoming>) -> BoxFuture<Option<Response<String>>> {
         Box::pin(async { None })
     }

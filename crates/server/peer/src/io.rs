@@ -1,9 +1,8 @@
-//! A connection that fails when it stands still.
+//! Idle timeouts for peer connections.
 //!
-//! A stream may carry a megabyte or nothing but a heartbeat every 1.67 s, for years. Each read and
-//! each write gets a deadline, counted from the last byte that moved, so that a dead link is
-//! noticed in seconds and not when TCP gives up. The clock is armed only when an operation has to
-//! wait.
+//! Streams are long-lived and may carry only a heartbeat every 1.67 s. A read or write fails if it
+//! makes no progress within its timeout, so a dead link is detected in seconds instead of after
+//! TCP's timeout. The timer is armed only when an operation has to wait.
 
 use std::io;
 use std::pin::Pin;
@@ -13,7 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// A connection with deadlines.
+/// An I/O stream whose operations time out when they make no progress.
 #[derive(Debug)]
 pub(super) struct Deadlined<T> {
     io: T,
@@ -22,12 +21,13 @@ pub(super) struct Deadlined<T> {
 }
 
 impl<T> Deadlined<T> {
-    /// Bounds each write. Reads wait as long as they must: the side that reads requests.
+    /// Applies the timeout to writes only. Used where reads may idle, as when waiting for a
+    /// request.
     pub(super) fn writes(io: T, limit: Duration) -> Self {
         Self { io, read: None, write: Deadline::new(limit) }
     }
 
-    /// Bounds each read and each write: the side that reads a stream.
+    /// Applies the timeout to reads and writes. Used by the side that reads a Raft stream.
     pub(super) fn reads_and_writes(io: T, limit: Duration) -> Self {
         Self { io, read: Some(Deadline::new(limit)), write: Deadline::new(limit) }
     }
@@ -86,14 +86,14 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Deadlined<T> {
     }
 }
 
-/// How long one direction may stand still.
+/// The idle timeout of one direction of a connection.
 #[derive(Debug)]
 struct Deadline {
     limit: Duration,
-    /// When the operation that waits now began to wait.
+    /// When the pending operation started to wait.
     waiting_since: Option<Instant>,
-    /// Kept from one wait to the next and moved only when it fires, so that a busy link touches
-    /// no timer.
+    /// The timer. It is reused across waits and reset only when it fires, so a busy link causes no
+    /// timer updates.
     alarm: Option<Pin<Box<Sleep>>>,
 }
 
@@ -102,7 +102,8 @@ impl Deadline {
         Self { limit, waiting_since: None, alarm: None }
     }
 
-    /// Passes on what an operation returned, or fails it when it has waited for too long.
+    /// Returns `polled` unchanged, or a timeout error if the operation has been pending for too
+    /// long.
     fn watch<R>(
         &mut self,
         context: &mut Context<'_>,
@@ -110,13 +111,13 @@ impl Deadline {
         operation: &str,
     ) -> Poll<io::Result<R>> {
         if polled.is_ready() {
-            // Any byte that moved ends the wait, however slow the link is.
+            // Any progress resets the timeout, however slow the link is.
             self.waiting_since = None;
             return polled;
         }
         let since = *self.waiting_since.get_or_insert_with(Instant::now);
         let due = since + self.limit;
-        // The socket may never wake this task again. The alarm does.
+        // The socket may never wake this task again, so register a timer.
         let alarm = self.alarm.get_or_insert_with(|| Box::pin(sleep_until(due)));
         loop {
             ready!(alarm.as_mut().poll(context));
@@ -124,8 +125,8 @@ impl Deadline {
                 let text = format!("{operation} deadline of {:?} exceeded", self.limit);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
             }
-            // It was set for an earlier wait, which ended in time. It is moved here and not at each
-            // wait, so at most once in the time that it measures.
+            // The timer was set for an earlier wait that completed in time. Resetting it lazily
+            // here, rather than on every wait, costs at most one update per timeout period.
             alarm.as_mut().reset(due);
         }
     }
@@ -140,14 +141,14 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(5);
 
     #[tokio::test(start_paused = true)]
-    async fn a_read_fails_only_after_silence() {
+    async fn read_times_out_only_when_idle() {
         let (mut far, near) = tokio::io::duplex(64);
         let mut near = Deadlined::reads_and_writes(near, LIMIT);
         let mut byte = [0];
         for _ in 0..4 {
             tokio::time::advance(Duration::from_secs(4)).await;
             far.write_all(b"x").await.expect("the pipe is open");
-            near.read_exact(&mut byte).await.expect("the byte is there");
+            near.read_exact(&mut byte).await.expect("the byte arrives");
         }
         let start = Instant::now();
         let error = near.read_exact(&mut byte).await.expect_err("nothing was sent");
@@ -156,10 +157,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_write_fails_when_the_reader_stops() {
+    async fn write_times_out_when_reader_stops() {
         let (_far, near) = tokio::io::duplex(16);
         let mut near = Deadlined::writes(near, LIMIT);
-        let error = near.write_all(&[0; 64]).await.expect_err("nobody reads");
+        let error = near.write_all(&[0; 64]).await.expect_err("the reader is stalled");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }

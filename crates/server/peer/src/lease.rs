@@ -1,9 +1,9 @@
-//! Questions about leases from member to member: `POST /leases` renews one, `POST /leases/internal`
-//! asks for its time.
+//! Lease requests forwarded between members: `POST /leases` renews a lease, and `POST
+//! /leases/internal` returns its time to live.
 //!
-//! Codes and texts are etcd's: 404 for a lease that does not exist, 408 if the leader could not
-//! answer in time, 400 or 500 if the member asked does not lead. A Go member asks again after
-//! everything but 200 and 404, and so do we.
+//! Status codes and messages match etcd: 404 if the lease does not exist, 408 if the leader timed
+//! out, and 400 or 500 if the member is not the leader. Both etcd and quoin retry on any status
+//! except 200 and 404.
 
 mod client;
 mod server;
@@ -20,38 +20,38 @@ pub use client::LeaseCallError;
 pub(super) use client::LeaseCalls;
 pub(super) use server::respond;
 
-/// Where a renewal is asked for.
+/// Path of renewal requests.
 pub(super) const RENEW_PATH: &str = "/leases";
-/// Where the time of a lease is asked for.
+/// Path of time-to-live requests.
 pub(super) const TIME_PATH: &str = "/leases/internal";
 
-/// The content type of both.
+/// Content type of lease requests and responses.
 const PROTOBUF: &str = "application/protobuf";
 
-/// A question about a lease.
+/// A lease request that only the leader can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseQuestion {
-    /// Give this lease all of its time to live again.
+    /// Renews the lease with this ID, restoring its full TTL.
     Renew(i64),
-    /// What is left of a lease, and which keys end with it?
+    /// Queries a lease's remaining TTL and, optionally, its attached keys.
     Time {
-        /// The lease.
+        /// The lease ID.
         id: i64,
-        /// Whether its keys are wanted.
+        /// Whether to return the attached keys.
         keys: bool,
     },
 }
 
-/// Why a member did not answer a question about a lease.
+/// The reason why a member could not serve a forwarded lease request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseRefusal {
-    /// It does not lead.
+    /// The member is not the leader.
     #[error("not a primary lessor")]
     NotPrimary,
-    /// It could not answer in time.
+    /// The request timed out on the member.
     #[error("waiting for node to catch up its applied index has timed out")]
     Timeout,
-    /// It cannot answer.
+    /// The request failed for another reason.
     #[error("{0}")]
     Failed(String),
 }
@@ -113,7 +113,7 @@ impl LeaseQuestion {
                 LeaseInternalResponse::decode(body).ok()?.lease_time_to_live_response?
             }
         };
-        // An answer about another lease would prolong one that ends.
+        // Reject a response for another lease, which could make an expiring lease appear renewed.
         (answer.id == self.id()).then_some(answer)
     }
 }

@@ -1,28 +1,29 @@
-//! The peer transport: how this member and the others exchange Raft messages.
+//! The peer transport, which exchanges Raft messages with the other members.
 //!
-//! The protocol is etcd's: HTTP/1.1 with two endless responses per direction. The member that
-//! wants to *receive* dials, so each end opens a message stream and a msgapp stream to the other,
-//! and writes into the streams that the other opened. A message without a stream travels as a
-//! POST, a database snapshot always does.
+//! The protocol is etcd's rafthttp: HTTP/1.1 with two long-lived streaming responses per direction.
+//! The *receiver* dials: each member opens a message stream and a msgapp stream to read from its
+//! peer, and writes to the two streams that the peer opened. A message is sent as a POST if no
+//! stream is attached; a database snapshot always is.
 //!
-//! In reading order, where a module uses only what stands before it:
-//! 1. [`limits`] (every bound), [`codec`] (frames as plain bytes), `urls`, `queue`, `io`
-//!    (connections with deadlines), `headers` (who may talk to whom);
-//! 2. `lease` and `snapshot` (what travels beside messages), `inbound` (calls to the member);
-//! 3. `dialer` (connections), `shared` (what every task knows), `link` (what is known of a peer),
-//!    `dial` (requests to it);
-//! 4. `writer` and `reader` (the two ends of a stream), `pipeline` (messages by POST),
+//! In reading order, where each module depends only on earlier ones:
+//! 1. [`limits`] (all bounds), [`codec`] (wire format), `urls`, `queue`, `io` (idle timeouts),
+//!    `headers` (identity and compatibility checks);
+//! 2. `lease` and `snapshot` (requests other than Raft messages), `inbound` (callbacks to the
+//!    member);
+//! 3. `dialer` (sockets and TLS), `shared` (state common to all tasks), `link` (per-peer status),
+//!    `dial` (HTTP requests);
+//! 4. `writer` and `reader` (the two sides of a stream), `pipeline` (messages by POST),
 //!    `snapshot::sender`, `lease::client`, `probe`;
 //! 5. `routes` (one peer), `transport` (all peers);
-//! 6. `answer`, `lease::server`, `handler` and `listen` (the server side), `early` (what stands in
-//!    for it until then).
+//! 6. `answer`, `lease::server`, `handler` and `listen` (the server side), `early` (a placeholder
+//!    server during startup).
 //!
 //! Invariants:
 //! - Sending never blocks: a full queue drops the message and reports the peer unreachable.
-//! - No state is taken in, nor a long message, from a sender that is no member.
-//! - Only a member that was certainly removed is answered 403 or 410, because it stops then.
+//! - Snapshots and large messages are accepted only from members.
+//! - Only a member that is known to be removed gets 403 or 410, because those make it shut down.
 //!
-//! Not here: what a message means, who is a member, where a snapshot is stored.
+//! The caller interprets messages, tracks membership and stores snapshots.
 
 mod answer;
 pub mod codec;
@@ -69,40 +70,40 @@ pub use traffic::{FollowerStats, PeerReport};
 pub use transport::Transport;
 pub use urls::UrlError;
 
-/// Where a log line goes.
+/// A callback that receives the transport's log records.
 pub type LogSink = Arc<dyn Fn(&Record) + Send + Sync>;
 
-/// What the transport is told once.
+/// Configuration of the peer transport.
 #[derive(Clone)]
 pub struct Options {
-    /// The ID of this member.
+    /// The local member ID.
     pub node_id: u64,
-    /// The ID of the cluster; requests with another one are refused.
+    /// The cluster ID. Requests with a different ID are rejected.
     pub cluster_id: u64,
-    /// The version that this member announces, `x.y.z`.
+    /// The server version that this member reports, as `x.y.z`.
     pub version: String,
-    /// The oldest cluster version that this member can work in, `x.y.z`.
+    /// The oldest cluster version that this member supports, as `x.y.z`.
     pub min_cluster_version: String,
-    /// The URLs under which other members reach this one.
+    /// This member's advertised peer URLs.
     pub local_peer_urls: Vec<String>,
-    /// How other members are connected to.
+    /// The dialer for connections to peers.
     pub dialer: Dialer,
-    /// Whether a sender must show a certificate for a host of its peer URLs.
+    /// Whether a sender's certificate must be valid for a host in its peer URLs.
     pub verifies_sender: bool,
-    /// The election timeout; dialing a peer may take one second more.
+    /// The election timeout. The dial timeout is one second longer.
     pub election_timeout: Duration,
-    /// Messages that may wait for one stream.
+    /// Capacity of each stream's queue, in messages.
     pub stream_queue: usize,
-    /// Bytes of entries that may wait for one stream.
+    /// Capacity of each stream's queue, in bytes of entries.
     pub stream_bytes: usize,
-    /// Messages that may wait for the POST workers of one peer.
+    /// Capacity of each peer's pipeline (POST) queue, in messages.
     pub pipeline_queue: usize,
-    /// Where log lines go.
+    /// Destination of log records.
     pub log: LogSink,
 }
 
 impl Options {
-    /// Returns etcd's settings for a member that announces `version`.
+    /// Returns options with etcd's defaults, for a member that reports `version`.
     pub fn new(node_id: u64, cluster_id: u64, version: &str) -> Self {
         Self {
             node_id,
@@ -121,19 +122,19 @@ impl Options {
     }
 }
 
-/// The text of an ID in paths, headers and log lines: hexadecimal without padding.
+/// Formats an ID as it appears in paths, headers and logs: hex without padding.
 fn id_text(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// Reads the text of an ID.
+/// Parses a hex ID.
 fn parse_id(text: &str) -> Option<u64> {
-    // The standard library would also take a sign, and Go does not.
+    // `from_str_radix` accepts a leading sign, which Go does not.
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     if digits { u64::from_str_radix(text, 16).ok() } else { None }
 }
 
-/// Takes a lock. What our locks guard is replaced whole, so a panic elsewhere does not spoil it.
+/// Locks `mutex`, ignoring poisoning: no update in this crate can leave the data inconsistent.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

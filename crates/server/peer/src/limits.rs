@@ -1,74 +1,81 @@
-//! Every bound of the peer transport, in one place.
+//! All limits and timeouts of the peer transport.
 //!
-//! Times and sizes that a peer can see are etcd's; the others keep a broken or hostile peer from
-//! growing this member.
+//! Values that a peer can observe match etcd. The others keep a faulty or hostile peer from
+//! exhausting this member's resources.
 
 use std::time::Duration;
 
-/// Messages waiting for one stream; one more is dropped and the peer reported unreachable.
+/// Capacity of a stream's queue, in messages. On overflow, the message is dropped and the peer is
+/// reported unreachable.
 pub const STREAM_QUEUE: usize = 4096;
-/// Bytes of the messages waiting for one stream, unless it is a single one.
+/// Capacity of a stream's queue, in bytes. An empty queue accepts one message of any size.
 pub const STREAM_BYTES: usize = 256 << 20;
-/// Messages waiting for the POST workers of one peer; one more is dropped and reported.
+/// Capacity of a peer's pipeline queue, in messages. On overflow, the message is dropped and the
+/// peer is reported unreachable.
 pub const PIPELINE_QUEUE: usize = 64;
-/// Bytes of the messages waiting for them, unless it is a single one.
+/// Capacity of a peer's pipeline queue, in bytes. An empty queue accepts one message of any size.
 pub const PIPELINE_BYTES: usize = 128 << 20;
-/// POST requests in flight to one peer.
+/// Maximum number of concurrent pipeline POSTs to one peer.
 pub const PIPELINE_WORKERS: usize = 4;
-/// Bytes encoded into one body frame before it is handed to the connection.
+/// Size at which a batch of encoded messages is handed to the connection as one body frame.
 pub const BATCH_BYTES: usize = 256 * 1024;
 
-/// Bytes of one message, or of one run of entries, on a stream or in a POST.
+/// Maximum size of one message or entries frame, on a stream or in a POST.
 pub const MESSAGE_BYTES: u64 = 512 * 1024 * 1024;
-/// Bytes of forwarded proposals: all that may wait for a leader (64 MiB) and what is around each.
+/// Maximum size of a `MsgProp`: the 64 MiB of proposals that can be pending, plus their encoding
+/// overhead.
 pub const PROPOSAL_MESSAGE_BYTES: u64 = 128 * 1024 * 1024;
-/// Bytes of a message that has neither entries nor a state: some numbers and a context.
+/// Maximum size of a message without entries or a snapshot, which holds only integers and a
+/// context.
 pub const SHORT_MESSAGE_BYTES: u64 = 64 * 1024;
-/// Bytes of a message in a POST whose sender is no member as far as this one knows. It may be about
-/// to learn otherwise, so an append of the usual size is let through to where that is decided.
+/// Maximum size of a POSTed message from an unknown sender. The local membership may be stale, so a
+/// normal-sized append is passed on to Raft, which decides whether to accept it.
 pub const STRANGER_MESSAGE_BYTES: u64 = 2 * 1024 * 1024;
-/// Bytes of the message that precedes a database snapshot. It has the whole store of the v2 API.
+/// Maximum size of the message that precedes a database snapshot. It contains the entire v2 store.
 pub const SNAPSHOT_MESSAGE_BYTES: u64 = 512 * 1024 * 1024;
-/// Entries in one message. A message of etcd's default 1 MiB holds far fewer.
+/// Maximum number of entries in a message. A message of etcd's default size, 1 MiB, holds far
+/// fewer.
 pub const MESSAGE_ENTRIES: u64 = 1 << 20;
-/// Messages above this size are counted before they are decoded, so that many empty entries
-/// cannot become much more memory than was received.
+/// Messages above this size are scanned before decoding, so that many empty entries cannot expand
+/// to much more memory than was received.
 pub const COUNTED_MESSAGE_BYTES: usize = 1024 * 1024;
-/// Bytes read of an answer to a request of ours.
+/// Maximum size of a response body that is read from a peer.
 pub const ANSWER_BYTES: usize = 64 * 1024;
 
-/// Bytes of a question about a lease.
+/// Maximum size of a forwarded lease request.
 pub const LEASE_REQUEST_BYTES: usize = 64 * 1024;
-/// Bytes of the answer, which may list all keys of a lease.
+/// Maximum size of a lease response, which may list all keys of the lease.
 pub const LEASE_ANSWER_BYTES: usize = 100 * 1024 * 1024;
-/// Questions about leases under way to one peer, each on a connection of its own.
+/// Maximum number of concurrent lease requests to one peer. Each uses its own connection.
 pub const LEASE_CALLS: usize = 64;
-/// Time for one question about a lease. The leader may fail meanwhile, so it is asked again.
+/// Timeout of one forwarded lease request. The caller then retries, since the leader may have
+/// failed.
 pub const LEASE_CALL_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Silence after which a read or a write on a peer connection fails.
+/// Time without progress after which a read or write on a peer connection fails.
 pub const IO_DEADLINE: Duration = Duration::from_secs(5);
-/// Time between link heartbeats on a stream that has nothing to send.
+/// Interval between link heartbeats on an idle stream.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(5_000 / 3);
-/// Least time between two attempts to dial the same stream.
+/// Minimum interval between attempts to dial the same stream.
 pub const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time between two probes of a peer; shorter than the deadline of an idle connection.
+/// Interval between probes of a peer. Shorter than the idle timeout of a connection.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
-/// Time for a POST of one message, from dialing to the answer.
+/// Timeout of a pipeline POST, from dialing to the response.
 pub const POST_DEADLINE: Duration = Duration::from_secs(10);
-/// Time without progress, after a snapshot was uploaded, for the peer to store and answer.
+/// Maximum time without upload progress while waiting for the peer to store a snapshot and respond.
 pub const SNAPSHOT_ANSWER_DEADLINE: Duration = Duration::from_secs(300);
-/// Time for a request head, and for an idle connection to stay open.
+/// Timeout for receiving request headers, which also limits how long an idle connection stays open.
 pub const HEADER_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Connections the peer listener serves at once; one more is closed at once.
+/// Maximum number of concurrent connections on a peer listener. Further ones are closed
+/// immediately.
 pub const CONNECTIONS: usize = 1024;
-/// Senders that are not members here (yet) but whose addresses are remembered for answers.
+/// Maximum number of unknown senders whose URLs are recorded so that Raft can respond to them.
 pub const REMOTES: usize = 32;
-/// Snapshots received at once.
+/// Maximum number of snapshots received concurrently.
 pub const SNAPSHOTS_RECEIVED: usize = 2;
-/// Snapshots sent at once to one peer.
+/// Maximum number of snapshots sent concurrently to one peer.
 pub const SNAPSHOTS_SENT: usize = 1;
 
-/// Least time between two log lines about messages that a peer's queues could not take.
+/// Minimum interval between warnings about dropped messages, per peer.
 pub const DROP_LOG_INTERVAL: Duration = Duration::from_secs(1);

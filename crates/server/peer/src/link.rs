@@ -1,7 +1,7 @@
-//! What is known of one peer: its addresses, whether it can be reached, what went to and fro.
+//! The status of one peer: its URLs, reachability and traffic counters.
 //!
-//! All tasks of a peer share one link. It is active while the last thing that happened on any of
-//! its connections was a success.
+//! All tasks of a peer share one link. The link is active if the most recent operation on any of
+//! its connections succeeded.
 
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
@@ -16,20 +16,20 @@ use super::traffic::{FollowerStats, PeerReport, Traffic};
 use super::urls::{PeerUrl, UrlError, UrlPicker};
 use super::{codec, id_text, limits, locked};
 
-/// One peer, as its tasks know it.
+/// The state that all tasks of one peer share.
 pub(super) struct Link {
     pub(super) id: u64,
     pub(super) shared: Arc<Shared>,
-    /// Shared with what is received from the peer for longer than a call.
+    /// Traffic counters. In an `Arc` because an incoming snapshot body also updates them.
     pub(super) traffic: Arc<Traffic>,
-    /// The appends sent to the peer.
+    /// Latency statistics of the appends sent to the peer.
     appends: Mutex<FollowerStats>,
     picker: Mutex<UrlPicker>,
     active_since: Mutex<Option<Instant>>,
     drops: Mutex<Drops>,
 }
 
-/// Dropped messages, so that not each of them becomes a log line.
+/// Rate-limiting state for warnings about dropped messages.
 #[derive(Debug, Default)]
 struct Drops {
     logged_at: Option<Instant>,
@@ -49,11 +49,12 @@ impl Link {
         })
     }
 
-    /// Replaces the addresses; returns whether they are others.
+    /// Replaces the peer's URLs. Returns whether they changed.
     pub(super) fn update(&self, urls: &[String]) -> Result<bool, UrlError> {
         let new = UrlPicker::new(urls)?;
         let mut picker = locked(&self.picker);
-        // Equal addresses must not start again with the first, which may be the one that fails.
+        // Keep the current picker if the URLs are unchanged; a reset could select a failing URL
+        // again.
         if picker.has_urls_of(&new) {
             return Ok(false);
         }
@@ -77,29 +78,27 @@ impl Link {
         *locked(&self.active_since)
     }
 
-    /// Notes that the peer was reached.
+    /// Marks the peer as active after a successful operation.
     pub(super) fn activate(&self) {
         let mut since = locked(&self.active_since);
         if since.is_some() {
             return;
         }
-        // The lock is released before the line is written: the log may be slow, and other tasks ask
-        // whether the peer is there.
+        // Release the lock before logging: the log may be slow, and other tasks read this state.
         *since = Some(Instant::now());
         drop(since);
         let id = id_text(self.id);
         self.shared.log(&record!(Info, "peer became active", "peer-id" => id));
     }
 
-    /// Notes that the peer could not be reached: `action` failed on the connection `source`.
+    /// Marks the peer as inactive because `action` failed on the connection named `source`.
     pub(super) fn deactivate(&self, source: &str, action: &str, reason: &dyn Display) {
         let was_active = locked(&self.active_since).take().is_some();
         let error = format!("failed to {action} {:x} on {source} ({reason})", self.id);
         let id = id_text(self.id);
-        // A dead peer is dialed ten times a second, and each attempt ends here: only the first is
-        // news.
+        // A dead peer is redialed ten times per second, so warn only about the first failure.
         let record = if was_active {
-            // Counted once for each loss, as etcd does, not for each attempt that fails after it.
+            // As in etcd, count each disconnect once, not each failed attempt after it.
             self.traffic.disconnected();
             record!(Warn, "peer became inactive (message send to peer failed)", "peer-id" => id)
         } else {
@@ -108,12 +107,12 @@ impl Link {
         self.shared.log(&record.with("error", error));
     }
 
-    /// Hands a message that arrived to the member.
+    /// Delivers a message received on a stream to the local member.
     pub(super) fn deliver(&self, message: Message) {
         let kind = codec::type_name(&message);
         let (from, to) = (message.from, message.to);
         let inbound = &self.shared.inbound;
-        // A stream was checked when it was opened, and members may have been removed since.
+        // Check each message, because the sender may have been removed since the stream was opened.
         let error = if inbound.is_removed(from) {
             "cannot process message from removed member".to_owned()
         } else if to != self.shared.options.node_id {
@@ -121,7 +120,7 @@ impl Link {
         } else {
             match inbound.message(message) {
                 Ok(()) => return,
-                // Consensus repeats what matters, so a full queue is no reason to end the stream.
+                // Raft retransmits lost messages, so a full queue does not close the stream.
                 Err(Rejected::QueueFull) => return self.dropped_on_arrival(kind, from),
                 Err(Rejected::Failed(error)) => error,
             }
@@ -145,7 +144,7 @@ impl Link {
         ));
     }
 
-    /// Notes that a message found the queue called `path` full.
+    /// Logs that an outgoing message was dropped because the queue named `path` is full.
     pub(super) fn dropped_on_departure(&self, kind: &'static str, path: &'static str) {
         self.log_drop(record!(
             Warn,
@@ -157,19 +156,20 @@ impl Link {
         ));
     }
 
-    /// Notes that a message could not be sent: consensus hears of it.
+    /// Records a message that could not be sent and reports the failure to Raft.
     pub(super) fn lost(&self, was_snapshot: bool) {
         self.traffic.failed_to_send();
-        // The leader sends appends ahead of the answers. Without this report it would go on so
-        // behind the one that is lost.
+        // The leader pipelines appends. Without this report, it would keep sending past the lost
+        // one.
         self.shared.inbound.unreachable(self.id);
         if was_snapshot {
-            // The leader sends nothing else to a peer while it believes that a state is on its way.
+            // The leader pauses replication to a peer while it believes that a snapshot is in
+            // flight.
             self.shared.inbound.snapshot_status(self.id, false);
         }
     }
 
-    /// Notes that an append was sent, or not.
+    /// Records the latency of a sent append, or a failure if `took` is `None`.
     pub(super) fn append_sent(&self, took: Option<Duration>) {
         let mut appends = locked(&self.appends);
         match took {
@@ -186,9 +186,9 @@ impl Link {
         self.traffic.report(self.id, self.active_since())
     }
 
-    /// Logs a line that names both ends, and an error, if there is one, behind them.
+    /// Logs `record` with the local and remote member IDs added before any `error` field.
     pub(super) fn log(&self, mut record: Record) {
-        // The error stands last, where etcd has it and people look for it.
+        // Keep `error` as the last field, as in etcd.
         let error = record.fields.pop_if(|(key, _)| *key == "error");
         let (local, remote) = (id_text(self.shared.options.node_id), id_text(self.id));
         record = record.with("local-member-id", local).with("remote-peer-id", remote);
@@ -196,7 +196,7 @@ impl Link {
         self.shared.log(&record);
     }
 
-    /// Logs a line that names the peer alone, and an error, if there is one, behind it.
+    /// Logs `record` with only the remote member ID added before any `error` field.
     pub(super) fn log_peer(&self, mut record: Record) {
         let error = record.fields.pop_if(|(key, _)| *key == "error");
         record = record.with("remote-peer-id", id_text(self.id));
@@ -204,8 +204,7 @@ impl Link {
         self.shared.log(&record);
     }
 
-    /// Logs that a message was dropped, once in a while: a queue that is full stays full for
-    /// thousands of messages.
+    /// Logs a dropped message, with rate limiting, because a full queue drops thousands in a row.
     fn log_drop(&self, mut record: Record) {
         let mut drops = locked(&self.drops);
         let now = Instant::now();

@@ -1,7 +1,7 @@
-//! The peer listener: one task per connection.
+//! The peer listener, which serves each connection in its own task.
 //!
-//! A connection that idles or sends its request head slowly is closed; one that stops to read
-//! what it asked for fails its write deadline.
+//! A connection is closed if it is idle or sends its request headers too slowly. A peer that stops
+//! reading a response hits the write timeout.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -20,15 +20,15 @@ use super::Transport;
 use super::io::Deadlined;
 use super::{id_text, limits};
 
-/// Pause after an accept that failed, for instance because no file descriptor was left.
+/// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A socket to which members connect.
+/// A listening socket for peer connections.
 #[derive(Debug)]
 pub struct Listener {
-    /// The socket.
+    /// The bound socket.
     pub socket: SocketListener,
-    /// What makes the handshakes, if it speaks TLS.
+    /// The TLS acceptor, if this listener uses TLS.
     pub tls: Option<Arc<Acceptor>>,
 }
 
@@ -43,19 +43,18 @@ pub async fn serve(
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
-            // Dropping the set of tasks closes their connections.
+            // Dropping the `JoinSet` aborts the tasks and closes their connections.
             () = &mut shutdown => return,
-            // Tasks that ended leave the set, so that its length is the number of open connections.
+            // Reap finished tasks, so that the set's length is the number of open connections.
             Some(_) = connections.join_next() => continue,
             accepted = listener.socket.accept() => accepted,
         };
         match accepted {
             Ok(stream) if connections.len() < limits::CONNECTIONS => {
-                // Without it only latency suffers.
+                // A failure here affects only latency.
                 stream.set_nodelay().ok();
                 let (tls, transport) = (listener.tls.clone(), Arc::clone(&transport));
-                // The handshake is part of the connection's task, so it keeps no other from being
-                // accepted.
+                // Run the handshake in the connection's task, so that it does not block accepting.
                 connections.spawn(async move {
                     let log = |record: &Record| transport.shared.log(record);
                     let opened = open(stream, tls.as_deref(), log).await;
@@ -64,7 +63,8 @@ pub async fn serve(
                     }
                 });
             }
-            // Dropped, and so closed. Members have a few connections each, so others fill the port.
+            // Drop the connection. Members need only a few each, so other clients must be filling
+            // the port.
             Ok(_) => log(&transport, "too many connections on the peer listener".to_owned()),
             Err(error) => {
                 log(&transport, error.to_string());
@@ -74,8 +74,7 @@ pub async fn serve(
     }
 }
 
-/// Returns a connection that is ready for the first request. None if its handshake fails, which is
-/// logged.
+/// Performs the TLS handshake if `tls` is set. Logs a failure and returns `None`.
 pub(super) async fn open(
     socket: Socket,
     tls: Option<&Acceptor>,
@@ -98,7 +97,8 @@ async fn serve_connection(io: Stream, transport: Arc<Transport>) {
         let transport = Arc::clone(&transport);
         async move { Ok::<_, Infallible>(transport.handle(request, shown).await) }
     });
-    // A connection that breaks is the business of whoever used it: a stream reports its own loss.
+    // Ignore connection errors: the user of the connection, such as a stream, reports its own
+    // failure.
     http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(limits::HEADER_DEADLINE)

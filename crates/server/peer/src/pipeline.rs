@@ -1,6 +1,6 @@
-//! Messages as single POST requests: the path for a peer that has not attached its streams.
+//! The pipeline: sends each message as a POST request. Used while a peer has no stream attached.
 //!
-//! A few workers share one queue. Each keeps its connection while the peer does.
+//! A few workers share one queue. Each reuses its connection for as long as the peer keeps it open.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,16 +20,16 @@ use super::link::Link;
 use super::urls::PeerUrl;
 use super::{codec, headers, id_text, limits, queue};
 
-/// The name of the path in log lines.
+/// Name of the pipeline in log messages.
 const SOURCE: &str = "pipeline";
 
-/// The way to the POST workers of one peer.
+/// Handle to the POST workers of one peer.
 pub(super) struct Pipeline {
     queue: queue::Sender,
 }
 
 impl Pipeline {
-    /// Starts the workers among `tasks`.
+    /// Spawns the workers into `tasks`.
     pub(super) fn start(link: &Arc<Link>, tasks: &mut JoinSet<()>) -> Self {
         let options = &link.shared.options;
         let (queue, messages) = queue::bounded(options.pipeline_queue, limits::PIPELINE_BYTES);
@@ -41,18 +41,18 @@ impl Pipeline {
         Self { queue }
     }
 
-    /// Queues a message and returns true, or drops it because the queue is full.
+    /// Queues a message. Returns false if it was dropped because the queue is full.
     pub(super) fn offer(&self, message: Message) -> bool {
         matches!(self.queue.offer(message), queue::Offered::Queued)
     }
 }
 
-/// Why a POST was in vain.
+/// An error in posting a message or snapshot to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PostError {
     #[error("{0}")]
     Dial(#[from] DialError),
-    #[error("no answer within {:?}", limits::POST_DEADLINE)]
+    #[error("no response within {:?}", limits::POST_DEADLINE)]
     Timeout,
     #[error("the member has been permanently removed from the cluster")]
     Removed,
@@ -69,7 +69,7 @@ pub(super) enum PostError {
 async fn work(link: Arc<Link>, messages: Arc<Mutex<queue::Receiver>>) {
     let mut kept = None;
     loop {
-        // One worker waits for the next message, and the others for the lock.
+        // One worker waits on the queue while the others wait for the lock.
         let Some(message) = messages.lock().await.recv().await else { return };
         let was_snapshot = codec::is_snapshot(&message);
         let was_append = codec::is_append(&message);
@@ -86,13 +86,13 @@ async fn work(link: Arc<Link>, messages: Arc<Mutex<queue::Receiver>>) {
                     link.append_sent(Some(began.elapsed()));
                 }
                 if was_snapshot {
-                    // The answer came after the peer had taken the state, so the leader may go on
-                    // behind it.
+                    // The peer has accepted the snapshot, so the leader can resume replication
+                    // after it.
                     link.shared.inbound.snapshot_status(link.id, true);
                 }
             }
             Err(error) => {
-                // Whatever went wrong, the next message had better not depend on this connection.
+                // After any error, use a new connection for the next message.
                 kept = None;
                 link.url_failed(&url);
                 link.deactivate(SOURCE, "write", &error);
@@ -105,7 +105,8 @@ async fn work(link: Arc<Link>, messages: Arc<Mutex<queue::Receiver>>) {
     }
 }
 
-/// Posts one message, over the kept connection if the peer has not closed it meanwhile.
+/// Posts one message over the `kept` connection, or over a new one if there is none or it has
+/// failed.
 async fn post(
     link: &Link,
     url: &PeerUrl,
@@ -125,8 +126,8 @@ async fn post(
     result
 }
 
-/// Sends one request and judges the answer. The outer error is the connection's, so the request
-/// may be repeated on another: consensus takes a message twice.
+/// Sends one request and checks the response. The outer error is a connection failure, after which
+/// the request can be retried on another connection because Raft tolerates duplicates.
 async fn exchange(
     link: &Link,
     url: &PeerUrl,
@@ -148,7 +149,7 @@ async fn exchange(
     .await
 }
 
-/// Says what the answer to a POST means.
+/// Converts a peer's response to a POST into a result. A 403 also reports this member's removal.
 pub(super) fn judge(
     link: &Link,
     path: &'static str,
@@ -160,7 +161,7 @@ pub(super) fn judge(
     match (status, text.trim_end_matches('\n')) {
         (StatusCode::NO_CONTENT, _) => Ok(()),
         (StatusCode::FORBIDDEN, _) => {
-            // A member that was away when it was removed will not find it in its log.
+            // A member that was down when it was removed never sees the removal in its own log.
             link.shared.inbound.removed_by(link.id);
             Err(PostError::Removed)
         }

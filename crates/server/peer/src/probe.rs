@@ -1,7 +1,6 @@
-//! Asking a peer now and then whether it is there, how long the way is, and what time it has.
+//! Periodically probes a peer for health, round-trip time and clock drift.
 //!
-//! Nothing depends on the answers but log lines and a metric: a peer is reached or not reached
-//! when something is sent to it.
+//! The results feed only log messages and a metric. Reachability is determined by actual traffic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +18,16 @@ use super::link::Link;
 use super::urls::PeerUrl;
 use super::{id_text, limits};
 
-/// Clock difference that operators want to hear of.
+/// Clock drift above which a warning is logged.
 const HIGH_DRIFT: time::Duration = time::Duration::SECOND;
-/// Probes between two lines about the same drift.
+/// Minimum number of probes between clock drift warnings.
 const DRIFT_LOG_PROBES: u32 = 8;
-/// The weight of the past in the smoothed round trip time, in eighths.
+/// Weight of the previous average in the smoothed round-trip time, in eighths.
 const PAST_EIGHTHS: u32 = 7;
-/// The name of this path in log lines.
+/// Value of the `round-tripper-name` log field.
 const ROUND_TRIPPER: &str = "ROUND_TRIPPER_RAFT_MESSAGE";
 
-/// What a peer answers to a probe.
+/// The JSON body of a probe response.
 #[derive(Deserialize)]
 struct Health {
     #[serde(rename = "OK")]
@@ -37,10 +36,10 @@ struct Health {
     now: String,
 }
 
-/// Probes one peer, for ever.
+/// Probes one peer periodically. Never returns.
 pub(super) async fn run(link: Arc<Link>) {
     let mut ticks = interval_at(Instant::now() + limits::PROBE_INTERVAL, limits::PROBE_INTERVAL);
-    // A machine that slept asks once, not once for each probe that it missed.
+    // After a suspend, probe once instead of once per missed tick.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut smoothed: Option<Duration> = None;
     let mut drift_quiet = 0_u32;
@@ -51,12 +50,11 @@ pub(super) async fn run(link: Arc<Link>) {
         let probed = timeout(limits::IO_DEADLINE, probe(&link, &url)).await;
         match probed.unwrap_or_else(|_| Err("i/o timeout".to_owned())) {
             Ok((time, now)) => {
-                // One slow answer must not pass for a slow link. An eighth is the weight that TCP
-                // gives it, too.
+                // Smooth out single slow responses. A new sample has weight 1/8, as in TCP.
                 let average = smoothed.map_or(time, |past| (past * PAST_EIGHTHS + time) / 8);
                 smoothed = Some(average);
                 link.shared.inbound.round_trip(link.id, average);
-                // The clock was read at the other end, half a round trip ago.
+                // The peer read its clock half a round trip ago.
                 let drift = OffsetDateTime::now_utc() - now - average / 2;
                 if drift.abs() > HIGH_DRIFT && drift_quiet == 0 {
                     drift_quiet = DRIFT_LOG_PROBES;
@@ -80,12 +78,12 @@ pub(super) async fn run(link: Arc<Link>) {
     }
 }
 
-/// Returns a span of time that may be negative as a log field.
+/// Converts a signed duration to a log field value.
 fn nanos(span: time::Duration) -> Value {
     Value::Nanos(i64::try_from(span.whole_nanoseconds()).unwrap_or(i64::MAX))
 }
 
-/// Asks once, on a connection of its own; returns how long the answer took and what it says.
+/// Sends one probe on a new connection. Returns the round-trip time and the peer's clock reading.
 async fn probe(link: &Link, url: &PeerUrl) -> Result<(Duration, OffsetDateTime), String> {
     let shared = &*link.shared;
     let connection = dial::connect(shared, url, Silence::IsFine).await;
@@ -96,7 +94,7 @@ async fn probe(link: &Link, url: &PeerUrl) -> Result<(Duration, OffsetDateTime),
     let exchange = async {
         let response = sender.send_request(request).await?;
         let status = response.status();
-        // Taken before the body is read: what counts is the way, not the length of the answer.
+        // Measure before reading the body, so that the result does not depend on its size.
         let time = start.elapsed();
         Ok::<_, DialError>((status, time, dial::answer(response).await?))
     };
@@ -106,9 +104,9 @@ async fn probe(link: &Link, url: &PeerUrl) -> Result<(Duration, OffsetDateTime),
         return Err(format!("got unexpected HTTP status code {status} from {}", url.authority));
     }
     let health: Health = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
-    // etcd always says yes; a program in front of a peer might not.
+    // etcd always reports OK, but a proxy in front of the peer might not.
     if !health.ok {
-        return Err("the peer says that it is not well".to_owned());
+        return Err("the peer reports that it is unhealthy".to_owned());
     }
     let now = OffsetDateTime::parse(&health.now, &Rfc3339).map_err(|error| error.to_string())?;
     Ok((time, now))

@@ -1,12 +1,13 @@
-//! The messages that wait for one way to a peer.
+//! The outgoing message queue of one stream or pipeline.
 //!
-//! Appends, proposals and snapshots may be long, and everything else is short and urgent: a
-//! heartbeat that waits behind proposals of many MiB is late, and an election follows. So there are
-//! two lanes, and the urgent one goes first. Consensus takes messages in any order.
+//! Appends, proposals and snapshots can be large; all other messages are small and urgent. A
+//! heartbeat delayed behind many MiB of proposals would trigger an election. The queue therefore
+//! has two lanes, and the urgent lane has priority over the bulk lane. Raft tolerates the
+//! reordering.
 //!
 //! Invariants:
-//! - Long messages keep their order, and so do urgent ones.
-//! - What waits is bounded in number, for each lane, and in bytes.
+//! - Each lane is FIFO.
+//! - The queue is bounded in messages per lane, and in bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +19,7 @@ use tokio::sync::mpsc::error::TrySendError;
 
 use super::codec;
 
-/// The end that messages are put into.
+/// The sending half of a message queue.
 #[derive(Debug)]
 pub(super) struct Sender {
     urgent: mpsc::Sender<Message>,
@@ -27,7 +28,7 @@ pub(super) struct Sender {
     bytes_max: usize,
 }
 
-/// The end that messages are taken from.
+/// The receiving half of a message queue.
 #[derive(Debug)]
 pub(super) struct Receiver {
     urgent: mpsc::Receiver<Message>,
@@ -35,18 +36,18 @@ pub(super) struct Receiver {
     waiting_bytes: Arc<AtomicUsize>,
 }
 
-/// What became of a message offered to a queue.
-#[expect(clippy::large_enum_variant, reason = "it lives for one call")]
+/// The result of offering a message to a queue.
+#[expect(clippy::large_enum_variant, reason = "the value is short-lived")]
 #[derive(Debug)]
 pub(super) enum Offered {
     Queued,
     Full,
-    /// Nobody takes messages any more.
+    /// The queue has no receiver. The message is returned to the caller.
     NotAttached(Message),
 }
 
-/// A queue of at most so many messages in each lane, with at most so many bytes of entries. A
-/// message that has more bytes goes alone.
+/// Creates a queue that holds up to `messages` messages per lane and `bytes_max` bytes of entries.
+/// A larger message is accepted only if the bulk lane is empty.
 pub(super) fn bounded(messages: usize, bytes_max: usize) -> (Sender, Receiver) {
     let (urgent, urgent_end) = mpsc::channel(messages);
     let (bulk, bulk_end) = mpsc::channel(messages);
@@ -57,9 +58,9 @@ pub(super) fn bounded(messages: usize, bytes_max: usize) -> (Sender, Receiver) {
 }
 
 impl Sender {
-    /// Queues a message, if there is room.
+    /// Queues a message without blocking, unless the queue is full or closed.
     pub(super) fn offer(&self, message: Message) -> Offered {
-        // Urgent messages are some numbers each: bounding how many there are bounds their bytes.
+        // Urgent messages are small, so the count limit also bounds their size.
         if !is_bulk(&message) {
             return match self.urgent.try_send(message) {
                 Ok(()) => Offered::Queued,
@@ -68,9 +69,11 @@ impl Sender {
             };
         }
         let bytes = entry_bytes(&message);
-        // Counted before the message is queued: two senders must not both find the same room.
+        // Reserve the bytes before queuing, so that concurrent senders cannot claim the same
+        // capacity.
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-        // An empty queue takes a message of any size, or one that is too large would never leave.
+        // An empty queue accepts a message of any size; otherwise an oversized one could never be
+        // sent.
         let offered = if before > 0 && before + bytes > self.bytes_max {
             Offered::Full
         } else {
@@ -86,10 +89,11 @@ impl Sender {
 }
 
 impl Receiver {
-    /// Returns the next message, or none when all that was queued has been taken and nothing more
-    /// comes.
+    /// Polls for the next message, urgent lane first. Returns `None` once the queue is closed and
+    /// drained.
     pub(super) fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Message>> {
-        // An empty lane keeps the waker, so that a heartbeat wakes a task that waits for appends.
+        // This registers the waker on the urgent lane too, so that a message on either lane wakes
+        // the task.
         let urgent = self.urgent.poll_recv(context);
         if let Poll::Ready(Some(message)) = urgent {
             return Poll::Ready(Some(message));
@@ -99,18 +103,18 @@ impl Receiver {
                 self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
                 Poll::Ready(Some(message))
             }
-            // Both senders go together.
+            // Both lanes close together, when the `Sender` is dropped.
             Poll::Ready(None) => urgent,
             Poll::Pending => Poll::Pending,
         }
     }
 
-    /// The same, waiting.
+    /// Waits for the next message. Returns `None` once the queue is closed and drained.
     pub(super) async fn recv(&mut self) -> Option<Message> {
         std::future::poll_fn(|context| self.poll_recv(context)).await
     }
 
-    /// Returns the next message, if one is there.
+    /// Returns the next message without waiting, urgent lane first.
     pub(super) fn try_recv(&mut self) -> Option<Message> {
         if let Ok(message) = self.urgent.try_recv() {
             return Some(message);
@@ -120,7 +124,7 @@ impl Receiver {
         Some(message)
     }
 
-    /// Whether nothing more comes, whatever is still queued.
+    /// Returns whether the sender was dropped. Messages may still be queued.
     pub(super) fn is_closed(&self) -> bool {
         self.urgent.is_closed()
     }
@@ -135,7 +139,7 @@ fn is_bulk(message: &Message) -> bool {
     is_proposal || codec::is_append(message) || codec::is_snapshot(message)
 }
 
-/// Bytes that the entries of a message, or the snapshot in it, have in memory.
+/// Returns the in-memory size of a message's entries and snapshot data.
 pub fn entry_bytes(message: &Message) -> usize {
     let entry = size_of::<Entry>();
     let entries: usize = message.entries.iter().map(|it| entry + it.data.len()).sum();

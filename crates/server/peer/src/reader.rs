@@ -1,7 +1,8 @@
-//! The receiving end of a stream: dial the peer, ask for its stream, hand its messages upwards.
+//! The receiving side of a stream: dials the peer, requests the stream, and delivers its messages
+//! to the local member.
 //!
-//! One task per stream, for as long as the peer is known. It dials again whenever the stream
-//! ends, at most every [`limits::REDIAL_INTERVAL`].
+//! Each stream has one task, which runs until the peer is removed. It redials whenever the stream
+//! closes, at most once per [`limits::REDIAL_INTERVAL`].
 
 use std::sync::Arc;
 
@@ -18,11 +19,12 @@ use super::link::Link;
 use super::urls::PeerUrl;
 use super::{headers, id_text, limits};
 
-/// Keeps one stream of a peer open, for ever.
+/// Keeps one stream from a peer open, redialing as needed. Never returns.
 pub(super) async fn run(link: Arc<Link>, kind: StreamKind) {
     let reader = Reader { link, kind };
     loop {
-        // Counted from the last attempt: a stream that lived for a while is opened again at once.
+        // Measure from the start of the attempt, so that a long-lived stream is redialed
+        // immediately.
         let next_dial = Instant::now() + limits::REDIAL_INTERVAL;
         reader.attach().await;
         sleep_until(next_dial).await;
@@ -34,7 +36,7 @@ struct Reader {
     kind: StreamKind,
 }
 
-/// Why a peer does not give us its stream.
+/// An error in opening a stream from a peer.
 #[derive(Debug, thiserror::Error)]
 enum AttachError {
     #[error("{0}")]
@@ -55,10 +57,10 @@ enum AttachError {
     Status(u16),
 }
 
-/// How a stream ended that was open.
+/// The reason why an established stream stopped.
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
-    /// The peer closed it.
+    /// The peer closed the stream cleanly.
     #[error("EOF")]
     Closed,
     #[error("{0}")]
@@ -68,17 +70,16 @@ enum StreamEnd {
 }
 
 impl Reader {
-    /// Opens the stream and reads until it ends.
+    /// Opens the stream and reads from it until it closes or fails.
     async fn attach(&self) {
         let url = self.link.pick();
         let opened = self.open(&url).await;
         let (mut connection, body) = match opened {
             Ok(opened) => opened,
             Err(error) => {
-                // The next attempt takes the next address, if the peer has another.
+                // The next attempt uses the peer's next URL, if it has several.
                 self.link.url_failed(&url);
-                // The peer answered, so it can be reached; its program is only too old for this
-                // stream.
+                // `Unsupported` means that the peer is reachable, but too old for this stream type.
                 if !matches!(error, AttachError::Unsupported) {
                     self.link.deactivate(self.kind.name(), "dial", &error);
                 }
@@ -92,8 +93,8 @@ impl Reader {
         let lost = record!(Warn, "lost TCP streaming connection with remote peer");
         self.link.log(self.about(lost).with("error", end.to_string()));
         match end {
-            // A peer that closes the stream in order is stopping or has replaced it. The next dial
-            // will tell.
+            // After a clean close, the peer is either stopping or has replaced the stream. The next
+            // dial determines whether it is still active.
             StreamEnd::Closed => {}
             StreamEnd::Broken(_) | StreamEnd::Frame(_) => {
                 self.link.deactivate(self.kind.name(), "read", &end);
@@ -106,17 +107,20 @@ impl Reader {
         let path = format!("{}/{:x}", self.kind.path(), shared.options.node_id);
         let empty = dial::fixed(Bytes::new());
         let mut request = dial::request(shared, url, Method::GET, &path, empty);
-        // Addresses are used again. A member that is not the one we look for must not feed our log.
+        // Name the expected member: addresses get reused, and a different member must not feed the
+        // local log.
         let to = HeaderValue::try_from(id_text(self.link.id));
-        request.headers_mut().insert(headers::RAFT_TO, to.expect("hex digits are header bytes"));
+        request
+            .headers_mut()
+            .insert(headers::RAFT_TO, to.expect("hex digits are a valid header value"));
 
-        // Heartbeats come on an idle stream, so silence means that the link is gone.
+        // An idle stream carries heartbeats, so a read timeout means that the link is dead.
         let mut connection = dial::connect(shared, url, Silence::Fails).await?;
         let Connection { sender, driver } = &mut connection;
         let response =
             dial::drive(driver, async { Ok(sender.send_request(request).await?) }).await?;
-        // This comes before the status: for a program without these paths, 404 says nothing of
-        // members.
+        // Check the version before the status: a 404 from a server without stream support does not
+        // mean that it does not know this member.
         if !headers::has_streams(response.headers()) {
             return Err(AttachError::Unsupported);
         }
@@ -127,7 +131,8 @@ impl Reader {
         Err(error)
     }
 
-    /// Reads why the peer refused.
+    /// Reads a peer's error response and converts it to an error. A 410 also reports this member's
+    /// removal.
     async fn refusal(
         &self,
         connection: &mut Connection,
@@ -163,18 +168,18 @@ impl Reader {
         })
     }
 
-    /// Reads messages until the stream ends, which it never does well.
+    /// Reads and delivers messages until the stream closes or fails, and returns the reason.
     async fn read(&self, connection: &mut Connection, mut body: Incoming) -> StreamEnd {
         let local = self.link.shared.options.node_id;
         let mut decoder = Decoder::new(self.kind, local, self.link.id);
         let work = async {
             while let Some(frame) = body.frame().await {
-                // Trailers mean nothing here.
+                // Ignore trailers.
                 let Ok(bytes) = frame?.into_data() else { continue };
                 self.link.traffic.received(bytes.len() as u64);
                 decoder.push(&bytes);
                 if let Err(error) = self.deliver_all(&mut decoder) {
-                    // Where the next frame begins is not known any more.
+                    // The framing is lost, so the stream cannot continue.
                     return Ok(StreamEnd::Frame(error));
                 }
             }
@@ -183,7 +188,7 @@ impl Reader {
         dial::drive(&mut connection.driver, work).await.unwrap_or_else(StreamEnd::Broken)
     }
 
-    /// Hands every complete message upwards.
+    /// Delivers all complete messages in `decoder` to the local member.
     fn deliver_all(&self, decoder: &mut Decoder) -> Result<(), FrameError> {
         while let Some(frame) = decoder.next_frame()? {
             match frame {

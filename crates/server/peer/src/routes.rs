@@ -1,9 +1,9 @@
-//! The ways to one peer, and which of them a message takes.
+//! The streams and pipeline to one peer, and the choice between them.
 //!
-//! | message | way |
+//! | message | route |
 //! |---|---|
 //! | MsgApp | msgapp stream, else message stream, else POST |
-//! | MsgSnap | POST (a database goes through [`Routes::send_snapshot`]) |
+//! | MsgSnap | POST (with a database: [`Routes::send_snapshot`]) |
 //! | others | message stream, else POST |
 
 use std::sync::{Arc, Mutex};
@@ -23,10 +23,10 @@ use super::snapshot::{self, SnapshotSource};
 use super::writer::{StreamBody, StreamSlot};
 use super::{limits, locked, probe, reader};
 
-/// The streams that each of two members opens to the other.
+/// The stream types that each member opens to each peer.
 const STREAMS: [StreamKind; 2] = [StreamKind::Append, StreamKind::Message];
 
-/// A member, with all its ways.
+/// The streams, pipeline and background tasks for one peer.
 pub(super) struct Routes {
     pub(super) link: Arc<Link>,
     append: Arc<StreamSlot>,
@@ -38,7 +38,7 @@ pub(super) struct Routes {
 }
 
 impl Routes {
-    /// Starts the tasks that reach out to the peer.
+    /// Spawns the peer's stream readers, pipeline workers and prober.
     pub(super) fn start(link: Link) -> Self {
         let link = Arc::new(link);
         link.log_peer(record!(Info, "starting remote peer"));
@@ -56,8 +56,8 @@ impl Routes {
         for kind in STREAMS {
             let started = record!(Info, "started stream reader with remote peer");
             link.log(started.with("stream-reader-type", kind.name()));
-            // Nothing else notices when one of these tasks is gone: the peer would only be silent
-            // for ever.
+            // Abort the process if one of these tasks panics. Otherwise the peer would just appear
+            // silent forever.
             tasks.spawn_on(vital::guarded(reader::run(Arc::clone(&link), kind)), runtime);
         }
         tasks.spawn_on(vital::guarded(probe::run(Arc::clone(&link))), runtime);
@@ -67,7 +67,7 @@ impl Routes {
         Self { link, append, message, pipeline, lease_calls, snapshots, tasks }
     }
 
-    /// Sends a message, or drops it and reports that.
+    /// Queues a message. If the queue is full, drops the message and reports the peer unreachable.
     pub(super) fn send(&self, message: Message) {
         let kind = codec::type_name(&message);
         let was_snapshot = codec::is_snapshot(&message);
@@ -77,13 +77,13 @@ impl Routes {
         }
     }
 
-    /// Queues a message on the first way that is open; the error names the queue that was full.
+    /// Queues a message on the first available route. The error names the queue that was full.
     fn offer(&self, mut message: Message) -> Result<(), &'static str> {
-        // A state would hold up all that is behind it on a stream.
+        // Never send a snapshot on a stream, where it would block all later messages.
         let streams: &[(&Arc<StreamSlot>, &'static str)] = if codec::is_snapshot(&message) {
             &[]
         } else if codec::is_append(&message) {
-            // The peer opens its two streams one after the other, and may have only one yet.
+            // The peer opens its two streams separately, so only one may be attached so far.
             &[(&self.append, "streamMsgAppV2"), (&self.message, "streamMsg")]
         } else {
             &[(&self.message, "streamMsg")]
@@ -91,8 +91,8 @@ impl Routes {
         for (slot, name) in streams {
             message = match slot.offer(message) {
                 Offered::Queued => return Ok(()),
-                // Other ways are no help: appends that overtake those in the queue would be
-                // rejected.
+                // Do not fall back to another route: an append that overtook the queued ones would
+                // be rejected.
                 Offered::Full => return Err(name),
                 Offered::NotAttached(message) => message,
             };
@@ -100,7 +100,8 @@ impl Routes {
         if self.pipeline.offer(message) { Ok(()) } else { Err("pipeline") }
     }
 
-    /// Sends a snapshot in a task of its own, or reports that it failed.
+    /// Spawns a task that sends a snapshot. Reports a failure if another snapshot is in flight to
+    /// this peer.
     pub(super) fn send_snapshot(&self, header: Message, database: SnapshotSource) {
         let Ok(permit) = Arc::clone(&self.snapshots).try_acquire_owned() else {
             self.link.log(record!(Warn, "refused to send a snapshot while another is being sent"));
@@ -113,12 +114,12 @@ impl Routes {
             drop(permit);
         };
         let mut tasks = locked(&self.tasks);
-        // Uploads that ended stay in the set until somebody takes them out.
+        // Reap finished uploads, which otherwise stay in the `JoinSet`.
         while tasks.try_join_next().is_some() {}
         tasks.spawn_on(upload, &self.link.shared.runtime);
     }
 
-    /// Attaches a stream that the peer asked for.
+    /// Attaches a stream that the peer requested, and returns the response body.
     pub(super) fn attach(&self, kind: StreamKind) -> StreamBody {
         match kind {
             StreamKind::Append => self.append.attach(),
@@ -126,16 +127,16 @@ impl Routes {
         }
     }
 
-    /// Returns true if messages have a way to the peer.
+    /// Returns whether messages can currently reach the peer.
     pub(super) fn is_open(&self) -> bool {
-        // A peer that does not let this member in may still come for its messages.
+        // A peer that this member cannot dial may still have attached its own stream.
         self.message.is_attached() || self.link.active_since().is_some()
     }
 
-    /// Ends the streams and all tasks.
+    /// Closes the streams and aborts all tasks.
     pub(super) fn stop(&self) {
         self.link.log_peer(record!(Info, "stopping remote peer"));
-        // Streams first, so that no message is queued for tasks that are gone.
+        // Close the streams first, so that no message is queued for an aborted task.
         self.append.close();
         self.message.close();
         locked(&self.tasks).abort_all();
@@ -148,8 +149,8 @@ impl Routes {
     }
 }
 
-/// A sender that is not a member here (yet): a leader that this member, newly joined, does not
-/// know from its own log so far. It is answered with POST requests.
+/// A sender that is not in the local membership yet, such as a leader that a newly joined member
+/// has not seen in its log. Messages to it use the pipeline only.
 pub(super) struct Remote {
     pub(super) link: Arc<Link>,
     pipeline: Pipeline,
@@ -164,7 +165,7 @@ impl Remote {
         Self { link, pipeline, _tasks: tasks }
     }
 
-    /// Sends a message, or drops it.
+    /// Queues a message, or drops it if the queue is full.
     pub(super) fn send(&self, message: Message) {
         let kind = codec::type_name(&message);
         if !self.pipeline.offer(message) {

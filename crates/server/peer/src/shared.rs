@@ -1,4 +1,4 @@
-//! What every task of the transport knows.
+//! State shared by all tasks of the transport.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::Options;
 use super::headers::Identity;
 use super::inbound::Inbound;
 
-/// This member, as its transport knows it.
+/// The local member's options, identity, callbacks and runtime.
 pub(super) struct Shared {
     pub(super) options: Options,
     pub(super) identity: Identity,
@@ -23,9 +23,9 @@ impl Shared {
         (self.options.log)(record);
     }
 
-    /// Time that connecting to a peer may take.
+    /// Returns the timeout for connecting to a peer.
     pub(super) fn dial_timeout(&self) -> Duration {
-        // A peer that is this late has missed an election in any case.
+        // A peer that takes longer has already missed an election timeout.
         Duration::from_secs(1) + self.options.election_timeout
     }
 }

@@ -1,12 +1,13 @@
-//! Database snapshots: one POST whose body is the message and the whole database behind it.
+//! Database snapshot transfer: a single POST whose body is the Raft message followed by the entire
+//! database.
 //!
 //! | body | bytes |
 //! |---|---|
 //! | message | u64 length (big endian), MsgSnap |
-//! | database | the rest, to the end of the body |
+//! | database | the remainder of the body |
 //!
-//! Neither end keeps more of the database in memory than one chunk. Whoever produces the chunks
-//! must not pause for [`limits::IO_DEADLINE`]: the receiver gives up then.
+//! Both sides stream the database one chunk at a time. The producer must not stall for
+//! [`limits::IO_DEADLINE`], or the receiver aborts the transfer.
 
 mod sender;
 
@@ -27,39 +28,39 @@ use super::traffic::Traffic;
 
 pub(super) use sender::send;
 
-/// The database of a snapshot to send, in chunks.
+/// The database of an outgoing snapshot, as a stream of chunks.
 pub type SnapshotSource = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
-/// The path that takes snapshots.
+/// Path of snapshot uploads.
 pub(super) const PATH: &str = "/raft/snapshot";
 
-/// Returns the last index that a snapshot covers.
+/// Returns the last log index that a snapshot message covers.
 pub(super) fn index(header: &Message) -> u64 {
     let metadata = header.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     metadata.map_or(0, |metadata| metadata.index)
 }
 
-/// The database of a snapshot that is being received.
+/// The streamed database of an incoming snapshot.
 pub struct SnapshotBody {
     first: Option<Bytes>,
     rest: Incoming,
     traffic: Option<Arc<Traffic>>,
 }
 
-/// Why the head of a snapshot could not be read.
+/// An error in reading the message at the start of a snapshot upload.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HeaderError {
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("{0}")]
     Read(#[from] io::Error),
-    #[error("the sender {0:x} is no member of this cluster")]
+    #[error("the sender {0:x} is not a member of this cluster")]
     Stranger(u64),
 }
 
 impl SnapshotBody {
-    /// Reads the message in front of the database, which may be long, and so only if its sender is
-    /// no unknown sender.
+    /// Reads the Raft message that precedes the database. The message can be large, so this fails
+    /// as soon as its first bytes name a sender for which `is_stranger` is true.
     pub(super) async fn open(
         mut rest: Incoming,
         is_stranger: impl Fn(u64) -> bool,
@@ -73,8 +74,7 @@ impl SnapshotBody {
                 return Err(HeaderError::Stranger(head.from));
             }
             if let Some(message) = decoder.next_message()? {
-                // What arrived together with the end of the message is the beginning of the
-                // database.
+                // Any bytes buffered after the message are the start of the database.
                 let first = Some(decoder.into_rest()).filter(|bytes| !bytes.is_empty());
                 return Ok((message, Self { first, rest, traffic: None }));
             }
@@ -83,13 +83,13 @@ impl SnapshotBody {
         }
     }
 
-    /// Counts the bytes as received from the sender.
+    /// Counts the database bytes in the sender's `traffic` as they are read.
     pub(super) fn counted_by(self, traffic: Option<Arc<Traffic>>) -> Self {
         Self { traffic, ..self }
     }
 
-    /// Returns the next bytes of the database, or none at its end. An error means that the
-    /// database is not complete.
+    /// Returns the next chunk of the database, or `None` at its end. An error means that the
+    /// database is incomplete.
     pub async fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
         let chunk = match self.first.take() {
             Some(bytes) => Some(bytes),
@@ -102,7 +102,7 @@ impl SnapshotBody {
     }
 }
 
-/// Returns the next bytes of a request, which may not take longer than a read on a stream.
+/// Returns the next chunk of a request body, with the same read timeout as a stream.
 pub(super) async fn next_chunk(body: &mut Incoming) -> io::Result<Option<Bytes>> {
     loop {
         let frame = timeout(limits::IO_DEADLINE, body.frame()).await.map_err(|_| {
@@ -113,7 +113,7 @@ pub(super) async fn next_chunk(body: &mut Incoming) -> io::Result<Option<Bytes>>
             None => return Ok(None),
             Some(Err(error)) => return Err(io::Error::other(error)),
             Some(Ok(frame)) => {
-                // Trailers are no part of the database.
+                // Skip trailers.
                 if let Ok(bytes) = frame.into_data() {
                     return Ok(Some(bytes));
                 }

@@ -1,7 +1,7 @@
-//! Transports that talk to each other, and to hand-written requests, over loopback.
+//! Transport tests over loopback, between transports and with handcrafted requests.
 //!
-//! Nothing sleeps and nothing is timed: a test waits for what must happen, and only a guard
-//! against hanging looks at the clock.
+//! No test sleeps or measures time. Each waits for an expected event, with a timeout only as a
+//! guard against hangs.
 
 mod exchange;
 mod faults;

@@ -1,10 +1,9 @@
-//! The msgapp stream: entries that follow what the stream carried before travel without the rest
-//! of their message.
+//! The msgapp stream codec, which omits the message fields of consecutive appends.
 //!
-//! Both ends keep (term, index) of the last entry on the connection, starting at (0, 0). A message
-//! that continues exactly there is sent as its entries and its commit index, and the receiver
-//! rebuilds the rest. Everything else about such a message is lost, so only an append may take
-//! that form.
+//! Both sides track the (term, index) of the last entry sent on the connection, starting at (0, 0).
+//! An append that continues exactly there is sent as only its entries and commit index, and the
+//! receiver reconstructs the other fields. The compact form drops everything else, so only appends
+//! may use it.
 
 use bytes::{Buf, BufMut, BytesMut};
 use prost::Message as _;
@@ -20,10 +19,10 @@ const LINK_HEARTBEAT: u8 = 0;
 const APPEND_ENTRIES: u8 = 1;
 const APPEND: u8 = 2;
 
-/// Bytes of the kind of a frame and the integer behind it.
+/// Size of the frame type byte plus the integer that follows it.
 const HEAD_BYTES: usize = 1 + LENGTH_BYTES;
 
-/// The last entry that one connection carried.
+/// The term and index of the last entry sent on a connection.
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     term: u64,
@@ -31,14 +30,14 @@ struct State {
 }
 
 impl State {
-    /// The state after a message was sent in full.
+    /// Returns the position after `message` is sent in full.
     fn after(message: &Message) -> Self {
         let index = message.entries.last().map_or(message.index, |entry| entry.index);
         Self { term: message.term, index }
     }
 }
 
-/// Encodes one connection's messages.
+/// Encoder for one msgapp stream.
 #[derive(Debug, Default)]
 pub struct AppendEncoder {
     state: State,
@@ -48,7 +47,7 @@ impl AppendEncoder {
     /// Appends one message to `out`.
     pub fn message(&mut self, message: &Message, out: &mut BytesMut) {
         if self.continues(message) {
-            // The receiver numbers the entries by counting as well: both must count the same.
+            // Advance by the entry count, exactly as the receiver does, so that both stay in sync.
             self.state.index += message.entries.len() as u64;
             encode_entries(message, out);
         } else {
@@ -66,7 +65,7 @@ impl AppendEncoder {
     fn continues(&self, message: &Message) -> bool {
         is_append(message)
             && message.index == self.state.index
-            // The receiver knows one term and uses it for the message and for the entry before it.
+            // The receiver uses its one stored term for both `term` and `log_term`.
             && message.log_term == self.state.term
             && message.term == self.state.term
     }
@@ -81,7 +80,7 @@ fn encode_entries(message: &Message, out: &mut BytesMut) {
     out.put_u64(message.commit);
 }
 
-/// Decodes one connection's frames.
+/// Decoder for one msgapp stream.
 #[derive(Debug)]
 pub struct AppendDecoder {
     local: u64,
@@ -91,7 +90,7 @@ pub struct AppendDecoder {
     partial: Option<Partial>,
 }
 
-/// A run of entries of which the end has not arrived.
+/// A partially received entries frame.
 #[derive(Debug)]
 struct Partial {
     entries: Vec<Entry>,
@@ -100,18 +99,18 @@ struct Partial {
 }
 
 impl AppendDecoder {
-    /// Returns the decoder for a new connection on which `local` reads what `remote` sends.
+    /// Creates the decoder for a new stream from member `remote` to member `local`.
     pub fn new(local: u64, remote: u64) -> Self {
         let (state, arrived) = (State::default(), Arrived::default());
         Self { local, remote, state, arrived, partial: None }
     }
 
-    /// Takes bytes that arrived.
+    /// Buffers received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.arrived.push(bytes);
     }
 
-    /// Returns the next complete frame, if it has arrived.
+    /// Returns the next complete frame, or `None` if more input is needed.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         if let Some(partial) = self.partial.take() {
             return self.next_entries(partial);
@@ -124,8 +123,7 @@ impl AppendDecoder {
             }
             APPEND_ENTRIES => {
                 let Some(missing) = self.arrived.peek_u64(1) else { return Ok(None) };
-                // Nothing is allocated for the announced number: the list grows with the entries
-                // that arrive.
+                // Do not preallocate for the declared count; the list grows as entries arrive.
                 if missing > limits::MESSAGE_ENTRIES {
                     return Err(FrameError::TooManyEntries);
                 }
@@ -153,11 +151,11 @@ impl AppendDecoder {
     fn next_entries(&mut self, mut partial: Partial) -> Result<Option<Frame>, FrameError> {
         while partial.missing > 0 {
             let Some(length) = self.arrived.peek_u64(0) else { break };
-            // The entries become one message, so their sum has the limit, not each of them.
+            // The entries form one message, so the limit applies to their total size.
             partial.bytes = partial.bytes.saturating_add(length);
             check_length(partial.bytes, limits::MESSAGE_BYTES)?;
             let Some(payload) = self.arrived.peek(LENGTH_BYTES, length) else {
-                // It is counted again when the rest of the entry has arrived.
+                // Undo the addition: this entry is counted again once it is complete.
                 partial.bytes -= length;
                 break;
             };
@@ -179,7 +177,7 @@ impl AppendDecoder {
 
     fn rebuild(&mut self, entries: Vec<Entry>, commit: u64) -> Result<Frame, FrameError> {
         let State { term, index } = self.state;
-        // An index that wraps around would name entries that are committed long since.
+        // A wrapped index would refer to entries that were committed long ago.
         let end = index.checked_add(entries.len() as u64);
         self.state.index = end.ok_or(FrameError::IndexOverflow)?;
         Ok(Frame::Message(Message {

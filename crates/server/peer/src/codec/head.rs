@@ -1,8 +1,8 @@
-//! What a message says of itself in its first bytes: enough to know how long it may be, before the
-//! rest is taken in.
+//! Reads a message's type and sender from its first bytes, so that its size limit is known before
+//! the rest is buffered.
 //!
-//! Every member encodes the fields of a message in the order of their numbers, and so the short
-//! ones first. A message that does otherwise is taken for one of the kinds that are short.
+//! All members encode fields in field number order, which puts these scalar fields first. A message
+//! in any other order gets the limit for short messages.
 
 use bytes::Buf as _;
 use prost::encoding::{WireType, decode_key, decode_varint};
@@ -10,30 +10,29 @@ use quoin_api::raftpb::MessageType;
 
 use crate::limits;
 
-/// Bytes that hold the fields before the first long one: at most six numbers with their keys.
+/// Maximum size of the fields before the first length-delimited one: six varints with their keys.
 pub const HEAD_BYTES: usize = 66;
 
 const TYPE: u32 = 1;
 const FROM: u32 = 3;
 
-/// The kind and the sender of a message, as far as its first bytes have them.
+/// The type and sender of a message, as far as its first bytes reveal them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Head {
     kind: u64,
-    /// The sender, or 0.
+    /// The sender's member ID, or 0 if it was not found.
     pub from: u64,
 }
 
 impl Head {
-    /// Reads the first bytes of a message: [`HEAD_BYTES`] or all.
+    /// Parses the first [`HEAD_BYTES`] of an encoded message, or all of it if it is shorter.
     pub fn of(mut bytes: &[u8]) -> Self {
         let mut head = Self::default();
         while bytes.has_remaining() {
-            // The first field that is no number may be long: the head ends before it.
+            // Stop at the first non-varint field, which may be long.
             let Ok((tag, WireType::Varint)) = decode_key(&mut bytes) else { break };
             let Ok(number) = decode_varint(&mut bytes) else { break };
-            // A field that is given twice counts as given last, as it does when the whole is
-            // decoded.
+            // If a field is repeated, the last value wins, as in a full protobuf decode.
             match tag {
                 TYPE => head.kind = number,
                 FROM => head.from = number,
@@ -43,14 +42,14 @@ impl Head {
         head
     }
 
-    /// Bytes that such a message may have, other than as the head of a database: a snapshot without
-    /// one is of no use.
+    /// Returns the maximum size of a message of this type. It does not apply to the header of a
+    /// snapshot upload; elsewhere, a `MsgSnap` has no database and is limited as a short message.
     pub fn limit(self) -> u64 {
         let kind = i32::try_from(self.kind).ok().and_then(|kind| MessageType::try_from(kind).ok());
         match kind {
             Some(MessageType::MsgApp) => limits::MESSAGE_BYTES,
             Some(MessageType::MsgProp) => limits::PROPOSAL_MESSAGE_BYTES,
-            // Kinds that do not exist are refused once they are decoded, and are short until then.
+            // Unknown types get the short limit here and are rejected after decoding.
             _ => limits::SHORT_MESSAGE_BYTES,
         }
     }
@@ -63,9 +62,9 @@ mod tests {
 
     use super::*;
 
-    /// A heartbeat could be half a gigabyte long, and was taken in whole from whoever sent it.
+    /// Without per-type limits, any sender could make the member buffer a 512 MiB heartbeat.
     #[test]
-    fn the_first_bytes_say_how_long_a_message_may_be() {
+    fn message_prefix_determines_size_limit() {
         let limits = [
             (MessageType::MsgApp, limits::MESSAGE_BYTES),
             (MessageType::MsgProp, limits::PROPOSAL_MESSAGE_BYTES),
@@ -91,7 +90,7 @@ mod tests {
             let head = Head::of(&bytes[..HEAD_BYTES]);
             assert_eq!((head.from, head.limit()), (most - 1, limit), "{kind:?}");
             let cuts = (0..HEAD_BYTES).filter(|cut| Head::of(&bytes[..*cut]).from != 0);
-            assert!(cuts.count() > 0, "a part is read as far as it goes");
+            assert!(cuts.count() > 0, "a truncated prefix is parsed as far as possible");
         }
         assert_eq!(Head::of(&[0xff; HEAD_BYTES]).limit(), limits::SHORT_MESSAGE_BYTES);
     }

@@ -1,6 +1,6 @@
-//! The message stream: a length and a message, again and again.
+//! The message stream codec: a sequence of length-prefixed messages.
 //!
-//! The same framing opens the body of a snapshot upload, with a smaller limit.
+//! The header of a snapshot upload uses the same framing, with its own limit.
 
 use bytes::{Bytes, BytesMut};
 use quoin_api::raftpb::Message;
@@ -16,42 +16,42 @@ pub fn encode_message(message: &Message, out: &mut BytesMut) {
     put_with_length(message, out);
 }
 
-/// Decodes the body of a POST, which is one bare message.
+/// Decodes the body of a pipeline POST: a single message without a length prefix.
 pub fn decode_body(body: &[u8]) -> Result<Message, FrameError> {
-    // The caller has bounded what it read, but may not know the kind of the message.
+    // The caller has limited the body size, but not necessarily by message type.
     check_length(body.len() as u64, Head::of(&body[..body.len().min(HEAD_BYTES)]).limit())?;
     decode_message(body)
 }
 
-/// Decodes messages that are preceded by their length.
+/// Decoder for length-prefixed messages.
 #[derive(Debug, Default)]
 pub struct MessageDecoder {
     arrived: Arrived,
-    /// Bytes of a message, whatever its kind; none if each kind has its own.
+    /// A size limit for all message types. If `None`, the per-type limits apply.
     limit: Option<u64>,
 }
 
 impl MessageDecoder {
-    /// Returns a decoder that refuses messages above `limit` bytes, whatever their kind.
+    /// Creates a decoder that rejects messages larger than `limit` bytes, regardless of type.
     pub fn with_limit(limit: u64) -> Self {
         Self { arrived: Arrived::default(), limit: Some(limit) }
     }
 
-    /// Returns what the next message says of itself, as soon as that has arrived.
+    /// Returns the next message's type and sender, once its first bytes have arrived.
     pub fn head(&self) -> Option<Head> {
         let length = self.arrived.peek_u64(0)?.min(HEAD_BYTES as u64);
         self.arrived.peek(LENGTH_BYTES, length).map(Head::of)
     }
 
-    /// Takes bytes that arrived.
+    /// Buffers received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.arrived.push(bytes);
     }
 
-    /// Returns the next complete message, if it has arrived.
+    /// Returns the next complete message, or `None` if more input is needed.
     pub fn next_message(&mut self) -> Result<Option<Message>, FrameError> {
         let Some(length) = self.arrived.peek_u64(0) else { return Ok(None) };
-        // The kind is known some bytes after the length. Until then the largest limit of all holds.
+        // The type arrives a few bytes after the length. Until then, apply the largest limit.
         check_length(length, self.limit.unwrap_or(limits::MESSAGE_BYTES))?;
         if let Some(head) = self.head().filter(|_| self.limit.is_none()) {
             check_length(length, head.limit())?;
@@ -62,7 +62,7 @@ impl MessageDecoder {
         Ok(Some(message))
     }
 
-    /// Returns the next complete frame, if it has arrived.
+    /// Returns the next complete frame, or `None` if more input is needed.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         let message = self.next_message()?;
         Ok(message.map(|message| match is_link_heartbeat(&message) {
@@ -71,7 +71,7 @@ impl MessageDecoder {
         }))
     }
 
-    /// Returns the bytes that arrived behind the last message.
+    /// Returns the buffered bytes that follow the last decoded message.
     pub fn into_rest(self) -> Bytes {
         self.arrived.0.freeze()
     }

@@ -1,4 +1,4 @@
-//! The codecs against their byte tables, against each other, and against hostile bytes.
+//! Codec tests: exact wire bytes, round trips, and hostile input.
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -16,7 +16,7 @@ fn entry(term: u64, index: u64, data: &'static str) -> Entry {
     Entry { r#type, term, index, data: Bytes::from_static(data.as_bytes()) }
 }
 
-/// An append as a leader sends it: from `REMOTE` to `LOCAL`.
+/// Builds an append from the leader `REMOTE` to `LOCAL`.
 fn append(term: u64, log_term: u64, index: u64, entries: Vec<Entry>, commit: u64) -> Message {
     Message {
         r#type: MessageType::MsgApp.into(),
@@ -61,7 +61,7 @@ fn capacity(decoder: &Decoder) -> usize {
 }
 
 #[test]
-fn message_stream_bytes_are_etcds() {
+fn message_stream_encoding_matches_etcd() {
     let vote = Message {
         r#type: MessageType::MsgVote.into(),
         to: 2,
@@ -74,22 +74,22 @@ fn message_stream_bytes_are_etcds() {
     let mut heartbeat = BytesMut::new();
     Encoder::new(StreamKind::Message).heartbeat(&mut heartbeat);
     assert_eq!(heartbeat[..], [0, 0, 0, 0, 0, 0, 0, 2, 8, 8]);
-    let frames = decode(StreamKind::Message, &heartbeat, 1).expect("our own heartbeat");
+    let frames = decode(StreamKind::Message, &heartbeat, 1).expect("a valid heartbeat");
     assert_eq!(frames, [Frame::Heartbeat]);
 }
 
-/// etcd 3.5 and 3.6 write every scalar, and 3.5 an empty snapshot.
+/// etcd 3.5 and 3.6 encode zero-valued scalars, and 3.5 also an empty snapshot.
 #[test]
-fn a_heartbeat_with_zero_fields_is_a_heartbeat() {
+fn link_heartbeat_with_explicit_zero_fields_is_recognized() {
     let payload = [8, 8, 16, 0, 24, 0, 32, 0, 40, 0, 48, 0, 64, 0, 74, 0, 80, 0, 88, 0];
     let mut bytes = vec![0, 0, 0, 0, 0, 0, 0, payload.len() as u8];
     bytes.extend(payload);
-    let frames = decode(StreamKind::Message, &bytes, 7).expect("what etcd sends");
+    let frames = decode(StreamKind::Message, &bytes, 7).expect("a valid etcd heartbeat");
     assert_eq!(frames, [Frame::Heartbeat]);
 }
 
 #[test]
-fn entries_that_continue_travel_bare() {
+fn consecutive_appends_use_compact_form() {
     let first = append(3, 2, 7, vec![entry(3, 8, "a")], 6);
     let second = append(3, 3, 8, vec![entry(3, 9, "b"), entry(3, 10, "")], 8);
     let third = append(3, 3, 10, vec![], 10);
@@ -110,12 +110,12 @@ fn entries_that_continue_travel_bare() {
         &[0, 0, 0, 0, 0, 0, 0, 10],
     ];
     assert_eq!(bare, expected.concat());
-    let frames = decode(StreamKind::Append, &all, 5).expect("our own bytes");
+    let frames = decode(StreamKind::Append, &all, 5).expect("valid frames");
     assert_eq!(frames, [first, second, third].map(Frame::Message));
 }
 
 #[test]
-fn a_gap_a_new_term_and_other_types_travel_in_full() {
+fn gap_new_term_and_other_types_use_full_form() {
     let start = append(3, 3, 7, vec![entry(3, 8, "a")], 6);
     let kinds = |next: Message| {
         let length = encode(StreamKind::Append, std::slice::from_ref(&start)).len();
@@ -130,10 +130,10 @@ fn a_gap_a_new_term_and_other_types_travel_in_full() {
     assert_eq!(kinds(other), 2);
 }
 
-/// A connection starts at (0, 0): the first append of a new cluster's log is no continuation,
-/// because its term is not 0.
+/// A stream starts at (0, 0). The first append of a new cluster is still sent in full, because its
+/// term is not 0.
 #[test]
-fn the_state_starts_empty() {
+fn stream_position_starts_at_zero() {
     let bytes = encode(StreamKind::Append, &[append(1, 0, 0, vec![entry(1, 1, "x")], 0)]);
     assert_eq!(bytes[0], 2);
     let mut decoder = AppendDecoder::new(LOCAL, REMOTE);
@@ -143,7 +143,7 @@ fn the_state_starts_empty() {
 }
 
 #[test]
-fn announced_lengths_are_checked_and_not_allocated() {
+fn declared_lengths_are_checked_and_not_allocated() {
     let announce = |kind: &[u8], length: u64| [kind, &length.to_be_bytes()].concat();
     let check = |kind: StreamKind, bytes: &[u8]| {
         let mut decoder = Decoder::new(kind, LOCAL, REMOTE);
@@ -168,9 +168,9 @@ fn announced_lengths_are_checked_and_not_allocated() {
     assert!(matches!(unknown, Err(FrameError::UnknownKind(3))));
 }
 
-/// Many entries of no bytes would need thirty times their size in memory.
+/// Empty entries expand to about thirty times their wire size in memory.
 #[test]
-fn a_large_message_is_counted_before_it_is_decoded() {
+fn large_message_is_scanned_before_decoding() {
     let empty_entry = [7 << 3 | 2, 0];
     let count = usize::try_from(limits::MESSAGE_ENTRIES).expect("it fits") + 1;
     let kind = [1 << 3, 3];
@@ -185,7 +185,7 @@ fn a_large_message_is_counted_before_it_is_decoded() {
 }
 
 #[test]
-fn an_index_that_overflows_is_an_error() {
+fn index_overflow_is_rejected() {
     let last = append(1, 1, u64::MAX - 1, vec![], 0);
     let mut bytes = encode(StreamKind::Append, std::slice::from_ref(&last));
     bytes.extend([1, 0, 0, 0, 0, 0, 0, 0, 2]);
@@ -194,9 +194,9 @@ fn an_index_that_overflows_is_an_error() {
     assert!(matches!(error, FrameError::IndexOverflow));
 }
 
-/// After a large message the buffer goes back to what small messages need.
+/// The buffer must shrink again after a large message.
 #[test]
-fn a_large_buffer_is_not_kept() {
+fn large_buffer_is_freed() {
     let large =
         append(1, 1, 1, vec![Entry { data: vec![7; 4 << 20].into(), ..entry(1, 2, "") }], 1);
     for kind in KINDS {
@@ -247,7 +247,7 @@ fn any_message() -> impl Strategy<Value = Message> {
     )
 }
 
-/// What a leader would send on one connection: runs of appends, with jumps between them.
+/// Generates a leader's traffic on one stream: runs of consecutive appends with gaps between them.
 fn leader_messages() -> impl Strategy<Value = Vec<Message>> {
     let step = (1_u64..4, 0_u64..3, 0_usize..4, any::<u64>(), any::<bool>());
     vec(step, 0..12).prop_map(|steps| {
@@ -265,18 +265,18 @@ fn leader_messages() -> impl Strategy<Value = Vec<Message>> {
 
 proptest! {
     #[test]
-    fn any_message_survives_the_message_stream(
+    fn messages_round_trip_on_message_stream(
         messages in vec(any_message(), 0..8), piece in 1_usize..64,
     ) {
         let frames = decode(StreamKind::Message, &encode(StreamKind::Message, &messages), piece);
         let expected: Vec<Frame> = messages.into_iter().map(|message| {
             if is_link_heartbeat(&message) { Frame::Heartbeat } else { Frame::Message(message) }
         }).collect();
-        prop_assert_eq!(frames.expect("our own bytes"), expected);
+        prop_assert_eq!(frames.expect("valid frames"), expected);
     }
 
     #[test]
-    fn a_leaders_messages_survive_the_msgapp_stream(
+    fn leader_messages_round_trip_on_msgapp_stream(
         messages in leader_messages(), other in any_message(), piece in 1_usize..64,
     ) {
         let mut messages = messages;
@@ -286,15 +286,15 @@ proptest! {
         }
         let frames = decode(StreamKind::Append, &encode(StreamKind::Append, &messages), piece);
         let expected: Vec<Frame> = messages.into_iter().map(Frame::Message).collect();
-        prop_assert_eq!(frames.expect("our own bytes"), expected);
+        prop_assert_eq!(frames.expect("valid frames"), expected);
     }
 
     #[test]
-    fn hostile_bytes_are_an_error_or_wait_for_more(
+    fn random_bytes_cause_no_panic_or_large_allocation(
         mut bytes in vec(any::<u8>(), 0..400), start in 0_u8..4, zeros in 0_usize..16,
         piece in 1_usize..64,
     ) {
-        // Lengths of random bytes are all too large; zeros make some of them plausible.
+        // Random length fields are almost always too large. Zero some bytes to make them plausible.
         for (at, byte) in bytes.iter_mut().enumerate() {
             if at % 16 < zeros { *byte = 0; }
         }
@@ -313,7 +313,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_streams_never_panic(
+    fn corrupted_streams_never_panic(
         messages in leader_messages(), at in any::<prop::sample::Index>(), value in any::<u8>(),
     ) {
         for kind in KINDS {

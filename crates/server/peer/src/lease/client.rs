@@ -1,4 +1,4 @@
-//! Asking a member about leases.
+//! Client side of lease request forwarding.
 
 use std::sync::Mutex;
 
@@ -15,22 +15,22 @@ use crate::link::Link;
 use crate::urls::PeerUrl;
 use crate::{limits, locked};
 
-/// Why the leader gave no answer.
+/// An error in forwarding a lease request to the leader.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaseCallError {
-    /// The member is not known.
+    /// The leader is not a peer of this transport.
     #[error("the leader is not a known peer")]
     Unknown,
-    /// It said no, or nothing sensible.
+    /// The request failed or timed out, or the response was an error or malformed.
     #[error("{0}")]
     Refused(String),
 }
 
-/// The connections over which one peer is asked about leases.
+/// Connection pool for forwarding lease requests to one peer.
 pub(crate) struct LeaseCalls {
-    /// One for each question that may be under way.
+    /// Limits the number of concurrent requests.
     permits: Semaphore,
-    /// Open connections that nobody uses.
+    /// Idle connections, available for reuse.
     idle: Mutex<Vec<(PeerUrl, Connection)>>,
 }
 
@@ -45,8 +45,7 @@ impl LeaseCalls {
         question: LeaseQuestion,
     ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseCallError> {
         let asked = async {
-            // Waiting for a place is part of the time limit: the client has not more patience than
-            // that.
+            // The wait for a permit counts toward the timeout, because the client is waiting too.
             let permit = self.permits.acquire().await;
             let _permit = permit.map_err(|error| LeaseCallError::Refused(error.to_string()))?;
             let url = link.pick();
@@ -57,23 +56,24 @@ impl LeaseCalls {
             })?;
             judge(question, status, body)
         };
-        let late = |_| LeaseCallError::Refused("no answer in time".to_owned());
+        let late = |_| LeaseCallError::Refused("the lease request timed out".to_owned());
         timeout(limits::LEASE_CALL_DEADLINE, asked).await.map_err(late)?
     }
 
-    /// Asks over an open connection if there is one that the peer has not closed meanwhile.
+    /// Sends the request over an idle connection, or over a new one if there is none or it has
+    /// failed.
     async fn post(
         &self,
         link: &Link,
         url: &PeerUrl,
         question: LeaseQuestion,
     ) -> Result<(StatusCode, Bytes), DialError> {
-        // Taken out before the address is compared: a connection to an address that failed is
-        // closed so.
+        // Pop before comparing URLs, so that a connection to a URL that has since failed is
+        // dropped.
         let kept = locked(&self.idle).pop().filter(|(at, _)| at == url);
         if let Some((_, mut connection)) = kept
-            // If the answer was lost and not the question, the lease is renewed twice, which does
-            // no harm.
+            // If only the response was lost, the retry below renews the lease twice, which is
+            // harmless.
             && let Ok(answer) = exchange(link, url, &mut connection, question).await
         {
             self.keep(url, connection);
@@ -86,7 +86,7 @@ impl LeaseCalls {
     }
 
     fn keep(&self, url: &PeerUrl, connection: Connection) {
-        // A connection that broke has lost its driver, and the next question would fail on it.
+        // A closed connection has no driver and cannot be reused.
         if connection.driver.is_some() {
             locked(&self.idle).push((url.clone(), connection));
         }
@@ -106,7 +106,7 @@ async fn exchange(
         sender.ready().await?;
         let response = sender.send_request(request).await?;
         let status = response.status();
-        // The answer may list all keys of the lease, so it has a limit of its own.
+        // The response may list all keys of the lease, so it has its own size limit.
         let body = Limited::new(response.into_body(), limits::LEASE_ANSWER_BYTES).collect().await;
         let body = body.map_err(|error| DialError::Answer(error.to_string()))?;
         Ok((status, body.to_bytes()))
@@ -121,7 +121,7 @@ fn judge(
 ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseCallError> {
     match status {
         StatusCode::OK => {
-            let malformed = || LeaseCallError::Refused("the answer is malformed".to_owned());
+            let malformed = || LeaseCallError::Refused("the response is malformed".to_owned());
             question.decode_answer(body).map(Some).ok_or_else(malformed)
         }
         StatusCode::NOT_FOUND => Ok(None),

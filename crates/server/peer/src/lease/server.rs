@@ -1,4 +1,4 @@
-//! Answering members that ask about leases.
+//! Server side of lease request forwarding.
 
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::Incoming;
@@ -10,7 +10,7 @@ use crate::answer::{PeerBody, text_response};
 use crate::inbound::Inbound;
 use crate::limits;
 
-/// Answers a member that asks about a lease.
+/// Handles a lease request that a peer forwarded.
 pub(crate) async fn respond(
     inbound: &dyn Inbound,
     request: Request<Incoming>,
@@ -20,7 +20,7 @@ pub(crate) async fn respond(
     }
     let path = request.uri().path().to_owned();
     let body = Limited::new(request.into_body(), limits::LEASE_REQUEST_BYTES).collect();
-    // A question without its end would hold its place among the connections of peers.
+    // Without a timeout, an unfinished request body would hold a peer connection slot forever.
     let body = match tokio::time::timeout(limits::IO_DEADLINE, body).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
@@ -46,7 +46,7 @@ pub(crate) async fn respond(
 }
 
 fn refused(question: LeaseQuestion, refusal: &LeaseRefusal) -> Response<PeerBody> {
-    // The two paths have different codes for the same refusal in etcd.
+    // etcd returns different status codes for the same error on the two paths.
     let status = match (refusal, question) {
         (LeaseRefusal::Timeout, _) => StatusCode::REQUEST_TIMEOUT,
         (LeaseRefusal::NotPrimary, LeaseQuestion::Time { .. }) => StatusCode::INTERNAL_SERVER_ERROR,

@@ -1,4 +1,4 @@
-//! The sending end of a snapshot.
+//! The sending side of a snapshot transfer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,10 +17,10 @@ use crate::dial::{self, Connection, DialError, RequestBody, Silence};
 use crate::link::Link;
 use crate::{codec, headers, limits, pipeline};
 
-/// Sends one snapshot and reports how that ended.
+/// Sends one snapshot and reports the result to Raft.
 pub(crate) async fn send(link: Arc<Link>, header: Message, database: SnapshotSource) {
     let index = index(&header);
-    // The body is taken by the connection, so what has left is counted on the way.
+    // The connection owns the body, so track the upload's progress in a shared counter.
     let progress = Arc::new(AtomicU64::new(0));
     let url = link.pick();
     link.log(record!(Info, "sending database snapshot", "snapshot-index" => index));
@@ -34,7 +34,7 @@ pub(crate) async fn send(link: Arc<Link>, header: Message, database: SnapshotSou
             let response = while_progressing(&progress, sending).await??;
             let status = response.status();
             let cluster = headers::text(response.headers(), &headers::CLUSTER_ID).to_owned();
-            // The peer answers when the database is stored, so only a sentence is left to read.
+            // The peer responds after it has stored the database, so only a short body remains.
             let answer = timeout(limits::IO_DEADLINE, dial::answer(response)).await;
             Ok((status, cluster, answer.unwrap_or(Err(no_answer(limits::IO_DEADLINE)))?))
         })
@@ -65,8 +65,8 @@ pub(crate) async fn send(link: Arc<Link>, header: Message, database: SnapshotSou
     }
 }
 
-/// Waits for a future that must not stand still: the peer may take long for a large database, but
-/// a peer that takes nothing and says nothing is given up.
+/// Awaits `future` for as long as `progress` keeps advancing. A large database may take arbitrarily
+/// long, but a peer that neither reads nor responds times out.
 async fn while_progressing<F: Future>(
     progress: &AtomicU64,
     future: F,
@@ -77,7 +77,7 @@ async fn while_progressing<F: Future>(
         if let Ok(output) = timeout(limits::SNAPSHOT_ANSWER_DEADLINE, &mut future).await {
             return Ok(output);
         }
-        // The size of a database sets no limit of time, only its standing still does.
+        // Time out only if no bytes were sent during the whole period.
         let now = progress.load(Ordering::Relaxed);
         if now == seen {
             return Err(no_answer(limits::SNAPSHOT_ANSWER_DEADLINE));
@@ -87,10 +87,11 @@ async fn while_progressing<F: Future>(
 }
 
 fn no_answer(limit: Duration) -> DialError {
-    DialError::Answer(format!("nothing within {limit:?}"))
+    DialError::Answer(format!("timed out after {limit:?}"))
 }
 
-/// Returns the body that carries a snapshot, counting the bytes that were taken from it.
+/// Builds the request body of a snapshot upload. Adds the size of each chunk to `progress` as it is
+/// consumed.
 fn body(header: &Message, database: SnapshotSource, progress: Arc<AtomicU64>) -> RequestBody {
     let mut envelope = BytesMut::new();
     codec::encode_message(header, &mut envelope);

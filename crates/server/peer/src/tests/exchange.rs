@@ -1,4 +1,4 @@
-//! Messages between members, over each of the paths.
+//! Message delivery between members over each route.
 
 use quoin_api::raftpb::MessageType;
 
@@ -6,10 +6,10 @@ use super::harness::{Event, Member, RawStream, append, message};
 use crate::codec::StreamKind;
 
 #[tokio::test]
-async fn messages_travel_over_every_path_in_both_directions() {
+async fn messages_are_delivered_on_every_route_in_both_directions() {
     let (mut one, mut two) = (Member::start(1).await, Member::start(2).await);
     one.knows(&two);
-    // Member 2 does not know member 1, so it attaches no stream: a POST is the only way.
+    // Member 2 does not know member 1, so it attaches no stream and the message must be POSTed.
     let vote = message(MessageType::MsgPreVote, 1, 2, 5);
     one.transport.send(vec![vote.clone()]);
     two.receives(&vote).await;
@@ -32,7 +32,7 @@ async fn messages_travel_over_every_path_in_both_directions() {
 }
 
 #[tokio::test]
-async fn large_messages_arrive_whole() {
+async fn large_messages_arrive_intact() {
     let (mut one, mut two) = (Member::start(1).await, Member::start(2).await);
     one.knows(&two);
     two.knows(&one);
@@ -45,15 +45,16 @@ async fn large_messages_arrive_whole() {
 }
 
 #[tokio::test]
-async fn each_message_takes_its_path() {
+async fn each_message_type_uses_its_route() {
     let mut one = Member::start(1).await;
-    // Nothing listens there: what takes the POST path is lost.
+    // Nothing listens on this port, so messages that use the pipeline are lost.
     one.knows_at(2, "127.0.0.1:1");
     let append = append(1, 2, 7, 10);
     let vote = message(MessageType::MsgVote, 1, 2, 5);
 
-    // A member that could not connect to the leader never published itself: its proposals waited
-    // for a leader that can be reached, although that one had come for them.
+    // An attached stream must count as an open route. Otherwise a member that cannot dial the
+    // leader would hold its proposals and never publish itself, although the leader is reading its
+    // stream.
     assert!(!one.transport.is_open(2));
     let mut messages = RawStream::attach(&one, 2, StreamKind::Message).await;
     assert!(one.transport.is_open(2));
@@ -73,7 +74,7 @@ async fn each_message_takes_its_path() {
 }
 
 #[tokio::test]
-async fn a_new_stream_replaces_the_one_before() {
+async fn new_stream_replaces_previous_one() {
     let mut one = Member::start(1).await;
     one.knows_at(2, "127.0.0.1:1");
     let mut first = RawStream::attach(&one, 2, StreamKind::Message).await;
@@ -87,5 +88,5 @@ async fn a_new_stream_replaces_the_one_before() {
     assert_eq!(second.next().await, Some(vote));
     let text = "closed TCP streaming connection with remote peer";
     one.logs(text, "writer stream Message").await;
-    assert!(one.transport.active_since(2).is_some(), "the peer was there all the time");
+    assert!(one.transport.active_since(2).is_some(), "the peer stays active");
 }

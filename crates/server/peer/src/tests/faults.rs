@@ -1,4 +1,4 @@
-//! What happens when queues fill, members restart, and peers send nonsense.
+//! Fault handling: full queues, member restarts and malformed input.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -19,12 +19,12 @@ fn unreachable_reports(member: &mut Member) -> usize {
 }
 
 #[tokio::test]
-async fn a_full_stream_queue_drops_and_reports() {
+async fn full_stream_queue_drops_and_reports() {
     let mut one = Member::start_with(1, "127.0.0.1:0", |options| options.stream_queue = 4).await;
     one.knows_at(2, "127.0.0.1:1");
     let mut stream = RawStream::attach(&one, 2, StreamKind::Message).await;
     one.heard();
-    // The connection's task does not run before the next await, so the queue alone takes these.
+    // The connection task cannot run before the next await, so nothing drains the queue here.
     one.transport.send((1..=10).map(beat).collect());
     assert_eq!(unreachable_reports(&mut one), 6);
     for term in 1..=4 {
@@ -39,14 +39,14 @@ fn proposal(bytes: usize) -> Message {
     Message { entries: vec![entry], ..message(MessageType::MsgProp, 1, 2, 0) }
 }
 
-/// Heartbeats, and the answers to them, stood in one queue with forwarded proposals: behind 64 MiB
-/// of them a leader on a slow network had no answer in time, and was deposed.
+/// If heartbeats and their responses queued behind 64 MiB of forwarded proposals, a leader on a
+/// slow network would time out and step down.
 #[tokio::test]
 async fn heartbeats_do_not_wait_behind_proposals() {
     let one = Member::start(1).await;
     one.knows_at(2, "127.0.0.1:1");
     let mut stream = RawStream::attach(&one, 2, StreamKind::Message).await;
-    // The connection's task does not run before the next await.
+    // The connection task cannot run before the next await.
     let sent = [proposal(1 << 20), proposal(2 << 20), beat(1), proposal(3 << 20), beat(2)];
     one.transport.send(sent.to_vec());
     for expected in [2, 4, 0, 1, 3].map(|number: usize| &sent[number]) {
@@ -54,9 +54,9 @@ async fn heartbeats_do_not_wait_behind_proposals() {
     }
 }
 
-/// What waited for a peer was bounded to 4,096 messages, whatever their length.
+/// A limit of 4,096 messages alone would not bound the queue's memory.
 #[tokio::test]
-async fn a_queue_with_too_many_bytes_drops_and_reports() {
+async fn queue_over_byte_limit_drops_and_reports() {
     let mut one = Member::start_with(1, "127.0.0.1:0", |options| options.stream_bytes = 5000).await;
     one.knows_at(2, "127.0.0.1:1");
     let mut stream = RawStream::attach(&one, 2, StreamKind::Message).await;
@@ -71,11 +71,11 @@ async fn a_queue_with_too_many_bytes_drops_and_reports() {
     }
     one.transport.send(vec![proposal(9000), proposal(1)]);
     assert_eq!(unreachable_reports(&mut one), 1);
-    assert_eq!(stream.next().await, Some(proposal(9000)), "a single one always has room");
+    assert_eq!(stream.next().await, Some(proposal(9000)), "an empty queue accepts any size");
 }
 
 #[tokio::test]
-async fn a_full_pipeline_queue_drops_and_reports() {
+async fn full_pipeline_queue_drops_and_reports() {
     let mut one = Member::start_with(1, "127.0.0.1:0", |options| options.pipeline_queue = 4).await;
     one.knows_at(2, "127.0.0.1:1");
     let snapshots = (1..=5).map(|term| message(MessageType::MsgSnap, 1, 2, term));
@@ -84,14 +84,14 @@ async fn a_full_pipeline_queue_drops_and_reports() {
     let reports = heard.iter().filter(|event| **event == Event::Unreachable(2)).count();
     assert_eq!(reports, 2);
     assert!(heard.contains(&Event::SnapshotStatus(2, false)));
-    // The eight that were taken, four of each lane, find nobody at that address.
+    // The eight queued messages, four per lane, fail because nothing listens at that address.
     for _ in 0..8 {
         one.hears(|event| *event == Event::Unreachable(2)).await;
     }
 }
 
 #[tokio::test]
-async fn messages_that_wait_when_a_stream_ends_are_reported() {
+async fn queued_messages_are_reported_when_stream_closes() {
     let mut one = Member::start(1).await;
     one.knows_at(2, "127.0.0.1:1");
     let stream = RawStream::attach(&one, 2, StreamKind::Message).await;
@@ -102,7 +102,7 @@ async fn messages_that_wait_when_a_stream_ends_are_reported() {
 }
 
 #[tokio::test]
-async fn a_member_that_comes_back_is_found_again() {
+async fn restarted_peer_is_reconnected() {
     let mut one = Member::start(1).await;
     let two = Member::start(2).await;
     one.knows(&two);
@@ -121,7 +121,7 @@ async fn a_member_that_comes_back_is_found_again() {
 }
 
 #[tokio::test]
-async fn removing_a_peer_ends_its_streams() {
+async fn removing_peer_closes_its_streams() {
     let mut one = Member::start(1).await;
     one.knows_at(2, "127.0.0.1:1");
     let mut stream = RawStream::attach(&one, 2, StreamKind::Append).await;
@@ -129,13 +129,13 @@ async fn removing_a_peer_ends_its_streams() {
     assert_eq!(stream.next().await, None);
     one.heard();
     one.transport.send(vec![beat(1)]);
-    assert_eq!(unreachable_reports(&mut one), 0, "nobody is told about a unknown_sender");
+    assert_eq!(unreachable_reports(&mut one), 0, "an unknown peer is not reported");
     one.transport.remove_peer(2);
     assert_eq!(one.transport.active_since(2), None);
 }
 
 #[tokio::test]
-async fn a_full_receiver_drops_and_the_stream_goes_on() {
+async fn full_receiver_drops_message_and_keeps_stream() {
     let (mut one, mut two) = (Member::start(1).await, Member::start(2).await);
     one.knows(&two);
     two.knows(&one);
@@ -149,12 +149,12 @@ async fn a_full_receiver_drops_and_the_stream_goes_on() {
     two.receives(&beat(2)).await;
 }
 
-/// A member that was told of another's removal stops for ever, so this must reach it, and only
-/// it.
+/// A member shuts down permanently when it learns of its removal, so the report must reach the
+/// removed member and no other.
 #[tokio::test]
-async fn a_removed_member_hears_of_it() {
+async fn removed_member_is_notified() {
     let (mut one, two) = (Member::start(1).await, Member::start(2).await);
-    two.recorder.removed.lock().expect("no test panics here").insert(1);
+    two.recorder.removed.lock().expect("the lock is not poisoned").insert(1);
     one.knows(&two);
     one.hears(|event| *event == Event::RemovedBy(2)).await;
     one.heard();
@@ -162,10 +162,10 @@ async fn a_removed_member_hears_of_it() {
     one.hears(|event| *event == Event::RemovedBy(2)).await;
 }
 
-/// A new member gets messages from a leader that it does not know from its log so far, and must
-/// be able to answer.
+/// A new member receives messages from a leader that is not in its log yet, and must be able to
+/// respond.
 #[tokio::test]
-async fn a_sender_that_is_no_member_yet_is_answered() {
+async fn unknown_sender_can_receive_responses() {
     let (mut one, two) = (Member::start(1).await, Member::start(2).await);
     one.knows(&two);
     one.transport.send(vec![beat(1)]);
@@ -174,26 +174,26 @@ async fn a_sender_that_is_no_member_yet_is_answered() {
     let answer = message(MessageType::MsgHeartbeatResp, 2, 1, 1);
     two.transport.send(vec![answer.clone()]);
     one.receives(&answer).await;
-    assert_eq!(two.transport.reports(), [], "it is no member");
+    assert_eq!(two.transport.reports(), [], "a remote is not reported as a member");
 }
 
-/// Anyone who can reach the listener can claim to be a member that is not known yet.
+/// Any host that reaches the listener can claim to be a member that is not known yet.
 #[tokio::test]
 async fn remotes_are_bounded() {
     let one = Member::start(1).await;
     let bound = crate::limits::REMOTES as u64;
     let urls = ["http://127.0.0.1:1".to_owned()];
     for id in 100..100 + 2 * bound {
-        one.transport.add_remote(id, &urls).expect("the URL is well formed");
+        one.transport.add_remote(id, &urls).expect("the URL is valid");
     }
     let kept: BTreeSet<u64> =
         (100..100 + 2 * bound).filter(|id| one.transport.link(*id).is_some()).collect();
     assert_eq!(kept.len() as u64, bound);
 }
 
-/// A peer that answers a stream with nonsense is left and dialed again.
+/// The reader disconnects from a peer that sends malformed frames, and redials.
 #[tokio::test]
-async fn nonsense_on_a_stream_ends_it() {
+async fn malformed_frame_closes_stream() {
     let nonsense: [&[u8]; 4] = [
         b"\x07",
         b"\x02\xff\xff\xff\xff\xff\xff\xff\xff",
@@ -202,10 +202,10 @@ async fn nonsense_on_a_stream_ends_it() {
     ];
     let mut one = Member::start(1).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    one.knows_at(2, &listener.local_addr().expect("it is bound").to_string());
+    one.knows_at(2, &listener.local_addr().expect("the listener is bound").to_string());
     for body in nonsense {
         loop {
-            let (mut stream, _) = listener.accept().await.expect("it dials");
+            let (mut stream, _) = listener.accept().await.expect("the member dials");
             let mut request = vec![0; 4096];
             let length = stream.read(&mut request).await.expect("it asks");
             let request = String::from_utf8_lossy(&request[..length]);
@@ -217,7 +217,7 @@ async fn nonsense_on_a_stream_ends_it() {
                 assert!(request.contains(&header), "{header} in {request}");
             }
             let head = "HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.1\r\n\r\n";
-            stream.write_all(&[head.as_bytes(), body].concat()).await.expect("it reads");
+            stream.write_all(&[head.as_bytes(), body].concat()).await.expect("the member reads");
             one.logs("lost TCP streaming connection with remote peer", "reader stream MsgApp v2")
                 .await;
             break;
