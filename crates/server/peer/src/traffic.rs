@@ -1,9 +1,9 @@
-//! What went to and fro between this member and one peer.
+//! Traffic counters and latency statistics for one peer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Counters for the metrics of the same names.
+/// Per-peer counters, exported as the metrics of the same names.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     sent_bytes: AtomicU64,
@@ -27,7 +27,7 @@ impl Traffic {
         add(&self.sent_failures, 1);
     }
 
-    /// Counts a message that arrived and could not be taken.
+    /// Counts a received message that the member did not accept.
     pub(super) fn failed_to_receive(&self) {
         add(&self.received_failures, 1);
     }
@@ -36,7 +36,7 @@ impl Traffic {
         add(&self.disconnected, 1);
     }
 
-    /// Returns the counters of the peer `id`, which is reachable since `active_since`, if it is.
+    /// Returns the current counter values as the report for peer `id`.
     pub(super) fn report(&self, id: u64, active_since: Option<Instant>) -> PeerReport {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         PeerReport {
@@ -52,50 +52,50 @@ impl Traffic {
 }
 
 fn add(counter: &AtomicU64, amount: u64) {
-    // Metrics read the counters; nothing else depends on the order in which they change.
+    // Relaxed ordering is enough, because only metrics read the counters.
     counter.fetch_add(amount, Ordering::Relaxed);
 }
 
-/// The state of one peer.
+/// The connection status and traffic counters of one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerReport {
     /// The peer's member ID.
     pub id: u64,
-    /// When the peer became reachable, if it is.
+    /// When the peer became reachable, or `None` if it is unreachable.
     pub active_since: Option<Instant>,
     /// Bytes sent to the peer.
     pub sent_bytes: u64,
     /// Bytes received from the peer.
     pub received_bytes: u64,
-    /// Messages that could not be sent.
+    /// Number of messages that could not be sent.
     pub sent_failures: u64,
-    /// Messages that arrived and could not be taken.
+    /// Number of received messages that the member did not accept.
     pub received_failures: u64,
-    /// How often the peer became unreachable.
+    /// Number of times the peer became unreachable.
     pub disconnected: u64,
 }
 
-/// How long it took to hand appends to the network, as etcd's v2 API shows it.
+/// Send latency statistics of the appends to one follower, as etcd's v2 stats API reports them.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct FollowerStats {
-    /// Appends that were sent.
+    /// Number of appends sent.
     pub successes: u64,
-    /// Appends that could not be sent.
+    /// Number of appends that could not be sent.
     pub failures: u64,
-    /// The last one, in milliseconds.
+    /// The latest latency, in milliseconds.
     pub current_ms: f64,
-    /// The mean in milliseconds.
+    /// The mean latency, in milliseconds.
     pub average_ms: f64,
-    /// The shortest in milliseconds; 2^63 before the first.
+    /// The minimum latency, in milliseconds. 2^63 before the first sample.
     pub minimum_ms: f64,
-    /// The longest in milliseconds.
+    /// The maximum latency, in milliseconds.
     pub maximum_ms: f64,
     average_square: f64,
 }
 
 impl Default for FollowerStats {
     fn default() -> Self {
-        /// Two to the power of 63.
+        /// 2^63, the minimum before the first sample.
         const ENDLESS: f64 = 9_223_372_036_854_775_808.0;
         Self {
             successes: 0,
@@ -110,9 +110,9 @@ impl Default for FollowerStats {
 }
 
 impl FollowerStats {
-    /// The standard deviation in milliseconds.
+    /// Returns the standard deviation of the latency, in milliseconds.
     pub fn deviation_ms(&self) -> f64 {
-        // Rounding may leave a little less than nothing.
+        // Rounding can make the variance slightly negative.
         (self.average_square - self.average_ms * self.average_ms).max(0.0).sqrt()
     }
 
@@ -124,7 +124,7 @@ impl FollowerStats {
         self.current_ms = took_ms;
         self.maximum_ms = self.maximum_ms.max(took_ms);
         self.minimum_ms = self.minimum_ms.min(took_ms);
-        // Two means are enough for the deviation, so no sample is kept.
+        // The mean and the mean square determine the deviation, so no samples are stored.
         self.average_ms = (before * self.average_ms + took_ms) / now;
         self.average_square = (before * self.average_square + took_ms * took_ms) / now;
     }

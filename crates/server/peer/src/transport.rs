@@ -1,7 +1,7 @@
-//! All peers of this member.
+//! The transport's public API, which manages the set of peers.
 //!
-//! Any thread may call these methods; the tasks run on the runtime that the transport was made
-//! in. Sending takes a shared lock for the look-up of the peer and no other.
+//! The methods can be called from any thread. Background tasks run on the runtime in which the
+//! transport was created. Sending takes only a read lock to look up the peer.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -27,14 +27,14 @@ use super::urls::UrlError;
 use super::writer::StreamBody;
 use super::{Options, codec, id_text, limits};
 
-/// The peers of this member, and the server side that they talk to.
+/// Sends Raft messages to this member's peers and handles their requests.
 pub struct Transport {
     pub(super) shared: Arc<Shared>,
     pub(super) snapshots_received: Semaphore,
     peers: RwLock<Peers>,
 }
 
-/// Those a message can be sent to.
+/// All possible message destinations: members, and remotes (senders not yet known as members).
 #[derive(Default)]
 struct Peers {
     members: BTreeMap<u64, Arc<Routes>>,
@@ -43,8 +43,8 @@ struct Peers {
 }
 
 impl Transport {
-    /// Returns a transport without peers. It must be called on the runtime that is to run the
-    /// transport's tasks.
+    /// Creates a transport with no peers. Must be called within the Tokio runtime that will run its
+    /// tasks.
     pub fn new(options: Options, inbound: Arc<dyn Inbound>) -> Result<Arc<Self>, IdentityError> {
         let identity = Identity::new(&options)?;
         let shared = Shared { options, identity, inbound, runtime: Handle::current() };
@@ -55,17 +55,17 @@ impl Transport {
         }))
     }
 
-    /// Adds a member and starts to reach out to it. A member that is known stays as it is.
+    /// Adds a peer and starts connecting to it. Does nothing if the peer already exists.
     pub fn add_peer(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
-        // Wrong addresses are refused before anything has changed.
+        // Validate the URLs before changing any state.
         let link = Link::new(Arc::clone(&self.shared), id, urls)?;
         let mut peers = self.write();
         if peers.stopped || peers.members.contains_key(&id) {
             return Ok(());
         }
-        // Until now it was answered as a sender that is no member.
+        // The peer may have been tracked as a remote until now.
         peers.remotes.remove(&id);
-        // The lock is released before the line is written: consensus needs it to send.
+        // Release the lock before logging, because the consensus thread needs it to send.
         peers.members.insert(id, Arc::new(Routes::start(link)));
         drop(peers);
         self.shared.log(&record!(
@@ -77,7 +77,7 @@ impl Transport {
         Ok(())
     }
 
-    /// Ends all connections with a member that left the cluster.
+    /// Removes a peer and closes all connections to it.
     pub fn remove_peer(&self, id: u64) {
         let mut peers = self.write();
         peers.remotes.remove(&id);
@@ -92,8 +92,7 @@ impl Transport {
         ));
     }
 
-    /// Replaces the addresses of a member if they have changed; connections that are open stay
-    /// open.
+    /// Replaces a peer's URLs if they have changed. Open connections are kept.
     pub fn update_peer(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
         let Some(routes) = self.peer(id) else { return Ok(()) };
         if !routes.link.update(urls)? {
@@ -108,8 +107,9 @@ impl Transport {
         Ok(())
     }
 
-    /// Remembers how to answer a sender that is not a member here. At most [`limits::REMOTES`]
-    /// are kept, as anyone who can reach the listener can ask for it.
+    /// Records the URLs of a sender that is not a known member, so that Raft can respond to it. At
+    /// most [`limits::REMOTES`] are kept, because any host that reaches the listener can trigger
+    /// this.
     pub fn add_remote(&self, id: u64, urls: &[String]) -> Result<(), UrlError> {
         let link = Link::new(Arc::clone(&self.shared), id, urls)?;
         let mut peers = self.write();
@@ -129,12 +129,12 @@ impl Transport {
         Ok(())
     }
 
-    /// Sends messages, each to the member that it names. Never blocks: a message that finds a
-    /// full queue is dropped, and its peer reported unreachable.
+    /// Sends each message to its `to` member. Never blocks: if a queue is full, the message is
+    /// dropped and the peer is reported unreachable.
     pub fn send(&self, messages: Vec<Message>) {
         for message in messages {
             let to = message.to;
-            // Consensus addresses a message to nobody where it has nobody to send it to.
+            // Raft uses ID 0 for a message that has no recipient.
             if to == 0 {
                 continue;
             }
@@ -143,7 +143,7 @@ impl Transport {
             } else if let Some(remote) = self.remote(to) {
                 remote.send(message);
             } else {
-                // It may have been removed while the message was on its way here: no warning.
+                // Not a warning: the peer may have been removed after Raft produced the message.
                 self.shared.log(&record!(
                     Debug, "ignored message send request; unknown remote peer target",
                     "type" => codec::type_name(&message),
@@ -153,9 +153,8 @@ impl Transport {
         }
     }
 
-    /// Sends a snapshot: the message `header`, and the database behind it. How it ended comes
-    /// back through [`Inbound::snapshot_status`]. At most [`limits::SNAPSHOTS_SENT`] are under
-    /// way to one peer.
+    /// Sends the snapshot message `header`, followed by `database`. The result is reported through
+    /// [`Inbound::snapshot_status`]. At most [`limits::SNAPSHOTS_SENT`] can be in flight per peer.
     pub fn send_snapshot(&self, to: u64, header: Message, database: SnapshotSource) {
         match self.peer(to) {
             Some(routes) => routes.send_snapshot(header, database),
@@ -163,7 +162,7 @@ impl Transport {
         }
     }
 
-    /// Asks a member about a lease. Returns nothing if the lease does not exist.
+    /// Forwards a lease request to member `to`. Returns `None` if the lease does not exist.
     pub async fn ask_lease(
         &self,
         to: u64,
@@ -173,42 +172,42 @@ impl Transport {
         routes.lease_calls.ask(&routes.link, question).await
     }
 
-    /// Returns how other members are connected to.
+    /// Returns the dialer used for peer connections.
     pub fn dialer(&self) -> &Dialer {
         &self.shared.options.dialer
     }
 
-    /// Returns since when a member can be reached, if it can.
+    /// Returns when peer `id` became reachable, or `None` if it is unreachable or unknown.
     pub fn active_since(&self, id: u64) -> Option<Instant> {
         self.peer(id)?.link.active_since()
     }
 
-    /// Returns true if messages have a way to a member.
+    /// Returns whether messages can currently reach peer `id`.
     pub fn is_open(&self, id: u64) -> bool {
         self.peer(id).is_some_and(|routes| routes.is_open())
     }
 
-    /// Returns the IDs of the members that are known, in ascending order.
+    /// Returns the IDs of all peers, in ascending order.
     pub fn peers(&self) -> Vec<u64> {
         self.read().members.keys().copied().collect()
     }
 
-    /// Returns the state of every member.
+    /// Returns the status and traffic counters of every peer.
     pub fn reports(&self) -> Vec<PeerReport> {
         self.read().members.values().map(|routes| routes.link.report()).collect()
     }
 
-    /// Returns what the appends to every member took.
+    /// Returns the append latency statistics of every peer.
     pub fn follower_stats(&self) -> Vec<(u64, FollowerStats)> {
         let members = &self.read().members;
         members.iter().map(|(id, routes)| (*id, routes.link.follower_stats())).collect()
     }
 
-    /// Ends all connections. Peers that are added later are ignored.
+    /// Closes all connections. Later calls that add peers are ignored.
     pub fn stop(&self) {
         let mut peers = self.write();
         peers.stopped = true;
-        // Taking the peers takes the mark as well, so it is set again.
+        // `mem::take` also resets `stopped`, so set it again.
         let Peers { members, remotes, .. } = std::mem::take(&mut *peers);
         peers.stopped = true;
         drop(peers);
@@ -218,17 +217,17 @@ impl Transport {
         }
     }
 
-    /// Reports whether a member is known.
+    /// Returns whether `id` is a peer. Remotes do not count.
     pub(super) fn is_peer(&self, id: u64) -> bool {
         self.read().members.contains_key(&id)
     }
 
-    /// Attaches a stream that a member asked for, if it is known.
+    /// Attaches a stream that `peer` requested. Returns `None` if the peer is unknown.
     pub(super) fn attach(&self, peer: u64, kind: StreamKind) -> Option<StreamBody> {
         Some(self.peer(peer)?.attach(kind))
     }
 
-    /// Returns who counts what a sender sends, if it is known.
+    /// Returns the link of the peer or remote `id`, if there is one.
     pub(super) fn link(&self, id: u64) -> Option<Arc<Link>> {
         let member = self.peer(id).map(|routes| Arc::clone(&routes.link));
         member.or_else(|| self.remote(id).map(|remote| Arc::clone(&remote.link)))

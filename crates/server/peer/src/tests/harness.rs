@@ -1,4 +1,4 @@
-//! A member that records what happens to it, and a client that speaks HTTP by hand.
+//! Test harness: a member that records its transport's callbacks, and a raw HTTP client.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ use crate::{codec::Decoder, codec::Frame, codec::StreamKind};
 pub(super) const CLUSTER: u64 = 0xc1;
 const HANG: Duration = Duration::from_secs(30);
 
-/// What a member hears from its transport.
+/// A recorded callback or log record of the transport.
 #[derive(Debug, PartialEq)]
 pub(super) enum Event {
     Message(Message),
@@ -33,22 +33,22 @@ pub(super) enum Event {
     SnapshotStatus(u64, bool),
     RemovedBy(u64),
     Stranger(u64),
-    /// The text of a log line and the stream that it is about.
+    /// A log message and the stream that it refers to.
     Log(String, String),
 }
 
-/// The upper side of a transport under test.
+/// An `Inbound` implementation that records every callback.
 pub(super) struct Recorder {
     events: UnboundedSender<Event>,
     pub(super) removed: Mutex<BTreeSet<u64>>,
-    /// Senders that are no members; everybody else is one.
+    /// Senders to treat as unknown. All others count as members.
     pub(super) unknown_senders: Mutex<BTreeSet<u64>>,
     pub(super) full: AtomicBool,
 }
 
 impl Recorder {
     fn record(&self, event: Event) {
-        // Nobody listens any more when a test is over.
+        // The receiver is gone once the test has finished.
         self.events.send(event).ok();
     }
 }
@@ -89,11 +89,11 @@ impl Inbound for Recorder {
     }
 
     fn is_removed(&self, peer: u64) -> bool {
-        self.removed.lock().expect("no test panics here").contains(&peer)
+        self.removed.lock().expect("the lock is not poisoned").contains(&peer)
     }
 
     fn is_known(&self, peer: u64) -> bool {
-        !self.unknown_senders.lock().expect("no test panics here").contains(&peer)
+        !self.unknown_senders.lock().expect("the lock is not poisoned").contains(&peer)
     }
 
     fn unknown_sender(&self, peer: u64) {
@@ -104,7 +104,7 @@ impl Inbound for Recorder {
         self.record(Event::RemovedBy(peer));
     }
 
-    /// Lease 1 exists; the ID of another one names the status of its refusal.
+    /// Only lease 1 exists. Any other ID selects the error with that HTTP status.
     fn lease(
         &self,
         question: LeaseQuestion,
@@ -136,7 +136,7 @@ impl Inbound for Recorder {
     }
 }
 
-/// One member: a transport, its listener, and what it heard.
+/// A test member: a transport, its listener and its recorded events.
 pub(super) struct Member {
     pub(super) id: u64,
     pub(super) address: String,
@@ -157,7 +157,7 @@ impl Member {
         adjust: impl FnOnce(&mut Options),
     ) -> Self {
         let listener = TcpListener::bind(address).await.expect("the address is free");
-        let address = listener.local_addr().expect("it is bound").to_string();
+        let address = listener.local_addr().expect("the listener is bound").to_string();
         let (sender, events) = unbounded_channel();
         let mut options = Options::new(id, CLUSTER, "3.7.1");
         options.local_peer_urls = vec![format!("http://{address}")];
@@ -170,14 +170,14 @@ impl Member {
         let unknown_senders = Mutex::default();
         let recorder = Arc::new(Recorder { events: sender, removed, unknown_senders, full });
         let inbound: Arc<dyn Inbound> = Arc::clone(&recorder) as Arc<dyn Inbound>;
-        let transport = Transport::new(options, inbound).expect("the options are well formed");
+        let transport = Transport::new(options, inbound).expect("the options are valid");
         let shutdown = std::future::pending();
         let listener = Listener { socket: SocketListener::Tcp(listener), tls: None };
         let server = tokio::spawn(serve(listener, Arc::clone(&transport), shutdown));
         Self { id, address, transport, recorder, events, server }
     }
 
-    /// Gets to know another member.
+    /// Adds `other` as a peer.
     pub(super) fn knows(&self, other: &Self) {
         self.knows_at(other.id, &other.address);
     }
@@ -186,7 +186,7 @@ impl Member {
         self.transport.add_peer(id, &[format!("http://{address}")]).expect("a well-formed URL");
     }
 
-    /// Waits for an event, skipping others.
+    /// Waits for an event that matches `what`, discarding all others.
     pub(super) async fn hears(&mut self, what: impl Fn(&Event) -> bool) -> Event {
         let wait = async {
             loop {
@@ -196,14 +196,14 @@ impl Member {
                 }
             }
         };
-        tokio::time::timeout(HANG, wait).await.expect("it happens")
+        tokio::time::timeout(HANG, wait).await.expect("the event occurs in time")
     }
 
     pub(super) async fn receives(&mut self, message: &Message) {
         self.hears(|event| matches!(event, Event::Message(got) if got == message)).await;
     }
 
-    /// Waits for a log line about a stream.
+    /// Waits for the log message `text` about `stream`.
     pub(super) async fn logs(&mut self, text: &str, stream: &str) {
         self.hears(|event| matches!(event, Event::Log(t, s) if t == text && s == stream)).await;
     }
@@ -213,7 +213,7 @@ impl Member {
         self.logs_for_both_writers("established TCP streaming connection with remote peer").await;
     }
 
-    /// Waits for a log line about each of the streams that this member writes.
+    /// Waits for the log message `text` from both stream writers.
     pub(super) async fn logs_for_both_writers(&mut self, text: &str) {
         let mut missing = BTreeSet::from(["writer stream Message", "writer stream MsgApp v2"]);
         while !missing.is_empty() {
@@ -224,16 +224,16 @@ impl Member {
         }
     }
 
-    /// Returns the events that have already happened.
+    /// Drains and returns the events recorded so far.
     pub(super) fn heard(&mut self) -> Vec<Event> {
         std::iter::from_fn(|| self.events.try_recv().ok()).collect()
     }
 
-    /// Ends the member and returns the address that it had.
+    /// Stops the member and returns its address.
     pub(super) async fn stop(self) -> String {
         self.transport.stop();
         self.server.abort();
-        self.server.await.expect_err("it was aborted");
+        self.server.await.expect_err("the server task was aborted");
         self.address
     }
 }
@@ -250,7 +250,7 @@ pub(super) fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Messa
     Message { r#type: kind.into(), from, to, term, ..Message::default() }
 }
 
-/// An append of one entry of `size` bytes behind `index`.
+/// Builds an append with one entry of `size` bytes after `index`.
 pub(super) fn append(from: u64, to: u64, index: u64, size: usize) -> Message {
     let data = vec![b'x'; size].into();
     let entry = Entry { term: 1, index: index + 1, data, ..Entry::default() };
@@ -270,7 +270,7 @@ pub(super) fn snapshot(from: u64, to: u64, index: u64) -> Message {
     Message { snapshot, ..message(MessageType::MsgSnap, from, to, 1) }
 }
 
-/// The headers with which member `from` introduces itself.
+/// Returns the identity headers of member `from`.
 pub(super) fn introduction(from: u64) -> String {
     format!(
         "X-Server-From: {from:x}\r\nX-Server-Version: 3.7.1\r\n\
@@ -278,7 +278,7 @@ pub(super) fn introduction(from: u64) -> String {
     )
 }
 
-/// Sends one request on a connection of its own; returns the status, the head and the body.
+/// Sends one request on a new connection. Returns the response's status, head and body.
 pub(super) async fn ask(
     address: &str,
     first_line: &str,
@@ -292,17 +292,17 @@ pub(super) async fn ask(
          {headers}\r\n"
     );
     stream.write_all(head.as_bytes()).await.expect("the head is sent");
-    // A member that refuses early may close before it has read the body.
+    // A member that rejects the request early may close the connection before it reads the body.
     stream.write_all(body).await.ok();
     let mut answer = Vec::new();
-    tokio::time::timeout(HANG, stream.read_to_end(&mut answer)).await.expect("it answers").ok();
+    tokio::time::timeout(HANG, stream.read_to_end(&mut answer)).await.expect("a response").ok();
     let answer = String::from_utf8(answer).expect("text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a whole head");
+    let (head, body) = answer.split_once("\r\n\r\n").expect("a complete head");
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
     (status, head.to_owned(), body.to_owned())
 }
 
-/// The receiving end of a stream, read by hand.
+/// A minimal client that reads a Raft stream directly from a socket.
 pub(super) struct RawStream {
     stream: TcpStream,
     chunked: BytesMut,
@@ -310,7 +310,7 @@ pub(super) struct RawStream {
 }
 
 impl RawStream {
-    /// Attaches as `from` to the member `to`.
+    /// Opens a stream from member `to`, posing as member `from`.
     pub(super) async fn attach(to: &Member, from: u64, kind: StreamKind) -> Self {
         let mut stream = TcpStream::connect(&to.address).await.expect("the member listens");
         let request = format!(
@@ -330,15 +330,15 @@ impl RawStream {
         Self { stream, chunked, decoder: Decoder::new(kind, from, to.id) }
     }
 
-    /// Returns the next message, or none at the end of the stream.
+    /// Returns the next message, or `None` when the stream closes.
     pub(super) async fn next(&mut self) -> Option<Message> {
         loop {
-            match self.decoder.next_frame().expect("what a member sends is well formed") {
+            match self.decoder.next_frame().expect("the frame is valid") {
                 Some(Frame::Message(message)) => return Some(message),
                 Some(Frame::Heartbeat) => continue,
                 None => {}
             }
-            let chunk = tokio::time::timeout(HANG, self.chunk()).await.expect("it comes or ends");
+            let chunk = tokio::time::timeout(HANG, self.chunk()).await.expect("a chunk or EOF");
             self.decoder.push(&chunk?);
         }
     }

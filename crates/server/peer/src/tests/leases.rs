@@ -1,4 +1,4 @@
-//! Questions about leases: by hand as a Go member sends them, and from transport to transport.
+//! Lease forwarding, with raw requests as etcd sends them and between two transports.
 
 use prost::Message as _;
 use quoin_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseTimeToLiveRequest};
@@ -8,7 +8,7 @@ use super::harness::{Member, ask, introduction};
 use crate::{LeaseCallError, LeaseQuestion};
 
 #[tokio::test]
-async fn questions_are_answered_with_the_codes_that_go_members_act_on() {
+async fn lease_errors_use_etcd_status_codes() {
     let member = Member::start(1).await;
     let renew = |id| LeaseKeepAliveRequest { id }.encode_to_vec();
     let time = |id| {
@@ -25,7 +25,7 @@ async fn questions_are_answered_with_the_codes_that_go_members_act_on() {
         ("POST /leases/internal", time(404), 404, "lease not found\n"),
         ("POST /leases/internal", time(400), 500, "not a primary lessor\n"),
         ("POST /leases/internal", time(408), 408, late),
-        // It would stop the goroutine of a Go member.
+        // This request would panic the handler goroutine in etcd.
         ("POST /leases/internal", Vec::new(), 400, "error unmarshalling request\n"),
         ("GET /leases", Vec::new(), 405, "Method Not Allowed\n"),
         ("PUT /leases/internal", Vec::new(), 405, "Method Not Allowed\n"),
@@ -35,24 +35,24 @@ async fn questions_are_answered_with_the_codes_that_go_members_act_on() {
         assert_eq!((got, answer.as_str()), (status, text), "{line} {body:?}");
     }
     let (status, head, _) = ask(&member.address, "POST /leases", "", &renew(1)).await;
-    assert_eq!(status, 200, "a Go member does not introduce itself here");
+    assert_eq!(status, 200, "etcd sends no identity headers on this path");
     assert!(head.contains("Content-Type: application/protobuf"), "{head}");
 }
 
 #[tokio::test]
-async fn a_transport_asks_another_over_kept_connections() {
+async fn lease_requests_are_forwarded_over_pooled_connections() {
     let (one, two) = (Member::start(1).await, Member::start(2).await);
     two.knows(&one);
     for _ in 0..3 {
         let renewed = two.transport.ask_lease(1, LeaseQuestion::Renew(1)).await;
-        let renewed = renewed.expect("it is answered").expect("the lease exists");
+        let renewed = renewed.expect("the request succeeds").expect("the lease exists");
         assert_eq!((renewed.id, renewed.ttl), (1, 59));
         let question = LeaseQuestion::Time { id: 1, keys: true };
         let time = two.transport.ask_lease(1, question).await;
-        let time = time.expect("it is answered").expect("the lease exists");
+        let time = time.expect("the request succeeds").expect("the lease exists");
         assert_eq!((time.ttl, time.granted_ttl, time.keys.len()), (59, 60, 1));
         let unknown = two.transport.ask_lease(1, LeaseQuestion::Renew(404)).await;
-        assert_eq!(unknown.expect("it is answered"), None);
+        assert_eq!(unknown.expect("the request succeeds"), None);
         let refused = two.transport.ask_lease(1, LeaseQuestion::Renew(400)).await;
         assert!(matches!(refused, Err(LeaseCallError::Refused(_))), "{refused:?}");
     }
@@ -61,7 +61,7 @@ async fn a_transport_asks_another_over_kept_connections() {
 }
 
 #[tokio::test]
-async fn many_questions_at_once_are_all_answered() {
+async fn concurrent_lease_requests_all_succeed() {
     let (one, two) = (Member::start(1).await, Member::start(2).await);
     two.knows(&one);
     let asked = (0..300).map(|_| two.transport.ask_lease(1, LeaseQuestion::Renew(1)));

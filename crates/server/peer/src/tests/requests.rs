@@ -1,4 +1,4 @@
-//! Hand-written requests: the codes and texts that Go peers act on.
+//! Raw requests that check the status codes and messages on which etcd peers act.
 
 use std::sync::atomic::Ordering;
 
@@ -11,16 +11,16 @@ use crate::limits;
 const INCOMPATIBLE: &str = "incompatible version\n";
 const FOREIGN: &str = "cluster ID mismatch\n";
 
-/// A member 1 that knows member 2 and has removed member 3.
+/// Starts member 1, with member 2 as a peer and member 3 removed.
 async fn member() -> Member {
     let member = Member::start(1).await;
     member.knows_at(2, "127.0.0.1:1");
-    member.recorder.removed.lock().expect("no test panics here").insert(3);
+    member.recorder.removed.lock().expect("the lock is not poisoned").insert(3);
     member
 }
 
 #[tokio::test]
-async fn header_checks_come_in_etcds_order() {
+async fn headers_are_checked_in_etcd_order() {
     let member = member().await;
     let old = introduction(2).replace("Version: 3.7.1", "Version: 2.3.8");
     let unstated = introduction(2).replace("X-Server-Version", "X-Other");
@@ -49,7 +49,7 @@ async fn header_checks_come_in_etcds_order() {
 }
 
 #[tokio::test]
-async fn streams_are_given_to_members_only() {
+async fn only_members_can_open_streams() {
     let member = member().await;
     let to_us = "X-Raft-To: 1\r\n";
     let cases = [
@@ -92,7 +92,7 @@ async fn methods_are_checked_first() {
 }
 
 #[tokio::test]
-async fn posts_of_a_message_are_answered_as_go_peers_expect() {
+async fn pipeline_responses_match_etcd() {
     let mut member = member().await;
     let vote = |from, to| message(MessageType::MsgVote, from, to, 5).encode_to_vec();
     let ask = |body: Vec<u8>| {
@@ -105,7 +105,7 @@ async fn posts_of_a_message_are_answered_as_go_peers_expect() {
     assert_eq!(ask(vote(2, 1)).await, (204, String::new()));
     let removed = r#"{"message":"cannot process message from removed member"}"#;
     assert_eq!(ask(vote(3, 1)).await, (403, removed.to_owned()));
-    // Not 403: the sender is no removed member, and would stop for ever.
+    // Not 403, which would make a sender that was not removed shut down permanently.
     assert_eq!(ask(vote(2, 9)).await, (412, "to field mismatch\n".to_owned()));
     let garbage = (400, "error unmarshalling raft message\n".to_owned());
     assert_eq!(ask(vec![0xff; 100]).await, garbage);
@@ -115,12 +115,12 @@ async fn posts_of_a_message_are_answered_as_go_peers_expect() {
     assert!(member.heard().iter().all(|event| !matches!(event, Event::Message(_))));
 }
 
-/// Whoever reached the port could have half a gigabyte taken in, as a vote, on each of a thousand
-/// connections; and a state of any size written to the disk, whoever it called itself.
+/// Without these limits, any host could make the member buffer a 512 MiB vote on each of a thousand
+/// connections, or write a snapshot of any size to disk under any sender ID.
 #[tokio::test]
-async fn no_more_is_taken_in_than_a_message_needs() {
+async fn message_size_is_limited_by_type_and_sender() {
     let mut member = member().await;
-    member.recorder.unknown_senders.lock().expect("no test panics here").insert(4);
+    member.recorder.unknown_senders.lock().expect("the lock is not poisoned").insert(4);
     let address = member.address.clone();
     let post = |path: &'static str, body: Vec<u8>| {
         let address = address.clone();
@@ -130,11 +130,11 @@ async fn no_more_is_taken_in_than_a_message_needs() {
         let context = vec![0; bytes].into();
         Message { context, ..message(kind, from, 1, 5) }.encode_to_vec()
     };
-    let short = usize::try_from(limits::SHORT_MESSAGE_BYTES).expect("it is short");
+    let short = usize::try_from(limits::SHORT_MESSAGE_BYTES).expect("the limit fits in usize");
     assert_eq!(post("POST /raft", long(MessageType::MsgVote, 2, short / 2)).await, 204);
     assert_eq!(post("POST /raft", long(MessageType::MsgVote, 2, short)).await, 400);
     assert_eq!(post("POST /raft", append(2, 1, 7, 4 << 20).encode_to_vec()).await, 204);
-    // A sender that is no member as far as the transport knows may be one that the log adds.
+    // A sender unknown to the transport may be a member whose addition is not applied yet.
     assert_eq!(post("POST /raft", append(4, 1, 7, 1 << 20).encode_to_vec()).await, 204);
     assert_eq!(post("POST /raft", append(4, 1, 7, 4 << 20).encode_to_vec()).await, 400);
     let mut senders = Vec::new();
@@ -157,7 +157,7 @@ async fn no_more_is_taken_in_than_a_message_needs() {
 }
 
 #[tokio::test]
-async fn snapshots_with_a_wrong_head_are_refused() {
+async fn snapshot_with_invalid_header_is_rejected() {
     let member = member().await;
     let framed = |length: u64, payload: &[u8]| [&length.to_be_bytes(), payload].concat();
     let vote = message(MessageType::MsgVote, 2, 1, 5).encode_to_vec();
@@ -180,7 +180,7 @@ async fn snapshots_with_a_wrong_head_are_refused() {
 }
 
 #[tokio::test]
-async fn plain_questions_are_answered_to_everyone() {
+async fn informational_endpoints_need_no_identity_headers() {
     let member = member().await;
     let ask = |line: &'static str| ask(&member.address, line, "", b"");
     let (status, head, body) = ask("GET /members").await;

@@ -18,7 +18,7 @@ fn database() -> SnapshotSource {
     Box::pin(stream::iter((0..CHUNKS).map(move |_| Ok(chunk.clone()))))
 }
 
-/// A database that consists of what the test sends.
+/// Returns a database stream that the test feeds through the returned channel.
 fn held_database() -> (Sender<io::Result<Bytes>>, SnapshotSource) {
     let (sender, receiver) = channel(1);
     let chunks = stream::unfold(receiver, |mut receiver| async {
@@ -34,7 +34,7 @@ async fn pair() -> (Member, Member) {
 }
 
 #[tokio::test]
-async fn a_snapshot_arrives_whole() {
+async fn snapshot_arrives_intact() {
     let (mut one, mut two) = pair().await;
     let header = snapshot(1, 2, 77);
     one.transport.send_snapshot(2, header.clone(), database());
@@ -45,7 +45,7 @@ async fn a_snapshot_arrives_whole() {
 }
 
 #[tokio::test]
-async fn an_empty_database_arrives() {
+async fn empty_database_is_transferred() {
     let (mut one, mut two) = pair().await;
     one.transport.send_snapshot(2, snapshot(1, 2, 78), Box::pin(stream::empty()));
     let arrived = Event::Snapshot(snapshot(1, 2, 78), Ok(0));
@@ -54,7 +54,7 @@ async fn an_empty_database_arrives() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_cannot_be_stored_has_failed() {
+async fn storage_failure_on_receiver_fails_snapshot() {
     let (mut one, two) = pair().await;
     two.recorder.full.store(true, Ordering::Relaxed);
     one.transport.send_snapshot(2, snapshot(1, 2, 79), database());
@@ -62,27 +62,30 @@ async fn a_snapshot_that_cannot_be_stored_has_failed() {
     one.hears(|event| *event == Event::SnapshotStatus(2, false)).await;
 }
 
-/// The receiver must not take what was sent before the error for the whole database.
+/// The receiver must not mistake the bytes sent before the error for the complete database.
 #[tokio::test]
-async fn a_database_that_breaks_off_is_no_snapshot() {
+async fn aborted_database_stream_fails_snapshot() {
     let (mut one, mut two) = pair().await;
     let (chunks, held) = held_database();
     one.transport.send_snapshot(2, snapshot(1, 2, 80), held);
-    chunks.send(Ok(Bytes::from_static(b"half"))).await.expect("it is under way");
+    chunks.send(Ok(Bytes::from_static(b"half"))).await.expect("the transfer is in flight");
     two.logs("receiving database snapshot", "").await;
-    chunks.send(Err(io::Error::other("the disk is gone"))).await.expect("it is under way");
+    chunks
+        .send(Err(io::Error::other("the disk is gone")))
+        .await
+        .expect("the transfer is in flight");
     two.hears(|event| matches!(event, Event::Snapshot(_, Err(_)))).await;
     one.hears(|event| *event == Event::SnapshotStatus(2, false)).await;
 }
 
 #[tokio::test]
-async fn one_snapshot_at_a_time_goes_to_a_peer() {
+async fn only_one_snapshot_per_peer_is_in_flight() {
     let (mut one, mut two) = pair().await;
     let (chunks, held) = held_database();
     one.transport.send_snapshot(2, snapshot(1, 2, 81), held);
     one.transport.send_snapshot(2, snapshot(1, 2, 82), database());
     one.hears(|event| *event == Event::SnapshotStatus(2, false)).await;
-    chunks.send(Ok(Bytes::from_static(b"all"))).await.expect("the first is under way");
+    chunks.send(Ok(Bytes::from_static(b"all"))).await.expect("the first transfer is in flight");
     drop(chunks);
     let arrived = Event::Snapshot(snapshot(1, 2, 81), Ok(3));
     two.hears(|event| *event == arrived).await;
