@@ -84,7 +84,7 @@ impl<'a, V: Entry> Cursor<'a, V> {
         self.leaf = Some(leaf);
         self.next = from;
         self.stop = self.end.map_or(leaf.values.len(), |end| leaf.keys.lower_bound(end));
-        // The range ends in this leaf, so no later leaf needs to be visited.
+        // The end of the range is in this leaf, so no later leaf needs to be visited.
         if self.stop < leaf.values.len() {
             self.above.clear();
         }

@@ -44,7 +44,7 @@ pub(super) struct Batch {
     plain: Encoded,
     with_previous: Encoded,
     deliveries: Vec<Delivery>,
-    /// Index in `deliveries` of the first delivery that ends with the latest event and can still be
+    /// Index in `deliveries` of the first delivery that includes the latest event and can still be
     /// extended.
     last_deliveries: usize,
     /// Total number of events across all deliveries.

@@ -313,8 +313,8 @@ impl WatchHub {
     }
 }
 
-/// Ends a slice that started at `from` and stopped in the middle of a revision, just before the
-/// event `next`.
+/// Computes the coverage of a slice that started at `from` and stopped in the middle of a revision,
+/// just before the event `next`.
 fn end_within(batch: &mut Batch, from: Revision, next: Revision) -> Covered {
     if next.main == from.main {
         return Covered::Within(next);

@@ -7,7 +7,8 @@
 //!
 //! A gRPC message starts with its length, so it cannot be streamed while events are collected. Once
 //! started, it must be completed regardless of slow reads or compactions. The encoded revision is
-//! therefore kept in memory, once for all streams, and limited by the maximum message size.
+//! therefore kept in memory, once for all streams. A watcher that does not allow fragments is
+//! canceled as soon as its response exceeds the maximum message size.
 //!
 //! Invariants:
 //! - A watcher is pending from its first matching event until all of its events are queued or it is
