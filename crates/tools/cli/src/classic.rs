@@ -1,7 +1,7 @@
 //! Flag parser for the v2 `etcdctl`, compatible with Go's `flag` package.
 //!
 //! - A flag has one or two dashes: `-name value` or `-name=value`. Short flags cannot be combined.
-//! - [`parse`] stops at the first positional argument. [`parse_gathered`] reorders the arguments
+//! - `parse` stops at the first positional argument. [`parse_gathered`] reorders the arguments
 //!   first, so flags may also follow positional arguments.
 //! - An unknown flag after a positional argument is itself positional, so `set key -v` stores `-v`.
 //!
@@ -47,7 +47,7 @@ pub fn parse(flags: Vec<&'static Flag>, arguments: Vec<Argument>) -> Result<Pars
 
 /// Parses a command's flags from any position before `--`.
 ///
-/// [`Parsed::dash`] is the number of positional arguments before `--`. If a positional argument
+/// `Parsed::dash` is the number of positional arguments before `--`. If a positional argument
 /// directly follows a boolean flag, `--` itself remains in the returned arguments.
 ///
 /// # Errors

@@ -97,7 +97,7 @@ impl Exit {
         Self { code: FAILURE, text: String::new() }
     }
 
-    /// Returns the message that [`Self::report`] prints to stderr.
+    /// Returns the message that `report` prints to stderr.
     pub fn text(&self) -> &str {
         &self.text
     }

@@ -73,7 +73,7 @@ pub async fn discover(domain: &str, name: &str) -> Result<Vec<String>, String> {
     Ok(found.into_iter().map(|endpoint| endpoint.url).collect())
 }
 
-/// Like [`discover`], but also returns each record's priority and weight.
+/// Like `discover`, but also returns each record's priority and weight.
 ///
 /// # Errors
 /// Returns Go's error message if the lookups of both services fail.

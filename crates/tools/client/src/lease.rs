@@ -78,7 +78,7 @@ impl Client {
     }
 
     /// Returns a handle that keeps a lease alive for as long as the caller keeps calling
-    /// [`KeepAlive::next`].
+    /// `KeepAlive::next`.
     pub fn lease_keep_alive(&self, id: i64) -> KeepAlive {
         let first = match self.options.dial_timeout {
             Duration::ZERO => FIRST_ANSWER,

@@ -1,13 +1,13 @@
-//! What the commands can do, and what a command and its call look like.
+//! The `Action` enum, with one variant per command, and the command types built on it.
 //!
-//! Not here: which commands there are (see `command`).
+//! See `command` for the command table.
 
 use quoin_cli::{program, tree};
 
-/// What a command does.
+/// The action that a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Shows its help, because it only groups commands.
+    /// A command group, which only prints its help.
     Group,
     Get,
     Put,
@@ -46,7 +46,7 @@ pub(crate) enum Action {
     LimitRemove,
     Defrag,
     SnapshotSave,
-    /// Is passed on to `etcdutl`.
+    /// A command that is forwarded to `etcdutl`.
     Offline,
     CheckPerf,
     CheckDatascale,
@@ -80,16 +80,16 @@ pub(crate) enum Action {
     Manual,
 }
 
-/// A command of this program.
+/// The definition of an `etcdctl` command.
 pub(crate) type Command = tree::Command<Action>;
 
-/// A command of this program as it was called.
+/// An `etcdctl` command together with its parsed flags and arguments.
 pub(crate) type Invocation = program::Invocation<Action>;
 
-/// The headings under which the help of the program lists its commands.
+/// The headings that group the commands in the top-level help.
 pub(crate) mod group {
     pub(crate) const KEY_VALUE: &str = "Key-value commands";
-    pub(crate) const LOOKING: &str = "Commands to look around and to go back (not in etcd)";
+    pub(crate) const LOOKING: &str = "Inspection and recovery commands (not in etcd)";
     pub(crate) const CLUSTER: &str = "Cluster maintenance commands";
     pub(crate) const CONCURRENCY: &str = "Concurrency commands";
     pub(crate) const AUTHENTICATION: &str = "Authentication commands";

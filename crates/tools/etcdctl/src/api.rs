@@ -1,15 +1,14 @@
-//! Which of etcd's two APIs a command line is about, if no variable says it.
+//! Chooses between the v2 and v3 APIs when `ETCDCTL_API` is unset.
 //!
-//! A command that only the v2 API has is found without `ETCDCTL_API` as well; a command that both
-//! have needs it. `ls` is meant for v2 if it has flags, or comes with variables, that only v2
-//! knows.
+//! A v2-only command selects v2, and a command that exists in both APIs selects v3. `ls` selects v2
+//! if it is used with v2-only flags or environment variables.
 
 use crate::v2::{LISTED, shared_flags};
 use quoin_cli::flags::{Argument, Flag, Kind};
 
 use crate::{command, globals};
 
-/// Variables that say to the tool of v2 alone where the servers are, and who asks.
+/// Connection and credential environment variables that only the v2 tool reads.
 const OWN_VARIABLES: [&str; 6] = [
     "ETCDCTL_PEERS",
     "ETCDCTL_ENDPOINT",
@@ -19,7 +18,7 @@ const OWN_VARIABLES: [&str; 6] = [
     "ETCDCTL_USERNAME",
 ];
 
-/// Whether the arguments call a command, or ask for the help of one, that only the v2 API has.
+/// Returns whether `arguments` invoke a v2-only command or request its help.
 pub(crate) fn is_v2(arguments: &[Argument]) -> bool {
     let mut words = words(arguments);
     let is_own = |word: &Argument| LISTED.iter().any(|(name, _)| name.as_bytes() == word);
@@ -34,7 +33,8 @@ pub(crate) fn is_v2(arguments: &[Argument]) -> bool {
     }
 }
 
-/// The arguments that are neither flags of every command, of either API, nor values of them.
+/// Returns the positional arguments before `--`, skipping the global flags of both APIs and their
+/// values.
 fn words(arguments: &[Argument]) -> impl Iterator<Item = &Argument> {
     let mut arguments = arguments.iter().take_while(|argument| *argument != b"--");
     std::iter::from_fn(move || {
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_chooses_the_api() {
+    fn command_selects_the_api() {
         meant("set k v", true);
         meant("--endpoints http://h:1 -o json ls", true);
         meant("ls --sort /a", true);

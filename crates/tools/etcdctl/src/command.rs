@@ -1,7 +1,7 @@
-//! The commands. Each has a file with its name, flags, help and work; here they are put together.
+//! The command table and dispatcher. Each submodule defines a command's flags, help and
+//! implementation.
 //!
-//! Not here: how a command line is read (see the crate `quoin-cli`) and how responses are shown
-//! (see `printer`).
+//! See the `quoin-cli` crate for command-line parsing, and `printer` for output formats.
 
 mod alarm;
 mod auth;
@@ -60,13 +60,9 @@ use quoin_cli::{completion, flags, manual, output, program, tree, usage};
 use crate::action::{Action, Command, Invocation, group};
 use crate::globals;
 
-/// The program itself. The commands stand in the order in which proposals list them.
+/// The root command. "Did you mean" suggestions list the subcommands in this order.
 pub(crate) static ROOT: Command = Command {
-    short: concat!(
-        "The command line client of etcd clusters (quoin ",
-        env!("CARGO_PKG_VERSION"),
-        ")."
-    ),
+    short: concat!("A command-line client for etcd (quoin ", env!("CARGO_PKG_VERSION"), ")."),
     shared_flags: globals::FLAGS,
     headings: &[
         group::KEY_VALUE,
@@ -79,7 +75,7 @@ pub(crate) static ROOT: Command = Command {
     footer: "Use \"etcdctl options\" for a list of global command-line options (applies to all \
              commands).\n",
     elsewhere: Some(&tree::Elsewhere {
-        heading: "Commands of the v2 API (ETCDCTL_API=2 etcdctl --help lists all of them)",
+        heading: "v2 API commands (run ETCDCTL_API=2 etcdctl --help for the full list)",
         commands: v2::LISTED,
     }),
     subcommands: &[
@@ -127,26 +123,26 @@ pub(crate) static ROOT: Command = Command {
 
 const COMPLETION: Command = Command {
     arguments: completion::SHELLS,
-    short: "Writes a script by which a shell completes command lines",
+    short: "Generates a shell completion script",
     group: group::UTILITY,
     ..Command::new("completion", Action::Completion)
 };
 
 const HELP: Command = Command {
     arguments: "[command]",
-    short: "Shows the help of a command",
+    short: "Shows the help for a command",
     group: group::UTILITY,
     ..Command::new("help", Action::Help)
 };
 
 const MANUAL: Command = Command {
-    short: "Writes the manual page of etcdctl (etcdctl manual | man -l -)",
+    short: "Prints the man page (view it with: etcdctl manual | man -l -)",
     group: group::UTILITY,
     needs_whole_name: true,
     ..Command::new("manual", Action::Manual)
 };
 
-/// Runs the command that was called.
+/// Runs the invoked command.
 #[expect(clippy::too_many_lines, reason = "one table of all commands")]
 pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
     match invocation.action() {
@@ -228,21 +224,20 @@ fn manual() -> Result<(), Exit> {
     let mut page = manual::Page::of_commands(&ROOT, release);
     page.heading("ENVIRONMENT");
     page.paragraphs(
-        "Each flag that every command has can be set by a variable instead: ETCDCTL_ and its name \
-         in upper case with underscores, as ETCDCTL_ENDPOINTS. A flag and its variable together \
-         are an error.",
+        "Each global flag can also be set with an environment variable: ETCDCTL_ \
+         followed by the flag name in uppercase with underscores, such as \
+         ETCDCTL_ENDPOINTS. Setting both a flag and its variable is an error.",
     );
-    page.item("ETCDCTL_API=2", "makes this the tool of etcd's v2 API, with commands of its own.");
+    page.item("ETCDCTL_API=2", "Selects the v2 API, which has its own set of commands.");
     page.heading("SEE ALSO");
     page.paragraphs("etcd(1), etcdutl(1)");
     output::print(&page.finish())
 }
 
-/// Lists a directory. One that v3 does not have may be one of v2, as long as nobody says which is
-/// meant.
+/// Runs `ls`. If v3 has no such directory and `ETCDCTL_API` is unset, falls back to the v2 store.
 fn ls(invocation: &Invocation) -> Result<(), Exit> {
     let found = wait(list::ls(invocation))?;
-    // The other flags ask for what v2 cannot do.
+    // v2 has no equivalent of these flags.
     let is_known = !["separator", "depth", "name", "limit", "rev", "write-out"]
         .iter()
         .any(|flag| invocation.flags.is_set(flag));
@@ -256,18 +251,18 @@ fn ls(invocation: &Invocation) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Whether a command line calls a command here, with flags that it has.
+/// Returns whether `arguments` parse as a v3 command with valid flags.
 pub(crate) fn is_readable(arguments: &[Argument]) -> bool {
     tree::find(&ROOT, arguments.to_vec())
         .is_ok_and(|found| flags::parse(tree::flags_of(&found.path), found.rest).is_ok())
 }
 
-/// Runs the work of a command that talks to servers.
+/// Runs an async command to completion on a new runtime.
 fn wait<T>(work: impl Future<Output = Result<T, Exit>>) -> Result<T, Exit> {
-    // A command waits for one server most of its life, which needs no second thread.
+    // Commands mostly wait for the network, so one thread is enough.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(work);
-    // A name that is still being looked up would hold the program.
+    // Do not wait for a pending DNS lookup, which would delay the exit.
     runtime.shutdown_background();
     done
 }

@@ -1,12 +1,12 @@
-//! `etcdctl` in v2 mode: the commands, outputs, errors and exit codes of etcdctl 3.4 with
-//! `ETCDCTL_API=2`, over etcd's v2 API.
+//! The v2 mode of `etcdctl`. It reproduces the commands, output, errors and exit codes of etcdctl
+//! 3.4 with `ETCDCTL_API=2`.
 //!
-//! The way of a command: `command_line` finds it in `table` and reads its flags, `globals` makes a
-//! client and lets it ask for the members, one module for each group of commands does the work,
-//! `print` shows what came of it, `fail` words what went wrong.
+//! `command_line` looks up the command in `table` and parses its flags, and `globals` creates the
+//! client. One module per command group sends the requests, `print` formats the result, and `fail`
+//! formats errors.
 //!
-//! Not here: which API a command line means (`etcdctl` itself), HTTP, endpoints and repeats (see
-//! `quoin_client::v2`), how flags are read (see `quoin_cli::classic`).
+//! See `quoin_client::v2` for HTTP, endpoints and retries, and `quoin_cli::classic` for flag
+//! syntax.
 
 mod auth;
 mod backup;
@@ -36,35 +36,35 @@ pub(crate) use backup::run_etcdutl;
 pub(crate) use servers::Servers;
 pub(crate) use table::LISTED;
 
-/// The flags that every command of v2 mode has.
+/// Returns the global flags of v2 mode.
 pub(crate) fn shared_flags() -> &'static [Flag] {
     ROOT.shared_flags
 }
 
-/// Lists a directory for who did not say which API is meant.
+/// Runs the v2 `ls`, as a fallback for a v3 `ls` when `ETCDCTL_API` is unset.
 ///
 /// # Errors
-/// If it cannot be listed, with the text and the exit code of the v2 tool.
+/// Returns the message and exit code of the v2 tool if the listing fails.
 pub(crate) fn ls(servers: &Servers, directory: Argument, is_recursive: bool) -> Result<(), Exit> {
     let mut arguments = servers.flags();
     arguments.push(b"ls".to_vec());
     arguments.extend(is_recursive.then(|| b"--recursive".to_vec()));
-    // A name may begin as a flag does.
+    // The directory name may start with a dash.
     arguments.extend([b"--".to_vec(), directory]);
     run(arguments)
 }
 
-/// Runs the command that the arguments call.
+/// Parses `arguments` and runs the v2 command.
 ///
 /// # Errors
-/// If it fails, with the text and the exit code of the v2 tool.
+/// Returns the message and exit code of the v2 tool if the command fails.
 pub(crate) fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
     let Some(invocation) = command_line::read(&ROOT, arguments)? else {
         return Ok(());
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(work(&invocation));
-    // A prompt that was broken off leaves a thread behind that waits for the terminal.
+    // An interrupted password prompt leaves a thread blocked on stdin, so do not wait for it.
     runtime.shutdown_background();
     done
 }

@@ -9,11 +9,11 @@ use crate::errors::refused;
 use crate::globals::Globals;
 
 pub(crate) const COMMAND: Command = Command {
-    short: "Works with alarms (see `etcdctl alarm --help`)",
-    long: "Works with alarms, which keep the cluster from taking writes",
+    short: "Manages alarms (see `etcdctl alarm --help`)",
+    long: "Manages alarms. An active alarm makes the cluster reject writes.",
     group: group::CLUSTER,
     subcommands: &[
-        Command { short: "Takes all alarms back", ..Command::new("disarm", Action::AlarmDisarm) },
+        Command { short: "Disarms all alarms", ..Command::new("disarm", Action::AlarmDisarm) },
         Command { short: "Lists all alarms", ..Command::new("list", Action::AlarmList) },
     ],
     ..Command::new("alarm", Action::Group)
@@ -34,7 +34,7 @@ pub(super) async fn disarm(invocation: &Invocation) -> Result<(), Exit> {
     }
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
-    // The responses are put together without a header, as there is not one of them that counts.
+    // Merge the responses without a header, because no single header describes the result.
     let mut whole = AlarmResponse::default();
     for alarm in client.alarm_list().await.map_err(refused)?.alarms {
         whole.alarms.extend(client.alarm_disarm(alarm).await.map_err(refused)?.alarms);

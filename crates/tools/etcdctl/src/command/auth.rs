@@ -1,4 +1,4 @@
-//! `auth enable`, `auth disable` and `auth status`: whether users and roles count.
+//! `auth enable`, `auth disable` and `auth status`.
 
 use quoin_api::error::Error as Known;
 use quoin_api::etcdserverpb::{
@@ -13,25 +13,22 @@ use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;
 use crate::globals::Globals;
 
-/// The name of the user, and of its role, without which authentication cannot be enabled.
+/// The name of the user and the role that must exist before authentication can be enabled.
 const ROOT: &str = "root";
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "<enable or disable>",
-    short: "Lets users and roles count, or not (see `etcdctl auth --help`)",
-    long: "Lets users and roles count, or not",
+    short: "Enables or disables authentication (see `etcdctl auth --help`)",
+    long: "Enables or disables authentication",
     group: group::AUTHENTICATION,
     subcommands: &[
+        Command { short: "Enables authentication", ..Command::new("enable", Action::AuthEnable) },
         Command {
-            short: "Asks every client for its user from now on",
-            ..Command::new("enable", Action::AuthEnable)
-        },
-        Command {
-            short: "Lets every client do everything again",
+            short: "Disables authentication",
             ..Command::new("disable", Action::AuthDisable)
         },
         Command {
-            short: "Shows whether users and roles count",
+            short: "Shows whether authentication is enabled",
             ..Command::new("status", Action::AuthStatus)
         },
     ],
@@ -43,7 +40,7 @@ pub(super) async fn enable(invocation: &Invocation) -> Result<(), Exit> {
     let client = Globals::read(invocation).await?.client().await?;
     let mut enabled = client.auth(AuthEnableRequest {}).await;
     if matches!(&enabled, Err(Error::Server(Known::RootRoleNotExist))) {
-        // The user root is there. What it needs can only be one thing.
+        // The root user exists but lacks the root role. Create and grant the role, then retry.
         let root = || ROOT.to_owned();
         client.auth(AuthRoleAddRequest { name: root() }).await.map_err(refused)?;
         let grant = AuthUserGrantRoleRequest { user: root(), role: root() };

@@ -1,11 +1,11 @@
-//! `check perf` and `check datascale`: what a cluster does under a load of known size.
+//! `check perf` and `check datascale`: measure a cluster under a predefined write load.
 //!
 //! Invariants:
-//! - The keys of a check begin with its prefix; a check does not begin while such keys exist, and
-//!   deletes them when it ends, also when it is interrupted.
-//! - Each worker has one request in flight, so no more requests wait than there are workers.
+//! - A check writes only keys under its prefix. It refuses to start if such keys exist, and deletes
+//!   them afterward, even if interrupted.
+//! - Each worker has at most one request in flight.
 //!
-//! Not here: how requests are timed and judged (see `load`).
+//! See `load` for pacing, timing and the pass criteria.
 
 mod load;
 
@@ -28,27 +28,28 @@ use crate::globals::Globals;
 
 use load::{Load, Pace, Report};
 
-/// The memory that a server has from the system.
+/// The metric for a server's resident memory.
 const MEMORY: &str = "process_resident_memory_bytes";
 
 const PERF_HELP: &str = "\
-Checks that the cluster writes fast enough.
+Checks the write performance of the cluster.
 
-For a minute, the command writes keys of 256 bytes with values of 1024 bytes. The cluster passes if
-it takes nine tenths of the load, no request takes half a second, and their times are alike.
+Writes 256-byte keys with 1024-byte values for 60 seconds. The check passes if there are no errors,
+throughput exceeds 90% of the target rate, no request takes more than 500 ms, and the standard
+deviation of the latency is at most 100 ms.
 
-    load          writes a second   clients
-    s, small      150               50
-    m, medium     1000              200
-    l, large      8000              500
-    xl, xLarge    15000             1000
+    load          writes/s   clients
+    s, small      150        50
+    m, medium     1000       200
+    l, large      8000       500
+    xl, xLarge    15000      1000
 ";
 
 const DATASCALE_HELP: &str = "\
-Shows how much memory a server needs for some keys.
+Measures how much memory a server uses to hold a given number of keys.
 
-The server is the first one of --endpoints. The command writes keys and values of 512 bytes each and
-compares what the server reports of its memory before and after.
+Writes 512-byte keys with 512-byte values, and compares the resident memory of the first server in
+--endpoints before and after.
 
     load          keys      clients
     s, small      10000     50
@@ -57,39 +58,40 @@ compares what the server reports of its memory before and after.
     xl, xLarge    3000000   1000
 ";
 
-const LOAD: Flag = Flag::text("load", "size of the load: s, m, l or xl").or("s");
-const COMPACT: Flag = Flag::bool("auto-compact", "drop the history when the check has ended");
-const DEFRAG: Flag = Flag::bool("auto-defrag", "give unused space back when the check has ended");
+const LOAD: Flag = Flag::text("load", "workload size: s, m, l or xl").or("s");
+const COMPACT: Flag = Flag::bool("auto-compact", "compact the history after the check");
+const DEFRAG: Flag = Flag::bool("auto-defrag", "defragment the endpoints after the check");
 
 static PERF_FLAGS: &[Flag] = &[
     LOAD,
-    Flag::text("prefix", "what the keys of the check begin with").or("/etcdctl-check-perf/"),
+    Flag::text("prefix", "prefix for the keys that the check writes").or("/etcdctl-check-perf/"),
     COMPACT,
     DEFRAG,
 ];
 
 static DATASCALE_FLAGS: &[Flag] = &[
     LOAD,
-    Flag::text("prefix", "what the keys of the check begin with").or("/etcdctl-check-datascale/"),
+    Flag::text("prefix", "prefix for the keys that the check writes")
+        .or("/etcdctl-check-datascale/"),
     COMPACT,
     DEFRAG,
 ];
 
 pub(crate) const COMMAND: Command = Command {
-    short: "Tries out what a cluster can do (see `etcdctl check --help`)",
-    long: "Tries out what a cluster can do",
+    short: "Checks performance and memory usage (see `etcdctl check --help`)",
+    long: "Checks the performance and memory usage of a cluster",
     group: group::UTILITY,
     subcommands: &[
         Command {
             arguments: "[options]",
-            short: "Checks that the cluster writes fast enough",
+            short: "Checks the write performance of the cluster",
             long: PERF_HELP,
             flags: PERF_FLAGS,
             ..Command::new("perf", Action::CheckPerf)
         },
         Command {
             arguments: "[options]",
-            short: "Shows how much memory a server needs for some keys",
+            short: "Measures a server's memory usage for a given number of keys",
             long: DATASCALE_HELP,
             flags: DATASCALE_FLAGS,
             ..Command::new("datascale", Action::CheckDatascale)
@@ -99,10 +101,10 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 const PERF_SECONDS: u64 = 60;
-/// How long deleting the keys may take.
+/// The timeout for deleting the check's keys.
 const CLEANUP: Duration = Duration::from_secs(30);
 
-/// The four sizes that a load can have.
+/// The workload size selected by `--load`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Size {
     Small,
@@ -132,7 +134,7 @@ impl Size {
         }
     }
 
-    /// Writes a second.
+    /// Returns the target number of writes per second.
     fn rate(self) -> u32 {
         match self {
             Self::Small => 150,
@@ -159,8 +161,7 @@ pub(super) async fn perf(invocation: &Invocation) -> Result<(), Exit> {
     check.refuse_keys("'").await?;
     let pace = Pace::Rate { each_second: size.rate(), seconds: PERF_SECONDS };
     let report = check.run(pace, 256, 1024).await?;
-    // The keys go before the verdict is printed, so that nothing is left of the check however the
-    // program ends after it.
+    // Clean up before printing the result, so that no keys remain even if printing fails.
     check.clean_up().await?;
     let (text, passed) = report.judge(size.rate());
     output::print(&text)?;
@@ -191,7 +192,7 @@ pub(super) async fn datascale(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&format!("PASS: Approximate system memory used : {megabytes:.2} MB.\n"))
 }
 
-/// A check that is under way.
+/// The state of a running check.
 struct Check {
     globals: Globals,
     prefix: String,
@@ -210,7 +211,7 @@ impl Check {
         Ok(Self { globals, prefix, clients })
     }
 
-    /// Fails if keys with the prefix exist; `mark` stands around the command to use.
+    /// Fails if any key has the check's prefix. `mark` quotes the suggested command in the message.
     async fn refuse_keys(&self, mark: &str) -> Result<(), Exit> {
         let (key, range_end) = self.keys();
         let request = RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() };
@@ -222,13 +223,13 @@ impl Check {
         Err(Exit::invalid_input(format!("prefix {quoted} has keys. Delete with {command} first")))
     }
 
-    /// The range of the keys with the prefix. An empty one means all keys.
+    /// Returns the key range of the prefix. An empty prefix covers all keys.
     fn keys(&self) -> (Bytes, Bytes) {
         let first = if self.prefix.is_empty() { ZERO } else { self.prefix.as_bytes() };
         (Bytes::copy_from_slice(first), prefix_end(self.prefix.as_bytes()))
     }
 
-    /// Runs the load. An interrupt ends it early.
+    /// Runs the load. On SIGINT, deletes the check's keys and fails.
     async fn run(&self, pace: Pace, key_bytes: usize, value_bytes: usize) -> Result<Report, Exit> {
         let prefix = self.prefix.clone();
         let value = Bytes::from(vec![0; value_bytes]);
@@ -263,7 +264,7 @@ impl Check {
         let client = self.globals.patient_client().await.map_err(unmade)?;
         let (key, range_end) = self.keys();
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        // The load may have used up a rate limit.
+        // The load may have exhausted a rate limit.
         let delete = throttle::retry(|| client.delete_range(request.clone()));
         let deleted = match tokio::time::timeout(CLEANUP, delete).await {
             Ok(Ok(response)) => Ok(response),

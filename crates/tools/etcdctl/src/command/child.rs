@@ -1,4 +1,4 @@
-//! How the programs end that a command runs.
+//! Formats child process failures with the messages of Go's `os/exec`.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 
 use quoin_gocompat::{quote, system_error};
 
-/// How a program ended, in the words of Go.
+/// Describes an exit status as Go does, such as `exit status 1` or `signal: killed`.
 pub(super) fn ending(status: ExitStatus) -> String {
     let Some(signal) = status.signal() else {
         return format!("exit status {}", status.code().unwrap_or(0));
@@ -25,7 +25,7 @@ pub(super) fn ending(status: ExitStatus) -> String {
     format!("signal: {name}")
 }
 
-/// Why a program could not be started, in the words of Go.
+/// Describes a failure to spawn `program` as Go does.
 pub(super) fn not_started(program: &[u8], error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::NotFound && !program.contains(&b'/') {
         return format!("exec: {}: executable file not found in $PATH", quote(program));

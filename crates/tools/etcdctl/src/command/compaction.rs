@@ -1,4 +1,4 @@
-//! `compaction`: drops old history.
+//! `compaction`: compacts the key history.
 
 use quoin_api::etcdserverpb::CompactionRequest;
 use quoin_cli::exit::Exit;
@@ -11,11 +11,11 @@ use crate::action::{Action, Command, Invocation, group};
 use crate::errors::refused;
 use crate::globals::Globals;
 
-static FLAGS: &[Flag] = &[Flag::bool("physical", "wait until the history is gone from the disk")];
+static FLAGS: &[Flag] = &[Flag::bool("physical", "wait until old revisions are removed from disk")];
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options] <revision>",
-    short: "Drops the history before a revision",
+    short: "Compacts the key history before a revision",
     group: group::KEY_VALUE,
     flags: FLAGS,
     ..Command::new("compaction", Action::Compaction)

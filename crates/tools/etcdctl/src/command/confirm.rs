@@ -1,4 +1,4 @@
-//! Questions before something is lost.
+//! Confirmation prompts for destructive commands.
 
 use std::io::{self, IsTerminal};
 
@@ -6,15 +6,15 @@ use crate::v2::password::read_line;
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 
-/// Whether a person can be asked: input and output are terminals.
+/// Returns whether a prompt is possible: both stdin and stdout must be terminals.
 pub(super) fn is_possible() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
 }
 
-/// Asks on standard error, so that the output stays what it is. All but a yes is a no.
+/// Asks a yes/no question on stderr, leaving stdout unaffected. Only `y` or `yes` confirms.
 pub(super) async fn confirm(question: &str) -> Result<bool, Exit> {
     output::complain(&format!("{question} [y/N] "));
-    // The runtime keeps the connection alive meanwhile.
+    // Read on a blocking thread, so that the runtime can keep the connection alive.
     let line = tokio::task::spawn_blocking(read_line).await.map_err(Exit::failure)??;
     Ok(is_yes(&line))
 }
@@ -24,7 +24,7 @@ fn is_yes(line: &[u8]) -> bool {
     line.eq_ignore_ascii_case(b"y") || line.eq_ignore_ascii_case(b"yes")
 }
 
-/// Returns a number of keys in words.
+/// Formats a key count, such as `1 key` or `3 keys`.
 pub(super) fn keys(count: u64) -> String {
     if count == 1 { "1 key".to_owned() } else { format!("{count} keys") }
 }
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_yes_is_one() {
+    fn only_y_or_yes_confirms() {
         for (line, expected) in
             [("y", true), (" YES \r", true), ("", false), ("n", false), ("yesterday", false)]
         {

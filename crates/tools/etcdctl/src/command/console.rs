@@ -12,13 +12,13 @@ use crate::action::{Action, Command, Invocation, group};
 use crate::globals::Globals;
 
 static FLAGS: &[Flag] = &[
-    Flag::text("listen", "address to serve the page on (port 0: a free one)").or("127.0.0.1:0"),
+    Flag::text("listen", "address to listen on (port 0 picks a free port)").or("127.0.0.1:0"),
     Flag::bool("writable", "allow changing keys and revoking leases"),
 ];
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options]",
-    short: "Shows the cluster in a web browser: prints a link and serves it until interrupted",
+    short: "Serves a web console for the cluster and prints its URL",
     group: group::LOOKING,
     flags: FLAGS,
     needs_whole_name: true,
@@ -30,7 +30,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         return Err(Exit::bad_arguments("console command accepts no arguments"));
     }
     let globals = Globals::read(invocation).await?;
-    // A wrong password or certificate file is reported here, as by every command.
+    // Connect first, so that a wrong password or certificate file fails as in any other command.
     globals.client().await?;
     let endpoint = |address: &String| Endpoint {
         address: address.clone(),
@@ -47,7 +47,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     if !address.ip().is_loopback() {
         output::complain("Warning: the console has no TLS; prefer loopback and an SSH tunnel.\n");
     }
-    output::complain("Open this link. Anybody who has it acts with your credentials.\n");
+    output::complain("Open this link. Anyone who has it can act with your credentials.\n");
     output::print(&format!("{}\n", remote.link(address)))?;
     match remote.serve(listener).await {}
 }

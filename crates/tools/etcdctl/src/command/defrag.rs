@@ -1,6 +1,6 @@
-//! `defrag`: asks servers, one after the other, to give unused space back.
+//! `defrag`: defragments the endpoints one at a time.
 //!
-//! One server that fails does not keep the others from being asked; the exit code reports it.
+//! A failure on one endpoint does not stop the others, but sets the exit code.
 
 use std::time::Instant;
 
@@ -16,10 +16,10 @@ use crate::errors::unmade;
 use crate::globals::Globals;
 
 pub(crate) const COMMAND: Command = Command {
-    short: "Asks servers to give unused space of their files back",
+    short: "Defragments the storage of the given endpoints to release unused space",
     group: group::CLUSTER,
     flags: &[Flag::text("data-dir", "run `etcdutl defrag` on this directory instead")],
-    shared_flags: &[Flag::bool("cluster", "ask all members of the cluster")],
+    shared_flags: &[Flag::bool("cluster", "use the endpoints of all cluster members")],
     ..Command::new("defrag", Action::Defrag)
 };
 

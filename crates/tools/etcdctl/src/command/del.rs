@@ -18,12 +18,12 @@ use crate::errors::refused;
 use crate::globals::Globals;
 use crate::printer::Format;
 
-const PREFIX: Flag = Flag::bool("prefix", "delete all keys that begin with the key");
-const PREV_KV: Flag = Flag::bool("prev-kv", "show what was deleted");
-const FROM_KEY: Flag = Flag::bool("from-key", "delete all keys from the key on");
-const RANGE: Flag = Flag::bool("range", "delete a range without a time to think");
+const PREFIX: Flag = Flag::bool("prefix", "delete all keys with the given prefix");
+const PREV_KV: Flag = Flag::bool("prev-kv", "print the deleted key-value pairs");
+const FROM_KEY: Flag = Flag::bool("from-key", "delete all keys greater than or equal to the key");
+const RANGE: Flag = Flag::bool("range", "delete a range without the 2-second safety delay");
 
-/// What a line of a transaction may say, too.
+/// The flags that `del` also accepts inside a transaction.
 static REQUEST_FLAGS: &[Flag] = &[PREFIX, PREV_KV, FROM_KEY, RANGE];
 
 static FLAGS: &[Flag] = &[
@@ -31,34 +31,34 @@ static FLAGS: &[Flag] = &[
     PREV_KV,
     FROM_KEY,
     RANGE,
-    Flag::bool("dry-run", "delete nothing, and show what would be deleted"),
-    Flag::bool("ask", "on a terminal, count the keys of a range and ask before they go"),
-    Flag::bool("yes", "do not ask, whatever ETCDCTL_ASK says"),
+    Flag::bool("dry-run", "show what would be deleted without deleting it"),
+    Flag::bool("ask", "on a terminal, ask for confirmation before deleting a range"),
+    Flag::bool("yes", "never ask for confirmation; overrides ETCDCTL_ASK"),
 ];
 
 const HELP: &str = "\
-Deletes a key or the keys of a range [key, range_end).
+Deletes a key or a range of keys [key, range_end).
 
-With --ask, or with ETCDCTL_ASK=true in the environment, the keys of a range are counted first, and
-nothing is deleted without a yes. Where input or output is no terminal, nobody is asked.
+With --ask or ETCDCTL_ASK=true, the command counts the keys in the range and asks for confirmation
+before deleting them. It does not ask if standard input or output is not a terminal.
 ";
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options] <key> [range_end]",
-    short: "Deletes a key or the keys of a range [key, range_end)",
+    short: "Deletes a key or a range of keys [key, range_end)",
     long: HELP,
     group: group::KEY_VALUE,
     flags: FLAGS,
     ..Command::new("del", Action::Del)
 };
 
-/// The command as a line of a transaction.
+/// The definition of `del` as an operation inside `txn`.
 pub(crate) const IN_TXN: Command = Command { flags: REQUEST_FLAGS, ..COMMAND };
 
-/// Says that `--ask` is meant where it does not stand.
+/// The environment variable that sets the default of `--ask`.
 pub(crate) const ASK_VARIABLE: &str = "ETCDCTL_ASK";
 
-/// How long a user may think after asking for a range without `--range`.
+/// The delay that lets the user cancel a range delete given without `--range`.
 const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -73,7 +73,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         if limits > 0 {
             output::complain(&format!("Warning: this includes {}.\n", limit::in_words(limits)));
         }
-        // A line break in a key or a value must not forge an entry of the preview.
+        // Escape newlines, so that a key or value cannot forge an entry in the preview.
         if globals.printer.format == Format::Simple && !globals.printer.style.hex {
             for pair in &mut response.prev_kvs {
                 pair.key = output::listed(&pair.key).into();
@@ -108,7 +108,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &response))
 }
 
-/// Whether the user wants to be asked.
+/// Returns whether the flags or the environment request a confirmation prompt.
 fn is_asked(flags: &Values) -> Result<bool, Exit> {
     if flags.bool("yes") || flags.is_set("ask") {
         return Ok(flags.bool("ask") && !flags.bool("yes"));
@@ -122,7 +122,8 @@ fn is_asked(flags: &Values) -> Result<bool, Exit> {
     }
 }
 
-/// Returns what a deletion would answer now. The keys are read only if they are to be shown.
+/// Returns the response that `request` would get now, without deleting anything. Fetches the keys
+/// only if `prev_kv` is set.
 async fn would_delete(
     client: &Client,
     request: DeleteRangeRequest,
@@ -133,8 +134,8 @@ async fn would_delete(
     Ok(DeleteRangeResponse { header, deleted: count, prev_kvs: kvs })
 }
 
-/// Makes the request that flags and arguments describe. Waits before a range is deleted, unless
-/// the user says that a range is meant.
+/// Builds a delete request from flags and arguments. Warns and sleeps first if a range end is given
+/// without `--range`.
 pub(crate) fn request(flags: &Values, arguments: &[Argument]) -> Result<DeleteRangeRequest, Exit> {
     let (request, is_unsure) = read(flags, arguments)?;
     if is_unsure {
@@ -143,7 +144,8 @@ pub(crate) fn request(flags: &Values, arguments: &[Argument]) -> Result<DeleteRa
     Ok(request)
 }
 
-/// Makes the request, and tells whether a range may have been given by mistake.
+/// Builds a delete request. The boolean is true if a range end is given without `--range`, which
+/// may be a mistake.
 fn read(flags: &Values, arguments: &[Argument]) -> Result<(DeleteRangeRequest, bool), Exit> {
     let ([key, more @ ..], 1 | 2) = (arguments, arguments.len()) else {
         return Err(Exit::bad_arguments(
@@ -156,7 +158,7 @@ fn read(flags: &Values, arguments: &[Argument]) -> Result<(DeleteRangeRequest, b
     Ok((DeleteRangeRequest { key, range_end, prev_kv: flags.bool("prev-kv") }, is_unsure))
 }
 
-/// Lets the user think about the range that the arguments name.
+/// Warns that a range will be deleted, then sleeps so that the user can interrupt.
 fn pause(arguments: &[Argument]) {
     let [key, end] = arguments else {
         return;

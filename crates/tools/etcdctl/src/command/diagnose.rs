@@ -1,9 +1,10 @@
-//! `diagnose`: what is wrong with a cluster, why, and what mends it.
+//! `diagnose`: reports a cluster's problems with their evidence and fixes.
 //!
-//! Everything is looked at at the same time, and nothing for long, so that members which are down
-//! or hang keep the others from nothing.
+//! All probes run concurrently with short timeouts, so a member that is down or hung does not delay
+//! the others.
 //!
-//! Not here: what is a fault, and in which order faults are told (the crate `quoin-diagnose`).
+//! This module only collects observations. The `quoin-diagnose` crate turns them into ranked
+//! findings.
 
 mod cluster;
 mod member;
@@ -21,16 +22,16 @@ use crate::globals::Globals;
 use crate::printer::rows::Rows;
 
 static FLAGS: &[Flag] =
-    &[Flag::text("bundle", "write what was seen into a file for a bug report, without values")];
+    &[Flag::text("bundle", "write the observations, without values, to a file for a bug report")];
 
 const HELP: &str = "\
-Says what is wrong with the cluster, why it thinks so, and what mends it.
+Finds problems in the cluster, shows the evidence, and suggests fixes.
 
-The first thing to mend comes first. All members are looked at, within ten seconds: whether they
-answer, their versions and clocks, disks and networks, space and alarms, slow and failing requests,
-large values, hot keys, history, leases, watchers, certificates and backups. Nothing is changed.
+The command checks all members within ten seconds and lists the most urgent problem first. It covers
+reachability, versions, clocks, disks, networks, space, alarms, slow and failing requests, large
+values, hot keys, history, leases, watchers, certificates and backups. It changes nothing.
 
-The exit code is 0 if nobody has to do anything, and 1 otherwise.
+The exit code is 0 if no action is needed, and 1 otherwise.
 
 $ diagnose
 3 of 3 members answer, 1240 keys, 2.4 MB of 2.1 GB
@@ -39,7 +40,7 @@ nothing is wrong
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options]",
-    short: "Says what is wrong with the cluster, and what mends it",
+    short: "Finds problems in the cluster and suggests fixes",
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
@@ -47,11 +48,11 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::new("diagnose", Action::Diagnose)
 };
 
-/// How long one call may take.
+/// The timeout for one RPC.
 const CALL: Duration = Duration::from_secs(3);
-/// How long it may take to look at one member, or at what the cluster holds.
+/// The timeout for probing one member, or for inspecting the cluster's data.
 const WHOLE: Duration = Duration::from_millis(6500);
-/// For how long counters are compared, and writes watched.
+/// The sampling window for metric counters and watched writes.
 const WINDOW: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -74,7 +75,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     if diagnosis.is_healthy() { Ok(()) } else { Err(Exit::silent()) }
 }
 
-/// The time as servers and certificates tell it.
+/// Converts a time to seconds since the Unix epoch.
 fn seconds(time: SystemTime) -> f64 {
     time.duration_since(UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64())
 }
@@ -84,7 +85,7 @@ fn certificate(holder: String, validity: Validity) -> Certificate {
     Certificate { holder, begins, ends }
 }
 
-/// An endpoint without the name and the password that a URL may have.
+/// Strips the user and password from an endpoint URL.
 pub(super) fn without_user(endpoint: &str) -> String {
     let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let host = rest.rsplit_once('@').map_or(rest, |(_, host)| host);

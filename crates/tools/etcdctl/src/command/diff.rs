@@ -1,7 +1,8 @@
-//! `diff`: which keys were added, changed and deleted between two revisions or two clusters.
+//! `diff`: lists the keys added, changed and deleted between two revisions or two clusters.
 //!
-//! Both states are read at once in the order of their keys, without values: a key whose last change
-//! is another one has changed. Revisions of two clusters cannot be compared, so there values are.
+//! The two states are scanned side by side in key order. Within one cluster the scan skips values
+//! and compares `mod_revision`. Revisions of different clusters are unrelated, so there it compares
+//! values.
 
 use std::cmp::Ordering;
 use std::vec::IntoIter;
@@ -20,8 +21,8 @@ use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows, shown};
 
 static FLAGS: &[Flag] = &[
-    Flag::int("rev", "the earlier revision"),
-    Flag::int("to", "the later revision (0 means the newest)"),
+    Flag::int("rev", "revision to compare from"),
+    Flag::int("to", "revision to compare to (0 means the latest)"),
     Flag::text("dest", "endpoint of another cluster to compare with"),
     destination::CERT,
     destination::KEY,
@@ -32,17 +33,18 @@ static FLAGS: &[Flag] = &[
 ];
 
 const HELP: &str = "\
-Shows which keys with a prefix have changed between two revisions.
+Shows the keys under a prefix that changed between two revisions.
 
-'+' stands before a key that was added, '~' before one that was written again, '-' before one that
-was deleted. `history` shows the changes of one key with their values.
+'+' marks an added key, '~' a rewritten key and '-' a deleted key. Use `history` to see the values
+that one key has had.
 
 $ diff --rev=5 /config
 ~ /config/limits
 - /config/old
 
-With --dest, the values are compared with those of another cluster: '+' is only there, '-' only
-here. --rev is a revision of this cluster then, and --to one of the other; both may be left out.
+With --dest, the command compares values with another cluster: '+' marks a key that exists only in
+the other cluster, and '-' one that exists only in this cluster. --rev then selects a revision of
+this cluster and --to a revision of the other; both are optional.
 ";
 
 pub(crate) const COMMAND: Command = Command {
@@ -66,7 +68,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let endpoint = flags.text("dest");
     if from <= 0 && endpoint.is_empty() {
         return Err(Exit::bad_arguments(
-            "diff command needs `--rev`, the earlier revision, or `--dest`, another cluster",
+            "diff command needs `--rev` (an earlier revision) or `--dest` (another cluster)",
         ));
     }
     let globals = Globals::read(invocation).await?;
@@ -91,7 +93,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| rows.end(output, Object::new().number("since_revision", from)))
 }
 
-/// A key that is not the same in two states. The values are there only if they were compared.
+/// A key that differs between two states. The pairs include values only if values were compared.
 #[derive(Debug, PartialEq)]
 pub(super) struct Difference {
     pub(super) old: Option<KeyValue>,
@@ -103,7 +105,7 @@ impl Difference {
         self.old.as_ref().or(self.new.as_ref()).map_or(&[], |pair| &pair.key)
     }
 
-    /// A mark for lines, and a word for JSON.
+    /// Returns the marker for text output and the name for JSON output.
     fn kind(&self) -> (&'static str, &'static str) {
         match (&self.old, &self.new) {
             (None, _) => ("+", "added"),
@@ -129,7 +131,7 @@ impl Row for Difference {
     }
 }
 
-/// The differences between two states, in the order of their keys.
+/// An async iterator over the differences between two states, in key order.
 pub(super) struct Differences<'a, S> {
     old: Keys<'a, S>,
     new: Keys<'a, S>,
@@ -140,7 +142,7 @@ impl<'a, S: Store> Differences<'a, S> {
         Self { old: Keys::new(old), new: Keys::new(new) }
     }
 
-    /// The same for states of two clusters.
+    /// Compares values instead of `mod_revision`, for states of two different clusters.
     fn of_values(old: Scan<'a, S>, new: Scan<'a, S>) -> Self {
         let [old, new] = [old, new].map(|mut scan| {
             scan.page_keys = 1;
@@ -149,12 +151,12 @@ impl<'a, S: Store> Differences<'a, S> {
         Self { old, new }
     }
 
-    /// The revision of the new state, once something was read.
+    /// Returns the revision of the new state. Valid after the first read.
     pub(super) fn revision(&self) -> i64 {
         self.new.scan.revision()
     }
 
-    /// Finds the next difference; none after the last.
+    /// Returns the next difference, or `None` after the last one.
     pub(super) async fn next(&mut self) -> Result<Option<Difference>, Exit> {
         loop {
             let order = match (self.old.peek().await?, self.new.peek().await?) {
@@ -177,7 +179,7 @@ impl<'a, S: Store> Differences<'a, S> {
     }
 }
 
-/// The keys of a range, one by one.
+/// A peekable cursor over the keys of a paginated scan.
 struct Keys<'a, S> {
     scan: Scan<'a, S>,
     page: IntoIter<KeyValue>,
@@ -220,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn keys_added_changed_and_deleted() {
+    async fn added_changed_and_deleted_keys_are_listed() {
         let store = Fake::default();
         for i in 0..2500 {
             store.put(&format!("k{i:04}"), "");

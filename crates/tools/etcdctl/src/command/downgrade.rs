@@ -11,22 +11,22 @@ use crate::printer::cluster::Downgrade;
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "<TARGET_VERSION>",
-    short: "Prepares a cluster for an older version (see `etcdctl downgrade --help`)",
-    long: "Prepares a cluster for an older version",
+    short: "Manages a cluster downgrade (see `etcdctl downgrade --help`)",
+    long: "Manages a cluster downgrade to an older version",
     group: group::CLUSTER,
     subcommands: &[
         Command {
             arguments: "<TARGET_VERSION>",
-            short: "Tells whether the cluster can go to a version",
+            short: "Checks whether the cluster can be downgraded to a version",
             ..Command::new("validate", Action::DowngradeValidate)
         },
         Command {
             arguments: "<TARGET_VERSION>",
-            short: "Lets members of an older version join",
+            short: "Starts a downgrade, which allows members of the older version to join",
             ..Command::new("enable", Action::DowngradeEnable)
         },
         Command {
-            short: "Calls a downgrade off",
+            short: "Cancels the downgrade in progress",
             ..Command::new("cancel", Action::DowngradeCancel)
         },
     ],

@@ -1,9 +1,9 @@
-//! `du`: how many keys there are below each entry of a directory, and how many bytes.
+//! `du`: reports the key count and size of each entry of a directory.
 //!
-//! A quoin member counts them itself. From any other server, and at an earlier revision, everything
-//! below the directory is read page by page, and the size of the history stays unknown.
+//! A quoin member computes the totals itself. With any other server, or at a past revision, the
+//! client reads every key under the directory page by page, and the history size is unknown.
 //!
-//! Not here: the bytes on disk, which also hold the log and indexes.
+//! The sizes are logical. They exclude on-disk overhead such as the WAL and indexes.
 
 use bytes::Bytes;
 use quoin_api::mvccpb::KeyValue;
@@ -24,20 +24,20 @@ use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows, shown};
 
 static FLAGS: &[Flag] = &[
-    Flag::text("separator", "what stands between the parts of a key").or("/"),
-    Flag::int("depth", "levels to count apart (0 means one)"),
-    Flag::bool("human-readable", "write sizes with units"),
-    Flag::int("rev", "revision to read at (0 means the newest)"),
+    Flag::text("separator", "separator between the path segments of a key").or("/"),
+    Flag::int("depth", "number of directory levels to report (0 means 1)"),
+    Flag::bool("human-readable", "print sizes with units"),
+    Flag::int("rev", "revision to read at (0 means the latest)"),
 ];
 
 const HELP: &str = "\
-Counts the keys below each entry of a directory, and the bytes of keys and values.
+Shows the key count and size of each entry of a directory.
 
-Each line has the bytes of keys and values, the bytes of history that is not compacted, the number
-of keys and the entry, with tabs between them; the last line is the sum.
+Each line has four tab-separated columns: the bytes of keys and values, the bytes of uncompacted
+history, the number of keys, and the entry. The last line is the total.
 
-A quoin member counts without reading values. With etcd, through a gRPC proxy and with --rev, all
-values are read, and the history is shown as '-'.
+A quoin member computes the sizes without reading values. With etcd, through a gRPC proxy, or with
+--rev, the command reads all values and shows the history size as '-'.
 
 $ du /registry
 2340127\t901220\t1200\t/registry/pods/
@@ -47,7 +47,7 @@ $ du /registry
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options] [directory]",
-    short: "Counts keys and bytes below each entry of a directory",
+    short: "Shows the key count and size of each entry of a directory",
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
@@ -55,20 +55,20 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::new("du", Action::Du)
 };
 
-/// Keys of the first page, whose sizes nobody knows.
+/// The key limit of the first page. It is small because the value sizes are still unknown.
 const FIRST_PAGE_KEYS: i64 = 16;
-/// What a page should have in bytes. One after small values may have more: its keys are at most
-/// twice as many as those of the page before.
+/// The target page size, in bytes. A page may exceed it if values grow, but has at most twice as
+/// many keys as the previous page.
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// Keys, and what they hold.
+/// The key count and byte totals of one directory entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Usage {
     path: Bytes,
     keys: u64,
     key_bytes: u64,
     value_bytes: u64,
-    /// None if the server does not report it.
+    /// `None` if the server does not report it.
     history_bytes: Option<u64>,
     is_human: bool,
 }
@@ -119,7 +119,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let is_human = flags.bool("human-readable");
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("entries", globals.printer)?;
-    // That etcd does not know our call is expected, and no reason for a warning.
+    // etcd does not implement the `Usage` RPC, so do not log that failure as a warning.
     let client = globals.silent_client().await?;
     let prefix = directory(&given, &separator);
     let paths = Paths { prefix_len: prefix.len(), separator, depth };
@@ -146,10 +146,10 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
 struct Count<'a, S> {
     scan: Scan<'a, S>,
     paths: Paths,
-    /// The entry whose keys are being read.
+    /// The entry that the client-side scan is accumulating.
     current: Option<Usage>,
     total: Usage,
-    /// Where the next page starts, as long as the server does the counting.
+    /// The start key of the next `Usage` RPC, or `None` when scanning on the client or finished.
     server_start: Option<Bytes>,
     /// The revision of the latest page.
     revision: i64,
@@ -157,7 +157,7 @@ struct Count<'a, S> {
 }
 
 impl Count<'_, Client> {
-    /// Returns more entries; none after the last.
+    /// Returns the next batch of entries, or `None` after the last one.
     async fn next(&mut self) -> Result<Option<Vec<Usage>>, Exit> {
         let Some(start) = self.server_start.take() else { return self.scan_page().await };
         let request = UsageRequest {
@@ -168,7 +168,7 @@ impl Count<'_, Client> {
         };
         let page = match self.scan.store.usage(request).await {
             Ok(page) => page,
-            // In a mixed cluster this can happen on any page.
+            // Fall back to a client-side scan. In a mixed cluster, this can happen on any page.
             Err(error) if error.code() == Some(Code::Unimplemented) => {
                 self.total.history_bytes = None;
                 self.scan.seek(start);
@@ -205,7 +205,8 @@ impl<'a, S: Store> Count<'a, S> {
         Self { scan, paths, current: None, total, server_start, revision, is_over: false }
     }
 
-    /// Reads a page, and returns the entries that ended in it; none after the last.
+    /// Scans one page of keys and returns the entries that it completed, or `None` after the last
+    /// page.
     async fn scan_page(&mut self) -> Result<Option<Vec<Usage>>, Exit> {
         if self.is_over {
             return Ok(None);
@@ -239,7 +240,7 @@ impl<'a, S: Store> Count<'a, S> {
     }
 }
 
-/// How many keys the next page may have after one with so many keys and bytes.
+/// Returns the key limit for the next page, given the key count and byte size of the previous page.
 pub(super) fn next_page_keys(keys: u64, bytes: u64) -> i64 {
     let fitting = keys.saturating_mul(PAGE_BYTES) / bytes.max(1);
     let fitting = fitting.min(keys.saturating_mul(2)).max(1);
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_entry_has_its_keys_and_bytes() {
+    async fn usage_is_summed_per_entry() {
         let store = Fake::default();
         for i in 0..100 {
             store.put(&format!("/a/{i:02}"), "12345");

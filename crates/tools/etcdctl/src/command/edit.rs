@@ -1,9 +1,10 @@
-//! `edit`: a value in an editor, and back.
+//! `edit`: edits a value in the user's editor and writes it back.
 //!
 //! Invariants:
-//! - A value that was not changed is not written.
-//! - A change is written only if the key is still as it was read.
-//! - Until a change is stored, the text of the user is in a file.
+//! - An unchanged value is not written.
+//! - A change is written only if the key's `mod_revision` is unchanged.
+//! - If a change cannot be stored, the edited text stays in a temporary file. It is discarded if
+//!   the editor exits with an error.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -30,12 +31,13 @@ use crate::errors::refused;
 use crate::globals::Globals;
 
 const HELP: &str = "\
-Opens the value of a key in an editor and stores what the editor leaves.
+Opens the value of a key in an editor and stores the result.
 
-The editor is $VISUAL, $EDITOR or vi. Objects of Kubernetes are shown as YAML and stored as they
-were encoded; other values are shown as they are. Nothing is stored if nothing was changed, if the
-text is wrong, or if somebody else has changed the key meanwhile; the text is kept in a file then. A
-lease stays.
+The editor is $VISUAL, $EDITOR or vi. Kubernetes objects are shown as YAML and stored in their
+original encoding; other values are shown as is. The key keeps its lease.
+
+An unchanged value is not stored. If the edited text is invalid or another client has modified the
+key in the meantime, nothing is stored and your text is kept in a temporary file.
 
 $ edit /registry/configmaps/default/settings
 ";
@@ -49,7 +51,8 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::new("edit", Action::Edit)
 };
 
-/// Far above any request limit, because YAML is larger than the object that it encodes.
+/// The maximum size of the edited file. It is far above any request limit, because YAML is larger
+/// than the encoded object.
 const EDITED_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -60,15 +63,15 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let client = globals.client().await?;
     let pair = read_one(&client, key.clone(), 0, false).await.map_err(refused)?;
-    let pair = pair.ok_or_else(|| Exit::failure(format!("{name}: there is no such key")))?;
+    let pair = pair.ok_or_else(|| Exit::failure(format!("{name}: key not found")))?;
     let shown = Editable::new(&name, &pair.value);
     let shown = shown.map_err(|refusal| Exit::failure(format!("{name}: {refusal}")))?;
     let draft = Draft::new(&shown)?;
-    // What the user types in the editor to interrupt something there goes to this process, too. It
-    // must outlive the editor, or the text would stay in its file and never be stored.
+    // Ctrl+C and Ctrl+\ in the editor also signal this process. Ignore them: the process must
+    // outlive the editor to store the text.
     let _held = [SignalKind::interrupt(), SignalKind::quit()].map(signal);
     let _intercepted = Signal::Interrupt.intercept();
-    // The runtime keeps the connection alive meanwhile.
+    // Run the editor on a blocking thread, so that the runtime can keep the connection alive.
     let path = draft.path.clone();
     let edited =
         tokio::task::spawn_blocking(move || edit(&path)).await.map_err(Exit::failure)??;
@@ -100,15 +103,15 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
             "{name} has changed since revision {}, and the newer value was not overwritten",
             pair.mod_revision
         ))),
-        // After a timeout, nobody knows.
+        // After an error such as a timeout, the outcome of the write is unknown.
         Err(error) => Err(Exit::failure(format!(
-            "{error}\nThe change may have been stored or not; your text is in {}",
+            "{error}\nThe change may or may not have been stored; your text is in {}",
             draft.path.display()
         ))),
     }
 }
 
-/// A file that only this user can read.
+/// The temporary file being edited, readable only by the current user.
 struct Draft {
     path: PathBuf,
 }
@@ -125,11 +128,11 @@ impl Draft {
     }
 
     fn remove(self) {
-        // What is left there is at most a copy of what is stored.
+        // Ignore errors: a leftover file is only a copy of the stored value.
         fs::remove_file(self.path).ok();
     }
 
-    /// The end of the program with the text of the user kept.
+    /// Returns a failure that points the user to the preserved file.
     fn kept(&self, reason: &str) -> Exit {
         Exit::failure(format!(
             "{reason}\nNothing was stored; your text is in {}",
@@ -138,11 +141,11 @@ impl Draft {
     }
 }
 
-/// Runs the editor and returns what it leaves.
+/// Runs the editor on `path` and returns the file's new contents.
 fn edit(path: &PathBuf) -> Result<Vec<u8>, Exit> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
     let editor = variable("VISUAL").or_else(|| variable("EDITOR")).unwrap_or("vi".to_owned());
-    // A shell, because the variable may have arguments.
+    // Run through a shell, because `$VISUAL` or `$EDITOR` may include arguments.
     let script = format!("{editor} \"$1\"");
     let status = Program::new("sh").args(["-c", &script, "sh"]).arg(path).status()?;
     if !status.success() {

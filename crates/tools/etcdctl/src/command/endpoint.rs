@@ -1,6 +1,6 @@
-//! `endpoint health`, `endpoint status` and `endpoint hashkv`: what single servers say.
+//! `endpoint health`, `endpoint status` and `endpoint hashkv`: query each endpoint individually.
 //!
-//! One server that fails does not keep the others from being shown; the exit code reports it.
+//! A failure on one endpoint does not stop the others, but sets the exit code.
 
 use std::time::Instant;
 
@@ -19,32 +19,32 @@ use crate::globals::Globals;
 use crate::printer::endpoint::{Hash, Health, Status};
 
 const STATUS_HELP: &str = "\
-Shows the state of each server.
+Shows the status of each endpoint.
 
-The simple output has one line for each server, with these columns separated by commas: endpoint,
-ID, version, storage version, size of the database, how much of it is in use, percentage not in
-use, quota, whether it leads, whether it is a learner, raft term, raft index, raft applied index,
-errors, version it is downgraded to, whether it is being downgraded.
+The simple format prints one line per endpoint, with these comma-separated columns: endpoint, ID,
+version, storage version, database size, size in use, percentage not in use, quota, is leader,
+is learner, Raft term, Raft index, Raft applied index, errors, downgrade target version, downgrade
+enabled.
 ";
 
 pub(crate) const COMMAND: Command = Command {
-    short: "Asks single servers (see `etcdctl endpoint --help`)",
-    long: "Asks single servers",
+    short: "Queries individual endpoints (see `etcdctl endpoint --help`)",
+    long: "Queries individual endpoints",
     group: group::CLUSTER,
-    shared_flags: &[Flag::bool("cluster", "ask all members of the cluster")],
+    shared_flags: &[Flag::bool("cluster", "use the endpoints of all cluster members")],
     subcommands: &[
         Command {
-            short: "Tells whether each server can take part in a request",
+            short: "Checks the health of each endpoint",
             ..Command::new("health", Action::EndpointHealth)
         },
         Command {
-            short: "Shows the state of each server",
+            short: "Shows the status of each endpoint",
             long: STATUS_HELP,
             ..Command::new("status", Action::EndpointStatus)
         },
         Command {
-            short: "Shows the hash of the history that each server has",
-            flags: &[Flag::int("rev", "last revision of the history (0 means the newest)")],
+            short: "Shows the hash of each endpoint's key history",
+            flags: &[Flag::int("rev", "last revision to hash (0 means the latest)")],
             ..Command::new("hashkv", Action::EndpointHashKv)
         },
     ],
@@ -59,8 +59,7 @@ pub(super) async fn health(invocation: &Invocation) -> Result<(), Exit> {
         checks.spawn(async move { check_health(&globals, endpoint).await });
     }
     let mut list = Vec::new();
-    // In the order in which the servers answer, as etcdctl lists them, so that the slow ones come
-    // last.
+    // As in etcdctl, list the endpoints in the order that they respond, so slow ones come last.
     while let Some(health) = checks.join_next().await {
         list.push(health.map_err(Exit::failure)?);
     }
@@ -87,18 +86,18 @@ async fn check_health(globals: &Globals, endpoint: String) -> Health {
     let answer = client.range(request).await;
     let took = GoDuration::from(start.elapsed()).to_string();
     let error = match answer {
-        // Who may not read the key has still been answered by the whole cluster.
+        // A permission error still shows that the request reached a working cluster.
         Ok(_) | Err(Error::Server(Known::PermissionDenied)) => alarms(&client).await,
         Err(error) => error.to_string(),
     };
     Health { endpoint, healthy: error.is_empty(), took, error }
 }
 
-/// The alarms of the cluster as text, empty if there are none.
+/// Describes the cluster's active alarms, or returns an empty string if there are none.
 async fn alarms(client: &Client) -> String {
     let alarms = match client.alarm_list().await {
         Ok(AlarmResponse { alarms, .. }) => alarms,
-        // A server that does not know alarms has none.
+        // A server that does not implement the `Alarm` RPC has no alarms.
         Err(error) if error.code() == Some(Code::Unimplemented) => return String::new(),
         Err(_) => return "Unable to fetch the alarm list".to_owned(),
     };
@@ -158,7 +157,8 @@ pub(super) async fn hash_kv(invocation: &Invocation) -> Result<(), Exit> {
     failure.map_or(Ok(()), |error| Err(Exit::failure(error)))
 }
 
-/// The servers to ask: those of `--endpoints`, or all members with `--cluster`.
+/// Returns the endpoints to query: those in `--endpoints`, or with `--cluster` the client URLs of
+/// all members.
 pub(super) async fn endpoints(globals: &Globals) -> Result<Vec<String>, Exit> {
     if !globals.flags.bool("cluster") {
         return Ok(globals.endpoints.clone());

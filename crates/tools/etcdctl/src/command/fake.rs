@@ -1,4 +1,4 @@
-//! A store in memory for tests of commands: all changes, read at any revision.
+//! An in-memory store for command tests. It keeps every change and can read at any revision.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use quoin_client::Error;
 
 use super::scan::Store;
 
-/// One change; a deletion has no value.
+/// A put, or a delete if `value` is `None`.
 #[derive(Clone, Debug)]
 struct Change {
     revision: i64,
@@ -32,16 +32,16 @@ pub(super) struct Fake {
     /// The leases that have not expired.
     pub(super) leases: RefCell<Vec<i64>>,
     pub(super) requests: Cell<usize>,
-    /// Keys in all responses.
+    /// The total number of keys returned in responses.
     pub(super) keys_sent: Cell<usize>,
-    /// Keys that were counted at revisions before the newest, which costs a server a look at each.
+    /// The total number of keys counted at past revisions. A real server must visit each of them.
     pub(super) counted_in_past: Cell<usize>,
-    /// Writes of others that come in before a transaction.
+    /// Concurrent writes to inject before the next transaction that has comparisons.
     pub(super) rivals: RefCell<Vec<(String, String)>>,
 }
 
 impl Fake {
-    /// Revision 1 is an empty store.
+    /// Returns the latest revision. An empty store is at revision 1.
     pub(super) fn revision(&self) -> i64 {
         self.changes.borrow().last().map_or(1, |change| change.revision)
     }
@@ -67,7 +67,7 @@ impl Fake {
         self.compacted.set(revision);
     }
 
-    /// All keys as they were.
+    /// Returns all key-value pairs at `revision`.
     pub(super) fn at(&self, revision: i64) -> BTreeMap<Bytes, KeyValue> {
         let mut pairs: BTreeMap<Bytes, KeyValue> = BTreeMap::new();
         for change in self.changes.borrow().iter().take_while(|change| change.revision <= revision)
@@ -87,7 +87,7 @@ impl Fake {
         pairs
     }
 
-    /// The values as they are now.
+    /// Returns the value of each key at `revision`.
     pub(super) fn values(&self, revision: i64) -> BTreeMap<Bytes, Bytes> {
         self.at(revision).into_iter().map(|(key, pair)| (key, pair.value)).collect()
     }
@@ -138,7 +138,7 @@ impl Store for Fake {
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        // They write between the last read and the first write.
+        // Inject the concurrent writes between the command's last read and its first write.
         if !request.compare.is_empty() {
             for (key, value) in self.rivals.take() {
                 self.put(&key, &value);

@@ -1,7 +1,7 @@
-//! `find`: the keys below all paths that match a pattern.
+//! `find`: lists the keys at or under every path that matches a glob pattern.
 //!
-//! The pattern is compared part by part. The first part that does not match says where the next
-//! match can be at the earliest, and the scan jumps there.
+//! Keys are matched segment by segment. The first mismatching segment determines the earliest key
+//! that could match next, and the scan seeks to it.
 
 use bytes::Bytes;
 use quoin_cli::exit::Exit;
@@ -18,8 +18,9 @@ use crate::printer::rows::Rows;
 const HELP: &str = "\
 Lists the keys that match a pattern, and all keys in directories that match it.
 
-In each part of the pattern, * stands for any bytes and ? for one; neither matches a separator.
-Directories that cannot match are not read. --name compares the last part of each key that is left.
+In each path segment of the pattern, * matches any sequence of bytes and ? matches one byte; neither
+matches the separator. Directories that cannot match are skipped. --name further filters the results
+by their last segment.
 
 $ find '/registry/*/kube-system'
 /registry/pods/kube-system/dns
@@ -77,7 +78,7 @@ impl<'a, S: Store> Search<'a, S> {
         Self { scan, pattern, separator }
     }
 
-    /// Reads a page and returns its keys that match; none after the last page.
+    /// Reads a page and returns its matching keys, or `None` after the last page.
     async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Exit> {
         let page = self.scan.page(true).await?;
         if page.is_empty() {
@@ -93,7 +94,7 @@ impl<'a, S: Store> Search<'a, S> {
                 Verdict::Skip(length) => self.scan.skip(&pair.key[..length]),
             }
         }
-        // Pages grow where no jump would have saved reading their keys.
+        // Size the next page by the number of keys in this one that a seek could not have skipped.
         let needed = needed + keys.len() as i64;
         self.scan.page_keys = (needed * 4).clamp(FIRST_PAGE_KEYS, PAGE_KEYS_MAX);
         Ok(Some(keys))
@@ -123,17 +124,17 @@ impl<'a, S: Store> Search<'a, S> {
     }
 }
 
-/// Whether a key matches, and what follows for the keys after it.
+/// The result of matching a key, including how far the scan can skip ahead.
 enum Verdict {
     Match,
     Mismatch,
-    /// No key before this one matches.
+    /// A mismatch. The next possible match is at or after this key.
     Seek(Vec<u8>),
-    /// No later key matches that shares this many bytes with the key.
+    /// A mismatch. No later key that shares this many leading bytes with it can match.
     Skip(usize),
 }
 
-/// What stands before the first wildcard.
+/// Returns the part of `pattern` before the first wildcard.
 fn literal_head(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| b"*?".contains(byte)).next().unwrap_or_default()
 }
@@ -153,7 +154,7 @@ mod tests {
     use super::*;
     use crate::command::fake::Fake;
 
-    /// The keys that are found, and how many pages it takes.
+    /// Returns the matching keys and the number of pages read.
     async fn find(store: &Fake, pattern: &str) -> (Vec<Bytes>, usize) {
         let mut search = Search::new(store, pattern.as_bytes(), b"/", 0);
         let mut pages = Vec::new();
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn jumps_miss_no_key() {
+    async fn seeking_misses_no_match() {
         let mut random = fastrand::Rng::with_seed(14);
         let mut word = |letters: &[u8]| -> String {
             let length = random.usize(1..7);
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_match_is_not_read() {
+    async fn non_matching_directories_are_skipped() {
         let store = Fake::default();
         for number in 0..600 {
             store.put(&format!("/{}/{:03}/k", number % 2, number / 2), "");

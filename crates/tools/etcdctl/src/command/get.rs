@@ -19,33 +19,33 @@ use crate::printer::{Format, Printer, Style};
 use documents::Form;
 
 static FLAGS: &[Flag] = &[
-    Flag::text("consistency", "l asks the leader, s reads what the server has").or("l"),
-    Flag::text("order", "order of the keys: ASCEND or DESCEND"),
-    Flag::text("sort-by", "what to order by: KEY, VERSION, CREATE, MODIFY or VALUE"),
-    Flag::int("limit", "largest number of keys to read (0 means all)"),
-    Flag::bool("prefix", "read all keys that begin with the key"),
-    Flag::bool("from-key", "read all keys from the key on"),
-    Flag::int("rev", "revision to read at (0 means the newest)"),
-    Flag::bool("keys-only", "read the keys without their values"),
-    Flag::bool("count-only", "read only the number of keys"),
-    Flag::bool("print-value-only", "leave the keys out of the simple output"),
-    Flag::int("min-create-rev", "leave out keys created before this revision"),
-    Flag::int("max-create-rev", "leave out keys created after this revision"),
-    Flag::int("min-mod-rev", "leave out keys last changed before this revision"),
-    Flag::int("max-mod-rev", "leave out keys last changed after this revision"),
-    Flag::bool("stream", "let the server send the keys in chunks"),
+    Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)").or("l"),
+    Flag::text("order", "sort order: ASCEND or DESCEND"),
+    Flag::text("sort-by", "sort target: KEY, VERSION, CREATE, MODIFY or VALUE"),
+    Flag::int("limit", "maximum number of keys (0 means no limit)"),
+    Flag::bool("prefix", "get all keys with the given prefix"),
+    Flag::bool("from-key", "get all keys greater than or equal to the key"),
+    Flag::int("rev", "revision to read at (0 means the latest)"),
+    Flag::bool("keys-only", "get only the keys, without their values"),
+    Flag::bool("count-only", "get only the number of keys"),
+    Flag::bool("print-value-only", "print only the values (simple format only)"),
+    Flag::int("min-create-rev", "minimum create revision"),
+    Flag::int("max-create-rev", "maximum create revision"),
+    Flag::int("min-mod-rev", "minimum modification revision"),
+    Flag::int("max-mod-rev", "maximum modification revision"),
+    Flag::bool("stream", "stream the result from the server in chunks"),
 ];
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options] <key> [range_end]",
-    short: "Reads a key or a range of keys",
+    short: "Gets a key or a range of keys",
     group: group::KEY_VALUE,
     flags: FLAGS,
     shared_flags: &[documents::FLAG],
     ..Command::new("get", Action::Get)
 };
 
-/// The command as a line of a transaction, whose responses have only etcd's forms.
+/// The definition of `get` as an operation inside `txn`, which does not support `--output`.
 pub(crate) const IN_TXN: Command = Command { shared_flags: &[], ..COMMAND };
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -72,8 +72,8 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     if let Some(form) = form {
         return form.print(&response.kvs);
     }
-    // etcdctl checks these flags only now, when the response is there, so errors of the server come
-    // first.
+    // As in etcdctl, validate these flags only after the response, so that server errors take
+    // precedence.
     let printer = printer(flags, globals.printer)?;
     output::with(|output| printer.print(output, &response))?;
     if let Some(key) = key.filter(|_| response.kvs.is_empty() && response.count == 0) {
@@ -85,7 +85,8 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     Ok(())
 }
 
-/// The printer with what only this command can ask of it.
+/// Validates `--count-only` and `--print-value-only` against the output format, and returns the
+/// adjusted printer.
 fn printer(flags: &Values, printer: Printer) -> Result<Printer, Exit> {
     if flags.bool("count-only") && printer.format != Format::Fields {
         let message = "--count-only is only for `--write-out=fields`";
@@ -99,7 +100,7 @@ fn printer(flags: &Values, printer: Printer) -> Result<Printer, Exit> {
     Ok(Printer { style: Style { value_only, ..printer.style }, ..printer })
 }
 
-/// Makes the request that flags and arguments describe.
+/// Builds a range request from flags and arguments.
 pub(crate) fn request(flags: &Values, arguments: &[Argument]) -> Result<RangeRequest, Exit> {
     let [key, more @ ..] = arguments else {
         return Err(Exit::bad_arguments(
@@ -136,7 +137,7 @@ pub(crate) fn request(flags: &Values, arguments: &[Argument]) -> Result<RangeReq
     })
 }
 
-/// Reads `--consistency`: whether the server may answer alone.
+/// Parses `--consistency` and returns whether the read is serializable.
 pub(crate) fn is_serializable(flags: &Values) -> Result<bool, Exit> {
     match flags.text("consistency").as_str() {
         "s" => Ok(true),
@@ -165,14 +166,14 @@ fn sorting(flags: &Values) -> Result<(SortTarget, SortOrder), Exit> {
         "VALUE" => SortTarget::Value,
         _ => return Err(Exit::bad_feature(format!("bad sort target {target}"))),
     };
-    // The order that keys have anyway costs the server nothing if it is not asked for.
+    // Keys are already in ascending order, so spare the server the sort.
     if (sort_target, sort_order) == (SortTarget::Key, SortOrder::Ascend) {
         return Ok((sort_target, SortOrder::None));
     }
     Ok((sort_target, sort_order))
 }
 
-/// Reads the two ends of a range of revisions; what is not positive is no bound.
+/// Parses a pair of minimum and maximum revision flags. Zero or a negative value means no bound.
 fn bounds(flags: &Values, min: &str, max: &str, what: &str) -> Result<(i64, i64), Exit> {
     let (min, max) = (flags.int(min), flags.int(max));
     if max > 0 && min > max {

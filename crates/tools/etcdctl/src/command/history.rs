@@ -1,7 +1,7 @@
-//! `history`: the changes of a key, as far as compaction has left them, the newest first.
+//! `history`: lists the uncompacted changes of a key, newest first.
 //!
-//! A key knows the revision of its last change, so the value before it is one read away. Only where
-//! a key was deleted is there nothing to go on from: a watch of its deletions says where it was.
+//! Each previous value is found by reading the key at `mod_revision - 1`. A deleted key has no
+//! `mod_revision` to follow, so the revisions of deletions come from a watch.
 
 use bytes::Bytes;
 use quoin_api::mvccpb::KeyValue;
@@ -17,20 +17,20 @@ use crate::printer::json::{self, Object};
 use crate::printer::rows::{Row, Rows};
 
 static FLAGS: &[Flag] = &[
-    Flag::int("limit", "largest number of changes to show (0 means all)"),
-    Flag::int("rev", "show no change after this revision (0 means the newest)"),
+    Flag::int("limit", "maximum number of changes to show (0 means no limit)"),
+    Flag::int("rev", "newest revision to show (0 means the latest)"),
 ];
 
 const HELP: &str = "\
-Shows the changes of a key, the newest first, with revision, version, length and value.
+Shows the changes of a key, newest first, with their revision, version, size and value.
 
-It ends where the history was compacted. A long value is cut; `get --rev` shows it whole, and so
-does this command with -w json.
+The list goes back as far as the last compaction. Long values are truncated; use -w json or
+`get --rev` to see them in full.
 ";
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options] <key>",
-    short: "Shows the changes of a key, the newest first",
+    short: "Shows the changes of a key, newest first",
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
@@ -38,7 +38,7 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::new("history", Action::History)
 };
 
-/// Bytes of a value that a line shows.
+/// The maximum number of value bytes to print per line.
 const SHOWN_BYTES: usize = 60;
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -49,7 +49,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let limit = u64::try_from(flags.int("limit")).ok().filter(|&limit| limit > 0);
     let globals = Globals::read(invocation).await?;
     let mut rows = Rows::new("changes", globals.printer)?;
-    // The history ends with a read that fails.
+    // Do not log failed attempts: the walk normally stops at a compaction error.
     let client = globals.silent_client().await?;
     let mut history = History::new(&client, Bytes::copy_from_slice(key), flags.int("rev")).await?;
     output::with(|output| rows.begin(output, history.next))?;
@@ -66,10 +66,10 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| rows.end(output, Object::new()))
 }
 
-/// A change of a key.
+/// A put or a delete of the key.
 #[derive(Debug, PartialEq)]
 struct Change {
-    /// After a deletion only the key and the revision.
+    /// For a deletion, only `key` and `mod_revision` are set.
     pair: KeyValue,
     is_deletion: bool,
 }
@@ -97,14 +97,14 @@ impl Row for Change {
 struct History<'a, S> {
     store: &'a S,
     key: Bytes,
-    /// The revision to read next; 0 when nothing can be before.
+    /// The revision to read next, or 0 once the history is exhausted.
     next: i64,
-    /// The revisions at which the key was deleted, once they are needed.
+    /// The revisions at which the key was deleted, fetched on first use.
     deletions: Option<Vec<i64>>,
 }
 
 impl<'a, S: Store> History<'a, S> {
-    /// Begins at a revision, or at the newest if it is 0.
+    /// Starts at `revision`, or at the latest revision if it is 0.
     async fn new(store: &'a S, key: Bytes, revision: i64) -> Result<Self, Exit> {
         let revision = revision.max(0);
         let newest = newest(store, key.clone(), revision).await;
@@ -113,7 +113,7 @@ impl<'a, S: Store> History<'a, S> {
         Ok(Self { store, key, next, deletions: None })
     }
 
-    /// Finds the change before the last one; none where the history ends.
+    /// Returns the next older change, or `None` once the history is exhausted or compacted.
     async fn next(&mut self) -> Result<Option<Change>, Exit> {
         if self.next <= 0 {
             return Ok(None);
@@ -124,13 +124,14 @@ impl<'a, S: Store> History<'a, S> {
             Err(error) if is_compacted(&error) => None,
             Err(error) => return Err(unreadable(error, self.next)),
         };
-        // A server that sends a later change than was asked for must not keep this going.
+        // Always move backward, so that the walk terminates even if a server returns a later
+        // revision.
         let before = change.as_ref().map_or(0, |change| change.pair.mod_revision - 1);
         self.next = before.min(self.next - 1);
         Ok(change)
     }
 
-    /// Finds the last deletion up to the next revision.
+    /// Returns the latest deletion at or before revision `self.next`.
     async fn deletion(&mut self) -> Result<Option<Change>, Exit> {
         if self.deletions.is_none() {
             let found = self.store.deletions(self.key.clone(), self.next).await;
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_lives_of_a_key() {
+    async fn history_spans_all_generations_of_a_key() {
         let store = Fake::default();
         for value in ["one", "two"] {
             store.put("k", value);
@@ -178,13 +179,13 @@ mod tests {
         assert_eq!(lines(&store, 5).await, format!("{before}{first}"));
         store.compact(3);
         let expected = format!("revision 7: deleted\n{long}{before}");
-        assert_eq!(lines(&store, 0).await, expected, "what compaction has left");
+        assert_eq!(lines(&store, 0).await, expected, "the history stops at the compaction");
         let gone = History::new(&store, "k".into(), 2).await;
-        assert!(gone.is_err(), "the user asked for a revision that is gone");
+        assert!(gone.is_err(), "a compacted start revision is an error");
     }
 
     #[tokio::test]
-    async fn a_key_that_never_was() {
+    async fn unknown_key_has_no_history() {
         assert_eq!(lines(&Fake::default(), 0).await, "");
     }
 }

@@ -1,4 +1,4 @@
-//! Ranges of keys as the flags of a command describe them.
+//! Builds key ranges from command arguments and flags.
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb::Compare;
@@ -7,20 +7,20 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Values};
 use quoin_client::prefix_end;
 
-/// The end of a range that has none, and the key before all others.
+/// The smallest key. As a `range_end`, it means that the range has no upper bound.
 pub(super) const ZERO: &[u8] = b"\0";
 
-/// The keys that a command means.
+/// A single key or a key range, in the form that requests use.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Keys {
     pub(crate) key: Bytes,
-    /// Empty for the one key.
+    /// Empty for a single key.
     pub(crate) range_end: Bytes,
 }
 
 impl Keys {
-    /// Reads `key [range_end]` and the flags `--prefix` and `--from-key`, of which a user may
-    /// choose one. `key` must be the first of `arguments`.
+    /// Parses `key [range_end]` together with `--prefix` or `--from-key`. `more` holds the
+    /// arguments after `key`.
     pub(crate) fn read(key: &Argument, more: &[Argument], flags: &Values) -> Result<Self, Exit> {
         let (prefix, from_key) = (flags.bool("prefix"), flags.bool("from-key"));
         let key = Bytes::copy_from_slice(key);
@@ -35,8 +35,8 @@ impl Keys {
             None => Bytes::new(),
         };
         if key.is_empty() && (prefix || from_key) {
-            // A request must name a key. One byte of zero is the first that there can be, and as
-            // the end of a range it means that there is none.
+            // The server rejects an empty key, so express "all keys" as the range from `\0` to
+            // `\0`.
             return Ok(Self { key: Bytes::from_static(ZERO), range_end: Bytes::from_static(ZERO) });
         }
         if from_key {
@@ -50,7 +50,8 @@ impl Keys {
     }
 }
 
-/// Holds if the last change of a key is that of a revision; 0 means that there is no such key.
+/// Returns a comparison that succeeds if `key` has this `mod_revision`. With 0, it succeeds if the
+/// key does not exist.
 pub(super) fn is_at(key: &Bytes, mod_revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
@@ -61,7 +62,7 @@ pub(super) fn is_at(key: &Bytes, mod_revision: i64) -> Compare {
     }
 }
 
-/// Fails if the user asks for a prefix and for all keys from one on.
+/// Fails if both `--prefix` and `--from-key` are set.
 pub(crate) fn check_choice(flags: &Values) -> Result<(), Exit> {
     if flags.bool("prefix") && flags.bool("from-key") {
         return Err(Exit::bad_arguments(

@@ -1,8 +1,8 @@
-//! Finds out why a command timed out or could not connect.
+//! Diagnoses why a command timed out or could not connect.
 //!
-//! etcdctl reports a TLS mismatch and a lost quorum alike as `context deadline exceeded`, and
-//! scripts match that line. After such an error, a request for `/health` shows the real cause,
-//! which is printed on a `Cause:` line before the error. The request carries no password.
+//! etcdctl reports both a TLS mismatch and a lost quorum as `context deadline exceeded`, and
+//! scripts match that line. After such an error, this module probes `/health` and prints the real
+//! cause on a `Cause:` line before the error. The probe sends no password.
 
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;
@@ -15,7 +15,7 @@ use quoin_client::v2::fetch;
 
 use crate::v2::Servers;
 
-/// Error texts that do not name their cause.
+/// Error messages that hide their root cause.
 const VAGUE: [&str; 4] = [
     "context deadline exceeded",
     "request timed out",
@@ -27,14 +27,14 @@ const PROBES_MAX: usize = 5;
 
 static SERVERS: OnceLock<Servers> = OnceLock::new();
 
-/// Records the servers of the running command.
+/// Records the servers of the running command, for later probing.
 pub(crate) fn remember(servers: Servers) {
     SERVERS.get_or_init(|| servers);
 }
 
-/// Prints the cause of an error that does not name one.
+/// Prints the root cause of `exit` if its message is one of the generic connection errors.
 pub(crate) fn explain(exit: &Exit) {
-    // Scripts that ask for the v2 tool by name get its exact output.
+    // Scripts that set `ETCDCTL_API=2` get exactly the output of etcd's v2 tool.
     let is_v2_script = std::env::var_os("ETCDCTL_API").is_some_and(|version| version == "2")
         && !std::io::stderr().is_terminal();
     if !is_v2_script
@@ -68,7 +68,7 @@ async fn find(url: String, tls: &Tls) -> Option<String> {
             ));
         }
         Ok(body) if body.starts_with('{') => return None,
-        // Go's servers respond to plain HTTP on a TLS port with a page of text.
+        // Go servers respond to plain HTTP on a TLS port with a plain-text error.
         Ok(text) | Err(text) => text,
     };
     if let Some(cause) = of_handshake(address, &error, tls) {
@@ -85,7 +85,7 @@ async fn find(url: String, tls: &Tls) -> Option<String> {
     is_tls.then(|| format!("{address} {cause}"))
 }
 
-/// Interprets the error of a TLS handshake.
+/// Explains a TLS handshake error. Returns `None` if `error` is not one.
 fn of_handshake(address: &str, error: &str, tls: &Tls) -> Option<String> {
     if let Some(at) = error.find("x509: ") {
         let remedy = match error.contains("unknown authority") {
@@ -105,7 +105,7 @@ fn of_handshake(address: &str, error: &str, tls: &Tls) -> Option<String> {
     })
 }
 
-/// Returns the body of `/health` or the error, or nothing if the server is silent.
+/// Returns the body of `/health` or the error message, or `None` if the probe times out.
 async fn health(scheme: &str, address: &str, tls: &Tls) -> Option<Result<String, String>> {
     let url = format!("{scheme}://{address}/health");
     let page = tokio::time::timeout(PROBE_TIME_MAX, fetch(&url, tls, PROBE_TIME_MAX)).await.ok()?;

@@ -1,7 +1,4 @@
-//! From the words of a command line in v2 mode to one command and its flags, or to the help that
-//! is asked for instead.
-//!
-//! Not here: what a command does.
+//! Resolves a v2 command line to a command with its flags and arguments, or prints help.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag, FlagError, Parsed, Values};
@@ -11,31 +8,31 @@ use quoin_cli::{classic, output};
 use super::table::{Command, VERSION, Verb, v3_flags};
 use super::usage;
 
-/// What etcd's v2 tool ends with if there is no such command.
+/// The exit code of etcd's v2 tool for an unknown command.
 const NO_HELP: u8 = 3;
 const FAILURE: u8 = 1;
 
-/// A command as it was called.
+/// A v2 command together with its parsed flags and arguments.
 #[derive(Debug)]
 pub(super) struct Invocation {
     pub(super) verb: Verb,
-    /// The flags of every command.
+    /// The global flags.
     pub(super) globals: Values,
-    /// Those of this command.
+    /// The command's own flags.
     pub(super) flags: Values,
     pub(super) arguments: Vec<Argument>,
-    /// How many arguments stand before `--`; none if it is not there.
+    /// The number of positional arguments before `--`, or `None` if there is no `--`.
     pub(super) dash: Option<usize>,
 }
 
 impl Invocation {
-    /// The arguments as text, for names and URLs.
+    /// Returns the arguments as strings (lossy UTF-8), for names and URLs.
     pub(super) fn texts(&self) -> Vec<String> {
         self.arguments.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
     }
 }
 
-/// Finds what the arguments call. If they ask for help, it is shown, and nothing is left to do.
+/// Resolves `arguments` to a command. Returns `None` if it printed the help or the version instead.
 pub(super) fn read(
     root: &'static Command,
     arguments: Vec<Argument>,
@@ -52,7 +49,7 @@ pub(super) fn read(
     }
     let mut rest = parsed.arguments;
     loop {
-        let command = *path.last().expect("a path begins with the program");
+        let command = *path.last().expect("a command path starts with the root command");
         let Some(found) = rest.first().and_then(|word| subcommand(command, word)) else {
             return help(&path, rest.first());
         };
@@ -70,15 +67,16 @@ pub(super) fn read(
     }
 }
 
-/// Reads the flags of a command that does something.
+/// Parses the flags and arguments of a command that has no subcommands.
 fn leaf(
     path: &[&'static Command],
     arguments: Vec<Argument>,
     mut globals: Values,
 ) -> Result<Option<Invocation>, Exit> {
-    let (command, above) = path.split_last().expect("a path begins with the program");
+    let (command, above) = path.split_last().expect("a command path starts with the root command");
     let mut flags: Vec<&'static Flag> = command.flags.iter().chain([&HELP]).collect();
-    // A user who has not asked for the v2 tool puts these flags anywhere, as for v3 commands.
+    // Unless `ETCDCTL_API` is set, the v3 global flags may also follow the command name, as they do
+    // for v3 commands.
     let is_mixed = std::env::var_os("ETCDCTL_API").is_none_or(|version| version.is_empty());
     let late: Vec<&Flag> = v3_flags().filter(|_| is_mixed).collect();
     flags.extend(&late);
@@ -98,7 +96,7 @@ fn leaf(
     }
 }
 
-/// Fills the v3 flags that were not given from their variables.
+/// Fills unset v3 flags from their `ETCDCTL_` environment variables.
 fn read_variables(globals: &mut Values) -> Result<(), Exit> {
     for flag in v3_flags() {
         let name = format!("ETCDCTL_{}", flag.name.to_ascii_uppercase().replace('-', "_"));
@@ -111,9 +109,10 @@ fn read_variables(globals: &mut Values) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Shows the help of the subcommand that the word names, or of the last of `path` itself.
+/// Prints the help of the subcommand `word`, or of the last command of `path` if there is no
+/// `word`.
 fn help(path: &[&'static Command], word: Option<&Argument>) -> Result<Option<Invocation>, Exit> {
-    let command = *path.last().expect("a path begins with the program");
+    let command = *path.last().expect("a command path starts with the root command");
     match word {
         None if path.len() == 1 => show(&usage::program(path)),
         None => show(&usage::group(path)),
@@ -138,7 +137,8 @@ fn show(text: &str) -> Result<Option<Invocation>, Exit> {
     Ok(None)
 }
 
-/// A wrong flag: etcd's v2 tool shows the help on standard output and the reason on both.
+/// Reports a flag error as etcd's v2 tool does: the error and the help on stdout, and the error
+/// again on stderr.
 fn misused(error: &FlagError, mark: &str, help: &str) -> Exit {
     match output::print(&format!("Incorrect Usage{mark} {error}\n\n{help}")) {
         Ok(()) => Exit::of(FAILURE, format!("{error}\n")),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn global_flags_stand_before_the_command() {
+    fn global_flags_precede_the_command() {
         let found = called("-o json --no-sync ls /a -o -r").unwrap().unwrap();
         assert_eq!(found.verb, Verb::Ls);
         assert_eq!(found.globals.text("output"), "json");
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn subcommands_are_found_and_unknown_ones_have_no_help() {
+    fn subcommands_resolve_and_unknown_ones_fail() {
         assert_eq!(called("user add bob:x").unwrap().unwrap().verb, Verb::UserAdd);
         let unknown = |word| Exit::of(3, format!("No help topic for '{word}'\n"));
         assert_eq!(called("bogus").unwrap_err(), unknown("bogus"));

@@ -1,4 +1,4 @@
-//! How a command of v2 mode ends when it fails: the texts and the exit codes in one place.
+//! Error messages and exit codes of v2 mode.
 
 use std::fmt::Display;
 
@@ -8,13 +8,13 @@ use quoin_client::v2::Error;
 /// The exit codes of v2 mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Code {
-    /// The arguments are wrong; every failure of members, users and roles as well.
+    /// Invalid arguments. Also used for every failure of the member, user and role commands.
     BadArguments,
-    /// No server can be reached.
+    /// No server is reachable.
     BadConnection,
-    /// A server refused, or none answered as it should.
+    /// A server rejected the request, or no server returned a valid response.
     Server,
-    /// Not every member is healthy.
+    /// At least one member is unhealthy.
     Unhealthy,
 }
 
@@ -29,34 +29,34 @@ impl Code {
     }
 }
 
-/// Fails as the commands on keys do. That all servers failed is said twice: in one line, then one
-/// server a line.
+/// Returns a failure in the format of the key commands, with an `Error:` prefix. As in etcd, a
+/// cluster error appears twice: in the message, then with one line per endpoint.
 pub(super) fn framed(code: Code, error: &Error) -> Exit {
     let detail = error.detail().map(|detail| format!("{detail}\n")).unwrap_or_default();
     Exit::of(code.number(), format!("Error:  {error}\n{detail}"))
 }
 
-/// Fails because no password could be read.
+/// Returns the failure for a password that could not be read.
 pub(super) fn no_password(reason: String) -> Exit {
     plain(format!("Error reading password: {reason}"))
 }
 
-/// Fails because an argument is missing, as the commands on keys do.
+/// Returns the failure for a missing argument, in the format of the key commands.
 pub(super) fn missing(what: &str) -> Exit {
     framed(Code::BadArguments, &Error::Text(format!("{what} required")))
 }
 
-/// Fails as the commands on members, users and roles do: with the reason alone.
+/// Returns a failure in the format of the member, user and role commands: only the reason.
 pub(super) fn plain(reason: impl Display) -> Exit {
     Exit::of(Code::BadArguments.number(), format!("{reason}\n"))
 }
 
-/// Fails with a text whose line end is the caller's.
+/// Returns a failure that prints `text` without adding a newline.
 pub(super) fn unended(text: String) -> Exit {
     Exit::of(Code::BadArguments.number(), text)
 }
 
-/// Fails without a word.
+/// Returns a failure that prints nothing.
 pub(super) fn silent(code: Code) -> Exit {
     Exit::of(code.number(), String::new())
 }
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames() {
+    fn failures_have_etcd_format_and_exit_codes() {
         let refused = Error::Connection("dial tcp h:1: connect: connection refused".to_owned());
         let text = "Error:  client: etcd cluster is unavailable or misconfigured; \
                     error #0: dial tcp h:1: connect: connection refused\n\n\

@@ -1,8 +1,9 @@
-//! The flags of every command of v2 mode, their variables, and the client they make.
+//! The global flags and environment variables of v2 mode, and the client that they configure.
 //!
 //! Invariants:
-//! - A flag that is given wins over its variable; an empty one counts as not given.
-//! - A command talks to the members that the endpoints name, unless `--no-sync` is given.
+//! - A flag overrides its environment variable. An empty flag counts as unset.
+//! - Unless `--no-sync` is set, the client replaces the endpoints with the members' client URLs
+//!   before running the command.
 
 use std::time::Duration;
 
@@ -19,11 +20,11 @@ use super::print::Format;
 use crate::v2::servers::{Servers, with_scheme};
 use crate::v2::{cause, password};
 
-/// Where a server is looked for if no endpoint is given.
+/// The endpoints used if the user specifies none.
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
-/// Longest time for connecting, if the whole command may take longer.
+/// The dial timeout used if both `--dial-timeout` and the total timeout are zero.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// What the flags of every command say.
+/// The parsed global flags.
 #[derive(Debug)]
 pub(super) struct Globals<'a> {
     flags: &'a Values,
@@ -38,7 +39,7 @@ impl<'a> Globals<'a> {
         Self { flags, format, debug: flags.bool("debug") }
     }
 
-    /// When a call that begins now has to end.
+    /// Returns the deadline for a request that starts now.
     pub(super) fn deadline(&self) -> Option<Instant> {
         Some(Instant::now() + self.total_timeout())
     }
@@ -51,7 +52,7 @@ impl<'a> Globals<'a> {
         })
     }
 
-    /// Longest time for connecting.
+    /// Returns the dial timeout, capped by the total timeout.
     pub(super) fn dial_timeout(&self) -> Duration {
         let limits = [self.total_timeout(), self.time("dial-timeout")];
         limits.into_iter().filter(|limit| !limit.is_zero()).min().unwrap_or(DIAL_TIMEOUT)
@@ -61,7 +62,7 @@ impl<'a> Globals<'a> {
         Duration::from_nanos(u64::try_from(self.flags.int(name)).unwrap_or(0))
     }
 
-    /// The value of a flag, or of its variable.
+    /// Returns the value of `flag`, or of the environment variable `variable` if the flag is empty.
     fn text_or(&self, flag: &str, variable: &str) -> String {
         match self.flags.text(flag) {
             text if text.is_empty() => std::env::var(variable).unwrap_or_default(),
@@ -69,7 +70,8 @@ impl<'a> Globals<'a> {
         }
     }
 
-    /// The value of a v2 flag or its variable, or else that of the v3 flag with the same meaning.
+    /// Returns the value of a v2 flag or its environment variable, falling back to the equivalent
+    /// v3 flag.
     fn text_or_v3(&self, flag: &str, variable: &str, v3_flag: &str) -> String {
         match self.text_or(flag, variable) {
             text if text.is_empty() => self.flags.text(v3_flag),
@@ -77,14 +79,14 @@ impl<'a> Globals<'a> {
         }
     }
 
-    /// Whether v3 settings ask for TLS with endpoints that have no scheme.
+    /// Returns whether the v3 flags imply TLS for endpoints without a scheme.
     fn wants_tls(&self) -> bool {
         ["cacert", "cert", "key"].iter().any(|flag| !self.flags.text(flag).is_empty())
             || self.flags.bool("insecure-skip-tls-verify")
             || !self.flags.bool("insecure-transport")
     }
 
-    /// The endpoints as written, and whether the user named them.
+    /// Returns the endpoint URLs, and whether the user specified them.
     fn endpoints(&self) -> Result<(Vec<String>, bool), Exit> {
         let names = [
             ("endpoints", "ETCDCTL_ENDPOINTS"),
@@ -103,7 +105,7 @@ impl<'a> Globals<'a> {
         Ok((list.map_err(fail::plain)?, given.is_some()))
     }
 
-    /// The endpoints that a domain names; none if the user names no domain.
+    /// Returns the endpoints from SRV discovery, or an empty list if `--discovery-srv` is unset.
     async fn discovered(&self) -> Result<Vec<String>, Exit> {
         let domain = self.text_or("discovery-srv", "ETCDCTL_DISCOVERY_SRV");
         if domain.is_empty() {
@@ -111,16 +113,17 @@ impl<'a> Globals<'a> {
         }
         let mut found =
             discover(&domain, &self.flags.text("discovery-srv-name")).await.map_err(fail::plain)?;
-        // Whoever answers for the domain could send the client to any server.
+        // Require TLS: anyone who can spoof DNS could redirect the client to another server.
         if !self.flags.bool("insecure-discovery") {
             found.retain(|endpoint| endpoint.starts_with("https://"));
         }
         Ok(found)
     }
 
-    /// How to speak TLS with servers whose URLs ask for it.
+    /// Returns the TLS settings for `https` endpoints.
     pub(super) fn tls(&self) -> Tls {
-        // Who trusts the records of a domain for its servers wants certificates for that domain.
+        // With SRV discovery, verify certificates against the domain, because the host names come
+        // from unauthenticated DNS.
         let server_name = match self.flags.bool("insecure-discovery") {
             true => String::new(),
             false => self.text_or("discovery-srv", "ETCDCTL_DISCOVERY_SRV"),
@@ -134,7 +137,7 @@ impl<'a> Globals<'a> {
         }
     }
 
-    /// A client that talks to the endpoints as they were given.
+    /// Creates a client for the configured endpoints, without syncing or debug output.
     async fn unshown_client(&self) -> Result<Client, Exit> {
         let (endpoints, is_given) = match self.discovered().await? {
             found if found.is_empty() => self.endpoints()?,
@@ -161,14 +164,14 @@ impl<'a> Globals<'a> {
         .map_err(fail::plain)
     }
 
-    /// A client that does not ask for the members first.
+    /// Creates a client without syncing its endpoints with the member list.
     pub(super) async fn client_without_sync(&self) -> Result<Client, Exit> {
         let client = self.unshown_client().await?;
         self.show_endpoints(&client);
         Ok(client)
     }
 
-    /// The client of nearly every command.
+    /// Creates a client and, unless `--no-sync` is set, syncs its endpoints with the member list.
     pub(super) async fn client(&self) -> Result<Client, Exit> {
         let mut client = self.unshown_client().await?;
         if !self.flags.bool("no-sync") {
@@ -178,8 +181,8 @@ impl<'a> Globals<'a> {
         Ok(client)
     }
 
-    /// Lets the client learn the members. A failure that the command itself may not meet is left
-    /// to the command.
+    /// Syncs the client's endpoints with the member list. Fails on connection errors and on an
+    /// empty list; ignores other errors, because the command itself may still succeed.
     async fn sync(&self, client: &mut Client) -> Result<(), Exit> {
         let list = |client: &Client| client.endpoints().join(",");
         if self.debug {
@@ -207,7 +210,8 @@ impl<'a> Globals<'a> {
         Ok(())
     }
 
-    /// Says with `--debug` which servers are asked; commands on users and roles say it twice.
+    /// Prints the endpoints if `--debug` is set. As in etcd, user and role commands print them
+    /// twice.
     pub(super) fn show_endpoints(&self, client: &Client) {
         if self.debug {
             let list = client.endpoints().join(", ");

@@ -1,4 +1,4 @@
-//! `cluster-health`: asks every member whether it is healthy.
+//! `cluster-health`: checks the health of every member.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use super::fail::{self, Code};
 use super::globals::Globals;
 use super::watch::until_interrupted;
 
-/// How long `--forever` waits between two rounds.
+/// The interval between checks with `--forever`.
 const PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::of(invocation);
-    // The members are what this command asks for, so they need not be learned first.
+    // Skip the endpoint sync, because this command lists the members itself.
     let mut client = globals.client_without_sync().await?;
     let members = match client.members(None).await {
         Ok(members) => members,
@@ -51,7 +51,8 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     .await
 }
 
-/// Asks a member at its URLs in turn until one answers, and says what it answers.
+/// Tries each client URL of `member` until one responds, prints the result, and returns whether the
+/// member is healthy.
 async fn check(member: &Member, tls: &Tls, dial_timeout: Duration) -> Result<bool, Exit> {
     let (id, urls) = (&member.id, &member.client_urls);
     if urls.is_empty() {

@@ -1,6 +1,6 @@
-//! The commands that read and change keys and directories.
+//! The v2 commands that read and write keys and directories.
 //!
-//! As in etcd's tool, the servers are asked for the members before the arguments are looked at.
+//! As in etcd's tool, the client syncs its endpoints before the arguments are validated.
 
 use std::io::Read;
 
@@ -13,7 +13,7 @@ use super::fail::{self, Code};
 use super::globals::Globals;
 use super::print::{self, Format};
 
-/// A command on one key, with the client to do it.
+/// The context of a command on one key: the global flags, the client and the key.
 struct Work<'a> {
     globals: Globals<'a>,
     client: Client,
@@ -28,13 +28,13 @@ impl<'a> Work<'a> {
         Ok(Self { globals, client, key })
     }
 
-    /// Changes the node and shows what came of it.
+    /// Applies `change` to the key and returns the resulting event.
     async fn change(&mut self, change: &Change) -> Result<Event, Exit> {
         let deadline = self.globals.deadline();
         self.client.set(self.key, change, deadline).await.map_err(|error| refused(&error))
     }
 
-    /// Shows a change of a directory, which has nothing simple to show.
+    /// Prints the result of a directory operation. The simple format prints nothing.
     fn show_dir(&self, event: &Event) -> Result<(), Exit> {
         if self.globals.format == Format::Simple {
             return Ok(());
@@ -47,7 +47,7 @@ fn refused(error: &Error) -> Exit {
     fail::framed(Code::Server, error)
 }
 
-/// The second argument, or all of standard input if there is none.
+/// Returns the second argument, or all of stdin if there is none.
 fn value(invocation: &Invocation) -> Result<Vec<u8>, Exit> {
     if let Some(value) = invocation.arguments.get(1) {
         return Ok(value.clone());
@@ -59,12 +59,12 @@ fn value(invocation: &Invocation) -> Result<Vec<u8>, Exit> {
     }
 }
 
-/// An index that a flag names; what is below zero wraps around, as with etcd's tool.
+/// Returns the value of an index flag. Negative values wrap around, as in etcd's tool.
 pub(super) fn index(invocation: &Invocation, flag: &str) -> u64 {
     invocation.flags.int(flag).cast_unsigned()
 }
 
-/// What the flags that `get` and `ls` share say.
+/// Returns the read options from the flags that `get` and `ls` share.
 fn reading(invocation: &Invocation) -> Reading {
     let flag = |name| invocation.flags.bool(name);
     Reading { recursive: false, sorted: flag("sort"), quorum: flag("quorum") }
@@ -133,7 +133,7 @@ pub(super) async fn mk(invocation: &Invocation) -> Result<(), Exit> {
     print::show(&event, &work.globals.format)
 }
 
-/// `mkdir`, `setdir` and `updatedir`, which differ in whether the directory has to exist.
+/// Runs `mkdir`, `setdir` or `updatedir`, which differ only in `prev_exist`.
 pub(super) async fn set_dir(invocation: &Invocation, prev_exist: Option<bool>) -> Result<(), Exit> {
     let mut work = Work::begin(invocation).await?;
     let ttl_s = invocation.flags.int("ttl");

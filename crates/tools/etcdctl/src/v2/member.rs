@@ -1,4 +1,4 @@
-//! The commands about members.
+//! The v2 `member` commands.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
@@ -9,7 +9,7 @@ use super::command_line::Invocation;
 use super::fail;
 use super::globals::Globals;
 
-/// Where people read how a member is removed.
+/// The documentation link that `member remove` prints when given a name instead of an ID.
 const GUIDE: &str = "https://github.com/etcd-io/etcd/blob/master/Documentation/\
                      runtime-configuration.md#remove-a-member";
 
@@ -47,13 +47,12 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     let deadline = globals.deadline();
     let added = client.add_member(url, deadline).await.map_err(fail::plain)?;
     output::print(&format!("Added member named {name} with ID {} to cluster\n", added.id))?;
-    // Asked again, because the new member's settings name all members, also those that others added
-    // meanwhile.
+    // List the members after the add, so that the settings include members added concurrently.
     let members = client.members(deadline).await.map_err(fail::plain)?;
     output::print(&settings(name, &added.id, &members))
 }
 
-/// What the new member has to be started with.
+/// Formats the environment variables that the new member must start with.
 fn settings(name: &str, id: &str, members: &[Member]) -> String {
     let cluster: Vec<String> = members
         .iter()
@@ -81,7 +80,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
         fail::plain(format!("Error while verifying ID against known members: {error}"))
     })?;
     for member in members.iter().filter(|member| member.name == *id) {
-        // A name may belong to more than one member, so it removes none.
+        // Names are not unique, so suggest the ID instead of removing by name.
         output::complain(&format!(
             "Found a member named {id}; if this is correct, please use its ID, eg:\n\tetcdctl \
              member remove {}\nFor more details, read the documentation at {GUIDE}\n\n",
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_for_each_member() {
+    fn member_lines_match_etcd() {
         let started = "a: name=s1 peerURLs=http://a:1,http://a:2 clientURLs=http://a:3 \
                        isLeader=true\n";
         assert_eq!(line(&member("a", "s1"), true), started);
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_name_every_peer_url() {
+    fn settings_include_every_peer_url() {
         let expected = "\nETCD_NAME=\"new\"\nETCD_INITIAL_CLUSTER=\"s1=http://a:1,s1=http://a:2,\
                         new=http://b:1,new=http://b:2\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n";
         assert_eq!(settings("new", "b", &[member("a", "s1"), member("b", "")]), expected);

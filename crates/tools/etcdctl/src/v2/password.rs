@@ -1,9 +1,6 @@
-//! Passwords from the terminal, without echo.
+//! Reads passwords from the terminal with echo disabled.
 //!
-//! Invariants:
-//! - The terminal shows what is typed again when this is over, also when CTRL+C ends it.
-//!
-//! Not here: where a password goes.
+//! Echo is restored afterward, even if Ctrl+C interrupts the prompt.
 
 use std::io::{self, IsTerminal, Read};
 use std::os::fd::AsFd;
@@ -12,15 +9,15 @@ use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-/// What a program ends with that was interrupted at its prompt, as etcd's tool does.
+/// The exit code for an interrupted prompt, as in etcd's tool.
 const INTERRUPTED: u8 = 255;
-/// Longest password that is read, in bytes; what follows is not read.
+/// The maximum password length, in bytes. Further input is left unread.
 const MAX_PASSWORD_BYTES: usize = 64 * 1024;
 
-/// Splits `user:password`; a password that is not there is asked for as by [`ask`].
+/// Splits `user:password`. If `text` has no colon, prompts for the password with [`ask`].
 ///
 /// # Errors
-/// As [`ask`].
+/// See [`ask`].
 pub(crate) async fn credentials(
     prompt: &str,
     text: &str,
@@ -32,11 +29,10 @@ pub(crate) async fn credentials(
     }
 }
 
-/// Asks for a password: one line of standard input, without the space around it. `refuse` says how
-/// the program ends if that cannot be read.
+/// Prompts for a password and returns one line of stdin, trimmed of whitespace.
 ///
 /// # Errors
-/// What `refuse` makes of the reason, or the end of a program that was interrupted.
+/// Returns `refuse(reason)` if stdin cannot be read, or exit code 255 if the user interrupts.
 pub(crate) async fn ask(prompt: &str, refuse: fn(String) -> Exit) -> Result<String, Exit> {
     output::print(prompt)?;
     let _intercepted = quoin_cli::process::Signal::Interrupt.intercept();
@@ -55,10 +51,10 @@ pub(crate) async fn ask(prompt: &str, refuse: fn(String) -> Exit) -> Result<Stri
     Ok(String::from_utf8_lossy(&line).trim().to_owned())
 }
 
-/// Reads up to the end of a line and no byte more, because a script may have more to say.
+/// Reads exactly one line from stdin, leaving any further input for later prompts.
 ///
 /// # Errors
-/// If standard input cannot be read.
+/// Fails if stdin cannot be read.
 pub(crate) fn read_line() -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     let mut byte = [0];
@@ -69,13 +65,13 @@ pub(crate) fn read_line() -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// A terminal that does not show what is typed, as long as this value lives.
+/// A guard that disables terminal echo until it is dropped.
 struct Silence {
     before: Termios,
 }
 
 impl Silence {
-    /// None if standard input is no terminal.
+    /// Disables echo. Returns `None` if stdin is not a terminal.
     fn begin() -> Option<Self> {
         let input = io::stdin();
         if !input.is_terminal() {
@@ -91,7 +87,7 @@ impl Silence {
 
 impl Drop for Silence {
     fn drop(&mut self) {
-        // Nothing else can be done for a terminal that does not obey.
+        // Ignore errors: there is no other way to restore the terminal.
         tcsetattr(io::stdin().as_fd(), OptionalActions::Now, &self.before).ok();
     }
 }

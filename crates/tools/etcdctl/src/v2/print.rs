@@ -1,6 +1,6 @@
-//! What commands on keys print: in the form simple, extended or json.
+//! Formats the results of key commands as simple, extended or JSON output.
 //!
-//! Every function returns the text, so that tests can look at it.
+//! The formatters return strings so that tests can inspect them.
 
 use std::fmt::Write;
 
@@ -9,16 +9,16 @@ use quoin_cli::output;
 use quoin_client::v2::{Event, Node};
 use quoin_gocompat::json_string;
 
-/// The form of the output.
+/// The output format selected by `--output`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Format {
-    /// The value alone.
+    /// Only the value.
     Simple,
-    /// A line for each field.
+    /// One line per field.
     Extended,
     /// The response as one line of JSON.
     Json,
-    /// No form: shown as an error once there is something to print.
+    /// An unrecognized format name. Reported only when there is something to print.
     Unknown(String),
 }
 
@@ -33,13 +33,13 @@ impl Format {
     }
 }
 
-/// Prints what became of a node.
+/// Prints the result of a key command in `format`.
 pub(super) fn show(event: &Event, format: &Format) -> Result<(), Exit> {
     match format {
         Format::Simple => output::print(&simple(event)),
         Format::Extended => output::print(&extended(event)),
         Format::Json => output::print(&format!("{}\n", json(event))),
-        // That the work is done and only not shown is no failure to scripts.
+        // The operation itself succeeded, so the exit code stays 0.
         Format::Unknown(name) => {
             output::complain(&format!("Unsupported output format: {name}\n"));
             Ok(())
@@ -76,8 +76,8 @@ fn extended(event: &Event) -> String {
     text
 }
 
-/// The response as etcd's v2 client encodes it again: the fields that it does not leave out, in an
-/// order that is not the server's.
+/// Encodes an event as etcd's v2 client re-encodes it. The field order and the omitted fields
+/// differ from the server's response.
 fn json(event: &Event) -> String {
     let mut text = format!("{{\"action\":{},\"node\":", json_string(event.action.as_bytes()));
     json_node(event.node.as_ref(), &mut text);
@@ -121,7 +121,7 @@ fn json_node(node: Option<&Node>, text: &mut String) {
     text.push('}');
 }
 
-/// The keys below a directory, one a line; `slash` marks directories.
+/// Lists the keys under a directory, one per line. With `slash`, directories get a trailing `/`.
 pub(super) fn listing(node: &Node, slash: bool) -> String {
     let mut text = String::new();
     if !node.dir {
@@ -161,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn values_alone() {
+    fn simple_format_prints_the_value() {
         assert_eq!(simple(&event("set")), "<v>\n");
         assert_eq!(simple(&event("delete")), "PrevNode.Value: old\n");
         assert_eq!(simple(&event("compareAndDelete")), "<v>\n");
     }
 
     #[test]
-    fn a_line_for_each_field() {
+    fn extended_format_prints_one_line_per_field() {
         let head = "Key: /k\nCreated-Index: 5\nModified-Index: 6\nPrevNode.Value: old\nTTL: 0\n\
                     Index: 7\n";
         assert_eq!(extended(&event("delete")), head);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_of_json() {
+    fn json_format_prints_one_line() {
         let old = "{\"key\":\"/k\",\"value\":\"old\",\"nodes\":null,\
                    \"createdIndex\":5,\"modifiedIndex\":6}";
         let new = old.replace("old", "\\u003cv\\u003e");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn listings() {
+    fn listing_prints_keys_depth_first() {
         let inner = Node { dir: true, nodes: Some(vec![node("/d/e/f", "")]), ..node("/d/e", "") };
         let dir = Node { dir: true, nodes: Some(vec![inner, node("/d/g", "")]), ..node("/d", "") };
         assert_eq!(listing(&dir, false), "/d/e\n/d/e/f\n/d/g\n");

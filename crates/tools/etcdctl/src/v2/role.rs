@@ -1,4 +1,4 @@
-//! The commands about roles.
+//! The v2 `role` commands.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
@@ -21,7 +21,7 @@ async fn named(invocation: &Invocation) -> Result<(Globals<'_>, Client, String),
 pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     let deadline = globals.deadline();
-    // The server would take a second role of this name for a change of the first.
+    // Check first, because the server treats a PUT of an existing role as an update.
     if client.role(&name, deadline).await.is_ok() {
         return Err(fail::plain(format!("Role {name} already exists")));
     }
@@ -59,7 +59,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&format!("Role {name} removed\n"))
 }
 
-/// `role grant` and `role revoke`.
+/// Runs `role grant`, or `role revoke` if `grant` is false.
 pub(super) async fn change_access(invocation: &Invocation, grant: bool) -> Result<(), Exit> {
     let path = invocation.flags.text("path");
     let access = access(invocation, &path)?;
@@ -69,13 +69,13 @@ pub(super) async fn change_access(invocation: &Invocation, grant: bool) -> Resul
     let after = client.change_access(&name, &path, access, grant, deadline).await;
     if after.map_err(fail::plain)? == before {
         let word = if grant { "granted" } else { "revoked" };
-        // etcd's tool does not end this line.
+        // etcd's tool prints no newline here.
         output::print(&format!("Role unchanged; already {word}"))?;
     }
     output::print(&format!("Role {name} updated\n"))
 }
 
-/// Checks the path and reads what is granted on it.
+/// Validates `path` and returns the access selected by `--read`, `--write` or `--readwrite`.
 fn access(invocation: &Invocation, path: &str) -> Result<Access, Exit> {
     if path.is_empty() {
         return Err(fail::plain("No path specified; please use `--path`"));

@@ -10,10 +10,10 @@ use quoin_client::v2::{Client, Node, Options, Reading, is_forwarded};
 use quoin_gocompat::quote;
 use tokio::time::Instant;
 
-/// How long a lookup may delay a command whose v3 result is known.
+/// The maximum time that a v2 lookup may add to a v3 command that already has its result.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The endpoints of a command as URLs, and how to connect to them.
+/// A command's endpoint URLs, TLS settings and credentials.
 #[derive(Clone)]
 pub(crate) struct Servers {
     pub(crate) urls: Vec<String>,
@@ -28,8 +28,10 @@ impl std::fmt::Debug for Servers {
 }
 
 impl Servers {
-    /// Endpoints without a scheme use TLS if `tls` is given, as in v3 commands. Those behind
-    /// `HTTP_PROXY` are left out, because a v3 command shows neither keys nor passwords to it.
+    /// Converts v3 endpoints to URLs. Endpoints without a scheme use TLS if `tls` is set.
+    ///
+    /// Endpoints that would go through `HTTP_PROXY` are dropped, because a v3 command must not
+    /// reveal keys or passwords to the proxy.
     pub(crate) fn new(
         endpoints: &[String],
         tls: Option<Tls>,
@@ -45,13 +47,13 @@ impl Servers {
         self.find(key).await.filter(|node| !node.dir).map(|node| node.value)
     }
 
-    /// Returns true if v2 has a directory of this name that is not empty.
+    /// Returns whether `directory` is a non-empty directory in the v2 store.
     pub(crate) async fn has_entries(&self, directory: &[u8]) -> bool {
         let found = self.find(directory).await;
         found.and_then(|node| node.nodes).is_some_and(|nodes| !nodes.is_empty())
     }
 
-    /// Tells a terminal how to read a key that only v2 has.
+    /// If stderr is a terminal and `key` exists in the v2 store, prints a hint on how to read it.
     pub(crate) async fn hint(&self, key: &[u8]) {
         if std::io::stderr().is_terminal()
             && self.find(key).await.is_some_and(|node| !node.key.is_empty())
@@ -96,7 +98,7 @@ impl Servers {
     }
 }
 
-/// Completes `host:port` to a URL.
+/// Adds an `http://` or `https://` scheme to an endpoint that has none.
 pub(crate) fn with_scheme(endpoint: &str, has_tls: bool) -> String {
     match (endpoint.contains("://"), has_tls) {
         (true, _) => endpoint.to_owned(),

@@ -1,12 +1,12 @@
-//! The commands of v2 mode: names, flags and help in one table.
+//! The command table of v2 mode: names, flags and help texts.
 
 use quoin_cli::flags::Flag;
 use quoin_cli::tree;
 
-/// What a command of v2 mode does.
+/// The action of a v2 command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
-    /// Shows its help, because it only groups commands.
+    /// A command group, which only prints its help.
     Group,
     Help,
     Backup,
@@ -47,59 +47,60 @@ pub(crate) enum Verb {
 /// A command of v2 mode.
 pub(super) type Command = tree::Command<Verb>;
 
-/// The flags of every command, which stand before it.
+/// The global flags, which precede the command name.
 static GLOBALS: &[Flag] = &[
-    Flag::bool("debug", "show every request as a command of curl on standard error"),
-    Flag::bool("no-sync", "talk to the endpoints given instead of asking them for the members"),
-    Flag::text("output", "form of the output: simple, extended or json").letter('o').or("simple"),
-    Flag::text("discovery-srv", "domain whose SRV records name the servers").letter('D'),
-    Flag::bool("insecure-discovery", "accept discovered servers without TLS"),
-    Flag::text("peers", "old name of --endpoints").letter('C'),
-    Flag::text("endpoint", "old name of --endpoints"),
+    Flag::bool("debug", "print each request to stderr as a curl command"),
+    Flag::bool("no-sync", "use the given endpoints instead of the members' advertised client URLs"),
+    Flag::text("output", "output format: simple, extended or json").letter('o').or("simple"),
+    Flag::text("discovery-srv", "domain to query for the SRV records of the cluster").letter('D'),
+    Flag::bool("insecure-discovery", "accept discovered endpoints that do not use TLS"),
+    Flag::text("peers", "deprecated; use --endpoints").letter('C'),
+    Flag::text("endpoint", "deprecated; use --endpoints"),
     Flag::text(
         "endpoints",
-        "addresses of the servers, separated by commas (default: \
-         \"http://127.0.0.1:2379,http://127.0.0.1:4001\")",
+        "comma-separated server URLs (default: \"http://127.0.0.1:2379,http://127.0.0.1:4001\")",
     ),
-    Flag::text("cert-file", "file with the client's TLS certificate"),
-    Flag::text("key-file", "file with the key of the client's TLS certificate"),
-    Flag::text("ca-file", "file with the authorities that may sign the servers' certificates"),
-    Flag::text("username", "name[:password] to authenticate as; asks for a missing password")
+    Flag::text("cert-file", "TLS client certificate file"),
+    Flag::text("key-file", "TLS client private key file"),
+    Flag::text("ca-file", "CA bundle used to verify server certificates"),
+    Flag::text("username", "name[:password] to authenticate as; prompts for a missing password")
         .letter('u'),
-    Flag::duration("timeout", "2s", "longest time until one server begins to answer"),
-    Flag::duration("total-timeout", "5s", "longest time a command may take, watches excepted"),
-    Flag::text("cacert", "v3 name of --ca-file"),
-    Flag::text("cert", "v3 name of --cert-file"),
-    Flag::text("key", "v3 name of --key-file"),
-    Flag::text("user", "v3 name of --username"),
-    Flag::text("password", "password of the user"),
-    Flag::duration("command-timeout", "5s", "v3 name of --total-timeout"),
-    Flag::duration("dial-timeout", "30s", "longest time one attempt to connect may take"),
-    Flag::text("discovery-srv-name", "service to look for in the SRV records"),
-    Flag::bool("insecure-transport", "talk to endpoints without a scheme in plain text").or("true"),
-    Flag::bool("insecure-skip-tls-verify", "accept any certificate of a server (for tests only)"),
+    Flag::duration("timeout", "2s", "timeout for one server to start responding"),
+    Flag::duration("total-timeout", "5s", "timeout for the whole command, except watches"),
+    Flag::text("cacert", "v3 alias of --ca-file"),
+    Flag::text("cert", "v3 alias of --cert-file"),
+    Flag::text("key", "v3 alias of --key-file"),
+    Flag::text("user", "v3 alias of --username"),
+    Flag::text("password", "password for authentication"),
+    Flag::duration("command-timeout", "5s", "v3 alias of --total-timeout"),
+    Flag::duration("dial-timeout", "30s", "timeout for one connection attempt"),
+    Flag::text("discovery-srv-name", "service name suffix for SRV discovery"),
+    Flag::bool("insecure-transport", "use plaintext for endpoints without a scheme").or("true"),
+    Flag::bool("insecure-skip-tls-verify", "skip server certificate checks (for testing only)"),
 ];
 
-/// The global flags that v3 commands have too, with `ETCDCTL_` variables of the same names.
+/// Returns the global flags shared with v3 commands. Each has a matching `ETCDCTL_` environment
+/// variable.
 pub(super) fn v3_flags() -> impl Iterator<Item = &'static Flag> {
     let shared = GLOBALS.iter().skip_while(|flag| flag.name != "cacert");
     shared.chain(GLOBALS.iter().filter(|flag| flag.name == "endpoints"))
 }
 
-/// The flag of the program alone.
+/// The `--version` flag, which only the root command accepts.
 pub(super) static VERSION: Flag = Flag::bool("version", "show the version").letter('v');
 
-const TTL: Flag = Flag::int("ttl", "seconds to live (0 means for ever)");
+const TTL: Flag = Flag::int("ttl", "time to live in seconds (0 means no expiry)");
 const SORT: Flag = Flag::bool("sort", "sort the keys by name");
-const QUORUM: Flag = Flag::bool("quorum", "ask the whole cluster").letter('q');
-const AFTER: Flag = Flag::int("after-index", "show what happened after this index");
-const RECURSIVE_WATCH: Flag = Flag::bool("recursive", "watch the keys below too").letter('r');
-const PATH: Flag = Flag::text("path", "path of keys, exact or with * at the end");
-const ROLES: Flag = Flag::list("roles", "", "name of a role; may be given more than once");
+const QUORUM: Flag = Flag::bool("quorum", "read through a quorum").letter('q');
+const AFTER: Flag = Flag::int("after-index", "start watching after this index");
+const RECURSIVE_WATCH: Flag =
+    Flag::bool("recursive", "also watch the keys under the directory").letter('r');
+const PATH: Flag = Flag::text("path", "key path; a trailing * matches a prefix");
+const ROLES: Flag = Flag::list("roles", "", "role name; can be repeated");
 
-/// The program itself in v2 mode.
+/// The root command of v2 mode.
 pub(super) static ROOT: Command = Command {
-    short: "The command line client of etcd clusters, for the v2 API.",
+    short: "A command-line client for the etcd v2 API.",
     shared_flags: GLOBALS,
     subcommands: &[
         BACKUP, HEALTH, MK, MKDIR, RM, RMDIR, GET, LS, SET, SETDIR, UPDATE, UPDATEDIR, WATCH,
@@ -108,7 +109,7 @@ pub(super) static ROOT: Command = Command {
     ..Command::new("etcdctl", Verb::Group)
 };
 
-/// The commands that only the v2 API has, with their help: they need no variable.
+/// The names and descriptions of the v2-only commands, which work without `ETCDCTL_API=2`.
 pub(crate) static LISTED: &[(&str, &str)] = &[
     line(BACKUP),
     line(HEALTH),
@@ -129,34 +130,34 @@ const fn line(command: Command) -> (&'static str, &'static str) {
 
 const BACKUP: Command = Command {
     arguments: " ",
-    short: "Makes a backup of a data directory (runs etcdutl)",
+    short: "Backs up a data directory (runs etcdutl)",
     flags: &[
-        Flag::text("data-dir", "data directory to read"),
-        Flag::text("wal-dir", "its log, if that lies elsewhere"),
-        Flag::text("backup-dir", "directory to write"),
-        Flag::text("backup-wal-dir", "its log, if that shall lie elsewhere"),
-        Flag::bool("with-v3", "write the v3 keys as well"),
+        Flag::text("data-dir", "data directory to back up"),
+        Flag::text("wal-dir", "WAL directory to back up, if it is outside the data directory"),
+        Flag::text("backup-dir", "destination directory for the backup"),
+        Flag::text("backup-wal-dir", "destination directory for the WAL, if it is separate"),
+        Flag::bool("with-v3", "also back up the v3 data"),
     ],
     ..Command::new("backup", Verb::Backup)
 };
 
 const HEALTH: Command = Command {
     arguments: " ",
-    short: "Tells whether each member is healthy",
-    flags: &[Flag::bool("forever", "repeat every 10 seconds until CTRL+C").letter('f')],
+    short: "Checks the health of each member",
+    flags: &[Flag::bool("forever", "check every 10 seconds until interrupted").letter('f')],
     ..Command::new("cluster-health", Verb::ClusterHealth)
 };
 
 const MK: Command = Command {
     arguments: "<key> <value>",
-    short: "Stores a value under a new key",
-    flags: &[Flag::bool("in-order", "make a key in order below the directory <key>"), TTL],
+    short: "Creates a key; fails if it already exists",
+    flags: &[Flag::bool("in-order", "create a sequentially named key in the directory <key>"), TTL],
     ..Command::new("mk", Verb::Mk)
 };
 
 const MKDIR: Command = Command {
     arguments: "<key>",
-    short: "Makes a new directory",
+    short: "Creates a directory; fails if it already exists",
     flags: &[TTL],
     ..Command::new("mkdir", Verb::Mkdir)
 };
@@ -165,10 +166,10 @@ const RM: Command = Command {
     arguments: "<key>",
     short: "Removes a key or a directory",
     flags: &[
-        Flag::bool("dir", "remove an empty directory too"),
-        Flag::bool("recursive", "remove a directory with all it holds").letter('r'),
-        Flag::text("with-value", "only if the key has this value"),
-        Flag::int("with-index", "only if the last change has this index"),
+        Flag::bool("dir", "allow removing an empty directory"),
+        Flag::bool("recursive", "remove a directory and all of its contents").letter('r'),
+        Flag::text("with-value", "remove only if the key has this value"),
+        Flag::int("with-index", "remove only if the key has this modified index"),
     ],
     ..Command::new("rm", Verb::Rm)
 };
@@ -191,8 +192,8 @@ const LS: Command = Command {
     short: "Lists a directory",
     flags: &[
         SORT,
-        Flag::bool("recursive", "list what is below too").letter('r'),
-        Flag::bool("p", "show directories with a slash at their end"),
+        Flag::bool("recursive", "list subdirectories recursively").letter('r'),
+        Flag::bool("p", "append a slash to directory names"),
         QUORUM,
     ],
     ..Command::new("ls", Verb::Ls)
@@ -200,54 +201,58 @@ const LS: Command = Command {
 
 const SET: Command = Command {
     arguments: "<key> <value>",
-    short: "Stores a value under a key",
-    long: "Stores a value, or standard input if there is none, under a key. A value that begins \
-           with\n   a dash and could be a flag stands behind --:\n\n   $ etcdctl set <key> -- -1",
+    short: "Sets the value of a key",
+    long: "Sets the value of a key. If <value> is omitted, it is read from standard input.\n   \
+           Put -- before a value that starts with a dash:\n\n   $ etcdctl set <key> -- -1",
     flags: &[
         TTL,
-        Flag::text("swap-with-value", "only if the key has this value"),
-        Flag::int("swap-with-index", "only if the last change has this index"),
+        Flag::text("swap-with-value", "set only if the key has this value"),
+        Flag::int("swap-with-index", "set only if the key has this modified index"),
     ],
     ..Command::new("set", Verb::Set)
 };
 
 const SETDIR: Command = Command {
     arguments: "<key>",
-    short: "Makes a directory, or gives it another time to live",
+    short: "Creates a directory or updates its TTL",
     flags: &[TTL],
     ..Command::new("setdir", Verb::SetDir)
 };
 
 const UPDATE: Command = Command {
     arguments: "<key> <value>",
-    short: "Stores another value under a key",
+    short: "Updates the value of an existing key",
     flags: &[TTL],
     ..Command::new("update", Verb::Update)
 };
 
 const UPDATEDIR: Command = Command {
     arguments: "<key>",
-    short: "Gives a directory another time to live",
+    short: "Updates the TTL of an existing directory",
     flags: &[TTL],
     ..Command::new("updatedir", Verb::UpdateDir)
 };
 
 const WATCH: Command = Command {
     arguments: "<key>",
-    short: "Waits for a change of a key",
-    flags: &[Flag::bool("forever", "go on until CTRL+C").letter('f'), AFTER, RECURSIVE_WATCH],
+    short: "Watches a key for changes",
+    flags: &[
+        Flag::bool("forever", "keep watching until interrupted").letter('f'),
+        AFTER,
+        RECURSIVE_WATCH,
+    ],
     ..Command::new("watch", Verb::Watch)
 };
 
 const EXEC_WATCH: Command = Command {
     arguments: "<key> -- <command> [args...]",
-    short: "Runs a program at every change of a key",
+    short: "Runs a command each time a key changes",
     flags: &[AFTER, RECURSIVE_WATCH],
     ..Command::new("exec-watch", Verb::ExecWatch)
 };
 
 const MEMBER: Command = Command {
-    short: "Shows and changes who belongs to the cluster",
+    short: "Manages cluster members",
     subcommands: &[
         Command {
             arguments: " ",
@@ -256,17 +261,17 @@ const MEMBER: Command = Command {
         },
         Command {
             arguments: "<name> <peerURL>",
-            short: "Takes a member into the cluster",
+            short: "Adds a member to the cluster",
             ..Command::new("add", Verb::MemberAdd)
         },
         Command {
             arguments: "<memberID>",
-            short: "Takes a member out of the cluster",
+            short: "Removes a member from the cluster",
             ..Command::new("remove", Verb::MemberRemove)
         },
         Command {
             arguments: "<memberID> <peerURLs>",
-            short: "Gives a member other peer URLs",
+            short: "Updates a member's peer URLs",
             ..Command::new("update", Verb::MemberUpdate)
         },
         HELP,
@@ -275,11 +280,11 @@ const MEMBER: Command = Command {
 };
 
 const USER: Command = Command {
-    short: "Shows and changes users",
+    short: "Manages users",
     subcommands: &[
         Command {
             arguments: "<user>[:<password>]",
-            short: "Makes a user",
+            short: "Adds a user",
             ..Command::new("add", Verb::UserAdd)
         },
         Command {
@@ -305,13 +310,13 @@ const USER: Command = Command {
         },
         Command {
             arguments: "<user>",
-            short: "Takes roles back from a user",
+            short: "Revokes roles from a user",
             flags: &[ROLES],
             ..Command::new("revoke", Verb::UserRevoke)
         },
         Command {
             arguments: "<user>",
-            short: "Gives a user another password",
+            short: "Changes a user's password",
             ..Command::new("passwd", Verb::UserPasswd)
         },
         HELP,
@@ -320,16 +325,12 @@ const USER: Command = Command {
 };
 
 const ROLE: Command = Command {
-    short: "Shows and changes roles",
+    short: "Manages roles",
     subcommands: &[
+        Command { arguments: "<role>", short: "Adds a role", ..Command::new("add", Verb::RoleAdd) },
         Command {
             arguments: "<role>",
-            short: "Makes a role",
-            ..Command::new("add", Verb::RoleAdd)
-        },
-        Command {
-            arguments: "<role>",
-            short: "Shows what a role allows",
+            short: "Shows a role's permissions",
             ..Command::new("get", Verb::RoleGet)
         },
         Command {
@@ -344,13 +345,13 @@ const ROLE: Command = Command {
         },
         Command {
             arguments: "<role>",
-            short: "Lets a role read or write a path",
+            short: "Grants a role access to a path",
             flags: ACCESS,
             ..Command::new("grant", Verb::RoleGrant)
         },
         Command {
             arguments: "<role>",
-            short: "Takes a path back from a role",
+            short: "Revokes a role's access to a path",
             flags: ACCESS,
             ..Command::new("revoke", Verb::RoleRevoke)
         },
@@ -361,22 +362,22 @@ const ROLE: Command = Command {
 
 const ACCESS: &[Flag] = &[
     PATH,
-    Flag::bool("read", "for reading"),
-    Flag::bool("write", "for writing"),
-    Flag::bool("readwrite", "for both").alias("rw"),
+    Flag::bool("read", "read access"),
+    Flag::bool("write", "write access"),
+    Flag::bool("readwrite", "read and write access").alias("rw"),
 ];
 
 const AUTH: Command = Command {
-    short: "Turns authentication on and off",
+    short: "Enables or disables authentication",
     subcommands: &[
         Command {
             arguments: " ",
-            short: "Lets users and roles count",
+            short: "Enables authentication",
             ..Command::new("enable", Verb::AuthEnable)
         },
         Command {
             arguments: " ",
-            short: "Lets everybody do everything",
+            short: "Disables authentication",
             ..Command::new("disable", Verb::AuthDisable)
         },
         HELP,
@@ -386,6 +387,6 @@ const AUTH: Command = Command {
 
 const HELP: Command = Command {
     arguments: "[command]",
-    short: "Shows the commands, or the help of one",
+    short: "Shows the list of commands, or the help for one command",
     ..Command::new("help", Verb::Help)
 };

@@ -1,14 +1,14 @@
-//! The help of v2 mode, in the form of etcd's v2 tool.
+//! Formats the help of v2 mode in the layout of etcd's v2 tool.
 
 use quoin_cli::flags::{Flag, Kind};
 use quoin_cli::tree::HELP;
 
 use super::table::{Command, VERSION, Verb};
 
-/// The release of etcd whose v2 mode this is.
+/// The etcd release that v2 mode emulates.
 pub(super) const ETCD_VERSION: &str = "3.4.23";
 
-/// The help of the program, or of a group when its own command `help` is called.
+/// Returns the top-level help. A group's `help` subcommand also uses this layout.
 pub(super) fn program(path: &[&'static Command]) -> String {
     let (name, command) = last(path);
     let flags = flags(path);
@@ -22,7 +22,7 @@ pub(super) fn program(path: &[&'static Command]) -> String {
     text
 }
 
-/// The help of a group of commands.
+/// Returns the help of a command group.
 pub(super) fn group(path: &[&'static Command]) -> String {
     let (name, command) = last(path);
     let flags: Vec<_> = flags(path).into_iter().map(row).collect();
@@ -35,7 +35,7 @@ pub(super) fn group(path: &[&'static Command]) -> String {
     )
 }
 
-/// The help of a command that does something.
+/// Returns the help of a command that has no subcommands.
 pub(super) fn command(path: &[&'static Command]) -> String {
     let (name, command) = last(path);
     let rows: Vec<_> = command.flags.iter().map(row).collect();
@@ -54,10 +54,10 @@ pub(super) fn command(path: &[&'static Command]) -> String {
 
 fn last(path: &[&'static Command]) -> (String, &'static Command) {
     let names: Vec<&str> = path.iter().map(|command| command.name).collect();
-    (names.join(" "), path.last().expect("a path begins with the program"))
+    (names.join(" "), path.last().expect("a command path starts with the root command"))
 }
 
-/// The flags that are read before the commands of the last of `path`.
+/// Returns the flags that may precede a subcommand of the last command of `path`.
 pub(super) fn flags(path: &[&'static Command]) -> Vec<&'static Flag> {
     let shared = path.last().into_iter().flat_map(|command| command.shared_flags);
     let version = (path.len() == 1).then_some(&VERSION);
@@ -66,7 +66,7 @@ pub(super) fn flags(path: &[&'static Command]) -> Vec<&'static Flag> {
 
 fn commands(command: &Command) -> String {
     let listed = command.subcommands.iter();
-    // A group has the command `help` but does not list it.
+    // Groups accept the `help` subcommand, but only the root command lists it.
     let listed = listed.filter(|sub| sub.action != Verb::Help || !command.shared_flags.is_empty());
     let name = |sub: &Command| match sub.action {
         Verb::Help => "help, h".to_owned(),
@@ -75,7 +75,7 @@ fn commands(command: &Command) -> String {
     lines(&listed.map(|sub| (name(sub), sub.short.to_owned())).collect::<Vec<_>>())
 }
 
-/// The names of a flag, and what it is for.
+/// Returns the two help columns of a flag: its names and its description.
 fn row(flag: &Flag) -> (String, String) {
     let value = if flag.kind == Kind::Bool { "" } else { " value" };
     let mut names = vec![flag.name.to_owned()];
@@ -94,7 +94,7 @@ fn row(flag: &Flag) -> (String, String) {
     (names.join(", "), format!("{}{default}", flag.help))
 }
 
-/// One line for each pair, the second parts in one column.
+/// Formats name and description pairs as two aligned columns.
 fn lines(rows: &[(String, String)]) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     rows.iter().map(|(name, help)| format!("   {name:width$}  {help}\n")).collect()
@@ -110,21 +110,21 @@ mod tests {
     }
 
     #[test]
-    fn a_command_shows_its_line_and_its_flags() {
+    fn command_help_shows_usage_and_flags() {
         let expected = "NAME:\n   etcdctl get - Shows the value of a key\n\n\
                         USAGE:\n   etcdctl get [command options] <key>\n\n\
                         OPTIONS:\n   --sort        sort the keys by name\n   \
-                        --quorum, -q  ask the whole cluster\n   \n";
+                        --quorum, -q  read through a quorum\n   \n";
         assert_eq!(command(&[&ROOT, find("get")]), expected);
     }
 
     #[test]
-    fn a_group_lists_its_commands() {
+    fn group_help_lists_subcommands() {
         let text = group(&[&ROOT, find("auth")]);
-        assert!(text.contains("COMMANDS:\n   enable   Lets users and roles count\n"), "{text}");
+        assert!(text.contains("COMMANDS:\n   enable   Enables authentication\n"), "{text}");
         assert!(text.ends_with("OPTIONS:\n   --help, -h  show this help\n   \n"), "{text}");
         let text = program(&[&ROOT]);
-        assert!(text.contains("\n   help, h         Shows the commands"), "{text}");
+        assert!(text.contains("\n   help, h         Shows the list of commands"), "{text}");
         assert!(
             text.ends_with("\n   --version, -v                    show the version\n"),
             "{text}"

@@ -1,4 +1,4 @@
-//! The commands about users.
+//! The v2 `user` commands.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
@@ -9,7 +9,7 @@ use super::fail::{self, no_password};
 use super::globals::Globals;
 use crate::v2::password;
 
-/// Reads the one argument of most commands and makes the client.
+/// Returns the global flags, a client, and the user name given as the only argument.
 async fn named<'a>(invocation: &'a Invocation) -> Result<(Globals<'a>, Client, String), Exit> {
     let arguments = invocation.texts();
     let [name] = arguments.as_slice() else {
@@ -19,7 +19,7 @@ async fn named<'a>(invocation: &'a Invocation) -> Result<(Globals<'a>, Client, S
     Ok((globals, client, name.clone()))
 }
 
-/// The client of commands on users, roles and authentication.
+/// Creates the client for the user, role and auth commands.
 pub(super) async fn client(invocation: &Invocation) -> Result<(Globals<'_>, Client), Exit> {
     let globals = Globals::of(invocation);
     let client = globals.client().await?;
@@ -30,7 +30,7 @@ pub(super) async fn client(invocation: &Invocation) -> Result<(Globals<'_>, Clie
 pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     let (globals, mut client, name) = named(invocation).await?;
     let (user, password) = password::credentials("New password: ", &name, no_password).await?;
-    // The time for the request begins when the password is there.
+    // Start the deadline only after the password prompt.
     client.add_user(&user, &password, globals.deadline()).await.map_err(fail::plain)?;
     output::print(&format!("User {user} created\n"))
 }
@@ -42,7 +42,7 @@ pub(super) async fn get(invocation: &Invocation) -> Result<(), Exit> {
 }
 
 fn shown(user: &User) -> String {
-    // Servers tell the roles whole, and etcd's tool prints a space for each of those first.
+    // If the server returns full role objects, etcd's tool prints one leading space per role.
     let spaces = if user.has_whole_roles { user.roles.len() } else { 0 };
     format!("User: {}\nRoles: {}{}\n", user.user, " ".repeat(spaces), user.roles.join(" "))
 }
@@ -62,7 +62,7 @@ pub(super) async fn remove(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&format!("User {name} removed\n"))
 }
 
-/// `user grant` and `user revoke`.
+/// Runs `user grant`, or `user revoke` if `grant` is false.
 pub(super) async fn change_roles(invocation: &Invocation, grant: bool) -> Result<(), Exit> {
     let roles = invocation.flags.list("roles");
     if roles.is_empty() {
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_and_its_roles() {
+    fn user_output_matches_etcd() {
         let roles = |roles: &[&str], has_whole_roles| {
             let roles = roles.iter().map(|&role| role.to_owned()).collect();
             shown(&User { user: "bob".to_owned(), roles, has_whole_roles })

@@ -1,4 +1,4 @@
-//! `watch` and `exec-watch`: what happens to keys, as it happens.
+//! The v2 `watch` and `exec-watch` commands.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -17,7 +17,7 @@ use super::globals::Globals;
 use super::keys::index;
 use super::print;
 
-/// Ends well when the user presses CTRL+C, and otherwise as the work does.
+/// Runs `work` until it completes or the user presses Ctrl+C, which counts as success.
 pub(super) async fn until_interrupted(
     work: impl Future<Output = Result<(), Exit>>,
 ) -> Result<(), Exit> {
@@ -30,7 +30,7 @@ pub(super) async fn until_interrupted(
 
 fn waiting(invocation: &Invocation) -> Waiting {
     let after = index(invocation, "after-index");
-    // Nothing given means what comes next; the largest index wraps around to that.
+    // Index 0 waits for the next event. The maximum `--after-index` also wraps around to 0.
     let index = if after > 0 { after.wrapping_add(1) } else { 0 };
     Waiting { index, recursive: invocation.flags.bool("recursive") }
 }
@@ -79,8 +79,10 @@ pub(super) async fn exec_watch(invocation: &Invocation) -> Result<(), Exit> {
     .await
 }
 
-/// The key and the words of the program. Without `--` the key is the last argument: that is where
-/// etcd's tool has it when a flag stands before the key.
+/// Splits the arguments of `exec-watch` into the key and the command to run.
+///
+/// Without a key before `--`, the key is the last argument, where etcd's tool ends up with it when
+/// a flag precedes the key.
 fn key_and_program(arguments: &[Argument], dash: Option<usize>) -> Option<(&[u8], &[Argument])> {
     let [first, .., last] = arguments else {
         return None;
@@ -88,7 +90,7 @@ fn key_and_program(arguments: &[Argument], dash: Option<usize>) -> Option<(&[u8]
     match dash {
         Some(place @ 1..) => {
             let program = &arguments[place..];
-            // Some builds of etcd's tool lose one `--`, and scripts made for them give two.
+            // Some builds of etcd's tool swallow one `--`, so scripts written for them pass two.
             let program = match program {
                 [dashes, rest @ ..] if dashes == b"--" => rest,
                 program => program,
@@ -99,10 +101,9 @@ fn key_and_program(arguments: &[Argument], dash: Option<usize>) -> Option<(&[u8]
     }
 }
 
-/// Starts the program with the event in its environment and lets it run: the next event does not
-/// wait for it.
+/// Spawns `program` with the event in its environment, without waiting for it to exit.
 fn start(program: &[Argument], event: &Event, node: &Node) -> Result<(), Exit> {
-    let (name, arguments) = program.split_first().expect("a program has a name");
+    let (name, arguments) = program.split_first().expect("the command to run is not empty");
     let mut command = Command::new(OsStr::from_bytes(name));
     command
         .args(arguments.iter().map(|argument| OsStr::from_bytes(argument)))
@@ -114,7 +115,7 @@ fn start(program: &[Argument], event: &Event, node: &Node) -> Result<(), Exit> {
         .stdin(Stdio::null());
     match command.spawn() {
         Ok(mut child) => {
-            // The thread ends with the program; it only keeps it from staying a zombie.
+            // Reap the child so that it does not become a zombie.
             std::thread::spawn(move || child.wait());
             Ok(())
         }
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_stands_before_the_dashes_or_last() {
+    fn key_precedes_double_dash_or_comes_last() {
         split("/k sh -c x", Some(1), Some(("/k", "sh -c x")));
         split("/k -- sh", Some(1), Some(("/k", "sh")));
         split("sh -c x /k", None, Some(("/k", "sh -c x")));

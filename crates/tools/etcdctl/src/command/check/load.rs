@@ -1,4 +1,4 @@
-//! A load of writes: sent at a pace, timed, judged.
+//! Generates a paced write load, records latencies and evaluates the result.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -13,25 +13,25 @@ use quoin_client::Client;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// The share of the load that a cluster must take.
+/// The fraction of the target rate that throughput must exceed to pass.
 const ENOUGH: f64 = 0.9;
-/// The longest time that a request may take, in seconds.
+/// The maximum request latency to pass, in seconds.
 const SLOWEST: f64 = 0.5;
-/// The largest standard deviation of the times, in seconds.
+/// The maximum standard deviation of the latency to pass, in seconds.
 const DEVIATION: f64 = 0.1;
 
-/// How many writes there are, and when.
+/// The number and schedule of the writes.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Pace {
-    /// This many, as fast as the cluster takes them.
+    /// A fixed number of writes, sent as fast as possible.
     Count(u64),
-    /// At most this many each second, for some seconds.
+    /// A fixed rate of writes for a fixed duration.
     Rate { each_second: u32, seconds: u64 },
 }
 
 impl Pace {
-    /// When the write with this number is due, counted from the beginning; none if there is no
-    /// such write.
+    /// Returns the offset from the start at which write `number` is due, or `None` if the schedule
+    /// has no such write.
     fn due(self, number: u64) -> Option<Duration> {
         match self {
             Self::Count(count) => (number < count).then_some(Duration::ZERO),
@@ -50,7 +50,7 @@ impl Pace {
     }
 }
 
-/// A load.
+/// A write load. Clones share the schedule, so that workers can divide it.
 #[derive(Clone)]
 pub(super) struct Load {
     pace: Pace,
@@ -59,7 +59,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// A load of the writes that `put` makes of random numbers.
+    /// Creates a load. `put` builds each request from a random number.
     pub(super) fn new(pace: Pace, put: Arc<dyn Fn(u64) -> PutRequest + Send + Sync>) -> Self {
         Self { pace, put, next: Arc::new(AtomicU64::new(0)) }
     }
@@ -93,7 +93,8 @@ impl Load {
                 break;
             };
             sleep_until(start + due).await;
-            // A cluster that is too slow gets no more time, or it would take its load in the end.
+            // Stop on time even if writes remain, or a slow cluster would eventually complete them
+            // all.
             if end.is_some_and(|end| start.elapsed() >= end) {
                 break;
             }
@@ -109,13 +110,13 @@ impl Load {
     }
 }
 
-/// How a load went.
+/// The latencies and errors of a load.
 #[derive(Debug, Default)]
 pub(super) struct Report {
-    /// How long each write took.
+    /// The latency of each successful write.
     seconds: Vec<f64>,
     errors: BTreeMap<String, u64>,
-    /// How long all of them took.
+    /// The duration of the whole load, in seconds.
     total: f64,
 }
 
@@ -127,7 +128,7 @@ impl Report {
         }
     }
 
-    /// The errors as lines; none if there are none.
+    /// Formats the errors, one per line, or returns `None` if there were none.
     pub(super) fn errors(&self) -> Option<String> {
         if self.errors.is_empty() {
             return None;
@@ -140,7 +141,7 @@ impl Report {
         Some(text)
     }
 
-    /// What is to be said, and whether the cluster has passed.
+    /// Returns the report text and whether the cluster passed, given the target `rate`.
     pub(super) fn judge(&self, rate: u32) -> (String, bool) {
         let count = self.seconds.len().max(1) as f64;
         let throughput =
@@ -157,14 +158,14 @@ impl Report {
             text.push_str(if holds { &pass } else { &fail });
             text.push('\n');
         };
-        // etcdctl rounds up by adding one, also where the number is whole.
+        // As in etcdctl, round up by adding one, even to a whole number.
         let writes = throughput as u64 + 1;
         line(
             throughput / f64::from(rate) > ENOUGH,
             format!("PASS: Throughput is {writes} writes/s"),
             format!("FAIL: Throughput too low: {writes} writes/s"),
         );
-        // etcdctl begins only the first of these lines with FAIL.
+        // etcdctl prefixes only the throughput line with `FAIL`.
         line(
             slowest <= SLOWEST,
             format!("PASS: Slowest request took {slowest:.6}s"),
@@ -185,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_are_due_at_the_pace() {
+    fn writes_are_scheduled_at_the_target_rate() {
         let pace = Pace::Rate { each_second: 2, seconds: 3 };
         assert_eq!(pace.due(0), Some(Duration::ZERO));
         assert_eq!(pace.due(5), Some(Duration::from_millis(2500)));
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_that_was_taken_passes() {
+    fn load_within_all_thresholds_passes() {
         let report = Report { seconds: vec![0.25; 145], total: 1.0, ..Report::default() };
         let text = "PASS: Throughput is 146 writes/s\nPASS: Slowest request took 0.250000s\n\
                     PASS: Stddev is 0.000000s\nPASS\n";
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reason_to_fail_is_named() {
+    fn every_failed_threshold_is_reported() {
         let errors = BTreeMap::from([("lost".to_owned(), 2)]);
         let report = Report { seconds: vec![0.0, 1.0], errors, total: 1.0 };
         let text = "FAIL: too many errors\nFAIL: ERROR(lost) -> 2\n\
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_without_a_write_fails() {
+    fn load_without_writes_fails() {
         assert!(!Report::default().judge(150).1);
     }
 }

@@ -1,4 +1,4 @@
-//! What is seen of a cluster: its members, and what any of them can tell of all.
+//! Collects cluster-wide observations: the member list, alarms, leases, keys and writes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -22,16 +22,16 @@ use crate::command::scan::Scan;
 use crate::command::top::Sample;
 use crate::globals::Globals;
 
-/// How long an endpoint may take to say who the members are.
+/// The timeout for one endpoint's member list.
 const LIST: Duration = Duration::from_secs(2);
-/// Endpoints that are asked, and members that are looked at.
+/// The maximum number of endpoints to query and of members to probe.
 const MEMBERS_MAX: usize = 32;
-/// What may be read to find large values.
+/// The time and byte budgets of the scan for large values.
 const SEARCH: Duration = Duration::from_secs(3);
 const SEARCH_BYTES: u64 = 64 << 20;
 const FIRST_PAGE_KEYS: i64 = 16;
 
-/// An endpoint that was given, and what it says of the members.
+/// A configured endpoint and the member list that it returned, if any.
 struct Answer {
     endpoint: String,
     list: Option<MemberListResponse>,
@@ -43,7 +43,7 @@ impl Answer {
     }
 }
 
-/// Looks at everything.
+/// Probes all members and the cluster's data, and returns the observations.
 pub(super) async fn observe(globals: &Globals) -> Observed {
     let mut observed = Observed { time: seconds(SystemTime::now()), ..Observed::default() };
     let own = globals.flags.text("cert");
@@ -52,7 +52,7 @@ pub(super) async fn observe(globals: &Globals) -> Observed {
         certificates.map(|validity| certificate(own, validity)).into_iter().collect();
 
     let answers = ask_for_members(globals).await;
-    // Who is cut off from the others may have an old list.
+    // A partitioned member may have a stale list, so use the one with the highest term.
     let newest = answers.iter().filter(|answer| answer.list.is_some());
     let newest = newest.max_by_key(|answer| answer.header().raft_term);
     let cluster_id = newest.map_or(0, |answer| answer.header().cluster_id);
@@ -79,7 +79,7 @@ pub(super) async fn observe(globals: &Globals) -> Observed {
         if !answering.is_empty()
             && timeout(WHOLE, look_inside(globals, answering, &mut observed)).await.is_err()
         {
-            observed.gaps.push(gap("keys, alarms and leases", "no answer in time"));
+            observed.gaps.push(gap("keys, alarms and leases", "timed out"));
         }
     };
     let (members, ()) = tokio::join!(members, contents);
@@ -87,7 +87,8 @@ pub(super) async fn observe(globals: &Globals) -> Observed {
     observed
 }
 
-/// Asks all endpoints at the same time who the members are, and so who they are themselves.
+/// Requests the member list from all endpoints concurrently. Each response header also identifies
+/// the member behind the endpoint.
 async fn ask_for_members(globals: &Globals) -> Vec<Answer> {
     let mut asked = JoinSet::new();
     for (index, endpoint) in globals.endpoints.iter().take(MEMBERS_MAX).enumerate() {
@@ -109,7 +110,8 @@ async fn ask_for_members(globals: &Globals) -> Vec<Answer> {
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
-/// The members of the newest list; without a list, the endpoints themselves.
+/// Returns the members to probe: those in the newest member list, or the endpoints themselves if
+/// there is no list.
 fn targets(newest: Option<&Answer>, answers: &[&Answer]) -> Vec<Target> {
     let Some(list) = newest.and_then(|answer| answer.list.as_ref()) else {
         let endpoints = answers.iter().map(|answer| {
@@ -120,8 +122,8 @@ fn targets(newest: Option<&Answer>, answers: &[&Answer]) -> Vec<Target> {
         return endpoints.collect();
     };
     let members = list.members.iter().take(MEMBERS_MAX).map(|listed| {
-        // An endpoint that led to it is better than what it tells to clients, which may be another
-        // network's.
+        // Prefer a configured endpoint that reached the member over its advertised client URLs,
+        // which may belong to another network.
         let given = answers.iter().filter(|answer| answer.header().member_id == listed.id);
         let given = given.map(|answer| answer.endpoint.clone());
         Target {
@@ -138,7 +140,7 @@ fn targets(newest: Option<&Answer>, answers: &[&Answer]) -> Vec<Target> {
     members.collect()
 }
 
-/// Looks at what the cluster holds, and at what is written to it.
+/// Inspects the cluster's alarms, leases, key count and value sizes, and samples its writes.
 async fn look_inside(globals: &Globals, endpoints: Vec<String>, observed: &mut Observed) {
     let client = match globals.silent_client_of(endpoints, Some(CALL)).await {
         Ok(client) => client,
@@ -185,8 +187,8 @@ async fn look_inside(globals: &Globals, endpoints: Vec<String>, observed: &mut O
     match searched {
         Ok(Ok(true)) => {}
         Ok(Ok(false)) | Err(_) => {
-            let what = format!("the values of all keys but {}", values.count);
-            gaps.push(gap(&what, "they are more than can be read in some seconds"));
+            let what = format!("values beyond the first {} keys", values.count);
+            gaps.push(gap(&what, "too much data to read in a few seconds"));
         }
         Ok(Err(exit)) => gaps.push(gap("values", exit.text())),
     }
@@ -198,12 +200,12 @@ fn gap(what: &str, why: &str) -> Gap {
     Gap { what: what.to_owned(), why: why.to_owned() }
 }
 
-/// Watches all keys for some time.
+/// Samples write activity by watching all keys for `WINDOW`.
 async fn writes(client: &Client) -> Result<Writes, Exit> {
     let (key, range_end) = (Bytes::from_static(ZERO), Bytes::from_static(ZERO));
     let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut watch = client.watcher().watch(request).await;
-    // Each key counts for itself; what many have in common is found later.
+    // Count each key separately; `Writes::new` finds the common prefixes.
     let paths = Paths { prefix_len: 0, separator: b"/".to_vec(), depth: usize::MAX };
     let mut sample = Sample::new(&paths, 0);
     let begun = Instant::now();
@@ -223,7 +225,7 @@ async fn writes(client: &Client) -> Result<Writes, Exit> {
     Ok(writes)
 }
 
-/// Looks at the lengths of values; returns whether these were all.
+/// Scans value sizes up to the byte budget. Returns whether the scan covered all keys.
 async fn search(client: &Client, values: &mut Values) -> Result<bool, Exit> {
     let mut scan = Scan::of_prefix(client, &[], 0);
     scan.page_keys = FIRST_PAGE_KEYS;

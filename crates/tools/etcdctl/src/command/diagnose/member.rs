@@ -1,4 +1,4 @@
-//! What one member shows of itself within some seconds.
+//! Probes one member for a few seconds: status, metrics, certificates, clock and latency.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,30 +13,30 @@ use super::{CALL, WHOLE, WINDOW, certificate, seconds, without_user};
 use crate::command::metric;
 use crate::globals::Globals;
 
-/// How long opening a connection may take. A first packet that is lost is repeated after 1 s.
+/// The dial timeout. It allows for one lost SYN, which is retransmitted after 1 s.
 const DIAL: Duration = Duration::from_millis(1500);
-/// The pause between small requests. It takes many of them to see that some packets are lost.
+/// The interval between latency probes. Detecting packet loss takes many samples.
 const PROBE_PAUSE: Duration = Duration::from_millis(10);
-/// Addresses of a member that are tried.
+/// The maximum number of addresses to try per member.
 const PLACES_MAX: usize = 3;
 
-/// A member that is to be looked at.
+/// A member to probe.
 pub(super) struct Target {
-    /// What the member list says of it.
+    /// The member's identity from the member list.
     pub(super) member: Member,
-    /// Where it may be reached, the best address first.
+    /// The client addresses to try, most preferred first.
     pub(super) endpoints: Vec<String>,
-    /// Where other members reach it.
+    /// The member's peer URLs.
     pub(super) peer_urls: Vec<String>,
 }
 
-/// Looks at a member.
+/// Probes a member and returns the observations.
 pub(super) async fn observe(globals: &Globals, target: Target) -> Member {
     let mut member = target.member.clone();
-    // What was seen before the time was over is kept.
+    // Keep the partial observations on a timeout.
     let is_over = timeout(WHOLE, look(globals, &target, &mut member)).await.is_err();
     if is_over && member.status.is_none() {
-        member.failure = "no answer in time".to_owned();
+        member.failure = "timed out".to_owned();
     }
     member
 }
@@ -87,7 +87,8 @@ async fn look(globals: &Globals, target: &Target, member: &mut Member) {
         found
     };
     let (round_trips_ms, reads, certificates) = tokio::join!(
-        // Without a leader each request may cost a password check, which is no network delay.
+        // Skip these probes without a leader: each request may then need a password check, which
+        // would look like network latency.
         round_trips(&client, endpoint, if status.leader == 0 { begun } else { begun + WINDOW }),
         reads(&client, has_vote, begun + WINDOW),
         peers
@@ -103,7 +104,7 @@ async fn look(globals: &Globals, target: &Target, member: &mut Member) {
     member.status = Some(status_of(&status, &member.metrics));
 }
 
-/// Why a call failed, as plain as it is known.
+/// Describes an RPC failure, without gRPC's wrapper text.
 fn reason(error: Error) -> String {
     match error {
         Error::Deadline { unreachable: Some(reason) } => {
@@ -111,12 +112,12 @@ fn reason(error: Error) -> String {
                 reason.split_once("desc = \"").map(|(_, plain)| plain.trim_end_matches('"'));
             plain.unwrap_or(&reason).to_owned()
         }
-        Error::Deadline { unreachable: None } => format!("no answer in {} s", CALL.as_secs()),
+        Error::Deadline { unreachable: None } => format!("no response within {} s", CALL.as_secs()),
         other => other.to_string(),
     }
 }
 
-/// What a member says of itself; older ones say some of it only among their metrics.
+/// Converts a status response. Older servers report the quota only as a metric.
 fn status_of(status: &StatusResponse, metrics: &Metrics) -> Status {
     let size = |bytes: i64| u64::try_from(bytes).unwrap_or(0);
     let header = status.header.unwrap_or_default();
@@ -129,7 +130,7 @@ fn status_of(status: &StatusResponse, metrics: &Metrics) -> Status {
         applied_index: status.raft_applied_index,
         db_bytes: size(status.db_size),
         db_used_bytes: size(status.db_size_in_use),
-        // Without a quota the metric is below zero.
+        // The metric is negative if the quota is disabled; the cast saturates to 0.
         quota_bytes: if status.db_size_quota > 0 {
             size(status.db_size_quota)
         } else {
@@ -138,7 +139,7 @@ fn status_of(status: &StatusResponse, metrics: &Metrics) -> Status {
     }
 }
 
-/// Fetches what a member counts, and sees what its clock says meanwhile.
+/// Fetches a member's metrics, and estimates its clock offset from the `Date` header.
 async fn metrics(globals: &Globals, endpoint: &str) -> (Metrics, Option<Clock>) {
     let asked = seconds(SystemTime::now());
     let Some(page) = metric::page(endpoint, globals.tls(), CALL).await else {
@@ -149,14 +150,16 @@ async fn metrics(globals: &Globals, endpoint: &str) -> (Metrics, Option<Clock>) 
     (Metrics::read(&String::from_utf8_lossy(&page.body)), clock)
 }
 
-/// Compares a date of HTTP with the times between which it was written.
+/// Bounds a server's clock offset from its HTTP `Date` header, given the local times at which the
+/// request was sent and the response arrived.
 fn clock(date: &str, asked: f64, answered: f64) -> Option<Clock> {
     let date = OffsetDateTime::parse(date, &Rfc2822).ok()?.unix_timestamp() as f64;
-    // It is cut off to whole seconds.
+    // The header is truncated to whole seconds.
     Some(Clock { low_s: date - answered, high_s: date + 1.0 - asked })
 }
 
-/// Measures in milliseconds how long a member takes to answer from memory.
+/// Measures round-trip times in milliseconds until `end`, using `Status` RPCs, which the member
+/// serves from memory.
 async fn round_trips(client: &Client, endpoint: &str, end: Instant) -> Vec<f64> {
     let mut times = Vec::new();
     while Instant::now() < end {
@@ -170,10 +173,11 @@ async fn round_trips(client: &Client, endpoint: &str, end: Instant) -> Vec<f64> 
     times
 }
 
-/// Measures in milliseconds how long reads take that need a majority, and says why one failed.
+/// Measures linearizable read latencies in milliseconds until `end`. Also returns the reason if a
+/// read timed out or was unavailable.
 async fn reads(client: &Client, has_vote: bool, end: Instant) -> (Vec<f64>, String) {
     let mut times = Vec::new();
-    // A learner refuses them.
+    // Learners reject linearizable reads.
     while has_vote && Instant::now() < end {
         sleep(PROBE_PAUSE).await;
         let asked = Instant::now();
@@ -181,7 +185,8 @@ async fn reads(client: &Client, has_vote: bool, end: Instant) -> (Vec<f64>, Stri
         if let Err(error) = client.range(request).await {
             let is_fault = matches!(error, Error::Deadline { .. })
                 || matches!(error.code(), Some(Code::Unavailable | Code::DeadlineExceeded));
-            // Who may not read the key has been answered, too, but not by a majority.
+            // Other errors, such as permission denied, reveal nothing about the quorum and are not
+            // faults.
             return (times, if is_fault { reason(error) } else { String::new() });
         }
         times.push(asked.elapsed().as_secs_f64() * 1000.0);
@@ -194,14 +199,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_as_exact_as_its_date() {
+    fn clock_offset_is_bounded_by_date_resolution() {
         let date = "Thu, 01 Jan 1970 00:01:40 GMT";
         assert_eq!(clock(date, 97.5, 98.0), Some(Clock { low_s: 2.0, high_s: 3.5 }));
         assert_eq!(clock("", 97.5, 98.0), None);
     }
 
     #[test]
-    fn the_reason_is_plain() {
+    fn reason_strips_the_grpc_wrapper() {
         let refused = "latest balancer error: connection error: desc = \"transport: tls: bad\"";
         let error = |reason: &str| Error::Deadline { unreachable: Some(reason.to_owned()) };
         assert_eq!(reason(error(refused)), "transport: tls: bad");

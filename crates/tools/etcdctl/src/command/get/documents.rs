@@ -1,7 +1,7 @@
-//! `get -o`: values as documents, whatever they are stored as.
+//! `get -o`: decodes values and prints them as YAML or JSON documents.
 //!
-//! What `-w` prints is the response of the server, byte for byte as etcdctl has it. This prints
-//! what the values mean, and so has a flag of its own.
+//! This is a separate flag because `-w` must print the server's response byte for byte as etcdctl
+//! does.
 
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
@@ -12,21 +12,21 @@ use quoin_gocompat::{one_line, quote};
 use quoin_kubernetes::{Content, open};
 
 pub(super) const FLAG: Flag =
-    Flag::text("output", "show values as documents, those of Kubernetes too: yaml or json")
+    Flag::text("output", "decode values, including Kubernetes objects, as yaml or json")
         .letter('o');
 
-/// What cannot be said together with `--output`.
+/// The flags that conflict with `--output`.
 const OTHERS: [&str; 5] = ["write-out", "hex", "keys-only", "count-only", "print-value-only"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     Yaml,
-    /// One line for each value.
+    /// One line of JSON per value.
     Json,
 }
 
 impl Form {
-    /// Reads the flag; none if it is not given.
+    /// Parses `--output`. Returns `None` if the flag is unset.
     pub(super) fn read(flags: &Values) -> Result<Option<Self>, Exit> {
         let form = match flags.text(FLAG.name).as_str() {
             "" => return Ok(None),
@@ -34,7 +34,9 @@ impl Form {
             "json" => Self::Json,
             other => {
                 let other = quote(other.as_bytes());
-                return Err(Exit::bad_feature(format!("--output is yaml or json, not {other}")));
+                return Err(Exit::bad_feature(format!(
+                    "--output must be yaml or json, not {other}"
+                )));
             }
         };
         if let Some(other) = OTHERS.iter().find(|other| flags.is_set(other)) {
@@ -44,8 +46,8 @@ impl Form {
         Ok(Some(form))
     }
 
-    /// Shows the values of all pairs. One that is no document is named on standard error, and the
-    /// program fails at the end.
+    /// Prints each value as a document. Values that cannot be decoded are reported on stderr, and
+    /// make the command fail after printing the rest.
     pub(super) fn print(self, pairs: &[KeyValue]) -> Result<(), Exit> {
         let mut is_whole = true;
         for pair in pairs {

@@ -1,7 +1,7 @@
-//! A plain `get` of a key that only the v2 API has.
+//! Falls back to the v2 store for a plain `get` of a key that v3 does not have.
 //!
-//! `set` needs no `ETCDCTL_API` and writes to v2, so `get` must find the key without the variable
-//! too. A key that v3 has is never looked up in v2.
+//! `set` writes to v2 without `ETCDCTL_API`, so `get` must find that key without the variable too.
+//! A key that exists in v3 is never looked up in v2.
 
 use std::time::Duration;
 
@@ -11,15 +11,16 @@ use quoin_client::Client;
 use crate::globals::Globals;
 use crate::printer::Format;
 
-/// How often a `get` that is still waiting looks whether its server has a leader.
+/// How often a pending `get` checks whether its server has a leader.
 const LEADER_POLL: Duration = Duration::from_millis(200);
 
-/// Returns true unless the user has chosen an API.
+/// Returns whether `ETCDCTL_API` is unset or empty.
 pub(crate) fn is_api_open() -> bool {
     std::env::var_os("ETCDCTL_API").is_none_or(|version| version.is_empty())
 }
 
-/// Returns true if the command asks for nothing but the current value of one key.
+/// Returns whether the fallback applies: the command reads the current value of one key in the
+/// simple format, and `ETCDCTL_API` is unset.
 pub(super) fn applies(globals: &Globals, request: &RangeRequest) -> bool {
     let RangeRequest { key, serializable, .. } = request.clone();
     *request == RangeRequest { key, serializable, ..RangeRequest::default() }
@@ -28,8 +29,9 @@ pub(super) fn applies(globals: &Globals, request: &RangeRequest) -> bool {
         && is_api_open()
 }
 
-/// Returns the v2 value once the server has no leader, if its local v3 data lack the key.
-/// Otherwise it never completes, and the v3 request decides the result or times out.
+/// Waits until the server has no leader, then returns the v2 value if the server's local v3 data
+/// lacks the key. In every other case it never completes, so the concurrent v3 request decides the
+/// result or times out.
 pub(super) async fn without_quorum(
     globals: &Globals,
     client: &Client,

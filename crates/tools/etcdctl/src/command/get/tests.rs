@@ -1,4 +1,4 @@
-//! Command lines of `get`, the requests they make and the errors they bring.
+//! Tests the requests and errors that `get` command lines produce.
 
 use quoin_cli::flags::{Parsed, parse};
 
@@ -20,7 +20,7 @@ fn range(key: &'static str, range_end: &'static str) -> RangeRequest {
 }
 
 #[test]
-fn ranges() {
+fn arguments_select_the_key_range() {
     check("a", range("a", ""));
     check("a c ignored", range("a", "c"));
     check("a --prefix", range("a", "b"));
@@ -30,7 +30,7 @@ fn ranges() {
 }
 
 #[test]
-fn options() {
+fn flags_set_request_options() {
     check("a --rev=-3 --limit=-1", RangeRequest { limit: -1, ..range("a", "") });
     check(
         "a --consistency=s --keys-only --rev 7",
@@ -43,7 +43,7 @@ fn options() {
 }
 
 #[test]
-fn sorting() {
+fn sort_flags_are_case_insensitive() {
     let sorted = |order: SortOrder, target: SortTarget| RangeRequest {
         sort_order: order.into(),
         sort_target: target.into(),
@@ -56,7 +56,7 @@ fn sorting() {
 }
 
 #[test]
-fn errors() {
+fn invalid_flags_are_rejected() {
     let choice = "`--prefix` and `--from-key` cannot be set at the same time, choose one";
     let many =
         "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
