@@ -1,10 +1,10 @@
-//! How the program ends when a call fails.
+//! Maps client errors to exit codes and messages.
 
 use quoin_cli::exit::Exit;
 use quoin_client::Error;
 
-/// Returns the exit code and the text for a call that failed. etcdctl has a code of its own for a
-/// client that could not be made.
+/// Converts the error of an RPC to a command failure. As in etcdctl, errors in creating the client
+/// have a separate exit code.
 pub(crate) fn refused(error: Error) -> Exit {
     match error {
         Error::Server(_)
@@ -16,7 +16,8 @@ pub(crate) fn refused(error: Error) -> Exit {
     }
 }
 
-/// Returns how the program ends without a client: etcdctl counts the files for TLS as arguments.
+/// Converts an error in creating the client to a command failure. As in etcdctl, invalid TLS files
+/// count as bad arguments.
 pub(crate) fn unmade(error: Error) -> Exit {
     if matches!(error, Error::Tls(_)) {
         Exit::bad_arguments(error)

@@ -1,9 +1,7 @@
-//! The flags of every command, their environment variables, and the client they make.
+//! The global flags and their environment variables, and the clients that they configure.
 //!
-//! A flag `--some-name` may also be given as `ETCDCTL_SOME_NAME`; giving both is an error, because
-//! one of them would be lost.
-//!
-//! Not here: which endpoints a command talks to beyond `--endpoints`.
+//! A flag `--some-name` can also be set as `ETCDCTL_SOME_NAME`. Setting both is an error, because
+//! one value would be ignored.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -23,35 +21,39 @@ use crate::log;
 use crate::printer::{Format, Printer, Style};
 
 const PREFIX: &str = "ETCDCTL_";
-/// Names the version of the API; etcdctl itself obeyed it until 3.5.
+/// The variable that selects the API version. etcd's own etcdctl honored it until 3.5.
 const API: &str = "ETCDCTL_API";
-/// Variables that `watch` reads itself.
+/// Environment variables that `watch` reads itself.
 const OF_WATCH: &[&str] = &["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
 pub(crate) static FLAGS: &[Flag] = &[
-    Flag::list("endpoints", "127.0.0.1:2379", "addresses of the servers, separated by commas"),
-    Flag::bool("debug", "show the values of all flags before the command runs"),
-    Flag::text("write-out", "form of the output: simple, fields, json, protobuf or table")
+    Flag::list("endpoints", "127.0.0.1:2379", "comma-separated server endpoints"),
+    Flag::bool("debug", "print the values of the global flags before running the command"),
+    Flag::text("write-out", "output format: simple, fields, json, protobuf or table")
         .letter('w')
         .or("simple"),
-    Flag::bool("hex", "write bytes and IDs as hexadecimal digits"),
-    Flag::duration("dial-timeout", "2s", "longest time one attempt to connect may take"),
-    Flag::duration("command-timeout", "5s", "longest time to wait for the answer to a request"),
-    Flag::duration("keepalive-time", "2s", "silence after which a connection is probed"),
-    Flag::duration("keepalive-timeout", "6s", "longest time to wait for the answer to a probe"),
-    Flag::int("max-request-bytes", "largest request to send (0 means 2 MiB)"),
-    Flag::int("max-recv-bytes", "largest answer to accept (0 means 2 GiB)"),
-    Flag::bool("insecure-transport", "talk to the servers without TLS").or("true"),
-    Flag::bool("insecure-discovery", "accept discovered servers without TLS").or("true"),
-    Flag::bool("insecure-skip-tls-verify", "accept any certificate of a server (for tests only)"),
-    Flag::text("cert", "file with the client's TLS certificate"),
-    Flag::text("key", "file with the key of the client's TLS certificate"),
-    Flag::text("cacert", "file with the authorities that may sign the servers' certificates"),
-    Flag::text("auth-jwt-token", "token to authenticate with, instead of a user and a password"),
-    Flag::text("user", "name of the user to authenticate as, or name:password"),
-    Flag::text("password", "password of the user"),
-    Flag::text("discovery-srv", "domain whose SRV records name the servers").letter('d'),
-    Flag::text("discovery-srv-name", "service to look for in the SRV records"),
+    Flag::bool("hex", "print byte strings and IDs in hexadecimal"),
+    Flag::duration("dial-timeout", "2s", "timeout for one connection attempt"),
+    Flag::duration("command-timeout", "5s", "timeout for each request"),
+    Flag::duration("keepalive-time", "2s", "idle time before sending a keepalive ping"),
+    Flag::duration("keepalive-timeout", "6s", "timeout for the response to a keepalive ping"),
+    Flag::int("max-request-bytes", "maximum request size in bytes (0 means 2 MiB)"),
+    Flag::int("max-recv-bytes", "maximum response size in bytes (0 means 2 GiB)"),
+    Flag::bool(
+        "insecure-transport",
+        "use plaintext unless another flag or the endpoint requires TLS",
+    )
+    .or("true"),
+    Flag::bool("insecure-discovery", "accept discovered endpoints that do not use TLS").or("true"),
+    Flag::bool("insecure-skip-tls-verify", "skip server certificate checks (for testing only)"),
+    Flag::text("cert", "TLS client certificate file"),
+    Flag::text("key", "TLS client private key file"),
+    Flag::text("cacert", "CA bundle used to verify server certificates"),
+    Flag::text("auth-jwt-token", "JWT to authenticate with, instead of a user and password"),
+    Flag::text("user", "name[:password] to authenticate as; prompts for a missing password"),
+    Flag::text("password", "password for authentication"),
+    Flag::text("discovery-srv", "domain to query for the SRV records of the cluster").letter('d'),
+    Flag::text("discovery-srv-name", "service name suffix for SRV discovery"),
 ];
 
 /// The flags that [`Globals::destination`] reads.
@@ -59,35 +61,37 @@ pub(crate) mod destination {
     use super::Flag;
 
     pub(crate) const CERT: Flag =
-        Flag::text("dest-cert", "file with the client's TLS certificate for the destination");
-    pub(crate) const KEY: Flag = Flag::text("dest-key", "file with the key of that certificate");
+        Flag::text("dest-cert", "TLS client certificate file for the destination");
+    pub(crate) const KEY: Flag =
+        Flag::text("dest-key", "TLS client private key file for the destination");
     pub(crate) const CACERT: Flag =
-        Flag::text("dest-cacert", "file with the authorities that may sign the destination's");
+        Flag::text("dest-cacert", "CA bundle used to verify the destination's certificates");
     pub(crate) const INSECURE_TRANSPORT: Flag =
-        Flag::bool("dest-insecure-transport", "talk to the destination without TLS").or("true");
+        Flag::bool("dest-insecure-transport", "use plaintext for the destination").or("true");
     pub(crate) const USER: Flag =
-        Flag::text("dest-user", "user of the destination to authenticate as, or name:password");
-    pub(crate) const PASSWORD: Flag = Flag::text("dest-password", "password of that user");
+        Flag::text("dest-user", "name[:password] to authenticate as at the destination");
+    pub(crate) const PASSWORD: Flag =
+        Flag::text("dest-password", "password for the destination user");
 }
 
-/// What the flags of every command say.
+/// The validated global settings of a command.
 #[derive(Clone, Debug)]
 pub(crate) struct Globals {
     pub(crate) endpoints: Vec<String>,
     pub(crate) printer: Printer,
     pub(crate) options: Options,
-    /// The flags of the command, completed from the environment.
+    /// All flags of the command, including values from the environment.
     pub(crate) flags: Values,
 }
 
 impl Globals {
-    /// Completes the flags from the environment and checks them.
+    /// Merges the environment variables into the flags and validates the result.
     pub(crate) async fn read(invocation: &Invocation) -> Result<Self, Exit> {
         let mut flags = invocation.flags.clone();
         let inherited = inherited(invocation);
         let is_watch = invocation.path.last().is_some_and(|last| last.action == Action::Watch);
         let own = |name: &str| name == ASK_VARIABLE || (is_watch && OF_WATCH.contains(&name));
-        // Everything else that begins like a variable of ours is reported as a mistyped one.
+        // `complete` warns about any other unknown `ETCDCTL_` variable, as a likely typo.
         let environment = std::env::vars_os().filter(|(name, _)| !name.to_str().is_some_and(own));
         complete(&mut flags, &inherited, environment)?;
         if flags.bool("debug") {
@@ -115,29 +119,30 @@ impl Globals {
         Ok(globals)
     }
 
-    /// How to speak TLS with servers whose endpoints do not decide it.
+    /// Returns the TLS settings for endpoints whose scheme does not specify them.
     pub(crate) fn tls(&self) -> Option<Tls> {
         self.options.tls.clone()
     }
 
-    /// How long a call may take.
+    /// Returns the timeout for one RPC.
     pub(crate) fn command_timeout(&self) -> Option<Duration> {
         self.options.command_timeout
     }
 
-    /// A client of all endpoints.
+    /// Creates an authenticated client of all endpoints.
     pub(crate) async fn client(&self) -> Result<Client, Exit> {
         let client = self.client_of(self.endpoints.clone(), "etcd-client").await;
         client.map_err(unmade)
     }
 
-    /// A client of all endpoints that logs no failed attempt, for who expects one.
+    /// Creates a client of all endpoints that does not log failed attempts, for commands that
+    /// expect failures.
     pub(crate) async fn silent_client(&self) -> Result<Client, Exit> {
         let client = self.silent_client_of(self.endpoints.clone(), self.options.command_timeout);
         client.await.map_err(unmade)
     }
 
-    /// The same for other endpoints, with calls that may take so long.
+    /// Like `silent_client`, but with the given endpoints and RPC timeout.
     pub(crate) async fn silent_client_of(
         &self,
         endpoints: Vec<String>,
@@ -149,8 +154,8 @@ impl Globals {
         Ok(client)
     }
 
-    /// A client that gets one member's status even without a quorum. Failed attempts are logged
-    /// under `logger`, if one is given.
+    /// Creates a client that can get one member's status even without a quorum. Failed attempts are
+    /// logged under `logger`, if one is given.
     pub(crate) async fn status_client(
         &self,
         endpoint: &str,
@@ -166,7 +171,7 @@ impl Globals {
         Ok(client)
     }
 
-    /// The same servers and credentials, for requests over HTTP.
+    /// Returns the same endpoints and credentials for HTTP requests, such as v2 lookups.
     pub(crate) fn servers(&self) -> Servers {
         let credentials = match &self.options.credentials {
             Some(Credentials::Password { user, password }) => {
@@ -177,7 +182,7 @@ impl Globals {
         Servers::new(&self.endpoints, self.tls(), credentials)
     }
 
-    /// A client whose calls last as long as they need, unless the user set a limit.
+    /// Creates a client without an RPC timeout, unless the user set `--command-timeout`.
     pub(crate) async fn patient_client(&self) -> Result<Client, quoin_client::Error> {
         let mut globals = self.clone();
         if !self.flags.is_set("command-timeout") {
@@ -186,7 +191,7 @@ impl Globals {
         globals.client_of(self.endpoints.clone(), "client").await
     }
 
-    /// A client of the other cluster that the flags `--dest-...` describe.
+    /// Creates a client of the destination cluster from the `--dest-*` flags.
     pub(crate) async fn destination(
         &self,
         endpoint: String,
@@ -208,8 +213,7 @@ impl Globals {
         globals.client_of(vec![endpoint], "client").await.map_err(unmade)
     }
 
-    /// A client of other endpoints that has proved its user; `logger` is what its log lines are
-    /// filed under.
+    /// Creates an authenticated client of `endpoints`. Failed attempts are logged under `logger`.
     pub(crate) async fn client_of(
         &self,
         endpoints: Vec<String>,
@@ -223,7 +227,8 @@ impl Globals {
     }
 }
 
-/// The flags that the command has from those above it: only these have variables.
+/// Returns the flags that the command inherits from its parents. Only these have environment
+/// variables.
 fn inherited(invocation: &Invocation) -> Vec<&'static Flag> {
     let Some((_, above)) = invocation.path.split_last() else {
         return Vec::new();
@@ -237,7 +242,8 @@ fn variable_of(flag: &Flag) -> String {
     format!("{PREFIX}{}", flag.name.to_ascii_uppercase().replace('-', "_"))
 }
 
-/// Gives the flags that the command line leaves open the values of their variables.
+/// Fills unset flags from their environment variables. Fails if a flag and its variable are both
+/// set.
 fn complete(
     flags: &mut Values,
     inherited: &[&'static Flag],
@@ -255,8 +261,7 @@ fn complete(
             continue;
         };
         if flags.is_set(flag.name) {
-            // In etcd this is a fatal line of the logger, which ends the program; so nothing else
-            // is said about it.
+            // etcd logs this at fatal level and exits, so print no further error.
             fatal!(
                 "conflicting environment variable is shadowed by corresponding command-line flag \
                  (either unset environment variable or disable flag))",
@@ -264,7 +269,7 @@ fn complete(
             );
             return Err(Exit::silent());
         }
-        // etcd cannot tell an empty variable from one that is not set.
+        // As in etcd, an empty variable counts as unset.
         if value.is_empty() {
             continue;
         }
@@ -282,7 +287,7 @@ fn show(flags: &Values, inherited: &[&'static Flag]) {
     }
 }
 
-/// Returns the endpoints that a domain names, or those that are given.
+/// Returns the endpoints from SRV discovery, falling back to `--endpoints`.
 async fn endpoints(flags: &Values) -> Result<Vec<String>, Exit> {
     let given = || flags.list("endpoints").iter().map(|text| text.trim().to_owned()).collect();
     let domain = flags.text("discovery-srv");
@@ -304,7 +309,7 @@ async fn endpoints(flags: &Values) -> Result<Vec<String>, Exit> {
     Ok(if endpoints.is_empty() { given() } else { endpoints })
 }
 
-/// Returns what the flags prove the user with.
+/// Returns the credentials that the flags specify, prompting for a password if needed.
 async fn credentials(flags: &Values) -> Result<Option<Credentials>, Exit> {
     match flags.text("auth-jwt-token") {
         none if none.is_empty() => {
@@ -314,8 +319,7 @@ async fn credentials(flags: &Values) -> Result<Option<Credentials>, Exit> {
     }
 }
 
-/// Returns a user with its password, which may stand behind the name. If it stands nowhere, it is
-/// asked for.
+/// Builds password credentials from `user` or `user:password`, prompting if no password is given.
 async fn user_of(
     user: String,
     password: String,
@@ -324,15 +328,16 @@ async fn user_of(
     let (user, password) = match (user.is_empty(), password.is_empty()) {
         (true, _) => return Ok(None),
         (false, true) => password::credentials(prompt, &user, Exit::failure).await?,
-        // The name may contain a colon then.
+        // With a separate password, the user name may contain a colon.
         (false, false) => (user, password),
     };
     Ok(Some(Credentials::Password { user, password }))
 }
 
-/// Returns how to speak TLS with servers whose endpoints do not decide it.
+/// Returns the TLS settings for endpoints whose scheme does not specify them.
 fn tls(flags: &Values) -> Option<Tls> {
-    // Who trusts the records of a domain for its members wants certificates for that domain.
+    // With secure SRV discovery, verify certificates against the domain, because the host names
+    // come from unauthenticated DNS.
     let is_trusted = !flags.bool("insecure-discovery");
     let tls = Tls {
         cert_file: flags.text("cert"),
@@ -344,13 +349,13 @@ fn tls(flags: &Values) -> Option<Tls> {
     tls_if(!flags.bool("insecure-transport"), tls)
 }
 
-/// TLS is spoken if it is wanted, or if anything is said about it.
+/// Returns `tls` if TLS was requested or any TLS setting differs from the default.
 fn tls_if(is_wanted: bool, tls: Tls) -> Option<Tls> {
     (is_wanted || tls != Tls::default()).then_some(tls)
 }
 
 fn options(flags: &Values) -> Options {
-    // A negative duration has passed already, as in Go.
+    // As in Go, a negative timeout expires immediately.
     let time = |name| Duration::from_nanos(u64::try_from(flags.int(name)).unwrap_or(0));
     let size = |name| usize::try_from(flags.int(name)).ok().filter(|&size| size > 0);
     Options {
@@ -370,7 +375,7 @@ mod tests {
 
     use super::*;
 
-    /// Completes the flags of a command line from variables.
+    /// Parses `line` and fills the unset flags from `environment`.
     fn complete_words(line: &str, environment: &[(&str, &str)]) -> Result<Values, Exit> {
         let flags: Vec<&Flag> = FLAGS.iter().collect();
         let words = line.split_whitespace().map(|word| word.as_bytes().to_vec()).collect();
@@ -380,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_complete_the_flags() {
+    fn environment_fills_unset_flags() {
         let environment = [("ETCDCTL_WRITE_OUT", "json"), ("ETCDCTL_HEX", ""), ("PATH", "/bin")];
         let values = complete_words("", &environment).unwrap();
         assert_eq!(values.text("write-out"), "json");
@@ -389,13 +394,13 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_beside_its_flag_is_an_error() {
+    fn setting_both_flag_and_variable_is_an_error() {
         let exit = complete_words("--hex", &[("ETCDCTL_HEX", "true")]).unwrap_err();
-        assert_eq!(exit, Exit::silent(), "the log has said why");
+        assert_eq!(exit, Exit::silent(), "the error was already logged");
     }
 
     #[test]
-    fn a_wrong_variable_is_an_error() {
+    fn invalid_variable_is_an_error() {
         let exit = complete_words("", &[("ETCDCTL_COMMAND_TIMEOUT", "5")]).unwrap_err();
         let message = "invalid value \"5\" for ETCDCTL_COMMAND_TIMEOUT: \
                        time: missing unit in duration \"5\"";
@@ -403,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_is_spoken_when_a_flag_is_about_it() {
+    fn any_tls_flag_enables_tls() {
         let tls = |line: &str| tls(&complete_words(line, &[]).unwrap());
         assert_eq!(tls(""), None);
         assert_eq!(tls("--discovery-srv=example.com"), None);
@@ -419,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_and_sizes_of_zero_and_less() {
+    fn zero_and_negative_values_are_clamped() {
         let line = "--command-timeout=-1s --keepalive-time=0s --max-request-bytes=-1";
         let options = options(&complete_words(line, &[]).unwrap());
         assert_eq!(options.command_timeout, Some(Duration::ZERO));

@@ -1,10 +1,10 @@
-//! What to do next after an error whose text is etcd's and has to stay so.
+//! Next-step hints for errors whose messages must stay the same as etcd's.
 //!
-//! Commands wrap the errors of servers in words of their own, so they are recognized by their text.
+//! Errors are matched by text, because commands wrap server errors in their own messages.
 
 use quoin_api::error::Error;
 
-/// The first row with an error that occurs in the text counts.
+/// The hint for each group of errors. The first matching row wins.
 const HINTS: &[(&[Error], &str)] = &[
     (
         &[Error::ContextDeadlineExceeded],
@@ -16,36 +16,40 @@ const HINTS: &[(&[Error], &str)] = &[
         "`etcdctl diagnose` shows which members are missing or slow. A write may still have \
          taken effect",
     ),
-    (&[Error::TooManyRequests], "try again later; `etcdctl top` shows what is written"),
+    (&[Error::TooManyRequests], "try again later; `etcdctl top` shows which keys are written most"),
     (
         &[Error::NoSpace],
-        "`etcdctl du` shows what takes the space; compact or delete, then `etcdctl alarm disarm`",
+        "`etcdctl du` shows what uses the space; compact or delete, then run `etcdctl \
+         alarm disarm`",
     ),
-    (&[Error::Corrupt], "`etcdctl diagnose` names the damaged member and the remedy"),
+    (&[Error::Corrupt], "`etcdctl diagnose` identifies the corrupted member and suggests a fix"),
     (
         &[Error::Compacted, Error::FutureRevision],
-        "name another revision; `etcdctl endpoint status -w fields` shows the newest",
+        "use another revision; `etcdctl endpoint status -w fields` shows the latest",
     ),
-    (&[Error::RequestTooLarge], "send less, or raise --max-request-bytes of the members"),
-    (&[Error::TooManyOps], "split the transaction, or raise --max-txn-ops of the members"),
+    (
+        &[Error::RequestTooLarge],
+        "send a smaller request, or raise --max-request-bytes on the members",
+    ),
+    (&[Error::TooManyOps], "split the transaction, or raise --max-txn-ops on the members"),
     (&[Error::DuplicateKey], "write each key only once in a transaction"),
     (&[Error::KeyNotFound], "--ignore-value and --ignore-lease need a key that exists"),
     (&[Error::LeaseNotFound], "it may have expired; `etcdctl lease list` shows the leases"),
-    (&[Error::UserEmpty], "authentication is on: add --user, or --cert and --key"),
+    (&[Error::UserEmpty], "authentication is enabled: add --user, or --cert and --key"),
     (&[Error::AuthFailed], "check --user; root can set a password with `etcdctl user passwd`"),
     (&[Error::NoPasswordUser], "this user needs a certificate: use --cert and --key"),
     (&[Error::InvalidAuthToken], "get a new token, or use --user"),
     (
         &[Error::PermissionDenied, Error::RoleNotGranted],
-        "`etcdctl user get NAME --detail` shows the roles and rights of a user",
+        "`etcdctl user get NAME --detail` shows a user's roles and permissions",
     ),
-    (&[Error::PermissionNotGranted], "`etcdctl role get NAME` shows the rights of a role"),
+    (&[Error::PermissionNotGranted], "`etcdctl role get NAME` shows a role's permissions"),
     (&[Error::RootUserNotExist], "run `etcdctl user add root` first"),
     (&[Error::UserNotFound, Error::UserAlreadyExists], "`etcdctl user list` shows the users"),
     (&[Error::RoleNotFound, Error::RoleAlreadyExists], "`etcdctl role list` shows the roles"),
     (
         &[Error::MemberNotEnoughStarted, Error::Unhealthy],
-        "start or remove the members that are down; `etcdctl diagnose` names them",
+        "start or remove the members that are down; `etcdctl diagnose` lists them",
     ),
     (&[Error::LearnerNotReady], "start the learner, let it catch up, and try again"),
     (&[Error::TooManyLearners], "promote or remove a learner first"),
@@ -55,11 +59,11 @@ const HINTS: &[(&[Error], &str)] = &[
     ),
     (
         &[Error::NotLeader, Error::NotSupportedForLearner],
-        "ask the leader; `etcdctl endpoint status --cluster -w table` shows it",
+        "send the request to the leader; `etcdctl endpoint status --cluster -w table` shows it",
     ),
 ];
 
-/// The hint for what standard error is about to say.
+/// Returns the hint for the error message `text`, if there is one.
 pub(crate) fn of(text: &str) -> Option<&'static str> {
     let occurs = |error: &Error| text.contains(error.message());
     HINTS.iter().find(|(errors, _)| errors.iter().any(occurs)).map(|(_, hint)| *hint)
@@ -70,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_row_hides_a_later_one() {
+    fn no_hint_shadows_a_later_one() {
         for (errors, hint) in HINTS {
             for error in *errors {
                 assert_eq!(of(error.message()), Some(*hint), "{error:?}");

@@ -1,16 +1,13 @@
-//! The program `etcdctl`: one command against a running cluster.
+//! The `etcdctl` program, which runs one command against a running cluster.
 //!
-//! Scripts read what it prints and test how it ends, so the outputs, the errors on standard error
-//! and the exit codes are those of etcdctl 3.7.1; only the help is in words of our own.
+//! Scripts parse its output and check its exit codes, so stdout, error messages and exit codes
+//! match etcdctl 3.7.1. Only the help texts differ.
 //!
-//! With `ETCDCTL_API=2`, and for commands that only the v2 API has, it is the tool of that API (the
-//! crate `quoin-ctl-v2`).
+//! With `ETCDCTL_API=2`, and for v2-only commands, it delegates to the `quoin-ctl-v2` crate.
 //!
-//! The way of a command: `globals` turns the flags of every command into a client, `command` does
-//! the work, `printer` shows the response.
-//!
-//! Not here: how a command line is read (the crate `quoin-cli`), how servers are reached and calls
-//! repeated (`quoin-client`).
+//! `globals` builds a client from the global flags, `command` sends the requests, and `printer`
+//! formats the responses. See `quoin-cli` for command-line parsing, and `quoin-client` for
+//! connections and retries.
 
 mod action;
 mod api;
@@ -48,8 +45,8 @@ pub fn main() -> ExitCode {
 fn run(arguments: Vec<Argument>) -> Result<(), Exit> {
     let version = std::env::var_os("ETCDCTL_API").unwrap_or_default();
     match version.as_bytes() {
-        // The variable decides before the command does: scripts from the time of etcd 3.3 set it
-        // for a whole session, and both tools have a `get`.
+        // `ETCDCTL_API` takes precedence over the command name: scripts written for etcd 3.3 set it
+        // for a whole session, and both APIs have a `get`.
         b"2" => return v2::run(arguments),
         b"" if api::is_v2(&arguments) => return v2::run(arguments),
         b"" | b"3" => {}

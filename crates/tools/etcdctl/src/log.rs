@@ -1,16 +1,16 @@
-//! What the log says of failed calls, in the words of etcd's client.
+//! Logs failed RPCs with the same messages as etcd's client.
 
 use quoin_cli::progress;
 use quoin_client::{Addresses, Error, FailedAttempt};
 use quoin_log::{Record, record};
 
-/// Logs that no stream to a server could be opened.
+/// Logs a failure to open a stream.
 pub(crate) fn failed_stream(error: &Error) {
     let message = "streamer failed to create ClientStream";
     quoin_log::write(&record!(Error, message, "error" => error.wire_text()).named("client"));
 }
 
-/// Logs that one attempt of a call failed. `logger` names the part of the program that called.
+/// Logs a failed attempt of an RPC under the logger name `logger`.
 pub(crate) fn failed_attempt(logger: &'static str, attempt: &FailedAttempt<'_>) {
     progress::suspend(|| quoin_log::write(&failed_attempt_record(attempt).named(logger)));
 }
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_attempt_says_what_etcds_client_says() {
+    fn failed_attempt_log_matches_etcd() {
         let error = Error::Deadline { unreachable: Some("refused".to_owned()) };
         let attempt = FailedAttempt {
             target: "127.0.0.1:1",

@@ -1,4 +1,4 @@
-//! The program `etcdctl` as a file of its own.
+//! The standalone `etcdctl` binary.
 
 fn main() -> std::process::ExitCode {
     quoin_ctl::main()

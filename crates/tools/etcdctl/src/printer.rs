@@ -1,12 +1,10 @@
-//! How responses are shown.
+//! Formats responses for output.
 //!
-//! Each response that a command shows implements [`Print`], which has one method for each form of
-//! the output. None has a default, so a new response does not compile before it says what it is in
-//! every form, or that etcdctl refuses the form.
+//! Each printable response implements [`Print`], which has one method per output format. The
+//! methods have no defaults, so a new response type must implement or explicitly reject every
+//! format.
 //!
-//! Every byte is that of etcdctl 3.7.1; the tests hold the forms against outputs of it.
-//!
-//! Not here: which response is shown when, and where output goes.
+//! The output matches etcdctl 3.7.1 byte for byte, and the tests compare it with captured output.
 
 pub(crate) mod auth;
 pub(crate) mod cluster;
@@ -27,18 +25,18 @@ use std::io::Write;
 use quoin_cli::exit::Exit;
 use quoin_cli::table;
 
-/// The forms of the output.
+/// The output format selected by `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// Lines for people and shell scripts.
+    /// Plain lines, for humans and shell scripts.
     Simple,
-    /// One line for each field.
+    /// One line per field.
     Fields,
     /// The response as JSON.
     Json,
-    /// The response as it came over the wire.
+    /// The protobuf encoding of the response.
     Protobuf,
-    /// A table with lines drawn around the cells.
+    /// A table with borders.
     Table,
 }
 
@@ -55,16 +53,16 @@ impl Format {
     }
 }
 
-/// What the user can ask for within a form.
+/// Options that modify an output format.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Style {
-    /// Write bytes and IDs as hexadecimal digits, where the form knows how.
+    /// Whether to print byte strings and IDs in hexadecimal, in formats that support it.
     pub(crate) hex: bool,
-    /// Leave keys out.
+    /// Whether to print values without their keys.
     pub(crate) value_only: bool,
 }
 
-/// Writes responses in the form that the user wants.
+/// Writes responses in the selected format and style.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
     pub(crate) format: Format,
@@ -73,7 +71,7 @@ pub(crate) struct Printer {
 
 type Output<'a> = &'a mut dyn Write;
 
-/// A response that can be shown.
+/// A response that can be printed in each output format.
 pub(crate) trait Print {
     /// Writes [`Format::Simple`].
     fn simple(&self, output: Output<'_>, style: Style) -> Result<(), Exit>;
@@ -81,17 +79,17 @@ pub(crate) trait Print {
     /// Writes [`Format::Fields`].
     fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit>;
 
-    /// Returns [`Format::Json`] without the end of the line.
+    /// Returns [`Format::Json`], without a trailing newline.
     fn json(&self, style: Style) -> String;
 
-    /// Returns [`Format::Protobuf`]; none if etcdctl refuses it.
+    /// Returns [`Format::Protobuf`], or `None` if etcdctl does not support it for this response.
     fn protobuf(&self) -> Option<Vec<u8>>;
 
-    /// Returns [`Format::Table`]; none if etcdctl refuses it.
+    /// Returns [`Format::Table`], or `None` if etcdctl does not support it for this response.
     fn table(&self) -> Option<Table>;
 }
 
-/// A table before it is drawn.
+/// The column headings and rows of a table.
 pub(crate) struct Table {
     columns: &'static [&'static str],
     rows: Vec<Vec<String>>,

@@ -12,31 +12,31 @@ use crate::printer::Format;
 use crate::printer::lease::{LiveLease, Revoked, TimeToLive};
 
 pub(crate) const COMMAND: Command = Command {
-    short: "Works with leases (see `etcdctl lease --help`)",
-    long: "Works with leases: keys attached to one are deleted when it ends",
+    short: "Manages leases (see `etcdctl lease --help`)",
+    long: "Manages leases. When a lease expires or is revoked, its keys are deleted.",
     group: group::KEY_VALUE,
     subcommands: &[
         Command {
             arguments: "<ttl>",
-            short: "Makes a lease that lives for some seconds",
+            short: "Grants a lease with a TTL in seconds",
             ..Command::new("grant", Action::LeaseGrant)
         },
         Command {
             arguments: "<leaseID>",
-            short: "Ends a lease and deletes its keys",
+            short: "Revokes a lease and deletes its keys",
             ..Command::new("revoke", Action::LeaseRevoke)
         },
         Command {
             arguments: "<leaseID> [options]",
-            short: "Shows how long a lease has to live",
-            flags: &[Flag::bool("keys", "show the keys attached to the lease too")],
+            short: "Shows the remaining TTL of a lease",
+            flags: &[Flag::bool("keys", "also show the keys attached to the lease")],
             ..Command::new("timetolive", Action::LeaseTimeToLive)
         },
         Command { short: "Lists all leases", ..Command::new("list", Action::LeaseList) },
         Command {
             arguments: "[options] <leaseID>",
-            short: "Renews a lease until it ends or the command does",
-            flags: &[Flag::bool("once", "renew the lease once")],
+            short: "Keeps a lease alive until interrupted",
+            flags: &[Flag::bool("once", "renew the lease once and exit")],
             ..Command::new("keep-alive", Action::LeaseKeepAlive)
         },
     ],
@@ -75,8 +75,8 @@ pub(super) async fn time_to_live(invocation: &Invocation) -> Result<(), Exit> {
     let globals = Globals::read(invocation).await?;
     let request = LeaseTimeToLiveRequest { id, keys: with_keys };
     let response = globals.client().await?.lease_time_to_live(request).await;
-    // etcdctl takes every failure of this command and the next ones for a bad connection, and
-    // scripts test the exit code.
+    // etcdctl reports every failure of `timetolive`, `list` and `keep-alive --once` as a bad
+    // connection, and scripts check that exit code.
     let shown = TimeToLive { response: response.map_err(Exit::bad_connection)?, with_keys };
     output::with(|output| globals.printer.print(output, &shown))
 }
@@ -102,14 +102,14 @@ pub(super) async fn keep_alive(invocation: &Invocation) -> Result<(), Exit> {
         let renewed = LiveLease::Renewed(response);
         output::with(|output| globals.printer.print(output, &renewed))?;
     }
-    // This is no response of a server, so etcdctl says it to people alone.
+    // This message is not a server response, so etcdctl prints it only in the simple format.
     if globals.printer.format == Format::Simple {
         output::print(&format!("lease {} expired or revoked.\n", id_text(id)))?;
     }
     Ok(())
 }
 
-/// Reads the ID that is the only argument.
+/// Parses the only argument as a hexadecimal lease ID.
 fn id(arguments: &[Argument], missing: &str) -> Result<i64, Exit> {
     let [id] = arguments else {
         return Err(Exit::bad_arguments(missing));

@@ -1,4 +1,4 @@
-//! `limit set`, `limit list` and `limit remove`: requests for the keys that hold rules.
+//! `limit set`, `limit list` and `limit remove`: read and write the keys that store limit rules.
 
 use std::num::NonZeroU64;
 
@@ -17,16 +17,19 @@ use crate::printer::json::Object;
 use crate::printer::rows::{Row, Rows};
 
 static FLAGS: &[Flag] = &[
-    Flag::text("bytes", "bytes of keys and current values, such as 100MB or 1GiB"),
-    Flag::text("keys", "number of keys"),
-    Flag::text("rate", "operations per second on each member"),
-    Flag::text("bandwidth", "bytes written and read per second on each member, such as 5MB"),
+    Flag::text("bytes", "maximum size of keys and current values, such as 100MB or 1GiB"),
+    Flag::text("keys", "maximum number of keys"),
+    Flag::text("rate", "maximum operations per second on each member"),
+    Flag::text(
+        "bandwidth",
+        "maximum bytes read and written per second on each member, such as 5MB",
+    ),
 ];
 
 const SET: Command = Command {
     arguments: "[options] <user|prefix> <name>",
     short: "Sets the limit of a user or a prefix",
-    long: "Replaces the limit of a user or a prefix. What is not given is unlimited.\n\n\
+    long: "Replaces the limit of a user or a prefix. Omitted amounts are unlimited.\n\n\
            Members that run etcd store limits but do not enforce them.\n\n\
            $ limit set prefix /team-a/ --bytes 100MB --rate 500\n",
     flags: FLAGS,
@@ -43,7 +46,7 @@ const LIST: Command =
     Command { short: "Lists all limits", ..Command::new("list", Action::LimitList) };
 
 pub(crate) const COMMAND: Command = Command {
-    short: "Limits bytes, keys and rates of users and prefixes (not in etcd)",
+    short: "Manages size and rate limits for users and prefixes (not in etcd)",
     group: group::CLUSTER,
     subcommands: &[LIST, REMOVE, SET],
     needs_whole_name: true,
@@ -108,13 +111,13 @@ pub(super) async fn list(invocation: &Invocation) -> Result<(), Exit> {
     if faults.is_empty() { Ok(()) } else { Err(Exit::failure(faults.join("\n"))) }
 }
 
-/// Whether a range of keys may contain limits.
+/// Returns whether a key range overlaps the keys that store limits.
 pub(super) fn may_contain_limits(key: &[u8], range_end: &[u8]) -> bool {
     key < RULES_END && (range_end == [0] || range_end > RULES_PREFIX)
 }
 
-/// Counts the limits in a range at a revision. Returns 0 if they cannot be read, because the count
-/// only serves warnings.
+/// Counts the limits in a range at a revision. Returns 0 if the read fails, because the count is
+/// used only for warnings.
 pub(super) async fn count_in(client: &Client, key: &[u8], range_end: &[u8], revision: i64) -> i64 {
     if !may_contain_limits(key, range_end) {
         return 0;

@@ -1,10 +1,8 @@
-//! `ls` and `tree`: keys as files and directories.
+//! `ls` and `tree`: show v3 keys as files and directories.
 //!
-//! A directory is what keys have in common up to a separator. Below the depth that is shown,
-//! nothing is read: one request jumps from the first key of a directory behind its last. So the
-//! work is that of what is shown, and not of what is stored.
-//!
-//! Not here: the v2 API, which has directories of its own.
+//! A directory is a key prefix up to and including a separator. The scan skips the contents of
+//! directories below the requested depth, so its cost depends on the size of the output, not of the
+//! store.
 
 mod path;
 #[cfg(test)]
@@ -24,29 +22,34 @@ use crate::printer::rows::{Row, Rows, shown};
 pub(super) use path::{Paths, directory, is_like};
 
 pub(super) const SEPARATOR: Flag =
-    Flag::text("separator", "what stands between the parts of a key").or("/");
+    Flag::text("separator", "separator between the path segments of a key").or("/");
 pub(super) const NAME: Flag =
-    Flag::text("name", "show only what has such a name; * and ? stand for other letters");
-pub(super) const LIMIT: Flag = Flag::int("limit", "largest number of lines to show (0 means all)");
-pub(super) const REV: Flag = Flag::int("rev", "revision to read at (0 means the newest)");
+    Flag::text("name", "show only entries whose name matches this pattern (supports * and ?)");
+pub(super) const LIMIT: Flag =
+    Flag::int("limit", "maximum number of entries to show (0 means no limit)");
+pub(super) const REV: Flag = Flag::int("rev", "revision to read at (0 means the latest)");
 
 static LS_FLAGS: &[Flag] = &[
     SEPARATOR,
-    Flag::int("depth", "levels to show (0 means one)"),
-    Flag::bool("recursive", "show all keys, at any depth").letter('r'),
+    Flag::int("depth", "number of levels to show (0 means 1)"),
+    Flag::bool("recursive", "list all keys at any depth").letter('r'),
     NAME,
     LIMIT,
     REV,
 ];
 
-static TREE_FLAGS: &[Flag] =
-    &[SEPARATOR, Flag::int("depth", "levels to show (0 means 64, the most there are)"), LIMIT, REV];
+static TREE_FLAGS: &[Flag] = &[
+    SEPARATOR,
+    Flag::int("depth", "number of levels to show (0 means the maximum, 64)"),
+    LIMIT,
+    REV,
+];
 
 const LS_HELP: &str = "\
-Lists keys like the files and directories of one directory.
+Lists the keys and subdirectories in a directory.
 
-A directory is what keys have in common up to a separator; its name ends with one. What is in it is
-not read, so a list of a few names is quick however many keys there are. All names are read at one
+A directory is a key prefix up to and including a separator. The contents of subdirectories are not
+read, so a short listing is fast regardless of the number of keys. All entries are read at the same
 revision.
 
 $ ls /registry
@@ -56,13 +59,13 @@ $ ls /registry
 $ ls -r --name='web-*' /registry
 /registry/pods/default/web-1
 
-Without ETCDCTL_API, a directory that only the v2 API has is listed from there.
+If ETCDCTL_API is unset and the directory exists only in the v2 store, the v2 directory is listed.
 ";
 
 const TREE_HELP: &str = "\
 Shows keys as a tree of directories.
 
-A directory is what keys have in common up to a separator. With --depth, what is below is not read.
+A directory is a key prefix up to and including a separator. Keys below --depth are not read.
 
 $ tree --depth=2 /registry
 /registry/
@@ -74,7 +77,7 @@ $ tree --depth=2 /registry
 
 pub(crate) const LS: Command = Command {
     arguments: "[options] [directory]",
-    short: "Lists keys like files and directories",
+    short: "Lists the keys and subdirectories in a directory",
     long: LS_HELP,
     group: group::LOOKING,
     flags: LS_FLAGS,
@@ -92,12 +95,14 @@ pub(crate) const TREE: Command = Command {
     ..Command::new("tree", Action::Tree)
 };
 
-/// Deepest level of a tree. A key may consist of separators, and each level is a longer line.
+/// The maximum depth of `tree`. It bounds the output for keys with many separators, since each
+/// level adds an indented line.
 const TREE_DEPTH_MAX: usize = 64;
-/// Keys of the first page: it may be that all but one are in one directory, and read for nothing.
+/// The key limit of the first page. It is small because all keys but one may be in the same
+/// directory, and would be read needlessly.
 pub(super) const FIRST_PAGE_KEYS: i64 = 4;
 
-/// What `ls` has found; its call says where else to look if it is nothing.
+/// The result of `ls`, with the settings needed to fall back to v2 if the listing was empty.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) servers: crate::v2::Servers,
@@ -123,13 +128,13 @@ pub(super) async fn tree(invocation: &Invocation) -> Result<(), Exit> {
     run(invocation, depth, Form::Tree).await.map(drop)
 }
 
-/// Reads `--depth`.
+/// Parses `--depth`.
 pub(super) fn level(flags: &Values) -> Result<usize, Exit> {
     usize::try_from(flags.int("depth"))
         .map_err(|_| Exit::bad_arguments("`--depth` must not be negative"))
 }
 
-/// Reads the directory and `--separator`.
+/// Returns the directory argument and the value of `--separator`.
 pub(super) fn place(invocation: &Invocation) -> Result<(Argument, Vec<u8>), Exit> {
     let separator = invocation.flags.text("separator").into_bytes();
     if separator.is_empty() {
@@ -175,7 +180,7 @@ async fn run(invocation: &Invocation, depth: usize, form: Form) -> Result<Found,
                 Ok(())
             }),
         })?;
-        // Only JSON says whether a limited list is all, so only it needs to know the next entry.
+        // Only JSON output reports `more`, so only JSON needs to read past the limit.
         if more || (left == 0 && !rows.is_json) {
             break;
         }
@@ -191,10 +196,10 @@ enum Form {
     Tree,
 }
 
-/// A key, or a directory that is not opened.
+/// A listed key, or a directory whose contents are not listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// The key, or what all keys of the directory begin with.
+    /// The key, or the directory's prefix.
     pub(super) path: Bytes,
     pub(super) is_directory: bool,
 }
@@ -209,10 +214,10 @@ impl Row for Entry {
     }
 }
 
-/// An entry with the directories above it that were not shown yet.
+/// An entry in tree output, printed with any parent directories that have not appeared yet.
 struct Branch<'a> {
     paths: &'a Paths,
-    /// The path that was shown before.
+    /// The path of the previous entry.
     before: &'a [u8],
     entry: &'a Entry,
 }
@@ -238,11 +243,12 @@ impl Row for Branch<'_> {
     }
 }
 
-/// The entries of a directory, page by page.
+/// A paginated listing of a directory.
 pub(super) struct Listing<'a, S> {
     scan: Scan<'a, S>,
     paths: Paths,
-    /// The key that has the name of the directory, which is shown if nothing is in it.
+    /// The argument as a plain key, without the trailing separator. It is listed if the directory
+    /// is empty.
     itself: Option<Bytes>,
 }
 
@@ -265,12 +271,12 @@ impl<'a, S: Store> Listing<'a, S> {
         self.scan.revision()
     }
 
-    /// Reads more entries; none when there is nothing left.
+    /// Returns the next page of entries, which is empty once the listing is complete.
     pub(super) async fn next(&mut self) -> Result<Vec<Entry>, Exit> {
         let keys = self.scan.page(true).await?;
         let mut entries: Vec<Entry> = Vec::new();
         for pair in &keys {
-            // What is in a directory that is not opened was read for nothing.
+            // Ignore further keys inside a directory that was just listed.
             if let Some(Entry { path, is_directory: true }) = entries.last()
                 && pair.key.starts_with(path)
             {
@@ -281,8 +287,8 @@ impl<'a, S: Store> Listing<'a, S> {
         if let Some(Entry { path, is_directory: true }) = entries.last() {
             self.scan.skip(path);
         }
-        // Most of a page should be shown: where directories are full it has few keys, and where
-        // there are none it soon has many.
+        // Size the next page by the useful entries in this one: pages stay small among large
+        // directories and grow quickly among plain keys.
         let useful = i64::try_from(entries.len()).unwrap_or(PAGE_KEYS_MAX);
         self.scan.page_keys = useful.saturating_mul(4).clamp(FIRST_PAGE_KEYS, PAGE_KEYS_MAX);
         match self.itself.take() {
@@ -291,7 +297,7 @@ impl<'a, S: Store> Listing<'a, S> {
         }
     }
 
-    /// Reads the key that the user took for a directory.
+    /// Looks up the directory argument as a plain key.
     async fn alone(&mut self, key: Bytes) -> Result<Vec<Entry>, Exit> {
         let revision = self.scan.revision();
         let found = read_one(self.scan.store, key, revision, true).await;

@@ -1,10 +1,9 @@
-//! `lock` and `elect`: one owner, or one leader, among all who run the command with the same name.
+//! `lock` and `elect`: mutual exclusion and leader election among clients that use the same name.
 //!
-//! Invariants:
-//! - Whatever ends the command, its lease ends with it, so that the next one waits no longer than
-//!   it must.
+//! The command revokes its lease before exiting, on success or failure, so that the next client
+//! does not wait for the TTL.
 //!
-//! Not here: the keys behind it (the crate `quoin-client`).
+//! See the `quoin-client` crate for the key layout.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -25,37 +24,43 @@ use crate::errors::refused;
 use crate::globals::Globals;
 use crate::printer::Printer;
 
-/// Seconds that a lock or a leadership outlives a client that dies.
+/// The default session TTL, in seconds: how long a lock or leadership outlives a dead client.
 const TTL_S: i64 = 60;
-/// What a shell sees of a program that ended without an exit code.
+/// The exit code used if the child process has none, such as after a signal.
 const NO_CODE: u8 = 255;
 
 const LOCK_HELP: &str = "\
-Waits until nobody else holds the lock, then holds it.
+Acquires a named lock, waiting until it is free.
 
-Without a program, the lock is held until the command is interrupted. With one, it is held while the
-program runs, and the exit code is that of the program, which finds the key of the lock and the
-revision of its acquisition in ETCD_LOCK_KEY and ETCD_LOCK_REV.
+Without a command, the lock is held until etcdctl is interrupted. With a command, the lock is held
+while the command runs, and etcdctl exits with the command's exit code. The command receives the
+lock key in ETCD_LOCK_KEY and the revision at which it was acquired in ETCD_LOCK_REV.
 ";
 
 pub(crate) const LOCK: Command = Command {
     arguments: "<lockname> [exec-command arg1 arg2 ...]",
-    short: "Holds a lock, alone or while a program runs",
+    short: "Acquires a named lock and optionally runs a command",
     long: LOCK_HELP,
     group: group::CONCURRENCY,
-    flags: &[Flag::int("ttl", "seconds after which the lock of a dead client is free").or("10")],
+    flags: &[Flag::int(
+        "ttl",
+        "session TTL in seconds, after which a dead client's lock is released",
+    )
+    .or("10")],
     ..Command::new("lock", Action::Lock)
 };
 
 pub(crate) const ELECT: Command = Command {
     arguments: "<election-name> [proposal]",
-    short: "Takes part in an election, or shows who leads",
+    short: "Campaigns in a leader election or observes it",
     group: group::CONCURRENCY,
-    flags: &[Flag::bool("listen", "show the leaders and what they announce").letter('l')],
+    flags: &[
+        Flag::bool("listen", "observe the election and print each leader's proposal").letter('l')
+    ],
     ..Command::new("elect", Action::Elect)
 };
 
-/// What ends a command that would go on for ever.
+/// Listeners for SIGINT and SIGTERM, which stop a command that otherwise runs indefinitely.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -130,7 +135,7 @@ pub(super) async fn elect(invocation: &Invocation) -> Result<(), Exit> {
     end(session, done).await
 }
 
-/// Waits until a key of this session is the oldest below a name.
+/// Acquires the lock or leadership `name`, failing if a signal arrives first.
 async fn own(
     session: &Session,
     name: &[u8],
@@ -143,7 +148,8 @@ async fn own(
     }
 }
 
-/// Shows the key, and holds it until a signal comes.
+/// Prints the acquired key and holds it until a signal arrives. Fails with `lost` if the lease
+/// expires.
 async fn hold(
     printer: &Printer,
     owned: &Owned,
@@ -158,7 +164,7 @@ async fn hold(
     }
 }
 
-/// Runs a program and ends as it does.
+/// Runs `program` while holding the lock, and propagates its exit code.
 async fn run(program: &[Argument], owned: &Owned) -> Result<(), Exit> {
     let key = owned.found.kvs.first().map(|pair| pair.key.clone()).unwrap_or_default();
     let words: Vec<&OsStr> = program.iter().map(|word| OsStr::from_bytes(word)).collect();
@@ -166,7 +172,8 @@ async fn run(program: &[Argument], owned: &Owned) -> Result<(), Exit> {
     command.args(&words[1..]).stdin(Stdio::null());
     command.env("ETCD_LOCK_KEY", OsStr::from_bytes(&key));
     command.env("ETCD_LOCK_REV", owned.revision.to_string());
-    // The runtime keeps the lease alive meanwhile. Signals are for the program.
+    // Wait on a blocking thread, so that the runtime keeps the lease alive. Signals are left to the
+    // child.
     let status = tokio::task::spawn_blocking(move || command.status()).await;
     match status.map_err(Exit::failure)? {
         Ok(status) if status.success() => Ok(()),
@@ -178,13 +185,13 @@ async fn run(program: &[Argument], owned: &Owned) -> Result<(), Exit> {
     }
 }
 
-/// Ends the session, whose end is an error only if everything before went well.
+/// Revokes the session's lease. An error in `done` takes precedence over a revoke error.
 async fn end(session: Session, done: Result<(), Exit>) -> Result<(), Exit> {
     let ended = session.end().await;
     done.and_then(|()| ended.map_err(refused))
 }
 
-/// Shows the leaders of an election until a signal comes.
+/// Prints each leader of an election until a signal arrives.
 async fn listen(
     client: &Client,
     name: &[u8],

@@ -1,12 +1,13 @@
-//! `make-mirror`: copies the keys of one cluster to another, and then everything that changes.
+//! `make-mirror`: copies the keys of one cluster to another, then replicates every change.
 //!
 //! Invariants:
-//! - What one revision has changed at the source is changed at the destination at once, unless it
-//!   is more than `--max-txn-ops` allows.
-//! - The keys come from one revision, and the changes from the one after it: nothing is left out.
-//! - With `--resume-key`, each transaction also records where to continue, and holds only if nobody
-//!   else has written that key. So the position is never ahead of the data.
-//! - The limits of the destination change only if the prefixes ask for it.
+//! - Each source revision is applied in one destination transaction, unless it has more changes
+//!   than `--max-txn-ops`.
+//! - The initial copy reads at one revision and the watch starts at the next, so no change is
+//!   missed.
+//! - With `--resume-key`, each transaction also records the resume position, and succeeds only if
+//!   no other client has written that key. The position is therefore never ahead of the data.
+//! - The destination's limit rules change only if the destination prefix explicitly targets them.
 
 mod position;
 
@@ -39,20 +40,21 @@ use crate::globals::{Globals, destination};
 
 use position::Position;
 
-/// Keys that are read at once.
+/// The number of keys per page of the initial copy.
 const PAGE_KEYS: i64 = 1000;
-/// Bytes of keys and values in one request of the first copy. Servers take at least 1.5 MiB.
+/// The maximum key and value bytes per transaction of the initial copy. Servers accept at least 1.5
+/// MiB.
 const BATCH_BYTES: usize = 1 << 20;
-/// How often the command says how many keys it has written.
+/// How often the command prints the number of keys written.
 const REPORT_PERIOD: Duration = Duration::from_secs(30);
 
 static FLAGS: &[Flag] = &[
-    Flag::text("prefix", "copy only the keys that begin with this"),
-    Flag::int("rev", "copy only what changes from this revision on"),
-    Flag::int("max-txn-ops", "most changes in one transaction at the destination").or("128"),
-    Flag::text("dest-prefix", "what the keys begin with at the destination, instead of --prefix"),
-    Flag::bool("no-dest-prefix", "leave --prefix out at the destination"),
-    Flag::text("resume-key", "key at the destination that records how far the mirror is"),
+    Flag::text("prefix", "mirror only the keys with this prefix"),
+    Flag::int("rev", "skip the initial copy and mirror changes from this revision"),
+    Flag::int("max-txn-ops", "maximum operations per transaction at the destination").or("128"),
+    Flag::text("dest-prefix", "prefix that replaces --prefix at the destination"),
+    Flag::bool("no-dest-prefix", "strip --prefix from the keys at the destination"),
+    Flag::text("resume-key", "destination key that stores the position to resume from"),
     destination::CERT,
     destination::KEY,
     destination::CACERT,
@@ -62,19 +64,19 @@ static FLAGS: &[Flag] = &[
 ];
 
 const HELP: &str = "\
-Copies the keys of a cluster to another one, and then everything that changes.
+Copies the keys of a cluster to another cluster, then replicates every change.
 
-The command goes on until it is ended, and says every half minute how many keys it has written.
-Leases are not copied. Limits are copied only with --prefix=__quoin/limits/.
+The command runs until interrupted, and prints the number of keys written every 30 seconds. Leases
+are not mirrored. Limits are mirrored only with --prefix=__quoin/limits/.
 
-With --resume-key, the same command continues where it stopped, as long as the source has not
-compacted that revision; --rev then counts only for the first start. A key of that name at the
-source is not copied.
+With --resume-key, rerunning the command resumes where it stopped, provided that the source has not
+compacted that revision; --rev then applies only to the first run. A source key with the same name
+as the resume key is not mirrored.
 ";
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options] <destination>",
-    short: "Copies keys and changes to another cluster",
+    short: "Mirrors keys and their changes to another cluster",
     long: HELP,
     group: group::UTILITY,
     flags: FLAGS,
@@ -107,7 +109,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
         key => mirror.resume_by(key).await?,
     };
     let position = saved.unwrap_or(match flags.int("rev") {
-        // Whoever names a revision has the keys before it already.
+        // With `--rev`, assume that the destination already has the earlier keys.
         revision @ 2.. => Position::Watch { revision },
         _ => Position::Copy { revision: 0, key: Bytes::new() },
     });
@@ -117,7 +119,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     }
 }
 
-/// Says from time to time how many keys were written.
+/// Prints the number of keys written, every `REPORT_PERIOD`.
 async fn report(written: Arc<AtomicU64>) -> Result<(), Exit> {
     let mut due = interval(REPORT_PERIOD);
     due.tick().await;
@@ -131,24 +133,25 @@ struct Mirror {
     source: Throttled,
     target: Throttled,
     prefix: Bytes,
-    /// What stands instead of the prefix at the destination.
+    /// The prefix that replaces `prefix` at the destination.
     new_prefix: Bytes,
     ops_max: usize,
-    /// Keys written so far.
+    /// The number of keys written so far.
     written: Arc<AtomicU64>,
     resume: Option<ResumeKey>,
 }
 
-/// The key at the destination that holds the [`Position`].
+/// The destination key that stores the [`Position`].
 struct ResumeKey {
     key: Bytes,
     identity: String,
-    /// Of its last change; 0 while it does not exist.
+    /// The key's last known `mod_revision`, or 0 if it does not exist.
     mod_revision: i64,
 }
 
 impl Mirror {
-    /// Records positions under `key` from now on, and returns the one that is there.
+    /// Enables position tracking under `key`, and returns the validated position already stored
+    /// there, if any.
     async fn resume_by(&mut self, key: Bytes) -> Result<Option<Position>, Exit> {
         if self.ops_max < 2 {
             return Err(Exit::bad_arguments("`--resume-key` needs `--max-txn-ops` of 2 or more"));
@@ -172,7 +175,8 @@ impl Mirror {
                 Err(cannot_resume("the source is at an earlier revision than the mirror"))
             }
             Some(Some(position)) => {
-                // Older etcd lets a watch begin at the compacted revision, without its deletions.
+                // Detect compaction with a read: older etcd versions let a watch start at the
+                // compacted revision, but omit its deletions.
                 let (key, _) = prefix_range(&self.prefix);
                 let read = read_one(&self.source, key, position.source_revision(), true).await;
                 read.map(|_| Some(position)).map_err(|error| self.unreadable(error))
@@ -188,7 +192,8 @@ impl Mirror {
         self.follow(from).await
     }
 
-    /// Copies the keys from one on as they are at a revision, and returns the revision after it.
+    /// Copies the keys at `revision` (0 for the latest), starting at the key `from`. Returns the
+    /// revision to start watching at.
     async fn copy(&mut self, mut revision: i64, from: Bytes) -> Result<i64, Exit> {
         let (first, range_end) = prefix_range(&self.prefix);
         let mut progress = None;
@@ -227,10 +232,11 @@ impl Mirror {
         }
     }
 
-    /// Repeats everything that happens from a revision on.
+    /// Watches the source from `start_revision` and applies each change to the destination.
     async fn follow(&mut self, start_revision: i64) -> Result<(), Exit> {
         let (key, range_end) = prefix_range(&self.prefix);
-        // Without these notifications, compaction would pass the position of a quiet prefix.
+        // Progress notifications advance the position of an idle prefix, so that compaction does
+        // not overtake it.
         let progress_notify = self.resume.is_some();
         let request = WatchCreateRequest {
             key,
@@ -258,7 +264,7 @@ impl Mirror {
                 let is_due = batch.len() == self.ops_max || pair.mod_revision != revision;
                 revision = pair.mod_revision;
                 if is_due && !batch.is_empty() {
-                    // After a stop, a revision that was split is repeated as a whole.
+                    // If this splits a revision, a restart replays that whole revision.
                     self.write(std::mem::take(&mut batch), Position::Watch { revision }).await?;
                 }
                 batch.push(if is_deletion {
@@ -273,10 +279,10 @@ impl Mirror {
                 self.write(batch, Position::Watch { revision: next }).await?;
             }
         }
-        Err(Exit::failure("the watch of the source has ended"))
+        Err(Exit::failure("the watch on the source was closed"))
     }
 
-    /// Writes a batch, after which the mirror continues at `next`.
+    /// Writes a batch in one transaction. With `--resume-key`, also records `next` as the position.
     async fn write(&mut self, mut batch: Vec<Request>, next: Position) -> Result<(), Exit> {
         let count = batch.len() as u64;
         let mut compare = Vec::new();
@@ -320,7 +326,8 @@ impl Mirror {
         self.is_resume_key(key)
     }
 
-    /// Copying such a key would overwrite the position or, within one cluster, never end.
+    /// Returns whether `key` is, or maps to, the resume key. Mirroring it would overwrite the
+    /// position or, within one cluster, loop forever.
     fn is_resume_key(&self, key: &[u8]) -> bool {
         self.resume.as_ref().is_some_and(|own| own.key == key || own.key == self.renamed(key))
     }
@@ -337,7 +344,7 @@ impl Mirror {
         Request::RequestPut(PutRequest { key, value, ..PutRequest::default() })
     }
 
-    /// Returns the name that a key has at the destination.
+    /// Maps a source key to its destination key.
     fn renamed(&self, key: &[u8]) -> Bytes {
         let rest = key.strip_prefix(&self.prefix[..]).unwrap_or(key);
         [&self.new_prefix[..], rest].concat().into()

@@ -1,4 +1,4 @@
-//! `member add`, `remove`, `update`, `list` and `promote`: who belongs to the cluster.
+//! `member add`, `remove`, `update`, `list` and `promote`: manage cluster membership.
 
 use quoin_api::etcdserverpb::{Member, MemberAddRequest, MemberUpdateRequest};
 use quoin_cli::exit::Exit;
@@ -14,38 +14,38 @@ use crate::printer::Format;
 use crate::printer::member::{Change, Changed};
 
 static FLAGS: &[Flag] =
-    &[Flag::text("consistency", "l asks the leader, s reads what the server has").or("l")];
+    &[Flag::text("consistency", "read consistency: l (linearizable) or s (serializable)").or("l")];
 
 const HELP: &str = "\
 Lists the members of the cluster.
 
-The simple output has one line for each member, with these columns separated by commas: ID, status
-(started or unstarted), name, peer addresses, client addresses, whether it is a learner.
+The simple format prints one line per member, with these comma-separated columns: ID, status
+(started or unstarted), name, peer URLs, client URLs, is learner.
 ";
 
 pub(crate) const COMMAND: Command = Command {
-    short: "Shows who belongs to the cluster (see `etcdctl member --help`)",
-    long: "Shows who belongs to the cluster",
+    short: "Manages cluster members (see `etcdctl member --help`)",
+    long: "Manages cluster members",
     group: group::CLUSTER,
     subcommands: &[
         Command {
             arguments: "<memberName> [options]",
-            short: "Adds a member, and shows what to start it with",
+            short: "Adds a member and prints the settings to start it with",
             flags: &[
-                Flag::text("peer-urls", "where the others reach it, separated by commas"),
-                Flag::bool("learner", "let it have the data, and no vote yet"),
+                Flag::text("peer-urls", "comma-separated peer URLs of the new member"),
+                Flag::bool("learner", "add the member as a non-voting learner"),
             ],
             ..Command::new("add", Action::MemberAdd)
         },
         Command {
             arguments: "<memberID>",
-            short: "Removes a member for good",
+            short: "Removes a member from the cluster",
             ..Command::new("remove", Action::MemberRemove)
         },
         Command {
             arguments: "<memberID> [options]",
-            short: "Changes where the others reach a member",
-            flags: &[Flag::text("peer-urls", "the new peer URLs, separated by commas")],
+            short: "Updates a member's peer URLs",
+            flags: &[Flag::text("peer-urls", "comma-separated new peer URLs")],
             ..Command::new("update", Action::MemberUpdate)
         },
         Command {
@@ -56,7 +56,7 @@ pub(crate) const COMMAND: Command = Command {
         },
         Command {
             arguments: "<memberID>",
-            short: "Gives a learner a vote",
+            short: "Promotes a learner to a voting member",
             ..Command::new("promote", Action::MemberPromote)
         },
     ],
@@ -93,8 +93,8 @@ pub(super) async fn add(invocation: &Invocation) -> Result<(), Exit> {
     })
 }
 
-/// Says what is wrong with more than one argument. A URL is most often one whose flag was
-/// forgotten.
+/// Builds the "too many arguments" message. For each URL argument it suggests `--peer-urls`, which
+/// the user probably forgot.
 fn too_many(arguments: &[Argument]) -> String {
     let texts = arguments.iter().map(|argument| String::from_utf8_lossy(argument));
     let urls = texts.filter(|text| text.to_lowercase().starts_with("http"));
@@ -102,7 +102,7 @@ fn too_many(arguments: &[Argument]) -> String {
     format!("too many arguments{}", hints.collect::<String>())
 }
 
-/// Returns the variables of the environment with which the new member joins the cluster.
+/// Formats the environment variables that the new member must start with.
 fn settings(name: &str, urls: &str, new: u64, members: &[Member]) -> String {
     let pairs = members.iter().flat_map(|member| {
         let name = if member.id == new { name } else { &member.name };
@@ -162,7 +162,8 @@ fn peer_urls(invocation: &Invocation) -> Result<String, Exit> {
     Ok(urls)
 }
 
-/// Splits URLs at commas. etcd's client refuses what members cannot use, before a server does.
+/// Validates and splits a comma-separated URL list. As in etcd's client, invalid URLs fail before
+/// any request is sent.
 fn checked(urls: &str) -> Result<Vec<String>, Exit> {
     Url::parse_list(urls).map_err(Exit::failure)?;
     Ok(urls.split(',').map(str::to_owned).collect())

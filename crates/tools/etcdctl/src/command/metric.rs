@@ -1,4 +1,4 @@
-//! What a server counts and measures, as Prometheus reads it.
+//! Fetches a server's Prometheus metrics.
 
 use std::time::Duration;
 
@@ -7,23 +7,24 @@ use quoin_client::v2::{Page, fetch_page};
 use quoin_diagnose::Metrics;
 use tokio::time::timeout;
 
-/// How long a server may take to answer.
+/// The timeout for fetching the metrics page.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Asks a server for a metric without labels; none if it does not have it.
+/// Returns the value of an unlabeled metric, or `None` if the request fails or the metric is
+/// absent.
 pub(super) async fn ask(endpoint: &str, tls: Option<Tls>, name: &str) -> Option<f64> {
     let page = page(endpoint, tls, PATIENCE).await?;
     Metrics::read(&String::from_utf8_lossy(&page.body)).value(name)
 }
 
-/// Asks a server for all metrics; none if it does not answer in time.
+/// Fetches the metrics page, or returns `None` on an error or timeout.
 pub(super) async fn page(endpoint: &str, tls: Option<Tls>, patience: Duration) -> Option<Page> {
     let url = url(endpoint, tls.as_ref());
     let tls = tls.unwrap_or_default();
     timeout(patience, fetch_page(&url, &tls, patience)).await.ok()?.ok()
 }
 
-/// Returns where a server has its metrics.
+/// Returns the URL of an endpoint's metrics page.
 pub(super) fn url(endpoint: &str, tls: Option<&Tls>) -> String {
     match endpoint.contains("://") {
         true => format!("{endpoint}/metrics"),

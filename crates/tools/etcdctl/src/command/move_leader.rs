@@ -1,4 +1,4 @@
-//! `move-leader`: lets another member lead.
+//! `move-leader`: transfers leadership to another member.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
@@ -12,8 +12,8 @@ use crate::printer::cluster::Transfer;
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "<transferee-member-id>",
-    short: "Lets another member lead the cluster",
-    long: "Lets another member lead the cluster: one of --endpoints must be the leader",
+    short: "Transfers leadership to another member",
+    long: "Transfers leadership to another member. --endpoints must include the current leader.",
     group: group::CLUSTER,
     ..Command::new("move-leader", Action::MoveLeader)
 };

@@ -1,5 +1,5 @@
-//! The commands on files that `etcdctl` had until etcd 3.5. Many runbooks still use them, so they
-//! are passed on to `etcdutl`. Flags about servers are accepted and have no effect, as they were.
+//! The offline commands that `etcdctl` had until etcd 3.5. Many runbooks still use them, so they
+//! are forwarded to `etcdutl`. As in etcd, connection flags are accepted and ignored.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -36,11 +36,11 @@ pub(super) const RESTORE: Command = Command {
 
 const AS_THERE: &str = "see `etcdutl snapshot restore --help`";
 
-/// Runs the command of the same name in `etcdutl`, with the command's own flags.
+/// Runs the `etcdutl` command of the same name, forwarding the command's own flags.
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     let (path, flags) = (&invocation.path, &invocation.flags);
     let mut words: Vec<OsString> = path.iter().skip(1).map(|command| command.name.into()).collect();
-    // Of two values the last one counts, so the flag overrules the variable.
+    // The last value of a repeated flag wins, so a later `--write-out` overrides the variable.
     if let Some(form) = std::env::var_os("ETCDCTL_WRITE_OUT").filter(|form| !form.is_empty()) {
         words.extend(["--write-out".into(), form]);
     }

@@ -1,4 +1,4 @@
-//! `options`.
+//! `options`: lists the global flags.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -8,12 +8,11 @@ use crate::action::{Action, Command, group};
 use crate::globals;
 
 pub(crate) const COMMAND: Command = Command {
-    short: "Shows the flags that every command has",
+    short: "Lists the global flags",
     group: group::UTILITY,
     ..Command::new("options", Action::Options)
 };
 
-/// Shows the flags that every command has.
 pub(super) fn run() -> Result<(), Exit> {
     let flags: Vec<&Flag> = globals::FLAGS.iter().collect();
     let intro = "The following options can be passed to any command:";

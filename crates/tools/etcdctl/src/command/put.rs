@@ -14,20 +14,20 @@ use crate::errors::refused;
 use crate::globals::Globals;
 
 static FLAGS: &[Flag] = &[
-    Flag::text("lease", "ID of the lease that the key ends with, in hexadecimal digits").or("0"),
-    Flag::bool("prev-kv", "show what the key held before"),
-    Flag::bool("ignore-value", "keep the value that the key has"),
-    Flag::bool("ignore-lease", "keep the lease that the key has"),
+    Flag::text("lease", "ID of the lease to attach to the key, in hexadecimal").or("0"),
+    Flag::bool("prev-kv", "print the previous key-value pair"),
+    Flag::bool("ignore-value", "keep the key's current value"),
+    Flag::bool("ignore-lease", "keep the key's current lease"),
 ];
 
 const HELP: &str = "\
 Stores a value under a key.
 
-Without a value the command reads one from standard input, up to its end:
+If <value> is omitted, it is read from standard input:
 
 $ put <key> < file
 
-A value that begins with '-' would be read as a flag. Write '--' before it:
+A value that starts with '-' would be parsed as a flag. Put '--' before it:
 
 $ put <key> -- <value>
 ";
@@ -48,8 +48,8 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     output::with(|output| globals.printer.print(output, &response))
 }
 
-/// Makes the request that flags and arguments describe; a value that is missing comes from
-/// `input`.
+/// Builds a put request from flags and arguments. Reads the value from `input` if it is not an
+/// argument.
 pub(crate) fn request(
     flags: &Values,
     arguments: &[Argument],
@@ -70,7 +70,7 @@ pub(crate) fn request(
         None => {
             let mut value = Vec::new();
             match input.read_to_end(&mut value) {
-                // An empty input is no value. To store an empty one, the user must give it as an
+                // Empty input counts as a missing value. To store an empty value, pass it as an
                 // argument.
                 Ok(1..) => value.into(),
                 Ok(0) | Err(_) => return Err(Exit::bad_arguments(MISSING)),

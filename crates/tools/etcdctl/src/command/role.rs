@@ -19,14 +19,14 @@ use crate::globals::Globals;
 use crate::printer::auth::Role;
 
 static RANGE_FLAGS: &[Flag] = &[
-    Flag::bool("prefix", "mean all keys that begin with the key"),
-    Flag::bool("from-key", "mean the key and all behind it"),
+    Flag::bool("prefix", "apply to all keys with the given prefix"),
+    Flag::bool("from-key", "apply to all keys greater than or equal to the key"),
 ];
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "<subcommand>",
-    short: "Works with roles (see `etcdctl role --help`)",
-    long: "Works with roles",
+    short: "Manages roles (see `etcdctl role --help`)",
+    long: "Manages roles",
     group: group::AUTHENTICATION,
     subcommands: &[
         Command {
@@ -41,20 +41,20 @@ pub(crate) const COMMAND: Command = Command {
         },
         Command {
             arguments: "<role name>",
-            short: "Shows what a role may do",
+            short: "Shows a role's permissions",
             ..Command::new("get", Action::RoleGet)
         },
         Command { short: "Lists all roles", ..Command::new("list", Action::RoleList) },
         Command {
             arguments: "[options] <role name> <permission type> <key> [endkey]",
-            short: "Lets a role read or write keys",
-            long: "Lets a role read or write keys: the type is read, write or readwrite",
+            short: "Grants a role access to a key or range",
+            long: "Grants a role access to a key or range. The type is read, write or readwrite.",
             flags: RANGE_FLAGS,
             ..Command::new("grant-permission", Action::RoleGrantPermission)
         },
         Command {
             arguments: "<role name> <key> [endkey]",
-            short: "Takes keys from a role",
+            short: "Revokes a role's access to a key or range",
             flags: RANGE_FLAGS,
             ..Command::new("revoke-permission", Action::RoleRevokePermission)
         },
@@ -119,7 +119,7 @@ pub(super) async fn revoke_permission(invocation: &Invocation) -> Result<(), Exi
     };
     let role = String::from_utf8_lossy(role).into_owned();
     let (key, range_end) = keys(named, end, &invocation.flags)?;
-    // The key is shown as the user has written it.
+    // Print the key as the user typed it, not as it is sent.
     let (named, last) = (String::from_utf8_lossy(named), String::from_utf8_lossy(&range_end));
     let what = match &range_end[..] {
         b"" => format!("key {named}"),
@@ -136,12 +136,12 @@ fn perm_type(name: &str) -> Result<Type, Exit> {
         .ok_or_else(|| Exit::bad_arguments(format!("invalid permission type: {name}")))
 }
 
-/// Returns the key and the end of the range that arguments and flags name.
+/// Returns the `key` and `range_end` that the arguments and flags select.
 fn keys(key: &Argument, end: &[Argument], flags: &Values) -> Result<(Bytes, Bytes), Exit> {
     let (prefix, from_key) = (flags.bool("prefix"), flags.bool("from-key"));
     let refuse = |reason: &str| Err(Exit::bad_arguments(reason));
     let is_range = prefix || from_key;
-    // Every key begins with nothing, and the smallest one is a zero.
+    // An empty key is sent as `\0`, the smallest key. With a range flag, it covers all keys.
     let zero = Bytes::from_static(ZERO);
     match end.first() {
         Some(_) if prefix && !key.is_empty() => {

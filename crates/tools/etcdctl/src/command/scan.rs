@@ -1,10 +1,9 @@
-//! Ranges of keys at one revision, page by page, whatever is written meanwhile.
+//! Paginated range scans at a fixed revision, unaffected by concurrent writes.
 //!
 //! Invariants:
-//! - Every page is read at the revision of the first.
-//! - A page begins behind the last key of the one before, so a scan ends whatever a server sends.
-//!
-//! Not here: what is done with the keys.
+//! - Every page is read at the revision of the first page.
+//! - Each page starts after the last key of the previous one, so a scan always makes progress, even
+//!   against a misbehaving server.
 
 use std::time::Duration;
 
@@ -27,25 +26,26 @@ use tokio::time::timeout;
 use super::key::ZERO;
 use crate::errors::refused;
 
-/// Most keys of a page. A key has seldom more than 200 bytes, so this is a fraction of a megabyte.
+/// The maximum number of keys per page. Keys rarely exceed 200 bytes, so a keys-only page stays
+/// well under a megabyte.
 pub(super) const PAGE_KEYS_MAX: i64 = 1000;
 
-/// Longest time in which a server must have looked through its history.
+/// The timeout for replaying a key's history to find its deletions.
 const DELETIONS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often it is asked whether it has.
+/// How long to wait for a watch response before requesting a progress notification.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(50);
-/// How often it must say so in a row. An etcd 3.4 says it at once, and looks into its history each
-/// tenth of a second.
+/// The number of consecutive progress notifications that show a watch to be synced. One is not
+/// enough: etcd 3.4 responds immediately, but syncs watchers only every 100 ms.
 const PROGRESS_COUNT: usize = 5;
 
-/// What the commands here need of a cluster; the tests have one in memory.
+/// The cluster operations that scanning commands use. Tests substitute an in-memory store.
 pub(super) trait Store {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error>;
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error>;
-    /// Returns the revisions at which a key was deleted, up to one revision and as far as the
-    /// history goes back.
+    /// Returns the uncompacted revisions at which `key` was deleted. The list is complete up to
+    /// revision `until`.
     async fn deletions(&self, key: Bytes, until: i64) -> Result<Vec<i64>, Error>;
-    /// Whether a lease exists and has not expired.
+    /// Returns whether a lease exists and has not expired.
     async fn has_lease(&self, id: i64) -> Result<bool, Error>;
 }
 
@@ -69,7 +69,7 @@ impl Store for Client {
     }
 }
 
-/// Watches the deletions of a key from the first revision that is left.
+/// Collects the deletions of `key` up to `until`, by watching from the oldest uncompacted revision.
 async fn deletions(client: &Client, key: Bytes, until: i64) -> Result<Vec<i64>, Error> {
     let watcher = client.watcher();
     // Before 3.6, etcd reports progress while a watcher is still unsynced. Only the events show
@@ -91,7 +91,7 @@ async fn deletions(client: &Client, key: Bytes, until: i64) -> Result<Vec<i64>, 
         let mut progress = 0;
         loop {
             let Ok(update) = timeout(PROGRESS_PERIOD, watch.next()).await else {
-                // A server says how far a watch is only once it has sent all history.
+                // A server sends a progress notification only once the watch has caught up.
                 watcher.request_progress().await;
                 continue;
             };
@@ -121,47 +121,49 @@ async fn deletions(client: &Client, key: Bytes, until: i64) -> Result<Vec<i64>, 
     }
 }
 
-/// A range that is being read.
+/// A paginated scan of a key range at one revision.
 #[derive(Debug)]
 pub(super) struct Scan<'a, S> {
     pub(super) store: &'a S,
-    /// Zero until the first response says which one is the newest.
+    /// The revision to read at. Zero until the first response reports the latest revision.
     revision: i64,
-    /// Whether there is a newer revision.
+    /// Whether the store may have advanced past `revision`.
     is_past: bool,
-    /// Where the next page begins; none when the range is read to its end.
+    /// The start key of the next page, or `None` once the scan is complete.
     next: Option<Bytes>,
     end: Bytes,
-    /// How many keys the next page may have.
+    /// The key limit of the next page.
     pub(super) page_keys: i64,
 }
 
 impl<'a, S: Store> Scan<'a, S> {
-    /// Begins to read the keys with a prefix; revision 0 means the newest.
+    /// Creates a scan of the keys with `prefix`. Revision 0 means the latest.
     pub(super) fn of_prefix(store: &'a S, prefix: &[u8], revision: i64) -> Self {
         let (key, end) = prefix_range(prefix);
         Self::new(store, key, end, revision)
     }
 
-    /// Begins to read a range; an empty end means the one key.
+    /// Creates a scan of `[key, end)`. An empty `end` selects only `key`.
     pub(super) fn new(store: &'a S, key: Bytes, end: Bytes, revision: i64) -> Self {
         let revision = revision.max(0);
         let (is_past, next) = (revision > 0, Some(key));
         Self { store, revision, is_past, next, end, page_keys: PAGE_KEYS_MAX }
     }
 
-    /// The revision at which everything is read; 0 before the first page.
+    /// Returns the revision of the scan. For a scan of the latest revision, this is 0 until the
+    /// first page is read.
     pub(super) fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Reads the next page; it is empty when there is nothing left.
+    /// Reads the next page, which is empty once the scan is complete.
     pub(super) async fn page(&mut self, keys_only: bool) -> Result<Vec<KeyValue>, Exit> {
         let mut limit = self.page_keys.max(1);
         while let Some(key) = self.next.take() {
-            // A response says how many keys the whole range has. Of the newest revision a server
-            // knows that, of an earlier one it must look at every key up to the end. So the newest
-            // revision is asked first: it is the right one, or says where a short range ends.
+            // A range response includes the key count of the whole range. That is cheap at the
+            // latest revision, but at a past revision the server must visit every key. So read the
+            // latest revision first: either it is the scan's revision, or its last key bounds a
+            // short range to read in the past.
             let without_values = keys_only || self.is_past;
             let newest = self.read(&key, &self.end, limit, without_values, 0).await?;
             let revision = newest.header.map_or(0, |header| header.revision);
@@ -180,7 +182,8 @@ impl<'a, S: Store> Scan<'a, S> {
             if !response.kvs.is_empty() {
                 return Ok(response.kvs);
             }
-            // All of these keys are newer than the revision, and there may be many more.
+            // All of these keys were created after the scan's revision. More may follow, so grow
+            // the page.
             limit = limit.saturating_mul(2).min(PAGE_KEYS_MAX);
         }
         Ok(Vec::new())
@@ -206,12 +209,12 @@ impl<'a, S: Store> Scan<'a, S> {
         Ok(response)
     }
 
-    /// Leaves out the keys before this one.
+    /// Skips all keys before `key`.
     pub(super) fn seek(&mut self, key: Bytes) {
         self.next = self.next.take().map(|next| next.max(key));
     }
 
-    /// Leaves out the keys with this prefix, of which one was just read.
+    /// Skips the remaining keys with `prefix`. The previous page must have contained such a key.
     pub(super) fn skip(&mut self, prefix: &[u8]) {
         let behind = prefix_end(prefix);
         let is_last = behind == ZERO || (self.end != ZERO && behind >= self.end);
@@ -219,13 +222,13 @@ impl<'a, S: Store> Scan<'a, S> {
     }
 }
 
-/// Returns where to read on behind a page; none if it was the last.
+/// Returns the start key of the page after `page`, or `None` if `page` is the last.
 fn next_key(page: &RangeResponse) -> Option<Bytes> {
     let last = page.kvs.last().filter(|_| page.more)?;
     Some([&last.key[..], ZERO].concat().into())
 }
 
-/// Reads one key at a revision; none if it is not there.
+/// Reads one key at `revision`. Returns `None` if the key does not exist.
 pub(super) async fn read_one(
     store: &impl Store,
     key: Bytes,
@@ -236,7 +239,7 @@ pub(super) async fn read_one(
     Ok(store.range(request).await?.kvs.into_iter().next())
 }
 
-/// Reads keys, each at a revision, in one request; none for those that are not there.
+/// Reads each key at its own revision, in one transaction. Missing keys yield `None`.
 pub(super) async fn read_all(
     store: &impl Store,
     keys: Vec<(Bytes, i64)>,
@@ -257,18 +260,20 @@ pub(super) async fn read_all(
     Ok(pairs.collect())
 }
 
-/// Returns the newest revision, as a read of the key at a revision says it.
+/// Returns the store's latest revision. Reads `key` at `revision` to do so, which fails if that
+/// revision is unavailable.
 pub(super) async fn newest(store: &impl Store, key: Bytes, revision: i64) -> Result<i64, Error> {
     let request = RangeRequest { key, revision, keys_only: true, ..RangeRequest::default() };
     Ok(store.range(request).await?.header.map_or(0, |header| header.revision))
 }
 
-/// Returns how the program ends when a revision cannot be read. That it was compacted may be news
-/// to the user, who named none.
+/// Converts a read error to a command failure. A compaction error names the revision, because the
+/// user may not have specified one.
 pub(super) fn unreadable(error: Error, revision: i64) -> Exit {
     if is_compacted(&error) {
         return Exit::failure(format!(
-            "{error}: revision {revision} is gone; run the command again, or name a newer revision"
+            "{error}: revision {revision} is gone; run the command again, or specify a \
+             newer revision"
         ));
     }
     refused(error)

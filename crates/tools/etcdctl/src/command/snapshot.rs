@@ -1,8 +1,8 @@
-//! `snapshot save`: writes the data of a server to a file.
+//! `snapshot save`: saves a server's data to a file.
 //!
 //! Invariants:
-//! - The file has its name only when it is whole: the bytes match their checksum and are on disk.
-//! - Whatever fails, nothing is left of the attempt.
+//! - The file gets its final name only after its checksum is verified and its data is synced.
+//! - The temporary file is removed on any error.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -25,20 +25,20 @@ use crate::globals::Globals;
 use crate::log;
 
 const HELP: &str = "\
-Writes the data of a server to a file.
+Saves a snapshot of a server's data to a file.
 
-The server is the one of --endpoints. The command has no limit of time unless --command-timeout is
-given. The file ends with a checksum, by which etcdutl knows that it is whole.
+--endpoints must name exactly one server. The command has no timeout unless --command-timeout is
+set. The file includes a checksum that etcdutl uses to verify its integrity.
 ";
 
 pub(crate) const COMMAND: Command = Command {
-    short: "Saves the data of a server (see `etcdctl snapshot --help`)",
-    long: "Saves the data of a server",
+    short: "Manages snapshots (see `etcdctl snapshot --help`)",
+    long: "Manages snapshots",
     group: group::CLUSTER,
     subcommands: &[
         Command {
             arguments: "<filename>",
-            short: "Writes the data of a server to a file",
+            short: "Saves a snapshot of a server's data to a file",
             long: HELP,
             ..Command::new("save", Action::SnapshotSave)
         },
@@ -69,7 +69,7 @@ pub(super) async fn save(invocation: &Invocation) -> Result<(), Exit> {
         Ok(version)
     });
     let version = saved.map_err(|message| {
-        // What cannot be removed now was reported by the failure before.
+        // Best-effort cleanup; the original error is the one to report.
         fs::remove_file(&part).ok();
         Exit::interrupted(message)
     })?;
@@ -81,15 +81,14 @@ pub(super) async fn save(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&text)
 }
 
-/// Writes a snapshot to `part`, syncs it and returns the version of the server.
+/// Downloads a snapshot to `part`, syncs it and returns the server's storage version.
 async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, String> {
     let open = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(part);
     let mut file = open.map_err(|error| {
         let part = part.display();
         format!("could not open {part} (open {part}: {})", system_error(&error))
     })?;
-    // This line and those that follow are the ones of etcd's client library, which backup scripts
-    // look for.
+    // These log lines match etcd's client library, because backup scripts search for them.
     info!("created temporary db file", "path" => shown(part));
     let start = Instant::now();
     let opened = client.snapshot().await;
@@ -101,7 +100,8 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, S
     info!("fetching snapshot", "endpoint" => endpoint.to_owned());
     let size = write(&mut snapshot, &mut file).await?;
     info!("completed snapshot read; closing");
-    // Before the file gets its name: a power cut must not leave a whole name on half a snapshot.
+    // Sync before the rename, so that a power loss cannot leave a partial file under the final
+    // name.
     file.sync_all()
         .map_err(|error| format!("could not fsync snapshot: {}", failed("sync", part, &error)))?;
     let version = snapshot.version().to_owned();
@@ -115,7 +115,7 @@ async fn fetch(client: &Client, endpoint: &str, part: &Path) -> Result<String, S
     Ok(version)
 }
 
-/// Writes all bytes of the snapshot and returns how many there are.
+/// Writes the whole snapshot to `file` and returns its size in bytes.
 async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, String> {
     let _progress = Progress::start("saving", Measure::BytesOf(snapshot.announced_bytes()));
     let mut size: u64 = 0;
@@ -138,7 +138,7 @@ async fn write(snapshot: &mut Snapshot, file: &mut File) -> Result<u64, String> 
     }
 }
 
-/// Gives the file its name, durably.
+/// Renames `part` to `path` and syncs the directory.
 fn publish(part: &Path, path: &Path) -> Result<(), String> {
     fs::rename(part, path).map_err(|error| {
         let (part, path) = (part.display(), path.display());

@@ -1,4 +1,4 @@
-//! Which command lines call which command, and how the help shows them.
+//! Tests command lookup and help output.
 
 use quoin_cli::tree::{Found, find};
 use quoin_cli::usage::{flag_lines, help, usage};
@@ -32,7 +32,7 @@ fn commands_are_found_among_flags() {
 }
 
 #[test]
-fn a_unique_beginning_is_enough() {
+fn unique_prefix_selects_a_command() {
     check("ge a", "get", "a");
     check("p a b", "put", "a b");
     check("member l", "member list", "");
@@ -41,11 +41,11 @@ fn a_unique_beginning_is_enough() {
 }
 
 #[test]
-fn an_unknown_word_brings_proposals() {
+fn unknown_command_gets_suggestions() {
     assert_eq!(find_words("nosuch").unwrap_err(), "unknown command \"nosuch\" for \"etcdctl\"");
     let expected = "unknown command \"gett\" for \"etcdctl\"\n\nDid you mean this?\n\tget\n";
     assert_eq!(find_words("gett").unwrap_err(), expected);
-    // The word behind an unknown flag counts as its value.
+    // The argument after an unknown flag counts as its value.
     assert!(find_words("--x get a").unwrap_err().starts_with("unknown command \"a\""));
 }
 
@@ -56,48 +56,48 @@ fn path(line: &str) -> Vec<&'static Command> {
 }
 
 #[test]
-fn usage_of_a_command() {
+fn usage_shows_synopsis_and_flags() {
     let expected = "\
 Usage:
   etcdctl compaction [options] <revision> [flags]
 
 Flags:
   -h, --help       show this help
-      --physical   wait until the history is gone from the disk
+      --physical   wait until old revisions are removed from disk
 ";
     assert_eq!(usage(&path("compaction")), expected);
 }
 
 #[test]
-fn flags_of_a_group_are_listed_apart() {
+fn inherited_flags_are_listed_separately() {
     let expected = "\
 Usage:
   etcdctl endpoint hashkv [flags]
 
 Flags:
   -h, --help      show this help
-      --rev int   last revision of the history (0 means the newest)
+      --rev int   last revision to hash (0 means the latest)
 
 Global Flags:
-      --cluster   ask all members of the cluster
+      --cluster   use the endpoints of all cluster members
 ";
     assert_eq!(usage(&path("endpoint hashkv")), expected);
 }
 
 #[test]
-fn a_group_lists_its_commands() {
+fn group_help_lists_subcommands() {
     let expected = "\
-Shows who belongs to the cluster
+Manages cluster members
 
 Usage:
   etcdctl member [command]
 
 Available Commands:
-  add         Adds a member, and shows what to start it with
+  add         Adds a member and prints the settings to start it with
   list        Lists the members of the cluster
-  promote     Gives a learner a vote
-  remove      Removes a member for good
-  update      Changes where the others reach a member
+  promote     Promotes a learner to a voting member
+  remove      Removes a member from the cluster
+  update      Updates a member's peer URLs
 
 Flags:
   -h, --help   show this help
@@ -109,21 +109,21 @@ Use \"etcdctl options\" for a list of global command-line options (applies to al
 }
 
 #[test]
-fn the_program_lists_its_commands_under_headings() {
+fn root_usage_groups_commands_under_headings() {
     let text = usage(&path(""));
     assert!(text.starts_with("Usage:\n  etcdctl [command]\n\nKey-value commands\n  compaction "));
-    assert!(text.contains("\n\nUtility commands\n  check          Tries out"));
-    assert!(text.contains("\n  cluster-health Tells whether"), "commands of the v2 API");
+    assert!(text.contains("\n\nUtility commands\n  check          Checks performance"));
+    assert!(text.contains("\n  cluster-health Checks the health"), "commands of the v2 API");
     assert!(!text.contains("Flags:"));
 }
 
 #[test]
-fn defaults_and_letters() {
+fn flag_lines_show_shorthands_and_defaults() {
     let text = flag_lines(&globals::FLAGS.iter().collect::<Vec<_>>());
     for start in [
-        "      --command-timeout duration     longest time",
+        "      --command-timeout duration     timeout",
         "  -d, --discovery-srv string         domain",
-        "  -w, --write-out string             form",
+        "  -w, --write-out string             output format",
     ] {
         assert!(text.lines().any(|line| line.starts_with(start)), "{start}");
     }

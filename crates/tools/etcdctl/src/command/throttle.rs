@@ -1,6 +1,6 @@
-//! Waits out rate limits and overload, for commands that would leave their work half done.
+//! Retries requests that hit a rate limit or overload, for commands that must not stop halfway.
 //!
-//! `too many requests` means that the request had no effect, so even a write can be sent again.
+//! `too many requests` means that the request had no effect, so even a write is safe to retry.
 
 use std::sync::Once;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::scan::Store;
 
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Retries of one request: about ten minutes.
+/// The maximum number of retries per request, about ten minutes in total.
 const RETRIES_MAX: u32 = 600;
 
 /// A client that retries throttled requests.
@@ -40,7 +40,7 @@ impl Store for Throttled {
     }
 }
 
-/// Repeats a request while the server responds with `too many requests`.
+/// Retries a request with exponential backoff while the server responds with `too many requests`.
 pub(super) async fn retry<T, F>(request: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,

@@ -1,10 +1,10 @@
-//! `top`: which directories are written most, by whom, and which are biggest.
+//! `top`: ranks directories by write rate, with their sizes and main writers.
 //!
-//! A watch of all keys says for some seconds what is written. Servers do not know who writes; but
-//! objects of Kubernetes name the program that changed them last. What is watched most is a list of
-//! its own (`watched`).
+//! Writes are sampled by watching the keys for a few seconds. Servers do not record the writer, but
+//! Kubernetes objects name the manager that last changed them. Sizes are estimates: the key count
+//! times the average size of the first few keys.
 //!
-//! Sizes are estimates: the number of keys, and the bytes of the first of them.
+//! See `watched` for `top --watched`.
 
 mod watched;
 
@@ -35,27 +35,27 @@ use crate::printer::json::{Object, base64};
 use crate::printer::rows::{Row, Rows};
 
 static FLAGS: &[Flag] = &[
-    Flag::text("separator", "what stands between the parts of a key").or("/"),
-    Flag::int("depth", "levels to count apart").or("2"),
-    Flag::int("limit", "largest number of directories to show").or("20"),
-    Flag::duration("interval", "3s", "how long to look before each list"),
-    Flag::bool("once", "show one list and end, as where the output is no terminal"),
+    Flag::text("separator", "separator between the path segments of a key").or("/"),
+    Flag::int("depth", "number of directory levels to report").or("2"),
+    Flag::int("limit", "maximum number of directories to show").or("20"),
+    Flag::duration("interval", "3s", "sampling time for each refresh"),
+    Flag::bool("once", "print once and exit (the default if the output is not a terminal)"),
     Flag::bool("watched", "list the keys and ranges with the most watchers instead"),
 ];
 
 const HELP: &str = "\
-Shows which directories are written most, and how big they are.
+Shows the directories with the most writes, and their sizes.
 
-All changes of some seconds are counted by directory; behind them stand its keys and about how many
-bytes they have. For objects of Kubernetes the program is named that changed most of them. On a
-terminal the list is shown again and again, until the command is interrupted.
+The command samples writes for --interval and groups them by directory, along with each directory's
+key count and estimated size. For Kubernetes objects, it also names the manager that wrote most
+often. On a terminal, the list refreshes until the command is interrupted.
 
 $ top --once /registry
 ";
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options] [directory]",
-    short: "Shows which directories are written most",
+    short: "Shows the directories with the most writes",
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
@@ -63,13 +63,13 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::new("top", Action::Top)
 };
 
-/// Directories that are looked at even if nothing is written there.
+/// The maximum number of directories measured up front, so that idle ones are listed too.
 const DIRECTORIES_MAX: usize = 200;
-/// Keys by which the size of the others is estimated.
+/// The number of keys sampled to estimate a directory's size.
 const MEASURED_KEYS: i64 = 8;
-/// Values of one list that are searched for who wrote them.
+/// The maximum number of values per sample that are decoded to identify their writer.
 const OPENED_MAX: u64 = 1000;
-/// How many watchers a server has.
+/// The metric for a server's watcher count.
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -140,7 +140,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     }
 }
 
-/// Returns how many watchers all servers have together; none if one does not say.
+/// Returns the total watcher count of all endpoints, or `None` if any does not report it.
 async fn watchers(globals: &Globals) -> Option<u64> {
     let mut all = 0;
     for endpoint in &globals.endpoints {
@@ -149,13 +149,14 @@ async fn watchers(globals: &Globals) -> Option<u64> {
     Some(all)
 }
 
-/// Whether the output can be drawn over: tools run programs on terminals that are none.
+/// Returns whether stdout is a terminal that supports redrawing. `TERM` is checked because tools
+/// also run programs in pseudo-terminals.
 fn is_screen() -> bool {
     let term = std::env::var("TERM").unwrap_or_default();
     io::stdout().is_terminal() && !matches!(term.as_str(), "" | "dumb")
 }
 
-/// What a directory holds.
+/// The key count and estimated size of a directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Usage {
     keys: u64,
@@ -180,19 +181,19 @@ impl Usage {
     }
 }
 
-/// What was written to a directory.
+/// The writes to one directory during a sample.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Activity {
     pub(super) writes: u64,
     bytes: u64,
-    /// Who wrote, and how often.
+    /// The number of writes by each Kubernetes manager.
     pub(super) writers: BTreeMap<String, u64>,
 }
 
-/// The changes of some seconds.
+/// The writes observed during one sampling interval.
 pub(super) struct Sample<'a> {
     paths: &'a Paths,
-    /// By directory, or by key where there is none.
+    /// The activity of each directory or plain key. The boolean is true for a directory.
     pub(super) activities: BTreeMap<Bytes, (bool, Activity)>,
     revision: i64,
     opened: u64,
@@ -205,7 +206,7 @@ impl<'a> Sample<'a> {
 
     pub(super) async fn take(&mut self, watch: &mut Watch, end: Instant) -> Result<(), Exit> {
         while let Ok(update) = timeout_at(end, watch.next()).await {
-            let update = update.ok_or_else(|| Exit::failure("the watch has ended"))?;
+            let update = update.ok_or_else(|| Exit::failure("the watch was closed"))?;
             if let Some(error) = update.error {
                 return Err(refused(error));
             }
@@ -230,7 +231,7 @@ impl<'a> Sample<'a> {
         }
     }
 
-    /// Returns a line for each directory, the most written first, then the biggest.
+    /// Returns one line per directory, sorted by write count and then by size, both descending.
     fn lines(&self, known: &BTreeMap<Bytes, Usage>, seconds: f64) -> Vec<Line> {
         let line = |path: &Bytes, is_directory: bool, activity: &Activity| {
             let writer = activity.writers.iter().max_by_key(|(_, count)| **count);
@@ -261,7 +262,7 @@ impl<'a> Sample<'a> {
     }
 }
 
-/// A directory as it is shown.
+/// One row of the output.
 #[derive(Debug)]
 struct Line {
     entry: Entry,
@@ -269,7 +270,7 @@ struct Line {
     bytes: u64,
     seconds: f64,
     usage: Usage,
-    /// Empty if nobody knows.
+    /// The most frequent writer, or an empty string if unknown.
     writer: String,
 }
 

@@ -15,16 +15,17 @@ use crate::errors::refused;
 use crate::globals::Globals;
 use crate::txn;
 
-static FLAGS: &[Flag] = &[Flag::bool("interactive", "say what to type next").letter('i')];
+static FLAGS: &[Flag] =
+    &[Flag::bool("interactive", "prompt for each block of the transaction").letter('i')];
 
 const HELP: &str = "\
-Runs several requests as one, depending on conditions.
+Runs several requests as one conditional transaction.
 
-Standard input has three blocks, one line for each item, with an empty line behind each block:
-conditions, requests for the case that all of them hold, requests for the case that they do not.
+Standard input has three blocks, each with one item per line and terminated by an empty line: the
+comparisons, the requests to run if all comparisons succeed, and the requests to run otherwise.
 
-A condition compares what a key has, mod (or m), create (c), version (ver), value (val) or lease,
-with a quoted value by =, !=, < or >. A request is a put, get or del with its flags:
+A comparison tests a key's mod (or m), create (c), version (ver), value (val) or lease against a
+quoted value, using =, !=, < or >. A request is a put, get or del with its flags:
 
 version(\"config\") > \"0\"
 
@@ -37,7 +38,7 @@ put created --lease=1f2e3d yes
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options]",
-    short: "Runs several requests as one, depending on conditions",
+    short: "Runs several requests as one conditional transaction",
     long: HELP,
     group: group::KEY_VALUE,
     flags: FLAGS,

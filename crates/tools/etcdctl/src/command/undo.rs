@@ -1,14 +1,13 @@
-//! `undo`: takes a key, or all with a prefix, back to how they were at an earlier revision.
+//! `undo`: restores a key, or all keys with a prefix, to their state at an earlier revision.
 //!
 //! Invariants:
-//! - Nothing is written before the user has seen the difference and agreed.
-//! - Each write holds only if the key is still as the difference showed it, so no newer change is
-//!   ever overwritten.
-//! - A key that had a lease does not become permanent unless the user asks for that.
+//! - Nothing is written until the diff has been shown and the user has confirmed it.
+//! - Each write succeeds only if the key is unchanged since the diff, so a newer change is never
+//!   overwritten.
+//! - A deleted key whose lease has expired is restored only with `--restore-expired`.
 //!
-//! The difference is read twice, to be shown and to be applied, rather than kept: both times at the
-//! same two revisions. What is alike in both is left alone, so a second call continues where the
-//! first one ended.
+//! The diff is not kept in memory. It is computed twice at the same two revisions, once to show and
+//! once to apply. Keys that already match are skipped, so rerunning the command resumes it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -36,34 +35,33 @@ use crate::printer::json::Object;
 use crate::printer::rows::Rows;
 
 static FLAGS: &[Flag] = &[
-    Flag::int("rev", "the revision to go back to"),
-    Flag::bool("prefix", "take back all keys that begin with the key"),
-    Flag::bool("dry-run", "only show what would change"),
-    Flag::bool("yes", "do not ask"),
-    Flag::bool("restore-expired", "bring back keys whose lease has expired, without a lease"),
-    Flag::int("max-txn-ops", "most keys to write at once").or("128"),
+    Flag::int("rev", "revision to restore"),
+    Flag::bool("prefix", "restore all keys with the given prefix"),
+    Flag::bool("dry-run", "show what would change without changing it"),
+    Flag::bool("yes", "do not ask for confirmation"),
+    Flag::bool("restore-expired", "restore keys whose lease has expired, without a lease"),
+    Flag::int("max-txn-ops", "maximum number of keys per transaction").or("128"),
 ];
 
 const HELP: &str = "\
-Takes a key, or all keys with a prefix, back to how they were at an earlier revision.
+Restores a key, or all keys with a prefix, to their state at an earlier revision.
 
-What will change is shown first: '+' stands before a key that comes back, '~' before one that gets
-its old value, '-' before one that did not exist. Then the command asks; without a terminal it needs
---yes.
+The command first shows the changes: '+' marks a key to recreate, '~' a key to revert and '-' a key
+to delete. It then asks for confirmation; without a terminal, --yes is required.
 
-No change that is newer than what was shown is overwritten: the command ends there and says so. Up
-to --max-txn-ops keys and 1 MiB are written at once, more of them in several transactions; if not
-all succeed, the same command continues.
+If a key is modified after the changes are shown, the command stops with an error instead of
+overwriting it. Each transaction writes up to --max-txn-ops keys and 1 MiB. If the command fails
+partway, run it again to continue.
 
-A key that had a lease keeps its current one, or else gets the old one back. A deleted key whose
-lease has expired or was revoked stays deleted, unless --restore-expired is set.
+A key that had a lease keeps its current lease, or otherwise gets the old one back. A deleted key
+whose lease has expired or was revoked stays deleted, unless --restore-expired is set.
 
 $ undo --prefix --rev=5 /config/
 ";
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "--rev=<revision> [options] <key>",
-    short: "Takes keys back to how they were at an earlier revision",
+    short: "Restores keys to their state at an earlier revision",
     long: HELP,
     group: group::LOOKING,
     flags: FLAGS,
@@ -71,9 +69,10 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::new("undo", Action::Undo)
 };
 
-/// Bytes of a transaction, well below the 1.5 MiB that servers take. A longer value goes alone.
+/// The maximum size of a transaction, well below the 1.5 MiB that servers accept. A larger value
+/// gets its own transaction.
 const BATCH_BYTES: usize = 1 << 20;
-/// Keys whose values are read first, before anybody knows how long they are.
+/// The number of values in the first read. It is small because their sizes are still unknown.
 const FIRST_KEYS: usize = 8;
 
 pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -83,7 +82,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
     let revision = flags.int("rev");
     if revision <= 0 {
-        return Err(Exit::bad_arguments("undo command needs `--rev`, the revision to go back to"));
+        return Err(Exit::bad_arguments("undo command needs `--rev`, the revision to restore"));
     }
     let ops_max = usize::try_from(flags.int("max-txn-ops")).unwrap_or(0).max(1);
     let (dry_run, agreed) = (flags.bool("dry-run"), flags.bool("yes"));
@@ -109,7 +108,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     if steps.expired > 0 {
         output::complain(&format!(
             "Warning: skipped {} whose lease has expired or was revoked. Use `--restore-expired` \
-             to bring such keys back without a lease.\n",
+             to restore such keys without a lease.\n",
             confirm::keys(steps.expired)
         ));
     }
@@ -117,12 +116,10 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     if total > 0 && !dry_run {
         let what = confirm::keys(total);
         if !agreed && !confirm::is_possible() {
-            let message = "nothing was changed: say `--yes`, as there is no terminal to ask on";
+            let message = "nothing was changed: pass `--yes` to confirm without a terminal";
             return Err(Exit::bad_arguments(message));
         }
-        if !agreed
-            && !confirm::confirm(&format!("Take {what} back to revision {revision}?")).await?
-        {
+        if !agreed && !confirm::confirm(&format!("Restore {what} to revision {revision}?")).await? {
             return Err(Exit::failure("nothing was changed"));
         }
         let _progress = rows.progress("restoring", Measure::KeysOf(total));
@@ -141,7 +138,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     })
 }
 
-/// The keys that are meant.
+/// The key or prefix to restore.
 #[derive(Clone, Debug)]
 struct Range {
     key: Bytes,
@@ -161,13 +158,13 @@ impl Range {
 #[derive(Debug, Default)]
 struct Leases {
     restores_expired: bool,
-    /// Each lease is looked up once, so that what is written is what was shown.
+    /// Caches the liveness of each lease, so that the applied changes match the ones shown.
     is_live: RefCell<BTreeMap<i64, bool>>,
 }
 
 impl Leases {
-    /// Returns the lease for a key that had lease `old` and has lease `now` (none if the key is
-    /// deleted). Returns none if the key must stay deleted.
+    /// Returns the lease to restore a key with, given its `old` lease and its lease `now` (`None`
+    /// if the key is deleted). Returns `None` if the key must stay deleted.
     async fn choose(
         &self,
         store: &impl Store,
@@ -186,7 +183,7 @@ impl Leases {
             None => store.has_lease(old).await.map_err(refused)?,
         };
         self.is_live.borrow_mut().insert(old, is_live);
-        // A lock or a registration that came back without a lease would never be released.
+        // A lock or registration restored without a lease would never be released.
         Ok(if is_live { Some(old) } else { (now.is_some() || self.restores_expired).then_some(0) })
     }
 }
@@ -195,15 +192,15 @@ struct Undo<'a, S> {
     store: &'a S,
     leases: &'a Leases,
     range: Range,
-    /// Where to go back to.
+    /// The revision to restore.
     revision: i64,
-    /// The revision at which the difference was shown; 0 for the newest.
+    /// The revision that the shown diff was computed at. Zero (the latest) until the first read.
     seen: i64,
     ops_max: usize,
 }
 
 impl<'a, S: Store> Undo<'a, S> {
-    /// What must be done, key by key.
+    /// Returns an iterator over the changes needed, in key order.
     fn steps(&self) -> Steps<'a, S> {
         let old = self.range.scan(self.store, self.revision);
         let new = self.range.scan(self.store, self.seen);
@@ -214,7 +211,7 @@ impl<'a, S: Store> Undo<'a, S> {
         Steps { store, leases, revision, differences, ready, keys, keys_max, expired: 0 }
     }
 
-    /// Does it, and returns for how many keys.
+    /// Applies all changes in batches and returns the number of keys restored.
     async fn apply(&self, total: u64) -> Result<u64, Exit> {
         let mut steps = self.steps();
         let mut done = 0;
@@ -234,7 +231,8 @@ impl<'a, S: Store> Undo<'a, S> {
         Ok(done)
     }
 
-    /// Writes all of a batch or nothing; `done` keys of `total` were written before.
+    /// Writes a batch atomically and returns its key count. `done` and `total` are for error
+    /// messages.
     async fn write(&self, batch: Vec<Step>, done: u64, total: u64) -> Result<u64, Exit> {
         let count = batch.len() as u64;
         let compare = batch.iter().map(Step::guard).collect();
@@ -259,19 +257,19 @@ impl<'a, S: Store> Undo<'a, S> {
     }
 }
 
-/// What must be done to one key.
+/// The change needed to restore one key.
 #[derive(Debug)]
 struct Step {
     key: Bytes,
-    /// The revision of its last change that was seen; 0 if it was not there.
+    /// The key's `mod_revision` when the diff was computed, or 0 if it did not exist.
     mod_revision: i64,
-    /// What it gets back; none if it did not exist.
+    /// The pair to restore, or `None` if the key did not exist and must be deleted.
     old: Option<KeyValue>,
 }
 
 impl Step {
     fn size(&self) -> usize {
-        // The key is in the comparison and in the request.
+        // The key appears in both the comparison and the request.
         self.key.len() * 2 + self.old.as_ref().map_or(0, |pair| pair.value.len())
     }
 
@@ -290,7 +288,7 @@ impl Step {
         RequestOp { request: Some(request) }
     }
 
-    /// What the user sees: from how the key is to how it will be.
+    /// Returns the diff line for this step, from the current state to the restored state.
     fn difference(&self) -> Difference {
         let pair = KeyValue {
             key: self.key.clone(),
@@ -306,13 +304,14 @@ impl Step {
 struct Steps<'a, S> {
     store: &'a S,
     leases: &'a Leases,
-    /// Keys that stay deleted because their lease is gone.
+    /// The number of keys that stay deleted because their lease has expired.
     expired: u64,
     revision: i64,
     differences: Differences<'a, S>,
-    /// What was read ahead: one request for each value would take most of the time.
+    /// Prefetched steps. Values are read in batches, because one request per value would dominate
+    /// the run time.
     ready: VecDeque<Step>,
-    /// Keys whose values are read at once.
+    /// The number of keys in the next batch of value reads.
     keys: usize,
     keys_max: usize,
 }
@@ -336,7 +335,7 @@ impl<S: Store> Steps<'_, S> {
         }
     }
 
-    /// Reads the values of both states, and returns what must be done.
+    /// Reads the old and current values of `differences`, and returns the steps that restore them.
     async fn read(&mut self, differences: Vec<Difference>) -> Result<VecDeque<Step>, Exit> {
         let revisions = [self.revision, self.differences.revision()];
         let known = differences.iter().filter_map(|difference| difference.old.as_ref());
@@ -357,7 +356,11 @@ impl<S: Store> Steps<'_, S> {
                 continue;
             }
             let (old, now) = (pairs.next().flatten(), pairs.next().flatten());
-            let lost = || Exit::failure("the server lost a key of an earlier revision");
+            let lost = || {
+                Exit::failure(
+                    "the server did not return a key that existed at the earlier revision",
+                )
+            };
             let mut old = old.ok_or_else(lost)?;
             let lease = now.as_ref().map(|pair| pair.lease);
             let Some(lease) = self.leases.choose(self.store, old.lease, lease).await? else {
@@ -365,7 +368,8 @@ impl<S: Store> Steps<'_, S> {
                 continue;
             };
             old.lease = lease;
-            // A key may have been written without a change, above all by a call before this.
+            // Skip keys that were rewritten with the same value and lease, such as by an earlier
+            // `undo`.
             if now.is_some_and(|now| now.lease == old.lease && now.value == old.value) {
                 continue;
             }
@@ -397,7 +401,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_that_differs_goes_back_at_once() {
+    async fn all_differences_are_restored_in_one_transaction() {
         let store = Fake::default();
         for key in ["a/changed", "a/deleted", "a/same", "b"] {
             store.put(key, "old");
@@ -418,7 +422,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_key_alone() {
+    async fn single_key_is_restored_without_its_prefix() {
         let store = Fake::default();
         store.put("a", "old");
         store.put("ab", "old");
@@ -431,10 +435,10 @@ mod tests {
         assert_eq!(store.values(store.revision())["ab".as_bytes()], "new");
     }
 
-    /// Others write while keys go back: whatever they wrote after the difference was shown stays,
-    /// and calls that follow restore the rest.
+    /// A concurrent write made after the diff was shown survives, and a rerun restores the
+    /// remaining keys.
     #[tokio::test]
-    async fn a_newer_change_is_never_overwritten() {
+    async fn newer_change_is_never_overwritten() {
         let seed = fastrand::u64(..);
         let mut random = fastrand::Rng::with_seed(seed);
         for _ in 0..30 {
@@ -465,7 +469,7 @@ mod tests {
                 assert_eq!(now, expected, "seed {seed}");
                 continue;
             }
-            // Who calls it again has seen the rival's change.
+            // The rerun's diff includes the concurrent write.
             let again = Undo { seen: store.revision(), ..undo };
             let left = lines(&again).await.lines().count() as u64;
             assert!(left <= total + 1, "seed {seed}");
@@ -474,13 +478,15 @@ mod tests {
         }
     }
 
-    /// A service registered again under a new lease, and `undo` made its key permanent.
+    /// For example, a service that registered again under a new lease must keep that lease after
+    /// `undo`.
     #[tokio::test]
-    async fn a_key_with_a_lease_does_not_become_permanent() {
+    async fn leased_key_does_not_become_permanent() {
         const GONE: i64 = 1;
         const LIVE: i64 = 2;
         const NEW: i64 = 3;
-        // The old lease, the current one, `--restore-expired`, and the result. None: no such key.
+        // Columns: old lease, current lease, `--restore-expired`, resulting lease. `None` means
+        // that the key does not exist.
         for (old, now, restores_expired, expected) in [
             (GONE, Some(NEW), false, Some(NEW)),
             (LIVE, Some(NEW), false, Some(NEW)),
@@ -506,9 +512,9 @@ mod tests {
         }
     }
 
-    /// A key that had a lease once was written again at every call.
+    /// A key restored without its expired lease must not appear in the next diff.
     #[tokio::test]
-    async fn what_is_restored_without_its_lease_is_done() {
+    async fn restore_without_the_lease_is_idempotent() {
         let store = Fake::default();
         store.put_with_lease("a/k", "old", 7);
         let before = store.revision();

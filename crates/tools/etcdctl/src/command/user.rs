@@ -20,13 +20,13 @@ use crate::globals::Globals;
 use crate::printer::auth::{Changed, Role, User};
 
 const INTERACTIVE: Flag =
-    Flag::bool("interactive", "ask for the password; if false, read it from standard input")
+    Flag::bool("interactive", "prompt for the password; if false, read it from standard input")
         .or("true");
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "<subcommand>",
-    short: "Works with users (see `etcdctl user --help`)",
-    long: "Works with users",
+    short: "Manages users (see `etcdctl user --help`)",
+    long: "Manages users",
     group: group::AUTHENTICATION,
     subcommands: &[
         Command {
@@ -34,8 +34,14 @@ pub(crate) const COMMAND: Command = Command {
             short: "Adds a user",
             flags: &[
                 INTERACTIVE,
-                Flag::text("new-user-password", "the password, which others may see here"),
-                Flag::bool("no-password", "let only a certificate prove who the user is"),
+                Flag::text(
+                    "new-user-password",
+                    "password for the new user (visible in the process list)",
+                ),
+                Flag::bool(
+                    "no-password",
+                    "create a user that authenticates only by client certificate",
+                ),
             ],
             ..Command::new("add", Action::UserAdd)
         },
@@ -46,25 +52,25 @@ pub(crate) const COMMAND: Command = Command {
         },
         Command {
             arguments: "<user name> [options]",
-            short: "Shows the roles of a user",
-            flags: &[Flag::bool("detail", "show what the roles may do, too")],
+            short: "Shows a user's roles",
+            flags: &[Flag::bool("detail", "also show the permissions of each role")],
             ..Command::new("get", Action::UserGet)
         },
         Command { short: "Lists all users", ..Command::new("list", Action::UserList) },
         Command {
             arguments: "<user name> [options]",
-            short: "Gives a user another password",
+            short: "Changes a user's password",
             flags: &[INTERACTIVE],
             ..Command::new("passwd", Action::UserPasswd)
         },
         Command {
             arguments: "<user name> <role name>",
-            short: "Gives a user a role",
+            short: "Grants a role to a user",
             ..Command::new("grant-role", Action::UserGrantRole)
         },
         Command {
             arguments: "<user name> <role name>",
-            short: "Takes a role from a user",
+            short: "Revokes a role from a user",
             ..Command::new("revoke-role", Action::UserRevokeRole)
         },
     ],
@@ -151,7 +157,7 @@ pub(super) async fn revoke_role(invocation: &Invocation) -> Result<(), Exit> {
     change(invocation, request, text, |response| response.header).await
 }
 
-/// Asks twice for the new password of a user, or reads the first word of standard input.
+/// Prompts twice for a new password or, if not interactive, reads the first word of stdin.
 async fn new_password(user: &str, is_interactive: bool) -> Result<String, Exit> {
     if !is_interactive {
         let line = tokio::task::spawn_blocking(password::read_line).await;
@@ -171,7 +177,8 @@ async fn new_password(user: &str, is_interactive: bool) -> Result<String, Exit> 
     Ok(first)
 }
 
-/// Changes users or roles, and shows what was done.
+/// Sends a request that changes a user or role, and prints the result. `text` is the message for
+/// the simple format.
 pub(super) async fn change<R: AuthRequest>(
     invocation: &Invocation,
     request: R,
@@ -184,7 +191,7 @@ pub(super) async fn change<R: AuthRequest>(
     output::with(|output| globals.printer.print(output, &changed))
 }
 
-/// Reads the only argument as text.
+/// Returns the only argument as a string, or fails with the message `missing`.
 pub(super) fn one(arguments: &[Argument], missing: &str) -> Result<String, Exit> {
     match arguments {
         [argument] => Ok(String::from_utf8_lossy(argument).into_owned()),

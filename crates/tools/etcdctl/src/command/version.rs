@@ -1,4 +1,4 @@
-//! `version`: the version of etcd that this program stands in for.
+//! `version`: prints the etcd version that this program emulates.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
@@ -11,7 +11,7 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::new("version", Action::Version)
 };
 
-/// The release of etcd whose commands and outputs these are.
+/// The etcd release whose commands and output this program matches.
 const ETCD_VERSION: &str = "3.7.1";
 
 pub(super) fn run() -> Result<(), Exit> {

@@ -1,7 +1,6 @@
-//! `watch`: shows changes of keys as they happen, and runs a program for each if asked to.
+//! `watch`: prints key changes as they happen, and optionally runs a command for each.
 //!
-//! Not here: what the words of the line mean (see `line`), and lines from standard input (see
-//! `interactive`).
+//! See `line` for argument parsing, and `interactive` for `--interactive`.
 
 mod changes;
 mod interactive;
@@ -28,33 +27,34 @@ use crate::printer::{Format, Printer};
 use line::{Line, Variables};
 
 static FLAGS: &[Flag] = &[
-    Flag::bool("interactive", "read what to watch from standard input").letter('i'),
-    Flag::bool("prefix", "watch all keys that begin with the key"),
-    Flag::int("rev", "first revision to show (0 means what comes next)"),
-    Flag::bool("prev-kv", "show what the key held before"),
-    Flag::bool("progress-notify", "let the server tell from time to time how far the watch is"),
+    Flag::bool("interactive", "read watch commands from standard input").letter('i'),
+    Flag::bool("prefix", "watch all keys with the given prefix"),
+    Flag::int("rev", "revision to start watching at (0 means the next revision)"),
+    Flag::bool("prev-kv", "print the previous key-value pair of each event"),
+    Flag::bool("progress-notify", "request periodic progress notifications from the server"),
 ];
 
 const HELP: &str = "\
-Shows changes of keys as they happen.
+Watches a key or a range of keys for changes.
 
-A program behind '--' is run for each change, one after the other. It finds the change in the
+A command after '--' runs once per event, sequentially. It receives the event in the environment
 variables ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE.
 
-Key and end of the range may be given as ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END instead.
+The key and range end can also be set with ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.
 
-With --interactive the lines of standard input are commands, of which any number may run:
+With --interactive, each line of standard input is one of these commands, and any number of watches
+can run at once:
 
 watch [options] <key> [range_end] [-- program]
 progress
 
-With --diff each change is shown with the time of its arrival, its revision, and the lines of the
-value that differ; objects of Kubernetes by their fields.
+With --diff, each event is shown with its arrival time, its revision and a line diff of the value.
+Kubernetes objects are compared field by field.
 ";
 
 pub(crate) const COMMAND: Command = Command {
     arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-    short: "Shows changes of keys as they happen",
+    short: "Watches a key or a range of keys for changes",
     long: HELP,
     group: group::KEY_VALUE,
     flags: FLAGS,
@@ -75,7 +75,7 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     let mut request = line::request(&keys, &invocation.flags).map_err(Exit::bad_arguments)?;
     if invocation.flags.bool(changes::FLAG.name) {
         if !program.is_empty() || globals.printer.format != Format::Simple {
-            let message = "`--diff` has an output of its own: no `--write-out`, and no program";
+            let message = "`--diff` cannot be combined with `--write-out` or a command to run";
             return Err(Exit::bad_arguments(message));
         }
         request.prev_kv = true;
@@ -84,18 +84,19 @@ pub(super) async fn run(invocation: &Invocation) -> Result<(), Exit> {
     }
     let mut watch = client.watcher().watch(request).await;
     follow(&mut watch, globals.printer, &program).await?;
-    // A watch has no regular end: a user ends it with the program.
+    // A watch never completes normally: it runs until the user interrupts the process.
     Err(Exit::interrupted("watch is canceled by the server"))
 }
 
-/// etcdctl shows the server's reason verbatim if a watch was never created.
+/// Prints why a watch was canceled. As in etcdctl, the server's reason is shown verbatim if it
+/// rejected the create request.
 fn report_cancel(response: &WatchResponse, error: &quoin_client::Error) {
     let is_verbatim = response.created && !response.cancel_reason.is_empty();
     let reason = if is_verbatim { response.cancel_reason.clone() } else { error.to_string() };
     output::complain(&format!("watch was canceled ({reason})\n"));
 }
 
-/// Shows what happens until the watch ends.
+/// Prints each watch response, and runs `program` for each event, until the watch is canceled.
 async fn follow(watch: &mut Watch, printer: Printer, program: &[Argument]) -> Result<(), Exit> {
     while let Some(WatchUpdate { response, error }) = watch.next().await {
         if let Some(error) = error {
@@ -104,7 +105,7 @@ async fn follow(watch: &mut Watch, printer: Printer, program: &[Argument]) -> Re
             let revision = response.header.map_or(0, |header| header.revision);
             output::print(&format!("progress notify: {revision}\n"))?;
         }
-        // Also a response without events is shown, which only some forms make visible.
+        // Also print responses without events, which are visible only in some formats.
         output::with(|output| printer.print(output, &response))?;
         if !program.is_empty() {
             run_for_each(&response, program).await?;
@@ -117,7 +118,7 @@ async fn run_for_each(response: &WatchResponse, program: &[Argument]) -> Result<
     let revision = response.header.map_or(0, |header| header.revision);
     for event in &response.events {
         let mut command = command(program, revision, event);
-        // The runtime keeps the connection alive meanwhile.
+        // Wait on a blocking thread, so that the runtime can keep the connection alive.
         let status = tokio::task::spawn_blocking(move || command.status()).await;
         let failure = match status.map_err(Exit::failure)? {
             Ok(status) if status.success() => continue,
@@ -138,7 +139,7 @@ fn command(program: &[Argument], revision: i64, event: &Event) -> process::Comma
     let mut command = process::Command::new(words[0]);
     command.args(&words[1..]);
     command.env("ETCD_WATCH_REVISION", revision.to_string());
-    // etcdctl writes the values as Go's source would, with their quotes, and programs expect them.
+    // As in etcdctl, the values are Go-quoted strings. Existing scripts expect the quotes.
     command.env("ETCD_WATCH_EVENT_TYPE", quote(event_name(event).as_bytes()));
     command.env("ETCD_WATCH_KEY", quote(key));
     command.env("ETCD_WATCH_VALUE", quote(value));

@@ -1,4 +1,4 @@
-//! Responses about users and roles, and others of which little is shown.
+//! Formats responses about users, roles and the auth status.
 
 use prost::Message;
 use quoin_api::authpb::Permission;
@@ -12,18 +12,18 @@ use super::fields::{self, field};
 use super::json::Object;
 use super::{Output, Print, Style, Table, unsupported};
 
-/// The role that may do everything without a permission.
+/// The role that has full access without explicit permissions.
 const ROOT: &str = "root";
 
-/// Something was changed. The response has a header, or not even that.
+/// The result of a user or role change, whose response contains at most a header.
 #[derive(Debug)]
 pub(crate) struct Changed {
-    /// What people read, without the end of the line.
+    /// The message for the simple format, without a trailing newline.
     pub(crate) text: String,
     pub(crate) header: Option<pb::ResponseHeader>,
 }
 
-/// A role and what it may do.
+/// A role and its permissions.
 #[derive(Debug)]
 pub(crate) struct Role {
     pub(crate) name: String,
@@ -51,7 +51,7 @@ impl Print for Changed {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        // All these responses have the same bytes.
+        // All of these response types have the same encoding.
         Some(pb::AuthEnableResponse { header: self.header }.encode_to_vec())
     }
 
@@ -82,7 +82,7 @@ impl Print for Role {
     fn fields(&self, output: Output<'_>, style: Style) -> Result<(), Exit> {
         fields::header(output, style, self.response.header.as_ref())?;
         for permission in &self.response.perm {
-            // With two spaces, as from etcdctl.
+            // etcdctl prints two spaces before this value.
             field(output, "PermType", format!(" {}", permission.perm_type().as_str_name()))?;
             field(output, "Key", quote(&permission.key))?;
             field(output, "RangeEnd", quote(&permission.range_end))?;
@@ -111,7 +111,7 @@ impl Print for Role {
     }
 }
 
-/// Writes the keys of a permission: one, or from one on up to the end.
+/// Formats the key or key range of a permission.
 fn range(permission: &Permission) -> Vec<u8> {
     let Permission { key, range_end, .. } = permission;
     if range_end.is_empty() {

@@ -1,4 +1,4 @@
-//! Responses about the cluster: its members and alarms.
+//! Formats responses about the cluster: members, alarms, leadership transfers and downgrades.
 
 use prost::Message;
 use quoin_api::etcdserverpb as pb;
@@ -46,8 +46,10 @@ impl Print for pb::MemberListResponse {
     }
 }
 
-/// Returns a response about members as JSON. Only these know hexadecimal IDs in JSON. etcdctl
-/// writes them by other code then, which shows an empty list and a missing header.
+/// Formats a membership response as JSON.
+///
+/// These are the only responses whose JSON supports `--hex`. etcdctl uses a different encoder in
+/// that case, which does not omit an empty member list or a missing header.
 pub(super) fn members_json(
     style: Style,
     header: Option<&pb::ResponseHeader>,
@@ -91,7 +93,7 @@ fn hex_id(id: u64) -> String {
 
 fn member_rows(members: &[pb::Member]) -> Vec<Vec<String>> {
     let row = |member: &pb::Member| {
-        // A member announces its name when it starts for the first time.
+        // A member publishes its name when it first starts.
         let status = if member.name.is_empty() { "unstarted" } else { "started" };
         vec![
             format!("{:x}", member.id),
@@ -106,8 +108,8 @@ fn member_rows(members: &[pb::Member]) -> Vec<Vec<String>> {
 }
 
 impl Print for pb::AlarmResponse {
-    /// Alarms as Go's protobuf library writes messages. It puts one space or two between fields,
-    /// depending on how the program was built; here it is always one.
+    /// Writes alarms in Go's protobuf text format. Go separates fields with one or two spaces,
+    /// depending on the build; this always uses one.
     fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
         for alarm in &self.alarms {
             let mut fields = Vec::new();
@@ -151,7 +153,7 @@ impl Print for pb::AlarmResponse {
     }
 }
 
-/// The name of an alarm; a number if this version does not know it.
+/// Returns the name of an alarm type, or its number if the type is unknown.
 fn alarm_name(alarm: &pb::AlarmMember) -> String {
     match pb::AlarmType::try_from(alarm.alarm) {
         Ok(pb::AlarmType::None) => "NONE".to_owned(),
@@ -161,7 +163,7 @@ fn alarm_name(alarm: &pb::AlarmMember) -> String {
     }
 }
 
-/// Another member leads.
+/// The result of a leadership transfer.
 pub(crate) struct Transfer {
     pub(crate) from: u64,
     pub(crate) to: u64,
@@ -191,7 +193,7 @@ impl Print for Transfer {
     }
 }
 
-/// What became of a downgrade.
+/// The result of a downgrade request.
 pub(crate) struct Downgrade {
     pub(crate) action: DowngradeAction,
     pub(crate) response: pb::DowngradeResponse,

@@ -1,4 +1,4 @@
-//! What single servers say: one item of a list for each.
+//! Formats per-endpoint results: health, status and hashes.
 
 use quoin_api::etcdserverpb::{HashKvResponse, StatusResponse};
 use quoin_cli::exit::Exit;
@@ -9,25 +9,25 @@ use super::fields::{self, field};
 use super::json::{self, Object};
 use super::{Output, Print, Style, Table, simple};
 
-/// Whether one server can take part in a request.
+/// The result of one endpoint's health check.
 #[derive(Debug)]
 pub(crate) struct Health {
     pub(crate) endpoint: String,
     pub(crate) healthy: bool,
-    /// How long the request took; empty if none was made.
+    /// The duration of the request, or an empty string if none was sent.
     pub(crate) took: String,
-    /// Why the server is not healthy; empty if it is.
+    /// The reason that the endpoint is unhealthy, or an empty string if it is healthy.
     pub(crate) error: String,
 }
 
-/// What one server says about its state.
+/// The status of one endpoint.
 #[derive(Debug)]
 pub(crate) struct Status {
     pub(crate) endpoint: String,
     pub(crate) response: StatusResponse,
 }
 
-/// What one server says about its history.
+/// The key history hash of one endpoint.
 #[derive(Debug)]
 pub(crate) struct Hash {
     pub(crate) endpoint: String,
@@ -35,7 +35,7 @@ pub(crate) struct Hash {
 }
 
 impl Print for Vec<Health> {
-    /// Healthy servers go to the output, others to standard error.
+    /// Writes healthy endpoints to `output` and unhealthy ones to stderr.
     fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
         for Health { endpoint, took, error, .. } in self {
             if error.is_empty() {
@@ -100,7 +100,7 @@ impl Print for Vec<Status> {
             field(output, "DBSize", r.db_size)?;
             field(output, "DBSizeInUse", r.db_size_in_use)?;
             field(output, "DBSizeQuota", r.db_size_quota)?;
-            // A number even where other IDs have hexadecimal digits.
+            // Always decimal, even with `--hex`.
             field(output, "Leader", r.leader)?;
             field(output, "IsLearner", r.is_learner)?;
             field(output, "RaftIndex", r.raft_index)?;

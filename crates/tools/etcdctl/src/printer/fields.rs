@@ -1,4 +1,4 @@
-//! What the forms with one line for each field, `"Name" : value`, share.
+//! Helpers for the `fields` format, which prints one `"Name" : value` line per field.
 
 use std::fmt::Display;
 
@@ -13,12 +13,12 @@ pub(super) fn field(output: Output<'_>, name: &str, value: impl Display) -> Resu
     Ok(writeln!(output, "\"{name}\" : {value}")?)
 }
 
-/// Returns an ID of a member or a cluster, with as many hexadecimal digits as it needs.
+/// Formats a member or cluster ID. With `--hex`, it is not padded.
 pub(super) fn id(style: Style, id: u64) -> String {
     if style.hex { format!("{id:x}") } else { id.to_string() }
 }
 
-/// Returns the ID of a lease, which always has sixteen hexadecimal digits.
+/// Formats a lease ID. With `--hex`, it is padded to 16 digits.
 pub(super) fn lease_id(style: Style, id: i64) -> String {
     if style.hex { id_text(id) } else { id.to_string() }
 }
@@ -31,14 +31,14 @@ pub(super) fn header(
     let header = header.copied().unwrap_or_default();
     field(output, "ClusterID", id(style, header.cluster_id))?;
     field(output, "MemberID", id(style, header.member_id))?;
-    // Responses that are not about keys leave the revision out.
+    // Responses that are not about keys omit the revision.
     if header.revision > 0 {
         field(output, "Revision", header.revision)?;
     }
     field(output, "RaftTerm", header.raft_term)
 }
 
-/// Writes the fields of a pair; `prefix` stands before each name.
+/// Writes the fields of a key-value pair, with `prefix` before each field name.
 pub(super) fn pair(
     output: Output<'_>,
     style: Style,

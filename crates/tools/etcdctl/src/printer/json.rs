@@ -1,8 +1,7 @@
-//! JSON objects in the shape that Go's encoder gives etcd's structures, and the parts that several
-//! responses share.
+//! Builds JSON that matches Go's encoding of etcd's structs.
 //!
-//! - Fields stand in the order of the structure; those that are zero or empty are left out.
-//! - Bytes are base64, numbers are numbers however large they are.
+//! - Fields appear in struct order. Zero and empty fields are omitted.
+//! - Bytes are base64 strings. Integers are JSON numbers, however large.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,8 +17,8 @@ impl Object {
         Self("{".to_owned())
     }
 
-    /// Begins an object with the fields of a header. Go puts them there where a structure of
-    /// etcd's client embeds the header instead of naming it.
+    /// Starts an object with the header's fields at the top level, as Go encodes the client structs
+    /// that embed the header.
     pub(crate) fn with_header_fields(header: Option<&ResponseHeader>) -> Self {
         let header = header.copied().unwrap_or_default();
         Self::new()
@@ -29,7 +28,7 @@ impl Object {
             .number("raft_term", header.raft_term)
     }
 
-    /// Adds a field with a value that is JSON already.
+    /// Adds a field whose value is already encoded as JSON.
     pub(crate) fn with(mut self, name: &str, json: &str) -> Self {
         if self.0.len() > 1 {
             self.0.push(',');
@@ -89,7 +88,7 @@ pub(super) fn array(items: &[String]) -> String {
     format!("[{}]", items.join(","))
 }
 
-/// Returns a list as Go writes a slice that was never allocated: null if it is empty.
+/// Encodes a JSON array, or `null` if `items` is empty, as Go does for a nil slice.
 pub(super) fn array_or_null(items: Vec<String>) -> String {
     if items.is_empty() { "null".to_owned() } else { array(&items) }
 }

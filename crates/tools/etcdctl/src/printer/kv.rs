@@ -1,4 +1,4 @@
-//! Responses about keys: reads, writes, transactions and watches.
+//! Formats key-value responses: range, put, delete, transaction and watch.
 
 use prost::Message;
 use quoin_api::etcdserverpb as pb;
@@ -107,7 +107,7 @@ impl Print for pb::TxnResponse {
                 Some(Response::ResponseRange(response)) => response.simple(output, style)?,
                 Some(Response::ResponsePut(response)) => response.simple(output, style)?,
                 Some(Response::ResponseDeleteRange(response)) => response.simple(output, style)?,
-                // The language of transactions cannot nest them, so etcdctl has no form for this.
+                // The `txn` syntax cannot nest transactions, so etcdctl has no output for this.
                 Some(Response::ResponseTxn(_)) | None => writeln!(output, "unexpected response")?,
             }
         }
@@ -140,7 +140,7 @@ impl Print for pb::TxnResponse {
                 Some(Response::ResponseTxn(r)) => inner.with("response_txn", &r.json(style)),
                 None => inner,
             };
-            // A choice of protobuf is a field of its own in Go's structure.
+            // Go wraps a protobuf `oneof` in a separate struct field.
             Object::new().with("Response", &inner.end()).end()
         };
         Object::new()
@@ -164,7 +164,7 @@ impl Print for pb::WatchResponse {
         for event in &self.events {
             writeln!(output, "{}", event_name(event))?;
             event.prev_kv.iter().try_for_each(|pair| simple::pair(output, style, pair))?;
-            // A deletion has an empty value, which is a line too.
+            // A delete event has an empty value, which prints as an empty line.
             simple::pair(output, style, &event.kv.clone().unwrap_or_default())?;
         }
         Ok(())
@@ -180,8 +180,8 @@ impl Print for pb::WatchResponse {
         Ok(())
     }
 
-    /// etcdctl shows a structure of etcd's client and not the message: its fields have their Go
-    /// names, and none is left out.
+    /// etcdctl encodes its client's struct instead of the protobuf message, so the fields have
+    /// their Go names and none is omitted.
     fn json(&self, _: Style) -> String {
         let event = |event: &Event| {
             Object::new()
@@ -202,7 +202,7 @@ impl Print for pb::WatchResponse {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        // The structure of etcd's client, from which etcdctl makes the message again, has neither.
+        // etcdctl rebuilds the message from its client's struct, dropping these two fields.
         let shown = Self { watch_id: 0, cancel_reason: String::new(), ..self.clone() };
         Some(shown.encode_to_vec())
     }
@@ -212,7 +212,7 @@ impl Print for pb::WatchResponse {
     }
 }
 
-/// The name of what happened to a key; a number if this version does not know it.
+/// Returns the name of an event type, or its number if the type is unknown.
 pub(crate) fn event_name(event: &Event) -> String {
     match EventType::try_from(event.r#type) {
         Ok(EventType::Put) => "PUT".to_owned(),

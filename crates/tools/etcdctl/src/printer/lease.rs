@@ -1,7 +1,7 @@
-//! Responses about leases.
+//! Formats lease responses.
 //!
-//! As protobuf, etcdctl shows their header alone: the structures of etcd's client embed it, and its
-//! printer takes it for the message.
+//! In the protobuf format, etcdctl prints only the header: its client's lease structs embed the
+//! header, and the printer encodes that as the message.
 
 use prost::Message;
 use quoin_api::etcdserverpb as pb;
@@ -12,30 +12,30 @@ use super::fields::{self, field, lease_id};
 use super::json::{self, Object};
 use super::{Output, Print, Style, Table};
 
-/// A lease that has all of its time to live.
+/// The response to a grant or a renewal, after which the lease has its full TTL.
 #[derive(Debug)]
 pub(crate) enum LiveLease {
     Granted(pb::LeaseGrantResponse),
     Renewed(pb::LeaseKeepAliveResponse),
 }
 
-/// A lease that was revoked. The response does not say which.
+/// The result of a revoke. It holds the lease ID because the response does not.
 #[derive(Debug)]
 pub(crate) struct Revoked {
     pub(crate) id: i64,
     pub(crate) response: pb::LeaseRevokeResponse,
 }
 
-/// How long a lease has to live.
+/// The remaining TTL of a lease.
 #[derive(Debug)]
 pub(crate) struct TimeToLive {
     pub(crate) response: pb::LeaseTimeToLiveResponse,
-    /// The user asked for the attached keys, of which there may be none.
+    /// Whether the user requested the attached keys. The list may still be empty.
     pub(crate) with_keys: bool,
 }
 
 impl LiveLease {
-    /// Returns what both responses have: the header, the ID and the time to live.
+    /// Returns the fields that both responses share: the header, the ID and the TTL.
     fn parts(&self) -> (Option<&pb::ResponseHeader>, i64, i64) {
         match self {
             Self::Granted(response) => (response.header.as_ref(), response.id, response.ttl),
@@ -107,7 +107,7 @@ impl Print for TimeToLive {
     fn simple(&self, output: Output<'_>, _: Style) -> Result<(), Exit> {
         let r = &self.response;
         let id = id_text(r.id);
-        // The server knows no such lease, which is a response like any other.
+        // The server reports an unknown lease with a normal response, not an error.
         if (r.granted_ttl, r.ttl) == (0, -1) {
             return Ok(writeln!(output, "lease {id} already expired")?);
         }

@@ -1,4 +1,4 @@
-//! Responses to changes of members.
+//! Formats the responses to membership changes.
 
 use prost::Message;
 use quoin_api::etcdserverpb as pb;
@@ -7,13 +7,13 @@ use quoin_cli::exit::Exit;
 use super::cluster::members_json;
 use super::{Output, Print, Style, Table, unsupported};
 
-/// A member that came, changed or went.
+/// The result of adding, removing, updating or promoting a member.
 pub(crate) struct Changed {
     pub(crate) id: u64,
     pub(crate) change: Change,
 }
 
-/// What happened to it.
+/// The kind of membership change, with its response.
 pub(crate) enum Change {
     Added(pb::MemberAddResponse),
     Removed(pb::MemberRemoveResponse),
@@ -40,7 +40,7 @@ impl Change {
         }
     }
 
-    /// The new member.
+    /// Returns the new member, if the change added one.
     fn member(&self) -> Option<&pb::Member> {
         match self {
             Self::Added(response) => response.member.as_ref(),

@@ -1,6 +1,6 @@
-//! Lists of any length, written while they are read: a line for each item, or one JSON object.
+//! Streams lists of any length, as one line per item or as a single JSON object.
 //!
-//! Not here: the responses of single requests, which are shown as a whole (see [`super::Print`]).
+//! See [`super::Print`] for single responses, which are printed all at once.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::progress::{Measure, Progress};
@@ -9,19 +9,19 @@ use quoin_gocompat::{hex_escape, one_line};
 use super::json::Object;
 use super::{Format, Output, Printer, unsupported};
 
-/// An item of a list.
+/// An item of a streamed list.
 pub(crate) trait Row {
-    /// The line of the simple form, with its end.
+    /// Formats the item for the simple format, including the trailing newline.
     fn line(&self, hex: bool) -> Vec<u8>;
 
-    /// The item as JSON.
+    /// Formats the item as JSON.
     fn json(&self) -> String;
 }
 
-/// Writes the items of one list: [`Rows::begin`] once, then the items, then [`Rows::end`].
+/// A writer for one list. Call [`Rows::begin`] once, write the items, then call [`Rows::end`].
 #[derive(Debug)]
 pub(crate) struct Rows {
-    /// The name of the list in JSON.
+    /// The name of the JSON field that holds the list.
     name: &'static str,
     pub(crate) is_json: bool,
     hex: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Rows {
 }
 
 impl Rows {
-    /// Fails for forms that need the whole list, or a message of the API.
+    /// Creates a writer. Fails for formats that need the whole list or a protobuf message.
     pub(crate) fn new(name: &'static str, printer: Printer) -> Result<Self, Exit> {
         let is_json = match printer.format {
             Format::Simple => false,
@@ -41,12 +41,13 @@ impl Rows {
         Ok(Self { name, is_json, hex: printer.style.hex, is_first: true })
     }
 
-    /// Shows progress below the list. JSON is one unfinished line, which that would overwrite.
+    /// Starts a progress indicator, except for JSON: the indicator would overwrite its unfinished
+    /// line.
     pub(crate) fn progress(&self, label: &'static str, measure: Measure) -> Option<Progress> {
         (!self.is_json).then(|| Progress::start(label, measure))
     }
 
-    /// Writes what stands before the items.
+    /// Writes the JSON prefix, which includes `revision`. Writes nothing in the simple format.
     pub(crate) fn begin(&self, output: Output<'_>, revision: i64) -> Result<(), Exit> {
         if self.is_json {
             write!(output, "{{\"revision\":{revision},\"{}\":[", self.name)?;
@@ -54,7 +55,7 @@ impl Rows {
         Ok(())
     }
 
-    /// Writes more items.
+    /// Writes a batch of items.
     pub(crate) fn write(&mut self, output: Output<'_>, rows: &[impl Row]) -> Result<(), Exit> {
         for row in rows {
             if self.is_json {
@@ -68,7 +69,7 @@ impl Rows {
         Ok(())
     }
 
-    /// Writes what stands behind the items: in JSON the fields of `rest`.
+    /// Closes the JSON list and appends the fields of `rest`. Writes nothing in the simple format.
     pub(crate) fn end(&self, output: Output<'_>, rest: Object) -> Result<(), Exit> {
         if self.is_json {
             let rest = rest.end();
@@ -79,7 +80,8 @@ impl Rows {
     }
 }
 
-/// Returns a key for one line of output, quoted if it is not plain text.
+/// Formats a key for one line of output: in hexadecimal with `hex`, otherwise quoted if it is not
+/// plain text.
 pub(crate) fn shown(key: &[u8], hex: bool) -> Vec<u8> {
     if hex { hex_escape(key) } else { one_line(key) }.into_bytes()
 }

@@ -1,4 +1,4 @@
-//! What the simple forms of several responses share.
+//! Helpers for the simple output format.
 
 use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
@@ -6,7 +6,7 @@ use quoin_gocompat::hex_escape;
 
 use super::{Output, Style};
 
-/// Writes a key and its value, a line each.
+/// Writes a key and its value on separate lines.
 pub(super) fn pair(output: Output<'_>, style: Style, pair: &KeyValue) -> Result<(), Exit> {
     let mut bytes_line = |bytes: &[u8]| {
         if style.hex {

@@ -1,4 +1,4 @@
-//! Answers in every form, against outputs captured from etcdctl 3.7.1.
+//! Compares every output format with output captured from etcdctl 3.7.1.
 
 use prost::Message;
 use quoin_api::etcdserverpb as pb;
@@ -37,7 +37,7 @@ fn pair(key: &'static str, value: &'static [u8]) -> KeyValue {
 
 const VALUE: &[u8] = b"v<>&\x01\xff\xc3\xa9";
 
-/// Checks what `print` writes.
+/// Asserts that `print` writes exactly `expected`.
 #[track_caller]
 fn check(print: impl FnOnce(Output<'_>) -> Result<(), Exit>, expected: impl AsRef<[u8]>) {
     let mut output = Vec::new();
@@ -47,7 +47,7 @@ fn check(print: impl FnOnce(Output<'_>) -> Result<(), Exit>, expected: impl AsRe
     assert_eq!(output, expected.as_ref());
 }
 
-/// Checks that a form is not offered.
+/// Asserts that printing failed because `format` is unsupported.
 #[track_caller]
 fn refused(printed: Result<(), Exit>, format: &str) {
     let message = format!("{format} not supported as output format");
@@ -91,7 +91,7 @@ fn get() {
 }
 
 #[test]
-fn an_empty_answer() {
+fn empty_range_response() {
     let r = pb::RangeResponse { header: header(7), ..pb::RangeResponse::default() };
     check(|output| printer("simple", false).print(output, &r), "");
     check(
@@ -102,7 +102,7 @@ fn an_empty_answer() {
 }
 
 #[test]
-fn protobuf_is_the_answer_itself() {
+fn protobuf_format_is_the_encoded_response() {
     let r = pb::RangeResponse {
         header: header(9),
         kvs: vec![KeyValue { version: 1, create_revision: 9, mod_revision: 9, ..pair("k", VALUE) }],
@@ -240,7 +240,7 @@ fn member_list() {
     check(|output| printer("simple", false).print(output, &r), "1f, unstarted, , , , true\n");
 }
 
-/// The characters of a table, drawn with those that a source file may hold.
+/// Converts an ASCII sketch of a table to box-drawing characters.
 fn drawn(table: &str) -> String {
     let line = |line: &str| {
         let pieces: [(&str, &str); 4] = match line.chars().next() {
@@ -350,7 +350,7 @@ fn status() {
     );
 }
 
-/// A server that has no database yet was a division by zero.
+/// A database size of zero must not cause a division by zero.
 #[test]
 fn status_of_an_empty_server() {
     let response = pb::StatusResponse::default();
@@ -362,7 +362,7 @@ fn status_of_an_empty_server() {
 }
 
 #[test]
-fn nobody_answered() {
+fn empty_endpoint_list() {
     let (states, hashes) = (Vec::<Status>::new(), Vec::<Hash>::new());
     check(|output| printer("simple", false).print(output, &states), "");
     check(|output| printer("json", false).print(output, &states), "null\n");
@@ -449,7 +449,7 @@ fn watch() {
 }
 
 #[test]
-fn a_watch_that_was_compacted() {
+fn compacted_watch() {
     let r = pb::WatchResponse {
         header: header(0),
         watch_id: 7,
@@ -484,7 +484,7 @@ fn leases() {
                 \"Revision\" : 1\n\"RaftTerm\" : 2\n";
     let lease = "\"ID\" : 694da20656dee10f\n\"TTL\" : 60\n";
     check(|output| printer("fields", true).print(output, &r), format!("{head}{lease}"));
-    // etcdctl leaves everything but the header out.
+    // etcdctl prints only the header.
     let wire = header(1).unwrap().encode_to_vec();
     check(|output| printer("protobuf", false).print(output, &r), wire);
     refused(printer("table", false).print(&mut Vec::new(), &r), "table");

@@ -1,21 +1,21 @@
-//! Keys as paths: where their parts end, and how names are compared with a pattern.
+//! Splits keys into path segments and matches names against glob patterns.
 
 use bytes::Bytes;
 use quoin_api::keys::directory_ends;
 
 use super::Entry;
 
-/// How keys below a prefix are split.
+/// The rules for splitting the keys under a prefix into directory entries.
 #[derive(Clone, Debug)]
 pub(in crate::command) struct Paths {
     pub(in crate::command) prefix_len: usize,
     /// Never empty.
     pub(in crate::command) separator: Vec<u8>,
-    /// Levels that are opened; what is deeper belongs to a directory of the last one.
+    /// The number of levels to expand. Deeper keys are grouped into a directory at the last level.
     pub(in crate::command) depth: usize,
 }
 
-/// Returns what all keys of a directory begin with.
+/// Returns the key prefix of a directory: `given` with a trailing separator, unless it is empty.
 pub(in crate::command) fn directory(given: &[u8], separator: &[u8]) -> Vec<u8> {
     let mut prefix = given.to_vec();
     if !given.is_empty() && !given.ends_with(separator) {
@@ -25,7 +25,7 @@ pub(in crate::command) fn directory(given: &[u8], separator: &[u8]) -> Vec<u8> {
 }
 
 impl Paths {
-    /// Returns the key, or the directory at the deepest level that it belongs to.
+    /// Returns the entry for `key`: the key itself, or its directory at the depth limit.
     pub(in crate::command) fn entry(&self, key: &Bytes) -> Entry {
         let level = self.depth.saturating_sub(1);
         match directory_ends(key, self.prefix_len, &self.separator).nth(level) {
@@ -34,7 +34,8 @@ impl Paths {
         }
     }
 
-    /// Returns where the parts of a path end, the directory that is listed first.
+    /// Returns the end offset of each segment of `path`. The listed directory counts as the first
+    /// segment.
     pub(super) fn ends(&self, path: &[u8]) -> Vec<usize> {
         let mut ends: Vec<usize> =
             (self.prefix_len > 0).then_some(self.prefix_len).into_iter().collect();
@@ -45,7 +46,7 @@ impl Paths {
         ends
     }
 
-    /// Returns the last part of a path, without its separator.
+    /// Returns the last segment of the entry's path, without a trailing separator.
     pub(super) fn name<'a>(&self, entry: &'a Entry) -> &'a [u8] {
         let path = &entry.path[..];
         let path = path.strip_suffix(&self.separator[..]).unwrap_or(path);
@@ -55,10 +56,11 @@ impl Paths {
     }
 }
 
-/// Whether a name is like a pattern, in which `*` stands for any bytes and `?` for one.
+/// Returns whether `name` matches a glob `pattern`, where `*` matches any bytes and `?` one byte.
 pub(in crate::command) fn is_like(name: &[u8], pattern: &[u8]) -> bool {
     let (mut at, mut next) = (0, 0);
-    // Where to try again: the last star, and how much of the name it stands for.
+    // The backtracking point: the index of the last `*`, and the offset in `name` up to which it
+    // has matched.
     let mut star: Option<(usize, usize)> = None;
     while at < name.len() {
         match pattern.get(next) {

@@ -1,4 +1,4 @@
-//! What `ls` and `tree` show, and what it costs.
+//! Tests the output of `ls` and `tree`, and the number of keys that they read.
 
 use crate::command::fake::Fake;
 
@@ -10,7 +10,7 @@ fn store(keys: &[&str]) -> Fake {
     store
 }
 
-/// Reads a listing to its end.
+/// Collects all entries of a listing.
 async fn entries(store: &Fake, directory: &str, depth: usize) -> Vec<Entry> {
     let mut listing = Listing::new(store, directory.as_bytes(), b"/".to_vec(), depth, 0);
     let mut all = Vec::new();
@@ -33,20 +33,20 @@ const KEYS: &[&str] =
     &["/a", "/a/b", "/a/c/d", "/a/c/e", "/a!", "/b/", "/b/x", "//", "top", "top/x", "/a/c\u{ff}"];
 
 #[tokio::test]
-async fn one_level() {
+async fn depth_one_lists_direct_children() {
     let store = store(KEYS);
     assert_eq!(lines(&store, "", 1).await, "//\n/a\n/a!\n/a/\n/b/\ntop\ntop/\n");
     assert_eq!(lines(&store, "/", 1).await, "//\n/a\n/a!\n/a/\n/b/\n");
     assert_eq!(lines(&store, "/a", 1).await, "/a/b\n/a/c/\n/a/c\u{ff}\n");
     assert_eq!(lines(&store, "/a/", 1).await, "/a/b\n/a/c/\n/a/c\u{ff}\n");
     assert_eq!(lines(&store, "/b", 1).await, "/b/\n/b/x\n");
-    assert_eq!(lines(&store, "/a/b", 1).await, "/a/b\n", "a key and no directory");
+    assert_eq!(lines(&store, "/a/b", 1).await, "/a/b\n", "a plain key is listed as itself");
     assert_eq!(lines(&store, "/a/b/", 1).await, "");
     assert_eq!(lines(&store, "/none", 1).await, "");
 }
 
 #[tokio::test]
-async fn deeper_levels() {
+async fn greater_depth_expands_directories() {
     let store = store(KEYS);
     assert_eq!(lines(&store, "/a", 2).await, "/a/b\n/a/c/d\n/a/c/e\n/a/c\u{ff}\n");
     let all = entries(&store, "", usize::MAX).await;
@@ -54,9 +54,9 @@ async fn deeper_levels() {
     assert!(all.iter().all(|entry| !entry.is_directory));
 }
 
-/// The same list as from all keys, for any keys and depth.
+/// For random keys and depths, the listing equals one computed from a full scan.
 #[tokio::test]
-async fn nothing_is_left_out_by_skipping() {
+async fn skipping_misses_no_entry() {
     let seed = fastrand::u64(..);
     let mut random = fastrand::Rng::with_seed(seed);
     for _ in 0..200 {
@@ -76,9 +76,9 @@ async fn nothing_is_left_out_by_skipping() {
     }
 }
 
-/// Others write between any two pages.
+/// Other clients write between the pages.
 #[tokio::test]
-async fn a_list_is_that_of_its_first_page() {
+async fn listing_ignores_concurrent_writes() {
     let seed = fastrand::u64(..);
     let mut random = fastrand::Rng::with_seed(seed);
     for _ in 0..200 {
@@ -110,10 +110,10 @@ async fn a_list_is_that_of_its_first_page() {
     }
 }
 
-/// A server counts the keys of a range at an earlier revision one by one, so each page of a listing
-/// took as long as a look at all that is stored, as soon as anybody wrote.
+/// A server counts a range at a past revision key by key. With unbounded ranges, each page would
+/// cost a full scan as soon as another client writes.
 #[tokio::test]
-async fn ranges_of_the_past_are_short() {
+async fn reads_at_past_revisions_use_short_ranges() {
     let keys: Vec<String> = (0..2000).map(|i| format!("/r/{}/{i:04}", i / 500)).collect();
     let store = store(&keys.iter().map(String::as_str).collect::<Vec<_>>());
     let revision = store.revision();
@@ -129,7 +129,7 @@ async fn ranges_of_the_past_are_short() {
 
 /// A directory with many keys costs no more than one with a single key.
 #[tokio::test]
-async fn what_is_not_shown_is_hardly_read() {
+async fn unlisted_directory_contents_are_skipped() {
     let keys: Vec<String> = (0..2000).map(|i| format!("/r/{}/{i:04}", i / 500)).collect();
     let store = store(&keys.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(lines(&store, "/r", 1).await, "/r/0/\n/r/1/\n/r/2/\n/r/3/\n");
@@ -138,11 +138,11 @@ async fn what_is_not_shown_is_hardly_read() {
 
     store.requests.set(0);
     assert_eq!(entries(&store, "/r/1", 1).await.len(), 500);
-    assert!(store.requests.get() <= 6, "pages grow where all is shown: {}", store.requests.get());
+    assert!(store.requests.get() <= 6, "pages grow among plain keys: {}", store.requests.get());
 }
 
 #[tokio::test]
-async fn all_pages_show_one_revision() {
+async fn all_pages_use_the_same_revision() {
     let store = store(&["a", "b", "c", "d", "e", "f"]);
     let mut listing = Listing::new(&store, b"", b"/".to_vec(), 1, 0);
     assert_eq!(listing.next().await.unwrap().len(), 4);
@@ -154,12 +154,12 @@ async fn all_pages_show_one_revision() {
     listing.next().await.unwrap();
     store.compact(8);
     let gone = "etcdserver: mvcc: required revision has been compacted: revision 7 is gone; run \
-                the command again, or name a newer revision";
+                the command again, or specify a newer revision";
     assert_eq!(listing.next().await, Err(Exit::failure(gone)));
 }
 
 #[test]
-fn a_tree_shows_each_directory_once() {
+fn tree_prints_each_directory_once() {
     let paths = Paths { prefix_len: 3, separator: b"/".to_vec(), depth: TREE_DEPTH_MAX };
     let (mut before, mut text) = (Bytes::new(), Vec::new());
     for path in ["/r/", "/r/a", "/r/a/b/c", "/r/a/b/d", "/r/a/e/", "/r/a/e/f", "/r/b/c/"] {
@@ -172,7 +172,7 @@ fn a_tree_shows_each_directory_once() {
 }
 
 #[test]
-fn names() {
+fn name_is_the_last_segment() {
     let paths = Paths { prefix_len: 0, separator: b"::".to_vec(), depth: 1 };
     let entry = |path: &'static str| Entry { path: path.into(), is_directory: false };
     assert_eq!(paths.name(&entry("a::b:c")), b"b:c");
@@ -182,7 +182,7 @@ fn names() {
 }
 
 #[test]
-fn patterns() {
+fn glob_patterns_match_names() {
     for (name, pattern, expected) in [
         ("web-1", "web-*", true),
         ("web-1", "web", false),

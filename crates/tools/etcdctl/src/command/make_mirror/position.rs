@@ -1,22 +1,22 @@
-//! How far a mirror has come, as the value of `--resume-key` at the destination.
+//! The resume position of a mirror, stored at the destination under `--resume-key`.
 //!
 //! The value is one line: `source=<cluster ID, hexadecimal> prefix=<base64> dest-prefix=<base64>`,
-//! then `copy <revision> <key, base64>` or `watch <revision>`.
+//! followed by `copy <revision> <key, base64>` or `watch <revision>`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
-/// Where a mirror continues.
+/// The point at which a mirror resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Position {
-    /// With the first copy, at this key. Revision 0 is the newest.
+    /// Resume the initial copy at `key`. Revision 0 means the latest.
     Copy { revision: i64, key: Bytes },
-    /// With the changes from this revision on.
+    /// Resume watching at `revision`.
     Watch { revision: i64 },
 }
 
-/// Says what is mirrored. A position means nothing for another source or other prefixes.
+/// Encodes the source cluster and the prefixes. A position is valid only for the same identity.
 pub(super) fn identity(cluster_id: u64, prefix: &[u8], new_prefix: &[u8]) -> String {
     let (prefix, new_prefix) = (STANDARD.encode(prefix), STANDARD.encode(new_prefix));
     format!("source={cluster_id:x} prefix={prefix} dest-prefix={new_prefix} ")
@@ -32,7 +32,7 @@ impl Position {
         }
     }
 
-    /// None if the value is not that of a mirror with this identity.
+    /// Parses a stored position. Returns `None` if it is malformed or has a different identity.
     pub(super) fn decode(value: &[u8], identity: &str) -> Option<Self> {
         let (phase, rest) = str::from_utf8(value).ok()?.strip_prefix(identity)?.split_once(' ')?;
         let number = |text: &str| text.parse().ok().filter(|revision| *revision > 0);
@@ -46,7 +46,7 @@ impl Position {
         }
     }
 
-    /// The revision that the source had reached at least.
+    /// Returns a revision that the source is known to have reached.
     pub(super) fn source_revision(&self) -> i64 {
         match self {
             Self::Copy { revision, .. } => *revision,

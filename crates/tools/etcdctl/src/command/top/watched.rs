@@ -1,4 +1,4 @@
-//! `top --watched`: the keys and ranges that have the most watchers, over all endpoints.
+//! `top --watched`: lists the keys and ranges with the most watchers, summed over all endpoints.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,11 +27,11 @@ pub(super) async fn run(globals: &Globals, prefix: Bytes, limit: usize) -> Resul
                 return refused(error);
             }
             Exit::failure(format!(
-                "{endpoint} does not report what is watched: name only quoin members in --endpoints"
+                "{endpoint} does not report watched ranges: use only quoin members in --endpoints"
             ))
         })?;
         let header = response.header.unwrap_or_default();
-        // Two endpoints may lead to the same member.
+        // Two endpoints may refer to the same member; count it once.
         if !members.insert(header.member_id) {
             continue;
         }
@@ -56,7 +56,7 @@ pub(super) async fn run(globals: &Globals, prefix: Bytes, limit: usize) -> Resul
 }
 
 impl Row for WatchedRange {
-    /// Names the range as the arguments of `watch` and `get` would.
+    /// Formats the range in the argument syntax of `watch` and `get`.
     fn line(&self, _: bool) -> Vec<u8> {
         let end = match &self.range_end[..] {
             [] => String::new(),

@@ -1,7 +1,7 @@
-//! `watch --diff`: each change with its time, its revision, and what is different in the value.
+//! `watch --diff`: prints each event with its time, its revision and a diff of the value.
 //!
-//! The time is when the change arrived here: etcd keeps none. Values are compared as documents, so
-//! objects of Kubernetes by their fields.
+//! The time is the event's arrival at the client, because etcd stores no timestamps. Values are
+//! decoded before comparison, so Kubernetes objects are compared field by field.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -16,9 +16,9 @@ use quoin_kubernetes::difference;
 use time::OffsetDateTime;
 
 pub(super) const FLAG: Flag =
-    Flag::bool("diff", "show time, revision and the difference of each change");
+    Flag::bool("diff", "show the time, revision and value diff of each event");
 
-/// Shows changes until the watch ends.
+/// Prints each event until the watch is canceled.
 pub(super) async fn follow(watch: &mut Watch) -> Result<(), Exit> {
     while let Some(WatchUpdate { response, error }) = watch.next().await {
         if let Some(error) = error {
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_shown() {
+    fn event_is_printed_as_a_diff() {
         check(None, Some("10"), "created k\n+ 10\n");
         check(Some("10"), Some("20"), "changed k\n- 10\n+ 20\n");
         check(Some("20"), None, "deleted k\n- 20\n");

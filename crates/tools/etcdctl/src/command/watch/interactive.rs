@@ -1,6 +1,6 @@
-//! `watch --interactive`: commands from standard input, one a line.
+//! `watch --interactive`: reads one command per line from stdin.
 //!
-//! All watches share one stream, so that `progress` reaches all of them.
+//! All watches share one stream, so that `progress` applies to all of them.
 
 use std::io::BufRead;
 
@@ -15,7 +15,7 @@ use super::{FLAGS, follow};
 use crate::globals::Globals;
 use crate::txn;
 
-/// How many lines are read ahead.
+/// The number of input lines to read ahead.
 const LINES_WAITING: usize = 1;
 
 pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), Exit> {
@@ -24,8 +24,7 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
     let mut watches: JoinSet<Result<(), Exit>> = JoinSet::new();
     loop {
         let line = tokio::select! {
-            // The end of the input is an error, even after a whole line: etcdctl knows no other way
-            // to end this mode.
+            // As in etcdctl, EOF is an error even after a complete line.
             line = lines.recv() => line.unwrap_or_else(|| Err("EOF".to_owned())),
             Some(ended) = watches.join_next() => {
                 ended.map_err(Exit::failure)??;
@@ -63,7 +62,7 @@ pub(super) async fn run(globals: &Globals, variables: &Variables) -> Result<(), 
     }
 }
 
-/// Reads the words after `watch`; what is wrong with them ends the program.
+/// Parses the words after `watch`. An error terminates the program.
 fn read(words: Vec<Argument>, variables: &Variables) -> Result<(Line, flags::Values), Exit> {
     let Parsed { flags, arguments, dash } =
         flags::parse(FLAGS.iter().collect(), words).map_err(Exit::bad_arguments)?;
@@ -71,8 +70,8 @@ fn read(words: Vec<Argument>, variables: &Variables) -> Result<(Line, flags::Val
     Ok((line, flags))
 }
 
-/// Reads standard input in a thread of its own, because reading it blocks. A line that the end
-/// of the input cuts off does not count.
+/// Reads lines from stdin on a dedicated thread, because reading blocks. A final line without a
+/// newline is discarded.
 fn lines() -> mpsc::Receiver<Result<Vec<u8>, String>> {
     let (sender, receiver) = mpsc::channel(LINES_WAITING);
     std::thread::spawn(move || {

@@ -1,7 +1,7 @@
-//! What the words of a watch mean: keys, and the program to run.
+//! Parses the arguments of `watch` into keys and a command to run.
 //!
-//! The key comes from the line or from the environment; both at once are refused, because one of
-//! them would be lost. Everything after `--` belongs to the program.
+//! The key comes from either the arguments or the environment. Giving both is an error, because one
+//! would be ignored. Everything after `--` is the command.
 
 use std::os::unix::ffi::OsStringExt;
 
@@ -18,7 +18,7 @@ const MISSING: &str = "bad number of arguments";
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
 const NO_PROGRAM: &str = "bad number of arguments (found separator --, but no commands)";
 
-/// The key and the end of the range that the environment names; empty if it does not.
+/// The values of `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`. Empty if unset.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Variables {
     pub(super) key: Argument,
@@ -40,16 +40,16 @@ impl Variables {
     }
 }
 
-/// What a line asks for.
+/// The parsed arguments of one watch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Line {
-    /// The key, and the end of the range if there are two.
+    /// The key, optionally followed by the range end.
     pub(super) keys: Vec<Argument>,
-    /// The program and its arguments; empty for none.
+    /// The command to run and its arguments. Empty if there is none.
     pub(super) program: Vec<Argument>,
 }
 
-/// Reads the arguments of a watch, of which `dash` stand before `--`.
+/// Parses the arguments of a watch. `dash` is the number of arguments before `--`.
 pub(super) fn read(
     mut arguments: Vec<Argument>,
     dash: Option<usize>,
@@ -74,7 +74,7 @@ pub(super) fn read(
     Ok(Line { keys, program })
 }
 
-/// Makes the request that keys and flags describe.
+/// Builds a watch request from keys and flags.
 pub(super) fn request(keys: &[Argument], flags: &Values) -> Result<WatchCreateRequest, String> {
     let key = keys.first().ok_or(MISSING)?;
     let prefix = flags.bool("prefix");
@@ -85,7 +85,7 @@ pub(super) fn request(keys: &[Argument], flags: &Values) -> Result<WatchCreateRe
         [_, end] => (key.clone().into(), end.clone().into()),
         _ if prefix && key.is_empty() => (Bytes::from_static(ZERO), Bytes::from_static(ZERO)),
         _ if prefix => (key.clone().into(), prefix_end(key)),
-        // More than two words are one key, as ever.
+        // As in etcdctl, with more than two arguments only the first is used.
         _ => (key.clone().into(), Bytes::new()),
     };
     Ok(WatchCreateRequest {
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_from_the_line_or_the_environment() {
+    fn keys_come_from_arguments_or_the_environment() {
         check("a", "", Ok(("a", "")));
         check("a b", "", Ok(("a b", "")));
         check("", "a", Ok(("a", "")));
@@ -134,12 +134,12 @@ mod tests {
     }
 
     #[test]
-    fn the_program_stands_behind_the_dashes() {
+    fn command_follows_double_dash() {
         check("a -- echo hi", "", Ok(("a", "echo hi")));
         check("a -- echo echo", "", Ok(("a", "echo echo")));
         check("-- echo hi", "a b", Ok(("a b", "echo hi")));
         check("a --", "", Err(NO_PROGRAM));
-        // Refused when the request is made, which a line of standard input survives.
+        // A missing key is rejected later, by `request`, where interactive mode can continue.
         check("-- echo", "", Ok(("", "echo")));
         check("b -- echo", "a", Err(CONFLICT));
     }

@@ -1,4 +1,4 @@
-//! Users, roles, leaders and downgrades.
+//! Tests the output for users, roles, leadership transfers and downgrades.
 
 use quoin_api::authpb::Permission;
 use quoin_api::authpb::permission::Type;
@@ -55,7 +55,7 @@ fn roles() {
 }
 
 #[test]
-fn the_role_root_may_do_everything() {
+fn root_role_shows_full_access() {
     check(
         |output| printer("simple", false).print(output, &role("root", Vec::new())),
         "Role root\nKV Read:\n\t[, <open ended>\nKV Write:\n\t[, <open ended>\n",
