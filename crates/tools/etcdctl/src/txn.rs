@@ -1,12 +1,10 @@
-//! The language of transactions: lines that compare, and lines that are commands.
+//! Parses the input of `txn`: comparison lines and request lines.
 //!
-//! A line that compares is `target("key") operator "value"`, the strings quoted as in Go's source.
-//! A line that is a command is split into words at spaces, except inside quotes, and read like a
-//! command line.
+//! A comparison is `target("key") operator "value"`, with Go-quoted strings. A request is split
+//! into words at unquoted spaces and parsed like a command line.
 //!
-//! Invariants:
-//! - Errors of this language end the program with the code for invalid input; errors of a command
-//!   inside it end the program as the command itself would.
+//! A syntax error fails with the exit code for invalid input. An error in a request's own arguments
+//! has the same exit code as in the standalone command.
 
 use std::io::{BufRead, empty};
 
@@ -21,13 +19,13 @@ use quoin_gocompat::{Base, Quoted, parse_int, quote, split_quoted, unquote};
 use crate::action::{Action, Command};
 use crate::command::{del, get, put};
 
-/// The commands that a line may hold.
+/// The commands allowed in a transaction.
 static OPERATIONS: Command = Command {
     subcommands: &[put::COMMAND, get::IN_TXN, del::IN_TXN],
     ..Command::new("txn", Action::Group)
 };
 
-/// Reads lines up to an empty one. Input that ends before it is an error.
+/// Parses lines up to an empty line. Fails if the input has no empty line.
 pub(crate) fn read_block<T>(
     input: &mut dyn BufRead,
     parse: impl Fn(&[u8]) -> Result<T, Exit>,
@@ -36,8 +34,8 @@ pub(crate) fn read_block<T>(
     loop {
         let mut line = Vec::new();
         input.read_until(b'\n', &mut line).map_err(Exit::invalid_input)?;
-        // Go's reader gives the rest of an input without a line end together with the error, and
-        // etcdctl takes the error.
+        // As in etcdctl, a final line without a newline is an error: Go's reader returns it
+        // together with EOF.
         if line.last() != Some(&b'\n') {
             return Err(Exit::invalid_input("EOF"));
         }
@@ -49,7 +47,7 @@ pub(crate) fn read_block<T>(
     }
 }
 
-/// What of a comparison could be read, for the error that shows it.
+/// The parts of a comparison. They are kept even if incomplete, for the error message.
 #[derive(Default)]
 struct Parts {
     key: Vec<u8>,
@@ -58,7 +56,7 @@ struct Parts {
     complete: bool,
 }
 
-/// Reads one line that compares.
+/// Parses a comparison line.
 pub(crate) fn parse_compare(line: &[u8]) -> Result<Compare, Exit> {
     let text = String::from_utf8_lossy(line);
     let malformed =
@@ -82,7 +80,7 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<Compare, Exit> {
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(Base::Ten)?)),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(Base::Ten)?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
-        // IDs of leases are written in hexadecimal everywhere.
+        // Lease IDs are hexadecimal, as in every other command.
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(Base::Sixteen)?)),
         other => return malformed(&format!(" (unknown target {other})")),
     };
@@ -105,7 +103,7 @@ pub(crate) fn parse_compare(line: &[u8]) -> Result<Compare, Exit> {
     })
 }
 
-/// Takes `"key") operator "value"` apart as far as it goes. What follows the value is ignored.
+/// Parses as much of `"key") operator "value"` as possible. Text after the value is ignored.
 fn parts(text: &[u8]) -> Parts {
     let mut parts = Parts::default();
     let Some(Quoted { value, rest }) = split_quoted(text.trim_ascii_start()) else {
@@ -127,13 +125,13 @@ fn parts(text: &[u8]) -> Parts {
     parts
 }
 
-/// What follows one space or more; none if there is no space.
+/// Skips leading whitespace. Returns `None` if there is none.
 fn skip_spaces(text: &[u8]) -> Option<&[u8]> {
     let rest = text.trim_ascii_start();
     (rest.len() < text.len()).then_some(rest)
 }
 
-/// Reads one line that is a command.
+/// Parses a `put`, `get` or `del` line.
 pub(crate) fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
     let invalid = |what: &str| {
         let line = String::from_utf8_lossy(line);
@@ -152,7 +150,7 @@ pub(crate) fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
     }
     let action = path.last().map(|command| command.action);
     let request = if action == Some(Action::Put) {
-        // Standard input holds the transaction, not the value.
+        // Stdin holds the transaction, so `put` must not read its value from there.
         Request::RequestPut(put::request(&flags, &arguments, &mut empty())?)
     } else if action == Some(Action::Get) {
         Request::RequestRange(get::request(&flags, &arguments)?)
@@ -164,8 +162,8 @@ pub(crate) fn parse_operation(line: &[u8]) -> Result<RequestOp, Exit> {
     Ok(RequestOp { request: Some(request) })
 }
 
-/// Splits a line into words: bare ones, 'as they are', or "with escapes". A quote without its
-/// partner counts for nothing. None if an escape is wrong.
+/// Splits a line into words: bare, single-quoted (literal) or double-quoted (with escapes). An
+/// unmatched quote is ignored. Returns `None` for an invalid escape.
 pub(crate) fn words(line: &[u8]) -> Option<Vec<Argument>> {
     let mut words = Vec::new();
     let mut rest = line;
@@ -195,7 +193,7 @@ pub(crate) fn words(line: &[u8]) -> Option<Vec<Argument>> {
     Some(words)
 }
 
-/// How much stands before the double quote that is not escaped.
+/// Returns the offset of the first unescaped double quote.
 fn escaped_length(text: &[u8]) -> Option<usize> {
     let mut index = 0;
     loop {

@@ -1,4 +1,4 @@
-//! Lines of transactions, and what etcdctl 3.7.1 makes of them.
+//! Checks that transaction parsing matches etcdctl 3.7.1.
 
 use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
@@ -17,7 +17,7 @@ fn check(line: &str, result: CompareResult, target: CompareTarget, key: &[u8], u
 }
 
 #[test]
-fn comparisons() {
+fn comparisons_are_parsed() {
     use CompareResult::{Equal, Greater, Less, NotEqual};
     use CompareTarget::{Create, Lease, Mod, Value, Version};
     check("ver(\"a\") = \"0\"", Equal, Version, b"a", TargetUnion::Version(0));
@@ -26,7 +26,7 @@ fn comparisons() {
     check("create(\"a\") = \"1\"", Equal, Create, b"a", TargetUnion::CreateRevision(1));
     check("m(\"a\")  !=  \"5\"", NotEqual, Mod, b"a", TargetUnion::ModRevision(5));
     check("mod(\"\") = \"5\"", Equal, Mod, b"", TargetUnion::ModRevision(5));
-    // The ID was read in decimal, and printed in hexadecimal by every other command.
+    // Lease IDs are hexadecimal, as every other command prints them.
     check("lease(\"a\") = \"10\"", Equal, Lease, b"a", TargetUnion::Lease(16));
     let negative = "lease(\"a\") = \"-000000000000005\"";
     check(negative, Equal, Lease, b"a", TargetUnion::Lease(-5));
@@ -38,7 +38,7 @@ fn comparisons() {
 }
 
 #[test]
-fn comparisons_that_are_wrong() {
+fn malformed_comparisons_are_rejected() {
     for (line, expected) in [
         ("foo", "malformed comparison: foo"),
         ("foo(", "malformed comparison: foo(; got foo(\"\")  \"\""),
@@ -72,7 +72,7 @@ fn put_request(key: &'static str, value: &'static str) -> PutRequest {
 }
 
 #[test]
-fn operations() {
+fn operations_are_parsed() {
     operation("put a b c", Request::RequestPut(put_request("a", "b")));
     operation("pu a b", Request::RequestPut(put_request("a", "b")));
     operation("put k -- -v", Request::RequestPut(put_request("k", "-v")));
@@ -102,7 +102,7 @@ fn operations() {
 }
 
 #[test]
-fn operations_that_are_wrong() {
+fn invalid_operations_are_rejected() {
     let missing = "put command needs 1 argument and input from stdin or 2 arguments";
     for (line, expected) in [
         ("put", Exit::invalid_input("invalid txn compare request: put")),
@@ -137,9 +137,10 @@ fn blocks_end_at_an_empty_line() {
     }
 }
 
-/// A line is a part of a request: it cannot ask, and must not delete what was meant to stay.
+/// A `del` inside a transaction cannot prompt or do a dry run. Ignoring those flags would delete
+/// keys that the user meant to keep.
 #[test]
-fn del_in_a_transaction_has_only_flags_of_the_request() {
+fn del_in_a_transaction_rejects_interactive_flags() {
     assert!(parse_operation(b"del --prefix --prev-kv a").is_ok());
     for flag in ["--dry-run", "--ask", "--yes"] {
         let line = format!("del {flag} a");
