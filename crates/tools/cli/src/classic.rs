@@ -75,7 +75,7 @@ pub fn parse_gathered(
 /// Also returns the number of positional arguments that preceded `--`.
 ///
 /// The argument after a flag moves with the flag even if the flag is boolean. It stays positional,
-/// but ends up ahead of earlier positional arguments. Existing scripts rely on this quirk of etcd.
+/// but now precedes the earlier positional arguments. Existing scripts rely on this quirk of etcd.
 fn gather(flags: &[&'static Flag], arguments: Vec<Argument>) -> (Vec<Argument>, Option<usize>) {
     let mut gathered = Vec::new();
     let mut others: Vec<Argument> = Vec::new();

@@ -11,7 +11,7 @@ use quoin_cli::flags::Values;
 use super::command_line::Invocation;
 use super::fail;
 
-/// The offline tool.
+/// The executable name of the offline tool.
 const PROGRAM: &str = "etcdutl";
 /// The exit status of a process killed by a signal is this base plus the signal number.
 const SIGNALLED: i32 = 128;

@@ -81,8 +81,8 @@ pub(super) async fn exec_watch(invocation: &Invocation) -> Result<(), Exit> {
 
 /// Splits the arguments of `exec-watch` into the key and the command to run.
 ///
-/// Without a key before `--`, the key is the last argument, where etcd's tool ends up with it when
-/// a flag precedes the key.
+/// If no argument precedes `--`, the key is the last argument. etcd's tool moves the key there when
+/// a flag precedes it.
 fn key_and_program(arguments: &[Argument], dash: Option<usize>) -> Option<(&[u8], &[Argument])> {
     let [first, .., last] = arguments else {
         return None;

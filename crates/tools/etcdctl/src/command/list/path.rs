@@ -9,7 +9,7 @@ use super::Entry;
 #[derive(Clone, Debug)]
 pub(in crate::command) struct Paths {
     pub(in crate::command) prefix_len: usize,
-    /// Never empty.
+    /// The path separator. Never empty.
     pub(in crate::command) separator: Vec<u8>,
     /// The number of levels to expand. Deeper keys are grouped into a directory at the last level.
     pub(in crate::command) depth: usize,

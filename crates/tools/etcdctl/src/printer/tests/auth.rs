@@ -87,7 +87,7 @@ fn users_and_lists() {
 }
 
 #[test]
-fn changes_and_the_status() {
+fn auth_change_and_status() {
     let changed = Changed { text: "Role r created".to_owned(), header: header(5) };
     check(|output| printer("simple", false).print(output, &changed), "Role r created\n");
     check(|output| printer("json", false).print(output, &changed), format!("{HEADER}}}\n"));
