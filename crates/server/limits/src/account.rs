@@ -77,6 +77,8 @@ impl Account {
     /// `measure` must read a state that is no older than this call.
     pub fn measure(&self, measure: impl FnOnce() -> Size) {
         let mut state = self.lock();
+        // Take `settled` before measuring: only writes that have already completed are certain to
+        // be in the measurement. `measure` runs without the lock.
         let (settled, has_size) =
             (std::mem::take(&mut state.settled), state.report.limit.has_size());
         drop(state);

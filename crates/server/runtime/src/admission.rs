@@ -1,15 +1,15 @@
-//! Admission of writes by cost: which of them consensus gets next when there are too many.
+//! Admission control: decides which write is proposed next under overload.
 //!
-//! The log is first in, first out, so whatever is in it delays every later write. Only a window of
-//! work is let in. The rest waits here, in a queue for each connection, and the queues take turns
-//! by cost (deficit round robin). A connection that floods thus waits behind its own writes.
+//! The Raft log is FIFO, so every entry delays all later writes. Only a window of total cost is
+//! admitted. Other writes wait here in one queue per connection, and the queues are served by
+//! deficit round robin. A flooding connection therefore waits behind its own writes.
 //!
 //! Invariants:
-//! - Urgent requests, renewals and reads do not come through here.
-//! - The writes of one connection keep their order.
-//! - A write that is refused here was never proposed.
+//! - Urgent requests, lease renewals and reads bypass admission.
+//! - The writes of one connection stay in order.
+//! - A write that is rejected here was never proposed.
 //!
-//! Not here: large reads (`large`), and limits that an operator sets (`limits`).
+//! See `large` for large reads and `limits` for operator-defined limits.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -21,42 +21,43 @@ use quoin_api::etcdserverpb::request_op::Request;
 #[cfg(test)]
 mod tests;
 
-/// The cost that may be in flight: enough for full batches, and applied in some milliseconds.
+/// Total cost allowed in flight: enough for full batches, but applied within a few milliseconds.
 const WINDOW: u64 = 2048;
-/// Bytes of an entry that cost as much as one operation.
+/// The number of entry bytes that cost as much as one operation.
 const BYTES_PER_UNIT: usize = 8 << 10;
-/// The cost that a connection may send in its turn.
+/// The cost that a connection may spend per round.
 const QUANTUM: u32 = 16;
-/// A write takes up the window for one or two such periods at most. One that was lost on its way to
-/// the leader is not answered until it times out, and must not hold the others up for so long.
+/// A write occupies the window for at most two epochs. A write that was lost on its way to the
+/// leader completes only when it times out, and must not block other writes for that long.
 const EPOCH: Duration = Duration::from_secs(1);
-/// Writes that may wait, and their bytes. Another eighth is kept for connections with few.
+/// Maximum number of queued writes; `WAITING_BYTES_MAX` limits their size. Connections with few
+/// queued writes may exceed both limits by an eighth.
 const WAITING_MAX: usize = 64 << 10;
 const WAITING_BYTES_MAX: usize = 256 << 20;
-/// The waiting cost of a connection that counts as few writes.
+/// A connection whose queued cost is below this may use the reserved eighth.
 const FEW: u64 = 128;
-/// How long a write may wait.
+/// How long a write may stay queued before it is rejected.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Whose turn a write waits for. All writes without an address share one.
+/// Identifies the connection whose queue a write joins. Writes without a remote address share one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Flow(u64);
 
-/// Who sends a write, and how much work it is.
+/// The connection that sent a write, and the write's operation count.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Demand {
     flow: Flow,
     operations: u32,
 }
 
-/// The part of the window that a write takes until its network thread has taken the answer.
+/// A write's share of the window, held until its network thread has delivered the response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ticket {
     epoch: u32,
     cost: u32,
 }
 
-/// What becomes of a write that arrives.
+/// The result of offering a write for admission.
 #[derive(Debug)]
 pub(crate) enum Verdict<W> {
     Admitted(W, Ticket),
@@ -64,13 +65,13 @@ pub(crate) enum Verdict<W> {
     Refused(W),
 }
 
-/// The window and the queues. Only the consensus thread uses them.
+/// The admission window and the per-connection queues. Owned by the consensus thread.
 #[derive(Debug)]
 pub(crate) struct Admission<W> {
     window: Window,
-    /// None of them is empty.
+    /// The queue of each connection. Empty queues are removed.
     queues: HashMap<Flow, Queue<W>>,
-    /// The keys of `queues`; it is the turn of the first.
+    /// The keys of `queues` in round-robin order; the front is served next.
     turns: VecDeque<Flow>,
     pub(crate) waiting: usize,
     pub(crate) waiting_bytes: usize,
@@ -82,7 +83,7 @@ pub(crate) struct Admission<W> {
 struct Window {
     epoch: u32,
     epoch_began: Instant,
-    /// The cost in flight from this epoch, and from the one before.
+    /// The cost in flight from this epoch; `previous` holds that from the epoch before.
     current: u64,
     previous: u64,
 }
@@ -103,9 +104,9 @@ struct Waiting<W> {
 }
 
 impl Demand {
-    /// The demand of a request on keys from a client at this address.
+    /// Returns the demand of a KV request from the client at `remote`.
     pub(crate) fn of(request: &Request, remote: Option<SocketAddr>) -> Self {
-        // Connections whose numbers collide only share their turns.
+        // A hash collision is harmless: the two connections just share a queue.
         let flow = remote.map_or(0, |remote| {
             let host = match remote.ip() {
                 IpAddr::V4(ip) => u64::from(ip.to_bits()),
@@ -118,12 +119,13 @@ impl Demand {
 
     fn cost(self, bytes: usize) -> u32 {
         let cost = u64::from(self.operations.max(1)) + (bytes / BYTES_PER_UNIT) as u64;
-        // No write can do more than fill the window.
+        // Cap the cost at the window size.
         cost.min(WINDOW) as u32
     }
 }
 
-/// A transaction counts as its longer branch, or as its comparisons if there are more of them.
+/// Counts a request's operations. A transaction counts as its longer branch or its number of
+/// compares, whichever is greater.
 fn operations(request: &Request) -> u32 {
     let Request::RequestTxn(txn) = request else { return 1 };
     let branch = |branch: &[RequestOp]| {
@@ -141,7 +143,7 @@ impl<W> Admission<W> {
         Self { window, queues, turns, waiting: 0, waiting_bytes: 0, now }
     }
 
-    /// Takes a write whose entry has this many bytes.
+    /// Admits, queues or rejects a write whose entry is `bytes` long.
     pub(crate) fn offer(&mut self, write: W, demand: Demand, bytes: usize) -> Verdict<W> {
         let cost = demand.cost(bytes);
         if self.turns.is_empty() && self.window.is_open() {
@@ -163,12 +165,12 @@ impl<W> Admission<W> {
         Verdict::Queued
     }
 
-    /// Returns the write whose turn it is, if the window has room.
+    /// Admits the next queued write in round-robin order, if the window has capacity.
     pub(crate) fn admit_next(&mut self) -> Option<(W, Ticket)> {
-        // Each round adds to every deficit, so it ends within `WINDOW / QUANTUM` rounds.
+        // Each round increases every deficit, so a write is found within `WINDOW / QUANTUM` rounds.
         while self.window.is_open() {
             let flow = *self.turns.front()?;
-            let queue = self.queues.get_mut(&flow).expect("each turn has a queue");
+            let queue = self.queues.get_mut(&flow).expect("every scheduled flow has a queue");
             let deficit = queue.deficit;
             let Some(next) = queue.pop_if(|next| next.cost <= deficit) else {
                 queue.deficit += QUANTUM;
@@ -187,7 +189,7 @@ impl<W> Admission<W> {
         None
     }
 
-    /// Frees the part of the window that a write took.
+    /// Releases a write's share of the window, unless its epoch has already expired.
     pub(crate) fn answered(&mut self, ticket: Ticket) {
         match self.window.epoch.wrapping_sub(ticket.epoch) {
             0 => self.window.current -= u64::from(ticket.cost),
@@ -196,7 +198,8 @@ impl<W> Admission<W> {
         }
     }
 
-    /// Lets time pass. Returns the writes that have waited too long.
+    /// Advances the clock and the epoch. Removes and returns the writes that have been queued too
+    /// long.
     pub(crate) fn tick(&mut self, now: Instant) -> Vec<W> {
         self.now = now;
         let Window { epoch, epoch_began, current, .. } = self.window;
@@ -217,7 +220,7 @@ impl<W> Admission<W> {
         expired
     }
 
-    /// Returns all writes that wait.
+    /// Returns all queued writes.
     pub(crate) fn into_waiting(self) -> impl Iterator<Item = W> {
         self.queues.into_values().flat_map(|queue| queue.writes).map(|waiting| waiting.write)
     }

@@ -1,8 +1,8 @@
-//! Puts the outcome of a Raft entry into the audit log, even if the client never learns it.
+//! Records the outcome of a proposal in the audit log, even if the client never learns it.
 //!
-//! - If the client leaves, its record stays open until the entry is applied or times out.
-//! - If the entry times out, the record is written with `"outcome":"unknown"` and the ID of the
-//!   proposal. An `Outcome` record with the same ID follows if the entry is applied later.
+//! - If the client disconnects, its record stays open until the entry is applied or times out.
+//! - If the proposal times out, the record is written with `"outcome":"unknown"` and the proposal
+//!   ID. An `Outcome` record with the same ID follows if the entry is applied later.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,17 +15,18 @@ use quoin_store::{Applied, Effect, PendingReply};
 use crate::responses::{Waiter, error_of};
 
 tokio::task_local! {
-    /// The record of the call that this task is handling.
+    /// The audit record of the call that this task is handling.
     static CURRENT: Option<SharedRecord>;
 }
 
-/// A record that a call shares with the waiters of its proposals.
+/// An audit record shared between a call and the waiters of its proposals. If the call is dropped,
+/// the last owner writes the record.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedRecord(Arc<Mutex<OpenRecord>>);
 
 #[derive(Debug)]
 struct OpenRecord {
-    /// None once the call has taken it back.
+    /// `None` after the call has completed and taken the record back.
     record: Option<Record>,
     /// The result of the call's last proposal.
     result: Option<Result<Effect, Error>>,
@@ -54,7 +55,7 @@ pub fn update(fields: impl FnOnce(&mut Record) -> &mut Record) {
     }
 }
 
-/// Adds what an entry did.
+/// Adds an applied entry's revision, deleted count and transaction result to `record`.
 pub fn add_effect(record: &mut Record, effect: Effect) {
     record.number("revision", effect.revision).number("deleted", effect.deleted);
     if let Some(succeeded) = effect.succeeded {
@@ -67,7 +68,7 @@ pub fn add_unknown_outcome(record: &mut Record, proposal_id: u64) {
     record.text("outcome", "unknown").id("proposal", proposal_id);
 }
 
-/// Whether the entry of a proposal with this answer may still commit.
+/// Returns whether a proposal that completed with this result may still commit.
 pub(crate) fn is_unknown(answer: &Result<Applied, Failure>) -> bool {
     let Err(failure) = answer else { return false };
     match failure {
@@ -85,7 +86,7 @@ pub(crate) fn is_unknown(answer: &Result<Applied, Failure>) -> bool {
 /// Returns a waiter that writes the `Outcome` record of a proposal that has timed out.
 pub(crate) fn late_waiter(proposal_id: u64) -> Waiter<Applied> {
     Waiter::new(move |answer| {
-        // A waiter that is forgotten gets a failure, and the outcome stays unknown.
+        // If the node drops this waiter, it gets a failure and the outcome stays unknown.
         if answer.is_ok()
             && let Some(mut record) = quoin_audit::begin("Outcome", None)
         {
@@ -100,7 +101,7 @@ impl SharedRecord {
         CURRENT.try_with(Clone::clone).ok().flatten()
     }
 
-    /// Notes the answer to a proposal of the call.
+    /// Stores the result of one of the call's proposals.
     pub(crate) fn conclude(&self, proposal_id: u64, answer: &Result<Applied, Failure>) {
         let mut open = self.lock();
         open.result = Some(result_of(answer));
@@ -124,7 +125,7 @@ impl OpenRecord {
 
 impl Drop for OpenRecord {
     fn drop(&mut self) {
-        // Without a result nothing was proposed, and the record ends itself as `Abandoned`.
+        // Without a result, nothing was proposed, and dropping the record logs it as `Abandoned`.
         if let (Some(mut record), Some(result)) = (self.take(), self.result) {
             record.flag("abandoned", true);
             end(record, result);

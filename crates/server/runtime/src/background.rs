@@ -1,4 +1,4 @@
-//! Work in the background, which leaves the disk and the processor to requests.
+//! Throttles background jobs so that they leave disk bandwidth and CPU time to requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,20 +7,19 @@ use std::time::{Duration, Instant};
 
 use quoin_metrics::Metrics;
 
-/// Bytes per microsecond that a background job writes: 96 MB/s. Where more waits than makes it due,
-/// it is as many times faster.
+/// Base write rate of a background job: 96 MB/s. The rate is multiplied by the backlog factor.
 const BACKGROUND_BYTES_PER_US: u64 = 96;
-/// The priority of a background job, which on Linux is that of its thread.
+/// The nice value of background threads. On Linux it applies per thread.
 const BACKGROUND_NICE: i32 = 10;
 
-/// Keeps a background job from taking the disk and the processor away from requests.
+/// Limits the write rate of a background job.
 pub(crate) struct Pace {
-    /// When the next bytes may be written.
+    /// The earliest time for the next write.
     next: Instant,
-    /// When the job went on after the last pause.
+    /// The time at which the job resumed after its last sleep.
     resumed: Instant,
     metrics: Arc<Metrics>,
-    /// How often what makes the job due is waiting.
+    /// The checkpoint backlog as a multiple of the size that triggers a checkpoint.
     backlog_factor: Arc<AtomicU64>,
 }
 
@@ -30,7 +29,7 @@ impl Pace {
         Self { next: now, resumed: now, metrics, backlog_factor }
     }
 
-    /// Waits after some bytes. Time that the job spent otherwise is not made up for.
+    /// Records `bytes` written and sleeps to keep to the rate. Idle time earns no credit.
     pub(crate) fn wrote(&mut self, bytes: usize) {
         let now = Instant::now();
         self.metrics.disk.commit.observe(now - self.resumed);
@@ -44,8 +43,7 @@ impl Pace {
     }
 }
 
-/// Lets threads that answer requests go before this one. If that is not granted, its job is done
-/// all the same.
+/// Lowers the calling thread's priority below that of request threads. Best effort.
 pub(crate) fn yield_to_requests() {
     rustix::process::setpriority_process(None, BACKGROUND_NICE).ok();
 }

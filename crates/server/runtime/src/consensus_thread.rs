@@ -1,5 +1,11 @@
-//! The consensus thread: it owns the node and drives it, and does what that asks for as far as
-//! another thread need not do it.
+//! The consensus thread: owns the node, drives it, and hands slow work to other threads.
+//!
+//! The thread has two sources of work: the input channel (`inputs`) and the client request queue
+//! (`requests`). It blocks only on the channel. Before blocking, it marks itself as asleep in the
+//! request queue, so that the next client sends `Queued::Wake` on the channel.
+//!
+//! Each loop iteration drains both sources, ticks if a tick is due, and then runs turns until the
+//! node is idle. A turn is one pass that takes Raft's `Ready` and applies committed entries.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -36,14 +42,14 @@ use crate::responses::{ResponseBatch, Waiters};
 
 mod admit;
 
-/// Inputs taken before the next turn, so that a flood cannot delay ticks and answers.
+/// Maximum inputs drained before the next turn, so that a flood cannot delay ticks and responses.
 const INPUTS_PER_TURN: usize = 4096;
-/// Ticks made up for after a pause. More would start elections that no silence justifies.
+/// Maximum missed ticks replayed after a stall. Replaying more would start spurious elections.
 const TICKS_PER_WAKE: u32 = 1;
-/// The longest that a stop waits for its checkpoint; see [`Node::prepare_stop`].
+/// How long shutdown waits for a final checkpoint; see [`Node::prepare_stop`].
 const STOP_CHECKPOINT_WAIT: Duration = Duration::from_secs(3);
 
-/// Says that a state from the leader has replaced this member's, in the steps that tools wait for.
+/// Logs the installation of a snapshot from the leader, with the etcd messages that tools wait for.
 fn log_installed(meta: &SnapshotMeta) {
     let steps = ["applying snapshot", "applySnapshot: opened snapshot backend", "applied snapshot"];
     for step in steps {
@@ -52,32 +58,33 @@ fn log_installed(meta: &SnapshotMeta) {
     }
 }
 
-/// The parts that the threads of a member share.
+/// The dependencies and settings of a member's threads.
 pub struct Parts {
-    /// Where views and progress are published.
+    /// The handle through which views and Raft status are published.
     pub member: Arc<Member>,
-    /// Where all goes that is not for clients.
+    /// The transport to the other members.
     pub network: Arc<dyn PeerNetwork>,
-    /// The queue of the consensus thread, for what other threads have to tell it.
+    /// The sender of the consensus thread's input channel, for use by other threads.
     pub inputs: SyncSender<Queued>,
-    /// Where the log and the checkpoints are.
+    /// The file system that holds the WAL and the checkpoints.
     pub fs: Arc<dyn FileSystem>,
-    /// Where the files of the member are.
+    /// The member's data directory.
     pub data_dir: DataDir,
-    /// How often all that is stored is read to find damage, if at all.
+    /// The interval between scrubs of all stored data; `None` disables scrubbing.
     pub scrub_period: Option<Duration>,
-    /// Where hashes of compactions go.
+    /// Computes and stores compaction hashes.
     pub hashes: Arc<Hashes>,
-    /// Takes what a turn changed in the store of the v2 API, before the view that shows it.
+    /// Called with a turn's changes to the v2 store, before the view with those changes is
+    /// published.
     pub v2_changes: Box<dyn Fn(V2Changes) + Send>,
-    /// Takes what happened to users and roles, after the view that shows it and before the answer
-    /// to whoever asked for it.
+    /// Called with each change to users and roles, after the view with that change is published and
+    /// before the client gets its response.
     pub auth_changes: Box<dyn Fn(AuthChange) + Send>,
-    /// The length of a tick.
+    /// The Raft tick interval.
     pub tick: Duration,
-    /// A batch of entries that takes longer to apply is slow.
+    /// The apply duration above which a batch is logged as slow.
     pub slow_apply: Duration,
-    /// Whether files of the log stay that nothing needs any more.
+    /// Whether to keep WAL segments that are no longer needed.
     pub keeps_log: bool,
 }
 
@@ -89,16 +96,16 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Waits until both threads have ended, after [`Queued::Stop`].
+    /// Waits for both threads to exit. Send [`Queued::Stop`] first.
     pub fn join(self) {
-        // A panic on either thread has already ended the process.
+        // A panic on either thread has already aborted the process.
         self.consensus.join().expect("the consensus thread does not unwind");
         self.log.join().expect("the log thread does not unwind");
     }
 }
 
-/// Starts the threads of a member. What the log holds behind the checkpoint is applied before
-/// this returns, so that nobody sees a member that does not know its cluster yet.
+/// Starts the consensus and log threads. Replays the WAL after the checkpoint before returning, so
+/// callers never see a member that does not know its cluster yet.
 pub fn start(
     node: Node<Waiters>,
     wal: Wal,
@@ -106,6 +113,7 @@ pub fn start(
     parts: Parts,
 ) -> std::io::Result<Threads> {
     let durable = Arc::new(AtomicU64::new(0));
+    // The channel is unbounded so that a slow disk never blocks the consensus thread.
     let (work_sender, work) = mpsc::channel();
     let log = LogThread {
         wal,
@@ -127,7 +135,7 @@ pub fn start(
     let log = spawn("log", move || log.run())?;
     let was_rebuilt = rebuild::may_have_alarm(parts.fs.as_ref(), &parts.data_dir);
     if was_rebuilt && !node.raft().is_refilling() {
-        // A stop came between the last entry and the end of the alarm.
+        // The member stopped after its rebuild completed but before its alarm was cleared.
         parts.member.damage.set_rebuilt();
     }
     if let Some(period) = parts.scrub_period {
@@ -154,13 +162,14 @@ pub fn start(
         is_replaying: true,
         backlog_factor: Arc::default(),
     };
+    // Replay on the calling thread. The log thread is already running and takes any log work.
     consensus.turns();
     consensus.is_replaying = false;
     let consensus = spawn("consensus", move || consensus.run())?;
     Ok(Threads { consensus, log })
 }
 
-/// Spawns a thread whose panic ends the process: half-applied state must not go on.
+/// Spawns a thread whose panic aborts the process, because its state may be half applied.
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle<()>> {
     let abort = AbortOnPanic;
     thread::Builder::new().name(name.to_owned()).spawn(move || {
@@ -169,38 +178,37 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<Jo
     })
 }
 
-/// Owns the node, whose environment it is: it drives the node and does what that asks for, as far
-/// as another thread need not do it.
+/// The state of the consensus thread. Owns the node and serves as its `Environment`.
 struct ConsensusThread {
     node: Node<Waiters>,
-    /// The leader that the log last told of.
+    /// The most recently logged leader.
     leader: NodeId,
-    /// The members that the log has told of.
+    /// The most recently logged membership.
     known: KnownMembers,
     parts: Parts,
     receiver: Receiver<Queued>,
-    /// Where requests are taken from their queue.
+    /// A reusable buffer for draining the request queue.
     taken: Taken,
     admission: Admission<admit::Write>,
     log: mpsc::Sender<LogWork>,
-    /// The last work for the log that is durable.
+    /// The `ready` number of the last durable `LogWork`. Written by the log thread.
     durable: Arc<AtomicU64>,
     turn_began: Instant,
-    /// The last tick as the leader, by which its heartbeats are late or not.
+    /// The time of the last tick as leader, used to detect late heartbeats.
     led_at: Option<Instant>,
-    /// When the compaction came whose work is going on.
+    /// The time at which the compaction that is still in progress was applied.
     compacted_at: Option<Instant>,
-    /// What the log held when this process began was counted by another one.
+    /// True during startup replay, whose entries the previous process already counted and reported.
     is_replaying: bool,
-    /// The last entry that the log held then.
+    /// The last log index at startup.
     last_before: u64,
-    /// By how much the background must go faster; see [`Pace`].
+    /// The speedup factor for background writes; see [`Pace`].
     backlog_factor: Arc<AtomicU64>,
 }
 
 impl ConsensusThread {
     fn run(mut self) {
-        // Nobody else could lead.
+        // A single voter need not wait for the election timeout.
         if self.node.raft().conf().voters.len() == 1 {
             self.node.campaign();
             self.turns();
@@ -209,6 +217,8 @@ impl ConsensusThread {
         let mut stop_by: Option<Instant> = None;
         loop {
             let wants_turn = self.node.wants_turn();
+            // Drain the request queue and mark this thread as asleep in one locked step. A request
+            // that arrives after this sends `Queued::Wake`, so the wait below cannot miss it.
             let has_requests = self.take_requests(!wants_turn);
             let wait = match wants_turn || has_requests {
                 true => Duration::ZERO,
@@ -219,6 +229,8 @@ impl ConsensusThread {
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => true,
             };
+            // After a stop request, keep running turns until the final checkpoint is ready or the
+            // wait times out.
             if is_stopped {
                 stop_by.get_or_insert_with(|| Instant::now() + STOP_CHECKPOINT_WAIT);
             }
@@ -226,7 +238,7 @@ impl ConsensusThread {
                 return self.stop();
             }
             if !has_requests {
-                // One of them may have ended the sleep.
+                // A request may have caused the wakeup; take it before the next turn.
                 self.take_requests(false);
             }
             self.tick(&mut next_tick);
@@ -234,10 +246,11 @@ impl ConsensusThread {
         }
     }
 
-    /// Takes the requests of clients that wait. Returns false if there are none; with `sleeps` the
-    /// next one wakes this thread then.
+    /// Drains the client request queue into the node. Returns false if there was no work. If
+    /// `sleeps` is set and the queue was empty, the next request wakes this thread.
     fn take_requests(&mut self, sleeps: bool) -> bool {
         let mut taken = std::mem::take(&mut self.taken);
+        // Returned tickets matter only to queued writes, so otherwise they cause no wakeup.
         taken.wants_tickets = self.admission.waiting > 0;
         self.parts.member.requests.take(&mut taken, sleeps);
         taken.tickets.drain(..).for_each(|ticket| self.admission.answered(ticket));
@@ -246,12 +259,13 @@ impl ConsensusThread {
             self.react(Input::Read(readers));
         }
         let has_admitted = self.admit(taken.requests.drain(..));
-        // Its memory is used again.
+        // Keep the buffers for reuse.
         self.taken = taken;
         has_requests || has_admitted
     }
 
-    /// Takes the first input and those that came with it. Returns true at the end.
+    /// Handles `first` and any further queued inputs, up to `INPUTS_PER_TURN`. Returns true on
+    /// `Queued::Stop`.
     fn take(&mut self, first: Queued) -> bool {
         let mut first = Some(first);
         for _ in 0..INPUTS_PER_TURN {
@@ -291,10 +305,11 @@ impl ConsensusThread {
             }
             *next_tick += self.parts.tick;
         }
+        // Skip any further missed ticks.
         *next_tick = (*next_tick).max(now);
     }
 
-    /// Looks at what changes slowly, and whether the heartbeats of this tick are late.
+    /// Updates slowly changing metrics, and counts late heartbeats on the leader.
     fn measure(&mut self, now: Instant) {
         let metrics = &self.parts.member.metrics;
         record_storage(metrics, self.node.store().segments(), self.node.backlog());
@@ -310,7 +325,7 @@ impl ConsensusThread {
         self.led_at = Some(now);
     }
 
-    /// Removes what was put aside when this member was damaged.
+    /// Marks the rebuild as complete and cleans up the corrupt files on a separate thread.
     fn finish_rebuild(&self) {
         self.parts.member.damage.set_rebuilt();
         let (fs, dir) = (Arc::clone(&self.parts.fs), self.parts.data_dir.clone());
@@ -319,22 +334,22 @@ impl ConsensusThread {
                 fs.as_ref(),
                 &dir,
             ) {
-                Ok(()) => log::info!("this member was rebuilt from the others"),
-                Err(error) => log::warn!("failed to remove the damaged files",
+                Ok(()) => log::info!("rebuilt this member from its peers"),
+                Err(error) => log::warn!("failed to remove the corrupt files",
                     "error" => error.to_string()),
             });
         if let Err(error) = spawned {
-            log::warn!("failed to remove the damaged files", "error" => error.to_string());
+            log::warn!("failed to remove the corrupt files", "error" => error.to_string());
         }
     }
 
-    /// Runs turns until nothing moves.
+    /// Runs turns until the node is idle.
     fn turns(&mut self) {
         while let Ok(false) = driver::turn(self) {}
         self.parts.member.metrics.consensus.snapshots_applied_now.set(0);
     }
 
-    /// Counts what a turn did, and says so if that took long.
+    /// Records a turn's metrics and logs a warning if applying was slow.
     fn count(&self, counts: Counts, took: Duration) {
         let (applied, slow) = (counts.applied, self.parts.slow_apply);
         let metrics = &self.parts.member.metrics;
@@ -347,7 +362,7 @@ impl ConsensusThread {
         }
     }
 
-    /// Takes note of the end of a compaction's work.
+    /// Records the compaction metrics once the view has no garbage left to collect.
     fn note_compaction(&mut self, view: &View) {
         let Some(began) = self.compacted_at.filter(|_| !view.has_garbage()) else { return };
         self.compacted_at = None;
@@ -357,6 +372,8 @@ impl ConsensusThread {
     }
 
     fn stop(mut self) {
+        // Close the queue first, so that later requests fail instead of waiting forever. Dropping
+        // `responses` then sends the failures, and dropping `self.log` lets the log thread exit.
         self.parts.member.requests.close();
         let mut responses = ResponseBatch::default();
         for write in self.admission.into_waiting() {
@@ -365,7 +382,8 @@ impl ConsensusThread {
         self.node.stop().into_iter().for_each(|answer| responses.add(answer));
     }
 
-    /// Reads entries for a follower on a thread of its own. Without them it is sent a snapshot.
+    /// Reads WAL entries for a lagging follower on a separate thread. If that fails, the follower
+    /// gets a snapshot instead.
     fn backfill(&mut self, span: Span) {
         let (fs, dir) = (Arc::clone(&self.parts.fs), self.parts.data_dir.wal());
         let inputs = self.parts.inputs.clone();
@@ -375,7 +393,7 @@ impl ConsensusThread {
                 log::info!("read entries from the log for a follower",
                     "first-index" => span.first.0, "last-index" => span.last.index.0);
             }
-            // The member that wanted them may have stopped.
+            // The send fails only if the member has stopped.
             drop(inputs.send(Input::Backfilled(entries).into()));
         });
         if spawned.is_err() {
@@ -383,8 +401,8 @@ impl ConsensusThread {
         }
     }
 
-    /// Writes a checkpoint on a thread of its own. If it fails, the log keeps what it replaces,
-    /// and the next one is due after as many entries again.
+    /// Writes a checkpoint on a separate thread. On failure, the WAL keeps its entries and the next
+    /// attempt follows after another checkpoint interval.
     fn write_checkpoint(&self, meta: SnapshotMeta, checkpoint: Checkpoint) {
         let fs = Arc::clone(&self.parts.fs);
         let (inputs, metrics) = (self.parts.inputs.clone(), Arc::clone(&self.parts.member.metrics));
@@ -392,7 +410,8 @@ impl ConsensusThread {
         let (data_dir, member) = (self.parts.data_dir.clone(), &self.parts.member);
         let metadata = Metadata { node: NodeId(member.id), cluster: member.cluster_id };
         let spawned = thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
-            // Without an end there would be no other checkpoint, and writes would wait for it.
+            // If this thread died without reporting, no further checkpoint would start and writes
+            // would stall.
             let _abort = AbortOnPanic;
             yield_to_requests();
             let mut pace = Pace::begin(metrics, factor);
@@ -402,7 +421,7 @@ impl ConsensusThread {
                 match write_checkpoint(fs.as_ref(), &data_dir, &checkpoint, &options, paced) {
                     Ok(written) => {
                         log::info!("saved snapshot", "snapshot-index" => meta.index.0);
-                        // Before the log gives up the entries that say who they are.
+                        // Save the member list before the WAL releases the entries that contain it.
                         let members = checkpoint.view().membership().members();
                         rebuild::remember(fs.as_ref(), &data_dir, metadata, members).ok();
                         write_snap_file(fs.as_ref(), &data_dir, checkpoint.view());
@@ -413,7 +432,7 @@ impl ConsensusThread {
                         None
                     }
                 };
-            // The member that wanted it may have stopped.
+            // The send fails only if the member has stopped.
             drop(inputs.send(Input::Checkpointed(written).into()));
         });
         if let Err(error) = spawned {
@@ -424,7 +443,7 @@ impl ConsensusThread {
 
 impl Environment for ConsensusThread {
     type Clients = Waiters;
-    /// What fails ends the process.
+    /// Failures terminate the process instead of returning.
     type End = Infallible;
 
     fn node(&mut self) -> &mut Node<Waiters> {
@@ -432,6 +451,7 @@ impl Environment for ConsensusThread {
     }
 
     fn durable(&mut self) -> u64 {
+        // Pairs with the release store that the log thread makes after writing a batch.
         self.durable.load(Ordering::Acquire)
     }
 
@@ -472,10 +492,10 @@ impl Environment for ConsensusThread {
             let view = self.node.store().view();
             write_snap_file(self.parts.fs.as_ref(), &self.parts.data_dir, &view);
             self.parts.member.state_points.clear();
-            // Users may have been deleted in entries that never come here.
+            // The entries that the snapshot skips may have deleted users.
             (self.parts.auth_changes)(AuthChange::Replaced);
         }
-        // The log thread ends before this one only by ending the process.
+        // The log thread can exit first only by terminating the process.
         self.log.send(work).expect("the log thread outlives the consensus thread");
         Ok(())
     }
@@ -520,7 +540,8 @@ impl Environment for ConsensusThread {
             Event::StateHashed(point) => {
                 self.parts.member.state_points.push(point, self.last_before);
             }
-            // Tokens end with the process that gave them, or they would begin to live again.
+            // Tokens expire with the process that issued them, so replayed entries must not revive
+            // them.
             Event::Auth(AuthChange::Authenticated { index, .. }) if index <= self.last_before => {}
             Event::Auth(change) => {
                 if !self.is_replaying {
@@ -532,7 +553,7 @@ impl Environment for ConsensusThread {
     }
 
     fn answer(&mut self, answers: Vec<Answer<Waiters>>) -> Result<(), Infallible> {
-        // Each network thread is woken once, when this is dropped.
+        // Batch the responses so that each network thread is woken only once.
         let mut responses = ResponseBatch::default();
         for answer in answers {
             if let Answer::Read(readers, _) = &answer {
@@ -545,7 +566,7 @@ impl Environment for ConsensusThread {
     }
 
     fn ask_about(&mut self, sender: NodeId) {
-        // There may be many, so the asking is what the log tells of.
+        // Do not log here, as there may be many such messages; the lookup is logged instead.
         self.parts.network.unknown_sender(sender);
     }
 
@@ -554,27 +575,29 @@ impl Environment for ConsensusThread {
     }
 
     fn fail(&mut self, fatal: Fatal) -> Infallible {
-        // It cannot go on in any case, so its next start asks whether the others can. Of two, the
-        // other one never can.
+        // The member cannot continue, so it restarts to be rebuilt if the others can form a quorum
+        // without it. With two voters they never can.
         let has_others = self.node.raft().conf().voters.len() > 2;
         let (fs, dir) = (self.parts.fs.as_ref(), &self.parts.data_dir);
         match (fatal, self.node.store().damage()) {
             (Fatal::Apply(_), Some(damage)) if has_others => begin_again(fs, dir, &damage),
             (Fatal::Apply(reason), _) => die("failed to apply an entry", &reason),
-            // A log that contradicts this one may be the one that was damaged. Then the last copy
-            // of a committed entry can be here.
+            // Only a log known to have lost entries is rebuilt. On any other conflict, the other
+            // log may be the corrupt one, and this member may hold the last copy of a committed
+            // entry.
             (Fatal::Log(error @ StepError::LogLost { .. }), _) if has_others => {
                 begin_again(fs, dir, &error.to_string())
             }
-            (Fatal::Log(error), _) => {
-                die("the log of this member is not the one it acknowledged", &error.to_string())
-            }
+            (Fatal::Log(error), _) => die(
+                "this member's log conflicts with the entries that it acknowledged",
+                &error.to_string(),
+            ),
         }
     }
 }
 
-/// Writes the file that etcd before 3.7 expects for a snapshot record, before the log has that
-/// record. The member itself does not need the file.
+/// Writes the `.snap` file that etcd before 3.7 expects for each snapshot record. Must be called
+/// before the record is written to the WAL. quoin does not need the file.
 fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) {
     if let Err(error) = etcd_db::write_snap_file(fs, dir, view) {
         log::warn!("failed to update member/snap", "error" => error.to_string());

@@ -1,12 +1,12 @@
-//! Damage that is found while the member runs: by a read, by the scrub, or by the leader, who knows
-//! what this member has acknowledged.
+//! Handles corruption detected at run time: by a read, by the periodic scrub, or through the
+//! leader, which knows what this member has acknowledged.
 //!
-//! A member that the others can do without leaves word of the damage and begins again, and its
-//! start has it rebuilt from them. One that they need goes on: what is damaged is never served, and
-//! all else is as good as before.
+//! If the cluster can spare the member, it writes a corruption marker and restarts, and is then
+//! rebuilt from its peers. Otherwise it keeps running: it never serves corrupt data, and all other
+//! data stays available.
 //!
-//! Not here: who decides that (`quoin_cluster::rebuild`), and how it is rebuilt
-//! (`quoin_node::recover::rebuild`).
+//! See `quoin_cluster::rebuild` for that decision and `quoin_node::recover::rebuild` for the
+//! rebuild.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -25,17 +25,18 @@ use quoin_vfs::FileSystem;
 use crate::background::yield_to_requests;
 use crate::log_thread::die;
 
-/// Bytes per second that a scrub reads.
+/// The read rate of a scrub, in bytes per second.
 const SCRUB_BYTES_PER_S: u64 = 16 << 20;
 
-/// The time between the start and the first scrub. Damage is often done while a member is down, by
-/// what took it down. Two members that were damaged at different places can restore nobody.
+/// Delay before the first scrub. It is short because the fault that stopped a member often also
+/// corrupts its files, and two members that are corrupt in different places cannot rebuild each
+/// other.
 const FIRST_SCRUB: Duration = Duration::from_secs(10);
 
-/// The time after which damage in the log is looked at again.
+/// Delay before rereading the WAL to confirm an error.
 const SECOND_LOOK: Duration = Duration::from_secs(2);
 
-/// Damage that was found, and whether the member is about to give up its data for it, or did.
+/// The member's shared corruption state: the first corruption found, and the progress of a rebuild.
 #[derive(Clone, Debug, Default)]
 pub struct Damage(Arc<Found>);
 
@@ -47,22 +48,24 @@ struct Found {
 }
 
 impl Damage {
-    /// Returns which file is damaged, and where, if any is.
+    /// Returns a description of the first corruption found, with its file and position.
     pub fn found(&self) -> Option<String> {
         self.0.first.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Says whether others may count on this member. None may while it asks whether it can go.
+    /// Sets whether this member is preparing to discard its data for a rebuild. While set, other
+    /// members must not count on it.
     pub fn set_leaving(&self, is_leaving: bool) {
         self.0.is_leaving.store(is_leaving, Ordering::Release);
     }
 
-    /// Says that all that this member has came from the others.
+    /// Records that this member's data was rebuilt from its peers.
     pub(crate) fn set_rebuilt(&self) {
         self.0.was_rebuilt.store(true, Ordering::Release);
     }
 
-    /// Whether this member was rebuilt since it started, or before and may still have the alarm.
+    /// Returns whether this member was rebuilt during this run, or earlier with its alarm possibly
+    /// still raised.
     pub fn was_rebuilt(&self) -> bool {
         self.0.was_rebuilt.load(Ordering::Acquire)
     }
@@ -71,19 +74,19 @@ impl Damage {
         self.0.is_leaving.load(Ordering::Acquire)
     }
 
-    /// Takes note of damage, unless some was found before.
+    /// Records a corruption. Only the first report is kept.
     pub fn report(&self, what: String) {
         self.0.first.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(what);
     }
 }
 
-/// Leaves word of the damage and starts this program again in the same process, so that whoever
-/// supervises it sees nothing but a pause.
+/// Writes the corruption marker and re-executes the program. The process ID is unchanged, so a
+/// supervisor sees only a pause.
 pub fn begin_again(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> ! {
-    log::error!("found damage; this member starts again to be rebuilt from the others",
+    log::error!("found corruption; restarting to rebuild this member from its peers",
         "error" => reason.to_owned());
     if let Err(error) = rebuild::condemn(fs, dir, reason) {
-        die("failed to leave word of the damage", &error.to_string());
+        die("failed to write the corruption marker", &error.to_string());
     }
     let mut arguments = std::env::args_os();
     let mut program = Command::new("/proc/self/exe");
@@ -91,11 +94,11 @@ pub fn begin_again(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> ! {
         program.arg0(name);
     }
     let error = program.args(arguments).exec();
-    die("failed to start again", &error.to_string())
+    die("failed to restart the process", &error.to_string())
 }
 
-/// Reads all that is stored soon after the start and then every `period`, slowly, so that damage is
-/// found while other members still have what is lost.
+/// Spawns a thread that slowly reads all stored data shortly after startup and then every `period`,
+/// so that corruption is found while other members still have good copies.
 pub(crate) fn scrub(
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
@@ -112,7 +115,7 @@ pub(crate) fn scrub(
             let began = Instant::now();
             match scrub_once(fs.as_ref(), &dir) {
                 Ok(files) => {
-                    log::info!("read all stored data; no damage", "took" => began.elapsed(),
+                    log::info!("scrub found no corruption", "took" => began.elapsed(),
                     "segments" => files)
                 }
                 Err(ScrubError::Corrupt(what)) => return damage.report(what),
@@ -141,8 +144,7 @@ impl ScrubError {
     }
 }
 
-/// Reads the newest checkpoint with its segments, and the log behind it. Returns how many segments
-/// there were.
+/// Verifies the newest checkpoint, its segments and the WAL. Returns the number of segments.
 fn scrub_once(fs: &dyn FileSystem, dir: &DataDir) -> Result<usize, ScrubError> {
     let failed = |error: CheckpointError| ScrubError::new(&error, error.is_damage());
     let newest = || Checkpoint::list(fs, &dir.store()).map(|ids| ids.last().copied());
@@ -152,7 +154,7 @@ fn scrub_once(fs: &dyn FileSystem, dir: &DataDir) -> Result<usize, ScrubError> {
         };
         match Checkpoint::scrub(fs, &dir.store(), id, pace) {
             Ok(files) => return scrub_log(fs, dir).map(|()| files),
-            // The next checkpoint has removed what was being read.
+            // A newer checkpoint removed the files being read; start over with that one.
             Err(_) if newest().is_ok_and(|newest| newest != Some(id)) => {}
             Err(error) => return Err(failed(error)),
         }
@@ -165,7 +167,7 @@ fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
         wal::snapshots(fs, &dir.wal()).map_err(|error| ScrubError::new(&error, error.is_damage()))
     };
     let Err(first) = read() else { return Ok(()) };
-    // A record may have been half written, or a segment just removed.
+    // Retry: the read may have raced with an append or with the removal of a segment.
     thread::sleep(SECOND_LOOK);
     match read() {
         Ok(_) => Ok(()),
@@ -185,9 +187,10 @@ mod tests {
 
     use super::*;
 
-    /// A scrub whose reads failed with `EIO` logged that it had found no damage.
+    /// A scrub whose reads fail, for example with `EIO`, must not report that it found no
+    /// corruption.
     #[test]
-    fn a_scrub_that_cannot_read_never_reports_success() {
+    fn scrub_with_read_errors_never_reports_success() {
         for has_checkpoint in [false, true] {
             let (fs, dir) = (FaultFs::new(Arc::new(MemFs::new())), DataDir::new(Path::new("/d")));
             fs.create_dir_all(&dir.store()).unwrap();

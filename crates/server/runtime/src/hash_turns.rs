@@ -1,7 +1,7 @@
-//! Hashes that are asked for: clients and other members compare the data of members by them.
+//! Computes hashes on request, for clients and members that compare the members' data.
 //!
-//! Each reads everything that is stored, so few are computed at once, off the threads that serve
-//! connections. Those of recent compactions are kept, and cost nothing (`hashes`).
+//! Each hash reads the whole store, so only a few run at once, and off the network threads. The
+//! hashes of recent compactions are cached (`hashes`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,19 +13,19 @@ use tokio::sync::Semaphore;
 
 use crate::member::Member;
 
-/// Hashes that are computed at once in this process.
+/// Maximum number of concurrent hash computations in this process.
 const HASHES_AT_ONCE: usize = 2;
-/// How long whoever asks may wait for others' hashes.
+/// How long a request may wait for a permit to hash.
 const HASH_WAIT_MAX: Duration = Duration::from_secs(30);
 
 static HASHING: Semaphore = Semaphore::const_new(HASHES_AT_ONCE);
 
 impl Member {
-    /// Returns the hash of the changes up to a revision, 0 for the newest, and a view in which they
-    /// are.
+    /// Returns the hash of the key history up to `revision` (0 for the latest), and a view that
+    /// contains that revision.
     ///
     /// # Errors
-    /// If the revision is gone or has not come yet, or too many hashes are asked for.
+    /// Fails if the revision is compacted or in the future, or if no permit becomes free in time.
     pub async fn hash_kv(&self, revision: i64) -> Result<(HashKv, Arc<View>), Error> {
         if let Some(hash) = self.hashes.find(revision) {
             return Ok((hash, self.view()));
@@ -34,17 +34,17 @@ impl Member {
         hash_in_turn(&HASHING, || self.view(), revision, histogram).await
     }
 
-    /// Returns the hash of everything that is stored.
+    /// Returns the hash of the whole store, and the view that was hashed.
     ///
     /// # Errors
-    /// If too many hashes are asked for.
+    /// Fails if no permit becomes free in time.
     pub async fn hash(&self) -> Result<(HashKv, Arc<View>), Error> {
         hash_in_turn(&HASHING, || self.view(), 0, &self.metrics.store.hash).await
     }
 }
 
-/// Hashes the changes up to a revision when it is its turn. Returns also the view that was hashed,
-/// which whoever waits does not hold.
+/// Waits for a permit, then hashes the history up to `revision` and returns the hashed view too.
+/// The view is loaded only after the wait, so that waiting requests do not pin old views.
 async fn hash_in_turn(
     turns: &'static Semaphore,
     view: impl FnOnce() -> Arc<View>,
@@ -56,7 +56,7 @@ async fn hash_in_turn(
     let (view, began) = (view(), Instant::now());
     let hashed = Arc::clone(&view);
     let hash = tokio::task::spawn_blocking(move || {
-        // It goes on if nobody waits for it any more.
+        // The task owns the permit because it keeps running if the caller is canceled.
         let _turn = turn;
         hashed.hash_kv(revision)
     });
@@ -71,16 +71,16 @@ mod tests {
 
     use super::*;
 
-    /// Each of any number of clients had everything that is stored read for it at the same time.
+    /// Without a limit, any number of clients could each trigger a concurrent scan of the store.
     #[test]
-    fn hashes_are_computed_in_turn() {
+    fn hash_concurrency_is_limited() {
         static TURNS: Semaphore = Semaphore::const_new(1);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let (histogram, view) = (Histogram::plain(1, 2), Arc::new(Store::new().view()));
             let other = TURNS.acquire().await.unwrap();
-            let unseen = || unreachable!("whoever waits holds no view");
+            let unseen = || unreachable!("a waiting request does not load a view");
             let refused = hash_in_turn(&TURNS, unseen, 0, &histogram).await.unwrap_err();
             assert_eq!(refused, Error::TooManyRequests);
             drop(other);

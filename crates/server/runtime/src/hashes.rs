@@ -1,7 +1,7 @@
-//! Hashes that compactions left behind: members compare them to find one that diverged.
+//! Computes and caches a hash for each compaction. Members compare these hashes to detect
+//! divergence.
 //!
-//! They are computed on a thread of their own, one after another. A compaction that comes while
-//! too many wait leaves no hash.
+//! A dedicated thread computes them in order. A compaction that finds the queue full gets no hash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,34 +17,34 @@ use quoin_store::{CompactionHash, HashKv, View};
 
 use crate::background::yield_to_requests;
 
-/// Hashes that are kept, as in etcd.
+/// Number of hashes kept, as in etcd.
 const KEPT_MAX: usize = 10;
-/// Compactions whose hash may wait to be computed.
+/// Maximum number of compactions queued for hashing.
 const WAITING_MAX: usize = 2;
 
-/// The least that a store takes. etcdctl divides by the size, so it is never zero.
+/// Added to the reported store size so that it is never zero, because etcdctl divides by it.
 const PAGE_BYTES: usize = 4096;
 
-/// The hashes of recent compactions by their revision.
+/// The hashes of recent compactions, by revision.
 #[derive(Debug, Default)]
 pub struct Hashes {
     known: Mutex<BTreeMap<i64, HashKv>>,
     queue: Mutex<Option<SyncSender<Compacted>>>,
-    /// Hashes that wait or are being computed.
+    /// Number of hashes that are queued or being computed.
     under_way: AtomicUsize,
 }
 
-/// A compaction that was applied and has no hash yet.
+/// An applied compaction that has not been hashed yet.
 struct Compacted {
     hash: CompactionHash,
-    /// When it was applied.
+    /// The time at which the compaction was applied.
     applied: Instant,
-    /// Bytes of the store behind it.
+    /// The store size after the compaction.
     store_bytes: usize,
 }
 
 impl Compacted {
-    /// Says that the compaction has come to its end, which tools wait for.
+    /// Logs etcd's compaction completion message, which tools wait for.
     fn log_end(&self, hash: Option<HashKv>) {
         let bytes = self.store_bytes as u64;
         let mut record = record!(
@@ -65,28 +65,31 @@ impl Compacted {
 }
 
 impl Hashes {
-    /// The hash that a compaction at `revision` left behind, if it is kept.
+    /// Returns the hash of the compaction at `revision`, if it is cached.
     pub fn find(&self, revision: i64) -> Option<HashKv> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&revision).copied()
     }
 
-    /// Returns those that are kept.
+    /// Returns the cached hashes, newest first.
     pub fn newest_first(&self) -> Vec<HashKv> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.values().rev().copied().collect()
     }
 
-    /// Whether no hash is being computed.
+    /// Returns whether no hash is queued or being computed.
     pub fn is_idle(&self) -> bool {
         self.under_way.load(Ordering::Acquire) == 0
     }
 
-    /// Has the hash of a compaction computed, which left `store_bytes` in the store.
+    /// Queues a compaction for hashing, and spawns the hash thread on first use. `store_bytes` is
+    /// the store size to log.
     pub(crate) fn compute(self: &Arc<Self>, hash: CompactionHash, store_bytes: usize) {
         let compacted = Compacted { hash, applied: Instant::now(), store_bytes };
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let sender = queue.get_or_insert_with(|| {
             let (sender, receiver) = mpsc::sync_channel::<Compacted>(WAITING_MAX);
+            // `self` owns the sender, so a strong reference here would keep the thread alive
+            // forever.
             let hashes = Arc::downgrade(self);
             let body = move || {
                 yield_to_requests();
@@ -99,6 +102,7 @@ impl Hashes {
                         Err(error) => log::warn!("failed to hash a compaction",
                             "error" => error.to_string()),
                     }
+                    // Pairs with `is_idle`: a caller that sees zero also sees the stored hash.
                     hashes.under_way.fetch_sub(1, Ordering::Release);
                 }
             };
@@ -107,13 +111,14 @@ impl Hashes {
             }
             sender
         });
+        // Count before sending, so that the hash thread cannot decrement first.
         self.under_way.fetch_add(1, Ordering::Relaxed);
         if let Err(TrySendError::Full(compacted) | TrySendError::Disconnected(compacted)) =
             sender.try_send(compacted)
         {
             compacted.log_end(None);
             self.under_way.fetch_sub(1, Ordering::Relaxed);
-            log::warn!("too many compactions at once: one leaves no hash");
+            log::warn!("skipped a compaction hash because too many are queued");
         }
     }
 
@@ -128,7 +133,7 @@ impl Hashes {
     }
 }
 
-/// Returns what the status of a member calls its size.
+/// Returns the store size that the `Status` RPC reports.
 pub fn store_bytes(view: &View) -> usize {
     view.size().saturating_add(PAGE_BYTES)
 }

@@ -1,4 +1,4 @@
-//! What the consensus thread hears, but for the requests of clients (`requests`).
+//! The consensus thread's input channel. Client requests use a separate queue (`requests`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,22 +7,22 @@ use quoin_node::raft::Message;
 
 use crate::responses::Waiters;
 
-/// Inputs that may wait for the consensus thread. Beyond, peer messages are dropped.
+/// Capacity of the input channel. Peer messages are dropped when it is full.
 pub const INPUTS_MAX: usize = 32 * 1024;
 
-/// What the node reacts to.
+/// An input to the node.
 pub type Input = quoin_node::Input<Waiters>;
 
-/// What waits for the consensus thread.
+/// An item in the consensus thread's input channel.
 #[derive(Debug)]
 pub enum Queued {
     /// An input for the node.
     Input(Input),
-    /// A message from a peer, and the room that it takes while it waits.
+    /// A peer message, with the permit that accounts for its bytes while it is queued.
     Message(Message, PeerQueuePermit),
-    /// Something outside the queue changed.
+    /// Wakes the thread to check for new client requests, returned tickets or durable log work.
     Wake,
-    /// The end.
+    /// Stops the thread.
     Stop,
 }
 
@@ -32,7 +32,7 @@ impl From<Input> for Queued {
     }
 }
 
-/// The room of a message of a peer that waits. It is free when this is dropped.
+/// Accounts for the bytes of a queued peer message, and releases them on drop.
 #[derive(Debug)]
 pub struct PeerQueuePermit {
     waiting: Arc<AtomicUsize>,
@@ -40,8 +40,7 @@ pub struct PeerQueuePermit {
 }
 
 impl PeerQueuePermit {
-    /// Takes so many bytes of those that are counted in `waiting`. Returns also how many were taken
-    /// before.
+    /// Adds `bytes` to the counter `waiting`. Returns the permit and the previous count.
     pub(crate) fn enter(waiting: &Arc<AtomicUsize>, bytes: usize) -> (Self, usize) {
         let before = waiting.fetch_add(bytes, Ordering::Relaxed);
         (Self { waiting: Arc::clone(waiting), bytes }, before)

@@ -1,32 +1,29 @@
-//! A node on threads: one for consensus and apply, one for the log, short-lived ones for background
-//! files; and the member as the tasks of the network see it.
+//! Runs a node on threads: one for consensus and apply, one for the WAL, and short-lived ones for
+//! background I/O. Network tasks use the node through [`Member`].
 //!
 //! ```text
 //! network tasks --inputs--> consensus thread --log work--> log thread
 //!        ^                     |   ^                          |
-//!        +---answers, views----+   +----durable up to n-------+
+//!        +---responses, views--+   +----durable up to n-------+
 //! ```
 //!
-//! Group commit needs no timer: while the log thread syncs, the consensus thread collects the
-//! next batch, and everything that queued up shares the next sync.
+//! Group commit needs no timer: while the log thread syncs, the consensus thread collects the next
+//! batch, and all queued work shares the next sync.
 //!
 //! Invariants:
-//! - The order of log work is the order of turns, and what a turn says after its sync is said
-//!   after a sync that covers it.
-//! - The log thread never waits for the consensus thread, so they cannot wait for each other.
-//! - A failed write or sync of the log ends the process before anything more is said.
+//! - Log work is written in the order of the turns that produced it. Messages that depend on it are
+//!   sent only after a sync that covers it.
+//! - The log thread never blocks on the consensus thread, so the two cannot deadlock.
+//! - A failed WAL write or sync terminates the process before it sends anything more.
 //!
-//! In reading order: [`Member`] (propose, confirm a read, look at the view), `proposal` (a request
-//! as an entry), `requests` (the way to the consensus thread), `responses` (the way back), `inputs`
-//! (what else that thread hears), `consensus_thread`, `log_thread`, `peer_network` (the way to
-//! other members), `view_notifier` (how network threads learn of a new view), `hashes` (what
-//! compactions leave behind), `hash_turns` (hashes that are asked for), `background` (the pace of
-//! other jobs), `state_points` (by which members are compared), `damage` (what is found in files
-//! that were sound), `member_log_lines` and `raft_log_lines` (what the log says of it all),
-//! `admission` (whose write is next under overload), [`audit`] (the outcome of an entry in the
-//! audit log).
-//!
-//! Not here: what a request means, and who asks: gRPC, HTTP, peers.
+//! In reading order:
+//! - [`Member`] (propose, confirm reads, load the view) and `proposal` (encoding and metrics)
+//! - `requests` and `inputs` (queues to the consensus thread), and `responses` (queues back)
+//! - `consensus_thread`, `admission` (fairness under overload) and `log_thread`
+//! - `peer_network` (the transport interface) and `view_notifier` (wakeups for new views)
+//! - `hashes` (compaction hashes), `hash_turns` (requested hashes), `state_points` (state hashes)
+//! - `background` (throttling) and `damage` (corruption found at run time)
+//! - `member_log_lines`, `raft_log_lines` and [`audit`] (logging)
 
 mod admission;
 pub mod audit;

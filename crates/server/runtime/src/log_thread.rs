@@ -1,4 +1,4 @@
-//! The log thread: write what turns ask for, sync once for all that waits, then say so.
+//! The log thread: writes queued work to the WAL, syncs once per batch, then reports it as durable.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,33 +17,35 @@ use crate::background::yield_to_requests;
 use crate::inputs::Queued;
 use crate::peer_network::PeerNetwork;
 
-/// Batches of log work that share one sync.
+/// Maximum number of `LogWork` items that share one sync.
 const WORK_PER_SYNC: usize = 64;
-/// The time between two warnings of slow syncs. On a slow disk each sync would have one.
+/// Minimum interval between slow-sync warnings, so that a slow disk does not log on every sync.
 const WARNING_PAUSE: Duration = Duration::from_secs(10);
 
-/// Owns the WAL. Ends when the consensus thread has ended and all its work is done.
+/// The state of the log thread, which owns the WAL. The thread exits once the consensus thread has
+/// exited and all queued work is written.
 pub(super) struct LogThread {
     pub(super) wal: Wal,
     pub(super) work: Receiver<LogWork>,
     pub(super) fs: Arc<dyn FileSystem>,
-    /// Where checkpoints are, and states that came from other members.
+    /// The directory of checkpoints and received snapshots.
     pub(super) checkpoint_dir: PathBuf,
-    /// The highest work number that is durable.
+    /// The `ready` number of the last durable `LogWork`. Read by the consensus thread.
     pub(super) durable: Arc<AtomicU64>,
     pub(super) network: Arc<dyn PeerNetwork>,
     pub(super) inputs: SyncSender<Queued>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) slow_syncs: SlowSyncs,
-    /// Whether segments stay that nothing needs any more.
+    /// Whether to keep WAL segments that are no longer needed.
     pub(super) keeps_all: bool,
-    /// Where the thread that prepares the next segment leaves it.
+    /// The channel that receives the next preallocated segment from its helper thread.
     pub(super) spare: (SyncSender<Option<Spare>>, Receiver<Option<Spare>>),
 }
 
 impl LogThread {
     pub(super) fn run(mut self) {
         while let Ok(first) = self.work.recv() {
+            // Group commit: take the work that queued up during the previous sync.
             let mut batch = vec![first];
             while batch.len() < WORK_PER_SYNC {
                 let Ok(next) = self.work.try_recv() else { break };
@@ -57,7 +59,8 @@ impl LogThread {
         }
     }
 
-    /// Writes a batch. The error is a text: the process ends by it.
+    /// Appends a batch to the WAL and syncs if required. Then settles received snapshots and
+    /// releases old segments, which is safe only after the records are written. Any error is fatal.
     fn write(&mut self, batch: &[LogWork]) -> Result<(), String> {
         let disk = &self.metrics.disk;
         let began = Instant::now();
@@ -71,7 +74,7 @@ impl LogThread {
             self.wal.sync().map_err(|error| error.to_string())?;
             let synced = Instant::now();
             disk.log_sync.observe(synced - written);
-            // With the write, which syncs too where the segment has to grow.
+            // Include the write time: a write also syncs when the segment has to grow.
             self.slow_syncs.observe(synced - began, synced);
         }
         disk.log_bytes.store(self.wal.written_bytes(), Ordering::Relaxed);
@@ -88,8 +91,8 @@ impl LogThread {
         }
     }
 
-    /// Says what had to wait for the sync. A full input queue needs no wake-up: the consensus
-    /// thread looks at `durable` every turn.
+    /// Sends the messages that had to wait for the sync, and reports the batch as durable to the
+    /// consensus thread.
     fn announce(&self, batch: Vec<LogWork>) {
         let durable = batch.iter().filter_map(|work| work.ready).max();
         let messages: Vec<_> = batch.into_iter().flat_map(|work| work.messages).collect();
@@ -98,12 +101,13 @@ impl LogThread {
         }
         if let Some(durable) = durable {
             self.durable.store(durable, Ordering::Release);
-            // Full is as good as woken, and a closed queue belongs to a member that stops.
+            // Never block here. If the channel is full, the consensus thread is awake and reads
+            // `durable` on its next turn. If it is closed, the member is stopping.
             drop(self.inputs.try_send(Queued::Wake));
         }
     }
 
-    /// Takes a finished segment, and has the next one prepared when it is missing.
+    /// Installs a preallocated segment if one is ready, and starts preallocating one if needed.
     fn prepare_segment(&mut self) {
         if let Ok(Some(spare)) = self.spare.1.try_recv() {
             self.wal.install_spare(spare);
@@ -115,7 +119,7 @@ impl LogThread {
             let spare = job.run().inspect_err(|error| {
                 log::warn!("failed to prepare a log segment", "error" => error.to_string());
             });
-            // The log thread that wanted it may have ended.
+            // The log thread may have exited.
             drop(sender.try_send(spare.ok()));
         });
         if let Err(error) = spawned {
@@ -124,7 +128,7 @@ impl LogThread {
     }
 }
 
-/// Frees the space of segments on a thread of its own, for which no write waits.
+/// Frees released segments on a separate thread, so that WAL writes do not wait for it.
 fn free_aside(released: Released) {
     if released.is_empty() {
         return;
@@ -133,13 +137,13 @@ fn free_aside(released: Released) {
         yield_to_requests();
         drop(released);
     };
-    // Without a thread they are dropped here.
+    // If spawning fails, the closure is dropped and the segments are freed on this thread.
     drop(thread::Builder::new().name("log-release".to_owned()).spawn(free));
 }
 
-/// Warns of a disk that is slow enough to cost this member its leadership soon.
+/// Warns when WAL syncs are slow enough to put this member's leadership at risk.
 pub(super) struct SlowSyncs {
-    /// A sync is slow if it takes longer than this: the time between two heartbeats.
+    /// The threshold for a slow sync: one heartbeat interval.
     pub(super) expected: Duration,
     pub(super) election_timeout: Duration,
     pub(super) warned_at: Option<Instant>,
@@ -155,8 +159,8 @@ impl SlowSyncs {
     }
 }
 
-/// Ends the process: nothing more may be said by a member whose log or state is not what it was
-/// promised to be.
+/// Logs a fatal error and exits. A member whose log or state may contradict what it has
+/// acknowledged must not send anything more.
 pub(super) fn die(message: &str, reason: &str) -> ! {
     log::fatal!(message.to_owned(), "error" => reason.to_owned());
     std::process::exit(1);

@@ -1,13 +1,11 @@
-//! The running member as the network tasks see it: propose, confirm a read, look at the view.
+//! The handle through which network tasks propose writes, confirm reads and load the view.
 //!
-//! A [`Member`] is shared by all network threads. Requests go to the consensus thread through a
-//! bounded queue (`requests`), answers come back to the thread that asked (`responses`), and views
-//! and progress are published by the consensus thread.
+//! All network threads share one [`Member`]. Requests reach the consensus thread through a bounded
+//! queue (`requests`), and responses return to the requesting thread (`responses`). The consensus
+//! thread publishes the view and the Raft status.
 //!
-//! What may be asked thousands of times at once has two forms: `.._then` calls a function with the
-//! answer and costs no task; the other one can be awaited.
-//!
-//! Not here: what a request means, and the consensus thread itself.
+//! High-volume operations have two forms: a `*_then` method that takes a callback and needs no
+//! task, and an async method.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -34,39 +32,39 @@ use crate::responses::{Waiter, error_of};
 use crate::state_points::StatePoints;
 use crate::view_notifier::ViewNotifiers;
 
-/// Bytes of messages of peers that may wait for it, unless a single one has more. Beyond, messages
-/// are dropped, as if the network had lost them.
+/// Maximum total size of queued peer messages; a single message may be larger. Messages over the
+/// limit are dropped, as if the network had lost them.
 const PEERS_BYTES_MAX: usize = 256 << 20;
 
-/// The settings of a member that requests are checked against.
+/// The configured limits that requests are validated against.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Bytes of one encoded request.
+    /// Maximum size of an encoded request.
     pub request_bytes: usize,
-    /// Operations in each list of a transaction.
+    /// Maximum number of operations in each list of a transaction.
     pub txn_ops: usize,
-    /// Seconds that a lease lives at least.
+    /// Minimum lease TTL, in seconds.
     pub min_lease_ttl_s: i64,
 }
 
-/// The running member.
+/// A thread-safe handle to the running node.
 #[derive(Debug)]
 pub struct Member {
     /// The ID of this member.
     pub id: u64,
-    /// The ID of its cluster.
+    /// The ID of the member's cluster.
     pub cluster_id: u64,
-    /// What requests are checked against.
+    /// The limits that requests are validated against.
     pub limits: Limits,
-    /// What recent compactions left behind.
+    /// The hashes of recent compactions.
     pub hashes: Arc<Hashes>,
-    /// What other members compare their states with.
+    /// Recent state hashes, for comparison with other members.
     pub state_points: StatePoints,
-    /// Tell network threads of new views.
+    /// Wakes network threads when a new view is published.
     pub view_notifiers: ViewNotifiers,
-    /// What was found damaged.
+    /// The corruption detected on this member, if any.
     pub damage: Damage,
-    /// What was counted and measured.
+    /// The member's metrics.
     pub metrics: Arc<Metrics>,
     ids: RequestIds,
     inputs: SyncSender<Queued>,
@@ -76,32 +74,35 @@ pub struct Member {
     progress: Progress,
 }
 
-/// How much waits for the consensus thread.
+/// The current sizes and limits of the consensus thread's queues.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiting {
-    /// Requests of clients.
+    /// Number of queued client requests.
     pub requests: usize,
-    /// Requests beyond which others are refused.
+    /// The number of queued requests at which new ones are rejected.
     pub requests_max: usize,
-    /// Bytes of the proposals among them.
+    /// Total size of the queued proposals.
     pub bytes: usize,
-    /// Bytes beyond which others are refused.
+    /// The size of queued proposals at which new requests are rejected.
     pub bytes_max: usize,
-    /// Bytes of messages of peers.
+    /// Total size of the queued peer messages.
     pub peers_bytes: usize,
-    /// Bytes beyond which messages of peers are dropped.
+    /// The size of queued peer messages at which new ones are dropped.
     pub peers_bytes_max: usize,
 }
 
-/// What the consensus thread last said about the cluster. What changes seldom is apart from what
-/// changes with every turn, because each call looks at it.
+/// The Raft status that the consensus thread last published.
+///
+/// Every RPC reads the rarely changing `standing`, so it is on a different cache line from
+/// `position`, which changes every turn. The fields are independent relaxed atomics: a reader may
+/// see values from two different turns.
 #[derive(Debug, Default)]
 struct Progress {
     standing: Standing,
     position: Position,
 }
 
-/// Who leads, and whether this member votes.
+/// The term, the leader and this member's role.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Standing {
@@ -112,7 +113,7 @@ struct Standing {
     is_refilling: AtomicBool,
 }
 
-/// How far this member is.
+/// The commit index, the applied index and the tick count.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Position {
@@ -122,7 +123,7 @@ struct Position {
 }
 
 impl Member {
-    /// A member that has applied what `view` shows, and whose requests go to `inputs`.
+    /// Creates a handle with the initial `view`. `inputs` is the consensus thread's input channel.
     pub fn new(
         id: u64,
         cluster_id: u64,
@@ -152,20 +153,23 @@ impl Member {
         }
     }
 
-    /// Returns the state after the last applied batch.
+    /// Returns the latest published view of the store.
     pub fn view(&self) -> Arc<View> {
         self.view.load_full()
     }
 
-    /// Returns the same for a short look. Nothing is counted that all threads share, so it costs
-    /// less.
+    /// Borrows the latest view for brief use. Cheaper than `view`, because it does not update the
+    /// shared reference count.
     pub fn peek(&self) -> arc_swap::Guard<Arc<View>> {
         self.view.load()
     }
 
-    /// Replaces the view. Those who follow all changes also get the views right before compactions
-    /// since the last one. Only the consensus thread calls this.
+    /// Publishes a new view and wakes the active notifiers. `passed` holds the views from just
+    /// before each compaction since the last call, which watchers need. Only the consensus thread
+    /// calls this.
     pub(crate) fn publish_view(&self, passed: Vec<View>, view: View) {
+        // Order matters: queue the pre-compaction views, store the view, then notify. A thread that
+        // sees the new view must also find the views that precede it.
         self.view_notifiers.keep(&passed);
         let is_learner = is_learner(&view, self.id);
         if self.is_learner() != is_learner {
@@ -175,10 +179,10 @@ impl Member {
         self.view_notifiers.notify();
     }
 
-    /// Replaces the progress. Only the consensus thread calls this.
+    /// Publishes the Raft status. Only the consensus thread calls this.
     pub fn publish_status(&self, status: Status) {
         let Progress { standing, position } = &self.progress;
-        // A value that is stored again is taken from those who read it, too.
+        // Skip unchanged values: a store invalidates the readers' cache line.
         if self.term() != status.term.0
             || self.leader() != status.leader.0
             || self.is_leader() != status.is_leader
@@ -199,33 +203,34 @@ impl Member {
         self.progress.standing.term.load(Ordering::Relaxed)
     }
 
-    /// Returns the leader's ID, or 0.
+    /// Returns the leader's ID, or 0 if there is no known leader.
     pub fn leader(&self) -> u64 {
         self.progress.standing.leader.load(Ordering::Relaxed)
     }
 
-    /// Returns true if this member leads.
+    /// Returns true if this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.progress.standing.is_leader.load(Ordering::Relaxed)
     }
 
-    /// Returns true if this member only learns.
+    /// Returns true if this member is a learner.
     pub fn is_learner(&self) -> bool {
         self.progress.standing.is_learner.load(Ordering::Relaxed)
     }
 
-    /// Returns true if this member has its data and its vote, and will keep them.
+    /// Returns true if this member is neither being rebuilt nor about to discard its data for a
+    /// rebuild.
     pub fn is_whole(&self) -> bool {
         !self.progress.standing.is_refilling.load(Ordering::Relaxed) && !self.damage.is_leaving()
     }
 
-    /// Returns the committed and the applied index.
+    /// Returns the commit index and the applied index.
     pub fn indexes(&self) -> (u64, u64) {
         let commit = self.progress.position.commit.load(Ordering::Relaxed);
         (commit, self.progress.position.applied.load(Ordering::Relaxed))
     }
 
-    /// Returns a response header with this revision.
+    /// Returns a response header for `revision`.
     pub fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id,
@@ -235,28 +240,29 @@ impl Member {
         }
     }
 
-    /// Fills a header that came from the store with what only the member knows.
+    /// Adds the cluster ID, member ID and term to a header from the store, keeping its revision.
     pub fn fill(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision));
     }
 
-    /// Proposes a request and waits until it is applied here.
+    /// Proposes a request and waits until this member has applied it.
     pub async fn propose(&self, request: InternalRaftRequest) -> Result<Applied, Error> {
         self.wait_for(Proposal::new(self.ids.next(), request)).await
     }
 
-    /// Proposes a request of the v2 API and waits until it is applied here. Its ID is set here. The
-    /// response is [`EntryReply::V2`](quoin_store::EntryReply::V2), or nothing for a request about
-    /// members.
+    /// Assigns an ID to a v2 request, proposes it and waits until this member has applied it. The
+    /// reply is [`EntryReply::V2`](quoin_store::EntryReply::V2), or empty for a membership request.
     pub async fn propose_v2(&self, request: V2Request) -> Result<Applied, Error> {
         let is_read = request.method == "QGET";
         let applied = self.wait_for(Proposal::of_v2(self.ids.next(), request));
-        // A read may precede the write of a call, and must not be recorded as its outcome.
+        // A call may do a quorum read before its write; the read must not be audited as the
+        // outcome.
         if is_read { audit::track(&mut None, applied).await } else { applied.await }
     }
 
-    /// Makes a proposal of a request that changes keys, and of who makes it from where.
+    /// Builds the proposal for a KV write by `user`. `remote` identifies the connection for
+    /// admission control.
     pub fn keys_proposal(
         &self,
         request: KeysRequest,
@@ -269,7 +275,8 @@ impl Member {
         proposal
     }
 
-    /// Proposes it. `then` is called once, with what became of it.
+    /// Submits `proposal` and calls `then` exactly once with the outcome. If the request queue
+    /// rejects the proposal, `then` runs before this method returns.
     pub fn propose_then(&self, proposal: &Proposal, then: impl FnOnce(Outcome) + Send + 'static) {
         let pending = proposal.begin(&self.metrics);
         let mut waiter = Waiter::new(move |answer| then(Outcome { answer, pending }));
@@ -278,10 +285,10 @@ impl Member {
         self.ask(Request::Propose { id, data, urgency, demand: proposal.demand, waiter });
     }
 
-    /// Proposes it and waits until it is applied here.
+    /// Submits `proposal` and waits until this member has applied it.
     ///
     /// # Errors
-    /// If it was refused, or nobody knows what became of it.
+    /// Fails if the proposal is rejected, or if its outcome is unknown, as after a timeout.
     pub async fn wait_for(&self, mut proposal: Proposal) -> Result<Applied, Error> {
         self.check_size(&proposal)?;
         let (sender, receiver) = oneshot::channel();
@@ -289,19 +296,21 @@ impl Member {
         let (id, record) = (proposal.id, SharedRecord::current());
         proposal.is_audited = record.is_some();
         self.propose_then(&proposal, move |outcome| {
+            // This callback runs even if the future is dropped, so the audit record and the metrics
+            // still get the outcome.
             record.inspect(|record| record.conclude(id, &outcome.answer));
             let result = outcome.conclude(&metrics, !sender.is_closed());
-            // A client that went away wants no answer.
+            // The client may have disconnected.
             drop(sender.send(result));
         });
         receiver.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Proposes a change of members and waits until it is applied here. The answer is
+    /// Proposes a membership change and waits until this member has applied it. The reply is
     /// [`EntryReply::Members`](quoin_store::EntryReply::Members).
     ///
     /// # Errors
-    /// At once if consensus cannot take it now; see [`Failure`].
+    /// Fails immediately if Raft cannot accept the change now; see [`Failure`].
     pub async fn change_members(&self, change: &MemberChange) -> Result<Applied, Failure> {
         let id = self.ids.next();
         let (sender, receiver) = oneshot::channel();
@@ -317,16 +326,17 @@ impl Member {
         receiver.await.unwrap_or(Err(Failure::Stopped))
     }
 
-    /// Refuses a proposal that is larger than a request may be.
+    /// Checks a proposal against the request size limit.
     ///
     /// # Errors
-    /// If it is.
+    /// Returns `RequestTooLarge` if the proposal exceeds the limit.
     pub fn check_size(&self, proposal: &Proposal) -> Result<(), Error> {
         let fits = proposal.data.len() <= self.limits.request_bytes;
         if fits { Ok(()) } else { Err(Error::RequestTooLarge) }
     }
 
-    /// Calls `then` when a view shows every write that was acknowledged before this call.
+    /// Calls `then` once the published view includes every write acknowledged before this call, or
+    /// with an error if the read index cannot be confirmed.
     pub fn linearize_then(&self, then: impl FnOnce(Result<(), Error>) + Send + 'static) {
         let waiter = Waiter::new(move |answer: Result<(), Failure>| then(answer.map_err(error_of)));
         if self.requests.push_read(waiter) {
@@ -334,18 +344,18 @@ impl Member {
         }
     }
 
-    /// Waits until a view published from now on shows every write acknowledged before the call.
+    /// Waits until the published view includes every write acknowledged before this call.
     pub async fn linearize(&self) -> Result<(), Error> {
         let (sender, receiver) = oneshot::channel();
         self.linearize_then(move |confirmed| {
-            // A client that went away wants no answer.
+            // The client may have disconnected.
             sender.send(confirmed).ok();
         });
         receiver.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Asks about a lease, of which only the leader can tell. `then` is called once, with nothing
-    /// if there is no such lease.
+    /// Submits a lease call that only the leader can serve. Calls `then` exactly once, with `None`
+    /// if the lease does not exist.
     pub fn lease_then(
         &self,
         call: LeaseCall,
@@ -354,7 +364,7 @@ impl Member {
         self.ask(Request::Lease(call, Waiter::new(then)));
     }
 
-    /// The same, for a caller that waits.
+    /// The async form of `lease_then`.
     pub async fn lease(&self, call: LeaseCall) -> Result<Option<LeaseTime>, Failure> {
         let (sender, receiver) = oneshot::channel();
         self.lease_then(call, move |answer| {
@@ -363,15 +373,16 @@ impl Member {
         receiver.await.unwrap_or(Err(Failure::Stopped))
     }
 
-    /// Lists the leases, of which only the leader knows the one that ends first.
+    /// Lists the lease IDs in expiry order. Fails on a follower, because only the leader knows that
+    /// order.
     pub async fn list_leases(&self) -> Result<Arc<[i64]>, Failure> {
         let (sender, receiver) = oneshot::channel();
         self.ask(Request::ListLeases(Waiter::new(move |answer| drop(sender.send(answer)))));
         receiver.await.unwrap_or(Err(Failure::Stopped))
     }
 
-    /// Returns an ID for a lease whose client has not chosen one: positive, and unlike those that
-    /// other members return.
+    /// Generates an ID for a lease whose client did not choose one. The ID is positive and differs
+    /// from those that other members generate.
     pub fn new_lease_id(&self) -> i64 {
         loop {
             let id = self.ids.next() & (u64::MAX >> 1);
@@ -383,30 +394,34 @@ impl Member {
         }
     }
 
-    /// Hands a request to the consensus thread, which answers it, also if there is no room.
+    /// Queues a request for the consensus thread. The request's waiter is always called, with an
+    /// error if the queue is full or closed.
     fn ask(&self, request: Request) {
         if self.requests.push(request) {
             self.wake();
         }
     }
 
-    /// Wakes the consensus thread, which sleeps.
+    /// Wakes the consensus thread, or closes the request queue if that thread has exited.
     pub(crate) fn wake(&self) {
-        // If its channel is full, it does not sleep.
+        // A full channel needs no wakeup: the thread does not block while it has input.
         if let Err(TrySendError::Disconnected(_)) = self.inputs.try_send(Queued::Wake) {
             self.requests.close();
         }
     }
 
-    /// Takes room for a message of a peer with so many bytes, if there is.
+    /// Reserves queue capacity for a peer message with `bytes` of entries. Returns `None` if the
+    /// queue is full.
     pub fn peer_queue_permit(&self, bytes: usize) -> Option<PeerQueuePermit> {
+        // Reserve first and check afterward, so that concurrent callers cannot both fit. Dropping
+        // the permit undoes a failed reservation.
         let (room, before) = PeerQueuePermit::enter(&self.peers_bytes, bytes);
-        // What carries no entries is never in the way.
+        // Always admit messages without entries, and any single message when the queue is empty.
         let fits = bytes == 0 || before == 0 || before + bytes <= PEERS_BYTES_MAX;
         fits.then_some(room)
     }
 
-    /// Returns how much waits for the consensus thread, and how much may.
+    /// Returns the current sizes and limits of the consensus thread's queues.
     pub fn waiting(&self) -> Waiting {
         let (requests, bytes) = self.requests.waiting();
         Waiting {
@@ -419,17 +434,18 @@ impl Member {
         }
     }
 
-    /// Takes note that the consensus thread has seen another tick.
+    /// Counts a tick of the consensus thread.
     pub(crate) fn ticked(&self) {
         self.progress.position.ticks.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns how many ticks the consensus thread has seen. It is alive while they grow.
+    /// Returns the number of ticks that the consensus thread has processed. A growing count shows
+    /// that the thread is alive.
     pub fn ticks(&self) -> u64 {
         self.progress.position.ticks.load(Ordering::Relaxed)
     }
 
-    /// Queues an input that may be refused when there is too much to do.
+    /// Queues an input without blocking. Fails if the channel is full or the member has stopped.
     pub fn input(&self, input: impl Into<Queued>) -> Result<(), Error> {
         self.inputs.try_send(input.into()).map_err(|error| match error {
             TrySendError::Full(_) => Error::TooManyRequests,
@@ -449,19 +465,19 @@ mod tests {
 
     use super::*;
 
-    /// The queue of the consensus thread was bounded to 32,768 inputs, whatever their length: a
-    /// peer could fill it with appends and proposals of many MiB each.
+    /// A bound on the count alone would let a peer queue 32,768 appends of many MiB each.
     #[test]
-    fn messages_of_peers_are_bounded_in_bytes() {
+    fn peer_message_queue_is_bounded_in_bytes() {
         let limits = Limits { request_bytes: 1 << 20, txn_ops: 128, min_lease_ttl_s: 1 };
         let (inputs, _) = std::sync::mpsc::sync_channel(1);
         let metrics = Arc::new(Metrics::new(false));
         let ids = RequestIds::new(NodeId(7), 0);
         let member = Member::new(7, 1, limits, metrics, ids, inputs, Store::new().view());
-        let huge =
-            member.peer_queue_permit(2 * PEERS_BYTES_MAX).expect("a single one always has room");
+        let huge = member
+            .peer_queue_permit(2 * PEERS_BYTES_MAX)
+            .expect("an empty queue admits any message");
         assert!(member.peer_queue_permit(1).is_none());
-        assert!(member.peer_queue_permit(0).is_some(), "heartbeats always have");
+        assert!(member.peer_queue_permit(0).is_some(), "heartbeats are always admitted");
         drop(huge);
         let rooms: Vec<PeerQueuePermit> =
             (0..9).filter_map(|_| member.peer_queue_permit(PEERS_BYTES_MAX / 4)).collect();

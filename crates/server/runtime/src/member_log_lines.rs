@@ -1,16 +1,14 @@
-//! What changed about the members, as log lines with etcd's texts and fields.
+//! Logs membership and cluster version changes with etcd's messages and fields.
 //!
-//! The lines are found by comparing the members before and after a turn, so they name every change
-//! however it came: by an entry, or with a state from the leader.
-//!
-//! Not here: connecting to the members (`outside`).
+//! Changes are found by comparing the membership before and after a turn, so they are logged
+//! whether they came from an entry or from a snapshot.
 
 use std::collections::BTreeMap;
 
 use quoin_log::{Record, record};
 use quoin_store::{ClusterVersion, Member, View};
 
-/// The members that the log has told of.
+/// The membership and cluster version as last logged.
 #[derive(Debug)]
 pub(super) struct KnownMembers {
     cluster: String,
@@ -20,7 +18,7 @@ pub(super) struct KnownMembers {
 }
 
 impl KnownMembers {
-    /// Begins with the members of a state that was recovered. Returns the lines about them, too.
+    /// Initializes from a recovered view, and returns the log records that describe it.
     pub(super) fn recovered(cluster_id: u64, id: u64, view: &View) -> (Self, Vec<Record>) {
         let (cluster, local) = (format!("{cluster_id:x}"), format!("{id:x}"));
         let mut known = Self { cluster, local, members: BTreeMap::new(), version: None };
@@ -43,8 +41,8 @@ impl KnownMembers {
         (known, lines)
     }
 
-    /// Returns the lines about what is new in a view. `members_changed` says whether to look for
-    /// changed members; the version is always looked at.
+    /// Returns log records for the changes in `view`. Compares the members only if
+    /// `members_changed` is set, and the cluster version always.
     pub(super) fn update(&mut self, view: &View, members_changed: bool) -> Vec<Record> {
         let mut lines = Vec::new();
         if members_changed {
@@ -118,7 +116,7 @@ impl KnownMembers {
     }
 }
 
-/// A cluster agrees on major and minor version; the rest is each member's own.
+/// Formats a cluster version as `major.minor`; members need not agree on the patch version.
 fn minor_text(version: ClusterVersion) -> String {
     format!("{}.{}", version.major, version.minor)
 }
@@ -139,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_named() {
+    fn membership_changes_use_etcd_messages() {
         let known = KnownMembers {
             cluster: "c".to_owned(),
             local: "1".to_owned(),

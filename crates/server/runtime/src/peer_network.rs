@@ -1,27 +1,27 @@
-//! What the threads of a member want of the network between members.
+//! The interface from the runtime to the peer transport.
 
 use quoin_node::raft::{Message, NodeId};
 use quoin_store::Checkpoint;
 
-/// The way to the other members, and those who must learn what consensus decides about them.
+/// Sends Raft messages to peers and receives notifications of leader and membership changes.
 pub trait PeerNetwork: Send + Sync + 'static {
-    /// Sends messages to peers, without waiting.
+    /// Sends messages to peers without blocking.
     fn send(&self, messages: Vec<Message>);
-    /// Sends the state to a peer and reports the end with
+    /// Sends a snapshot to a peer, and reports completion with
     /// [`Input::SnapshotSent`](quoin_node::Input::SnapshotSent).
     fn send_snapshot(&self, message: Message, checkpoint: Checkpoint);
-    /// Returns true if messages to this peer have a way.
+    /// Returns true if messages can currently reach `peer`.
     fn is_reachable(&self, peer: NodeId) -> bool;
-    /// Takes note of the leader, or none.
+    /// Called when the leader changes. `leader` is `NodeId::NONE` if there is none.
     fn leader_changed(&self, leader: NodeId);
-    /// Takes note that the members in the published view changed.
+    /// Called when the membership in the published view has changed.
     fn members_changed(&self);
-    /// Takes note that this member was removed.
+    /// Called when this member has been removed from the cluster.
     fn removed(&self);
-    /// Takes note of a sender that consensus does not know: if a member lists it, the answer is
-    /// [`Input::SenderConfirmed`](quoin_node::Input::SenderConfirmed).
+    /// Called for a message from a node that Raft does not know. If another member lists that node,
+    /// the transport replies with [`Input::SenderConfirmed`](quoin_node::Input::SenderConfirmed).
     fn unknown_sender(&self, sender: NodeId);
-    /// Takes note that so many of the snapshots that arrived were installed or refused, and that
-    /// their files are where they belong.
+    /// Called when `count` received snapshots have been installed or rejected, and their files
+    /// moved into place or removed.
     fn snapshots_settled(&self, count: usize);
 }

@@ -1,4 +1,4 @@
-//! Proposals: a request as the entry that it becomes, and what is measured until it is applied.
+//! Encodes requests as Raft entries and records the metrics of each proposal.
 
 use std::time::Instant;
 
@@ -17,19 +17,19 @@ use quoin_store::{Applied, RequestKind, RequestUser};
 use crate::admission::Demand;
 use crate::responses::error_of;
 
-/// A request that is encoded, with its ID in it.
+/// An encoded request that includes its request ID.
 #[derive(Clone, Debug)]
 pub struct Proposal {
     pub(crate) id: u64,
     pub(crate) data: Bytes,
     pub(crate) demand: Demand,
-    /// What it is measured as.
+    /// The request's label in the latency metrics.
     kind: Option<RequestKind>,
-    /// Whether the call that makes it has an audit record.
+    /// Whether the proposing call has an audit record.
     pub is_audited: bool,
 }
 
-/// What became of a proposal. It is a result only once [`Outcome::conclude`] has measured it.
+/// The outcome of a proposal. Call [`Outcome::conclude`] to record its metrics and get the result.
 #[derive(Debug)]
 #[must_use]
 pub struct Outcome {
@@ -37,15 +37,15 @@ pub struct Outcome {
     pub(crate) pending: Pending,
 }
 
-/// A proposal that somebody waits for.
+/// The kind and start time of an in-flight proposal, for the metrics.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pending {
     kind: Option<RequestKind>,
     began: Instant,
 }
 
-/// A request on keys as an entry: those fields of an `InternalRaftRequest` that it can have. That
-/// has thirty others: two kilobytes that would be written and moved for each request.
+/// The subset of `InternalRaftRequest` that KV writes use, with the same encoding. The full message
+/// has thirty more fields: two kilobytes to initialize and move for each request.
 #[derive(Clone, PartialEq, Message)]
 struct KeysEntry {
     #[prost(message, optional, tag = "4")]
@@ -59,7 +59,7 @@ struct KeysEntry {
 }
 
 impl Proposal {
-    /// A request of the v3 API, with who makes it in its header.
+    /// Encodes a v3 request, setting `id` in its header and keeping the header's user.
     pub(crate) fn new(id: u64, request: InternalRaftRequest) -> Self {
         let kind = kind_of(&request);
         let header = request.header.clone().unwrap_or_default();
@@ -68,12 +68,12 @@ impl Proposal {
         Self::encoded(id, &request, kind)
     }
 
-    /// A request of the v2 API.
+    /// Encodes a v2 request with the request ID `id`.
     pub(crate) fn of_v2(id: u64, request: V2Request) -> Self {
         Self::encoded(id, &V2Request { id, ..request }, None)
     }
 
-    /// A request that changes keys. A range is none.
+    /// Encodes a KV write. `request` must not be a range.
     pub(crate) fn of_keys(id: u64, request: Request, user: RequestUser) -> Self {
         let RequestUser { name: username, auth_revision } = user;
         let header = Some(RequestHeader { id, username, auth_revision });
@@ -101,12 +101,12 @@ impl Proposal {
         Self { id, data, demand: Demand::default(), kind, is_audited: false }
     }
 
-    /// Returns its request ID.
+    /// Returns the request ID.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// Returns the request on keys that this was made of, without a copy of its values.
+    /// Decodes the KV write in this proposal, if it is one, without copying its values.
     pub fn keys_request(&self) -> Option<Request> {
         let KeysEntry { put, delete_range, txn, .. } = KeysEntry::decode(self.data.clone()).ok()?;
         let put = put.map(Request::RequestPut);
@@ -114,7 +114,8 @@ impl Proposal {
         put.or(delete).or(txn.map(Request::RequestTxn))
     }
 
-    /// Whether it is urgent.
+    /// Returns the proposal's urgency. Urgent proposals bypass admission and may use reserved queue
+    /// capacity.
     pub(crate) fn urgency(&self) -> Urgency {
         match self.kind {
             Some(
@@ -137,7 +138,7 @@ impl Proposal {
         }
     }
 
-    /// Begins to measure it.
+    /// Counts the proposal as pending and starts its timer.
     pub(crate) fn begin(&self, metrics: &Metrics) -> Pending {
         metrics.consensus.proposals_pending.add(1);
         Pending { kind: self.kind, began: Instant::now() }
@@ -145,13 +146,13 @@ impl Proposal {
 }
 
 impl Outcome {
-    /// Whether the entry was not applied here but may still commit.
+    /// Returns whether this member has not applied the entry but it may still commit.
     pub fn is_unknown(&self) -> bool {
         crate::audit::is_unknown(&self.answer)
     }
 
-    /// Ends the measurement, and returns what the entry did or why nobody knows. `is_awaited` is
-    /// false if the client has not waited for it.
+    /// Records the proposal's metrics and returns its result. `is_awaited` is false if the client
+    /// stopped waiting, which counts as a failed proposal.
     pub fn conclude(self, metrics: &Metrics, is_awaited: bool) -> Result<Applied, Error> {
         let Self { answer, pending } = self;
         metrics.consensus.proposals_pending.add(-1);
@@ -165,8 +166,8 @@ impl Outcome {
     }
 }
 
-/// Returns whether a proposal that failed like this may have been lost. One that was refused was
-/// never made.
+/// Returns whether `failure` counts as a lost proposal in the metrics. A rejected request does not,
+/// because it was never proposed.
 fn is_lost(failure: Failure) -> bool {
     match failure {
         Failure::NeverProposed
@@ -181,7 +182,7 @@ fn is_lost(failure: Failure) -> bool {
     }
 }
 
-/// Returns what a request is counted as.
+/// Returns the metric label of a request.
 fn kind_of(request: &InternalRaftRequest) -> Option<RequestKind> {
     let kinds = [
         (request.put.is_some(), RequestKind::Put),
@@ -204,9 +205,10 @@ fn kind_of(request: &InternalRaftRequest) -> Option<RequestKind> {
 mod tests {
     use super::*;
 
-    /// Every member, also one of etcd, must read the same in the log whichever way it was written.
+    /// The short encoding must match `InternalRaftRequest` exactly, because etcd members also read
+    /// it.
     #[test]
-    fn a_request_on_keys_is_the_entry_that_etcd_writes() {
+    fn kv_entry_encodes_like_internal_raft_request() {
         let put = PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..Default::default() };
         let delete = DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
         let txn = TxnRequest::default();

@@ -1,17 +1,15 @@
-//! What consensus did, as log lines of the part called `raft`.
+//! Formats Raft events (`quoin_raft::Notice`) as log records of the `raft` logger.
 //!
-//! The texts are etcd's, letter by letter: operators and tools look for them. Only of a disk that
-//! hangs etcd has none.
-//!
-//! Not here: when such a thing happens (`quoin_raft::Notice`).
+//! The messages match etcd's exactly, because operators and tools search for them. The exceptions
+//! are events that etcd does not have, such as a stalled disk.
 
 use quoin_log::{Record, record};
 use quoin_node::raft::{EntryId, Index, NodeId, Notice, Poll, Role, Term, VoteAnswer};
 
-/// The name of the part that speaks.
+/// The logger name, as in etcd.
 const LOGGER: &str = "raft";
 
-/// Returns the line about something that happened to this node.
+/// Returns the log record for a Raft event on the node `id`.
 pub(super) fn notice_record(id: NodeId, notice: &Notice) -> Record {
     let text = text(id, notice);
     let record = match notice {
@@ -35,7 +33,7 @@ pub(super) fn notice_record(id: NodeId, notice: &Notice) -> Record {
     record.named(LOGGER)
 }
 
-/// Returns the line about another leader, or none.
+/// Returns the log record for an elected, changed or lost leader.
 pub(super) fn leader_record(id: NodeId, before: NodeId, now: NodeId, term: Term) -> Record {
     let text = if now.is_none() {
         format!("raft.node: {id} lost leader {before} at term {term}")
@@ -94,8 +92,8 @@ fn text(id: NodeId, notice: &Notice) -> String {
             format!("{id} [term {term}] starts to transfer leadership to {to}")
         }
         Notice::DiskStalled { to, term } => format!(
-            "{id} [term {term}] takes no proposals and hands over to {to}, for its log was not \
-             written within an election timeout"
+            "{id} [term {term}] rejects proposals and transfers leadership to {to} \
+             because its log write did not complete within an election timeout"
         ),
         Notice::TimeoutNowSent { to, at_once: true } => {
             format!(
@@ -120,10 +118,10 @@ fn text(id: NodeId, notice: &Notice) -> String {
 
 fn refilled(id: NodeId, last: &EntryId) -> String {
     let EntryId { index, term } = last;
-    format!("{id} [logterm: {term}, index: {index}] has a complete log again and votes")
+    format!("{id} [logterm: {term}, index: {index}] has a complete log again and resumes voting")
 }
 
-/// Returns what this node answered to a candidate.
+/// Formats this node's response to a vote request. Returns `None` for any other notice.
 fn answered(id: NodeId, notice: &Notice) -> Option<String> {
     let Notice::VoteAnswered { poll, answer, candidate, candidate_last, last, vote, term } = notice
     else {
@@ -148,7 +146,7 @@ fn answered(id: NodeId, notice: &Notice) -> Option<String> {
     ))
 }
 
-/// The only place where etcd writes IDs as decimal numbers.
+/// Formats a configuration change. This is the only message in which etcd prints IDs in decimal.
 fn configured(id: NodeId, voters: &[NodeId], learners: &[NodeId]) -> String {
     let decimal = |nodes: &[NodeId]| {
         let ids: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
@@ -198,9 +196,9 @@ mod tests {
         assert_eq!((record.message.as_ref(), record.logger), (text, "raft"));
     }
 
-    /// The texts were printed by etcd 3.4.23 and 3.7.1.
+    /// The expected messages were printed by etcd 3.4.23 and 3.7.1.
     #[test]
-    fn elections_read_as_in_etcd() {
+    fn election_messages_match_etcd() {
         let (term, poll) = (Term(2), Poll::Real);
         check(
             Notice::ElectionStarted { term },
@@ -235,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_read_as_in_etcd() {
+    fn vote_messages_match_etcd() {
         let asked = |poll, answer, vote| Notice::VoteAnswered {
             poll,
             answer,
@@ -264,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_reads_as_in_etcd() {
+    fn other_messages_match_etcd() {
         let (from, to) = (OTHER, OTHER);
         check(
             Notice::LaterTerm { kind: "MsgAppResp", from, message_term: Term(2), term: Term(1) },
@@ -298,8 +296,9 @@ mod tests {
         );
         check(
             Notice::DiskStalled { to, term: Term(12) },
-            "68628aa0eea41998 [term 12] takes no proposals and hands over to 286e74436b83a06a, for \
-             its log was not written within an election timeout",
+            "68628aa0eea41998 [term 12] rejects proposals and transfers leadership to \
+             286e74436b83a06a because its log write did not complete within an election \
+             timeout",
         );
         check(
             Notice::TimeoutNowSent { to, at_once: true },
@@ -313,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn leaders_come_and_go_as_in_etcd() {
+    fn leader_change_messages_match_etcd() {
         let line = |before, now| leader_record(ID, before, now, Term(7)).message.into_owned();
         let (none, id) = (NodeId::NONE, "68628aa0eea41998");
         assert_eq!(line(none, OTHER), format!("raft.node: {id} elected leader {OTHER} at term 7"));
@@ -323,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_quorum_is_a_warning() {
+    fn lost_quorum_is_a_warning() {
         let record = notice_record(ID, &Notice::QuorumLost);
         assert_eq!(record.level, Level::Warn);
         let text = "68628aa0eea41998 stepped down to follower since quorum is not active";

@@ -1,15 +1,16 @@
-//! Requests of clients on their way to the consensus thread.
+//! The queue of client requests from the network threads to the consensus thread.
 //!
-//! All network threads put them into one queue, which the consensus thread empties at once. It is
-//! woken only when it sleeps: that costs a system call, and a thread that is busy looks by itself.
+//! All network threads push into one queue, which the consensus thread drains in a single swap. A
+//! wakeup costs a system call, so a producer sends one only if the thread is asleep. `is_asleep` is
+//! set and cleared under the same lock as the queue, so no wakeup is lost.
 //!
 //! Invariants:
-//! - What waits is bounded in number and in bytes, and urgent requests have places of their own.
-//! - What peers say has a channel of its own, so that a flood of requests cannot cost the leader
-//!   its heartbeats.
-//! - Linearizable reads that are taken together share one confirmation of leadership. It begins
-//!   after they were taken, so after each of them arrived.
-//! - No waiter is called or dropped while the queue is locked: it may ask something else.
+//! - The queue is bounded in count and in bytes, with capacity reserved for urgent requests.
+//! - Peer messages use a separate channel, so a flood of requests cannot delay the leader's
+//!   heartbeats.
+//! - Linearizable reads that are drained together share one read index request. It starts after the
+//!   drain, and therefore after each of those reads arrived.
+//! - No waiter is called or dropped under the lock, because its callback may push another request.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -22,23 +23,23 @@ use crate::admission::{Demand, Ticket};
 use crate::inputs::{INPUTS_MAX, Input};
 use crate::responses::{Readers, Waiter};
 
-/// Requests that may wait, unless they are urgent.
+/// Maximum number of queued non-urgent requests.
 pub(crate) const REQUESTS_MAX: usize = INPUTS_MAX / 2;
-/// Bytes of the proposals among them.
+/// The size of queued proposals at which non-urgent requests are rejected.
 pub(crate) const REQUESTS_BYTES_MAX: usize = 64 << 20;
-/// Linearizable reads that may wait for a confirmation, wherever they are.
+/// Maximum number of unconfirmed linearizable reads, whether queued or already in the node.
 const READS_MAX: usize = 256 * 1024;
 
-/// A request that is no linearizable read.
+/// A client request other than a linearizable read.
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// An entry to replicate, under its request ID.
+    /// Proposes an entry under its request ID.
     Propose { id: u64, data: Bytes, urgency: Urgency, demand: Demand, waiter: Waiter<Applied> },
-    /// A change of members, under its request ID, and the learner that it promotes, if any.
+    /// Proposes a membership change. `promotes` is the learner that it promotes, if any.
     ChangeMembers { id: u64, data: Bytes, promotes: Option<NodeId>, waiter: Waiter<Applied> },
-    /// A question about a lease.
+    /// A lease renewal or TTL query.
     Lease(LeaseCall, Waiter<Option<LeaseTime>>),
-    /// A question for all leases.
+    /// Lists all leases.
     ListLeases(Waiter<std::sync::Arc<[i64]>>),
 }
 
@@ -50,8 +51,8 @@ impl Request {
         }
     }
 
-    /// Whether it may take the places that are kept. Leases would end without their renewals, and
-    /// one costs next to nothing.
+    /// Returns whether the request may use the reserved capacity. Lease calls may, because they are
+    /// cheap and leases would expire without their renewals.
     fn urgency(&self) -> Urgency {
         match self {
             Self::Propose { urgency, .. } => *urgency,
@@ -86,7 +87,8 @@ impl From<Request> for Input {
     }
 }
 
-/// The queue. All threads write to its lock, so nothing that they only read shares its cache line.
+/// The request queue. Aligned to a cache line because every thread writes to its lock, which would
+/// otherwise cause false sharing with read-mostly fields.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct Requests(Mutex<Queue>);
@@ -95,29 +97,30 @@ pub(crate) struct Requests(Mutex<Queue>);
 struct Queue {
     waiting: Taken,
     bytes: usize,
-    /// Linearizable reads that were taken and are not answered.
+    /// Number of linearizable reads that were drained and have not completed.
     reads_taken: usize,
-    /// The consensus thread sleeps, or is about to.
+    /// Whether the consensus thread is blocked or about to block.
     is_asleep: bool,
     is_closed: bool,
 }
 
 impl Default for Queue {
     fn default() -> Self {
-        // Nobody has looked yet.
+        // Start as asleep, so that the first request sends a wakeup.
         let (waiting, is_asleep) = (Taken::default(), true);
         Self { waiting, bytes: 0, reads_taken: 0, is_asleep, is_closed: false }
     }
 }
 
-/// What the consensus thread takes at once.
+/// The contents of the queue, which the consensus thread drains as one batch.
 #[derive(Debug, Default)]
 pub(crate) struct Taken {
     pub(crate) requests: Vec<Request>,
     pub(crate) reads: Vec<Waiter<()>>,
-    /// Of the writes whose answers were delivered.
+    /// The admission tickets of writes whose responses have been delivered.
     pub(crate) tickets: Vec<Ticket>,
-    /// Set by the consensus thread before it takes: writes wait, so it must be woken for tickets.
+    /// Whether returned tickets must wake the consensus thread because writes are waiting for
+    /// admission. The thread sets this on the empty batch that it swaps into the queue.
     pub(crate) wants_tickets: bool,
 }
 
@@ -126,7 +129,7 @@ impl Taken {
         self.requests.is_empty() && self.reads.is_empty()
     }
 
-    /// Returns the reads as one.
+    /// Removes the reads and groups them to share one read index request.
     pub(crate) fn take_readers(&mut self) -> Option<Readers> {
         let reads = std::mem::take(&mut self.reads);
         (!reads.is_empty()).then_some(Readers(reads))
@@ -135,11 +138,12 @@ impl Taken {
 
 impl Requests {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        // A list of requests is whole whatever its last user did.
+        // Ignore poisoning: the queue is valid after any partial update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a request, or refuses it. Returns true if the consensus thread must be woken.
+    /// Queues a request, or fails it if the queue is full or closed. Returns true if the caller
+    /// must wake the consensus thread.
     pub(crate) fn push(&self, request: Request) -> bool {
         let (bytes, urgency) = (request.bytes(), request.urgency());
         let mut queue = self.lock();
@@ -155,7 +159,8 @@ impl Requests {
         queue.wakes()
     }
 
-    /// The same for a linearizable read.
+    /// Queues or fails a linearizable read. Returns true if the caller must wake the consensus
+    /// thread.
     pub(crate) fn push_read(&self, waiter: Waiter<()>) -> bool {
         let mut queue = self.lock();
         let is_full = queue.waiting.reads.len() + queue.reads_taken >= READS_MAX;
@@ -168,15 +173,15 @@ impl Requests {
         queue.wakes()
     }
 
-    /// Gives tickets back. Returns true if the consensus thread must be woken.
+    /// Returns admission tickets to the consensus thread. Returns true if the caller must wake it.
     pub(crate) fn push_tickets(&self, tickets: &[Ticket]) -> bool {
         let mut queue = self.lock();
         queue.waiting.tickets.extend_from_slice(tickets);
         queue.waiting.wants_tickets && queue.wakes()
     }
 
-    /// Takes all that waits into `taken`, which is empty. With `sleeps` the caller sleeps if that
-    /// is nothing, and is woken for the next request.
+    /// Swaps the queue's contents into `taken`, which must be empty. If `sleeps` is set and there
+    /// were no requests, marks the caller as asleep so that the next push wakes it.
     pub(crate) fn take(&self, taken: &mut Taken, sleeps: bool) {
         let mut queue = self.lock();
         std::mem::swap(&mut queue.waiting, taken);
@@ -185,23 +190,23 @@ impl Requests {
         queue.is_asleep = sleeps && taken.is_empty();
     }
 
-    /// Notes that so many of the reads that were taken have an answer.
+    /// Records that `count` drained reads have completed, freeing their capacity.
     pub(crate) fn reads_answered(&self, count: usize) {
         let mut queue = self.lock();
         queue.reads_taken = queue.reads_taken.saturating_sub(count);
     }
 
-    /// Refuses everything from now on, and what waits.
+    /// Closes the queue. Queued and future requests fail with `Failure::Stopped`.
     pub(crate) fn close(&self) {
         let mut queue = self.lock();
         queue.is_closed = true;
         let waiting = std::mem::take(&mut queue.waiting);
         drop(queue);
-        // Each waiter is told by being dropped.
+        // Dropping a waiter calls it with `Failure::Stopped`, so do that outside the lock.
         drop(waiting);
     }
 
-    /// Returns how many requests wait, and bytes of the proposals among them.
+    /// Returns the number of queued requests and the total size of the queued proposals.
     pub(crate) fn waiting(&self) -> (usize, usize) {
         let queue = self.lock();
         (queue.waiting.requests.len() + queue.waiting.reads.len(), queue.bytes)
@@ -217,7 +222,7 @@ impl Queue {
         }
     }
 
-    /// Whether the one who has just added something must wake the consensus thread.
+    /// Clears `is_asleep` and returns its old value, so that exactly one producer sends the wakeup.
     fn wakes(&mut self) -> bool {
         std::mem::take(&mut self.is_asleep)
     }
@@ -240,18 +245,18 @@ mod tests {
     }
 
     #[test]
-    fn the_consensus_thread_is_woken_once_and_only_when_it_sleeps() {
+    fn consensus_thread_is_woken_once_and_only_when_asleep() {
         let (requests, mut taken) = (Requests::default(), Taken::default());
-        assert!(requests.push(proposal(1).0), "nobody has looked yet");
+        assert!(requests.push(proposal(1).0), "the queue starts as asleep");
         assert!(!requests.push(proposal(1).0));
         requests.take(&mut taken, true);
         assert_eq!(taken.requests.len(), 2);
-        assert!(!requests.push_read(Waiter::new(|_| ())), "it found something, so it is awake");
+        assert!(!requests.push_read(Waiter::new(|_| ())), "the thread found work, so it is awake");
         taken.requests.clear();
         requests.take(&mut taken, true);
         assert_eq!(taken.take_readers().map(|readers| readers.0.len()), Some(1));
         requests.take(&mut taken, false);
-        assert!(!requests.push(proposal(1).0), "it has other things to do");
+        assert!(!requests.push(proposal(1).0), "the thread does not intend to sleep");
         requests.take(&mut taken, true);
         taken.requests.clear();
         requests.take(&mut taken, true);
@@ -259,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn tickets_wake_it_only_while_writes_wait_for_them() {
+    fn tickets_wake_the_thread_only_while_writes_are_queued() {
         for wants_tickets in [false, true] {
             let requests = Requests::default();
             requests.take(&mut Taken { wants_tickets, ..Taken::default() }, true);
@@ -268,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_bounded_in_number_and_in_bytes() {
+    fn queue_is_bounded_in_count_and_bytes() {
         let requests = Requests::default();
         let half = REQUESTS_BYTES_MAX / 2;
         let answers = [half, half, 1].map(|bytes| {
@@ -287,10 +292,9 @@ mod tests {
         assert_eq!(answer.try_recv(), Ok(Failure::Overloaded));
     }
 
-    /// Clients that wrote more than a member could take had the renewals of leases refused, and the
-    /// compaction that would have made room.
+    /// A write flood must not cause lease renewals or a space-freeing compaction to be rejected.
     #[test]
-    fn urgent_requests_have_places_when_all_others_are_taken() {
+    fn urgent_requests_use_reserved_capacity() {
         let requests = Requests::default();
         let (large, _answer) = proposal(REQUESTS_BYTES_MAX);
         requests.push(large);
@@ -309,15 +313,15 @@ mod tests {
         }
         requests.push(compaction);
         assert_eq!((*refused.lock().unwrap(), requests.waiting().0), (0, 3));
-        assert!(answer.try_recv().is_err(), "it waits");
-        // They are bounded, too.
+        assert!(answer.try_recv().is_err(), "the compaction is queued");
+        // Urgent requests are bounded too.
         (0..2 * REQUESTS_MAX).for_each(|_| renew());
         assert_eq!(requests.waiting().0, REQUESTS_MAX + REQUESTS_MAX / 8);
     }
 
-    /// A read that nobody can confirm waits until its deadline, and clients go on asking.
+    /// Reads that cannot be confirmed wait until their deadline, while clients keep sending more.
     #[test]
-    fn reads_are_bounded_until_they_are_answered() {
+    fn reads_count_against_the_limit_until_they_complete() {
         let requests = Requests::default();
         let refused = Arc::new(Mutex::new(0));
         let ask = |count: usize| {
@@ -339,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_queue_refuses_what_waits_and_what_comes() {
+    fn closed_queue_fails_queued_and_new_requests() {
         let requests = Requests::default();
         let (request, before) = proposal(1);
         requests.push(request);

@@ -1,16 +1,13 @@
-//! How the answers of the consensus thread reach those who wait on network threads.
+//! Delivers the consensus thread's responses to the network threads.
 //!
-//! Waking the event loop of another thread costs a system call, and a turn may answer thousands of
-//! requests. So each network thread has one queue of responses, and is woken once for all that a
-//! turn puts there. A [`Waiter`] is a function: it runs on the thread that made it, and a request
-//! needs no task that sleeps until then.
+//! Waking another thread's event loop costs a system call, and one turn may complete thousands of
+//! requests. Each network thread therefore has one response queue and is woken once per turn. A
+//! [`Waiter`] is a callback that runs on the thread that created it, so a request needs no task.
 //!
 //! Invariants:
-//! - Every waiter is called exactly once. One that nobody can answer any more, because the member
-//!   has stopped, is called with [`Failure::Stopped`].
-//! - What waits is bounded by the requests that may wait for an answer (`requests`, `node`).
-//!
-//! Not here: what an answer says.
+//! - Every waiter is called exactly once. A waiter that is dropped because the member stopped is
+//!   called with [`Failure::Stopped`], on the thread that drops it.
+//! - The queues are bounded by the limits on pending requests (`requests`, `node`).
 
 use std::cell::RefCell;
 use std::fmt;
@@ -25,11 +22,11 @@ use crate::admission::Ticket;
 use crate::audit;
 
 thread_local! {
-    /// The queue of this thread. Without one, waiters are called by the consensus thread.
+    /// This thread's response queue. If it has none, its waiters run on the consensus thread.
     static QUEUE: RefCell<Option<Arc<ResponseQueue>>> = const { RefCell::new(None) };
 }
 
-/// Those who wait on network threads, as the clients of the node.
+/// A marker type that selects this crate's waiter types for the node's `Clients` trait.
 #[derive(Debug)]
 pub enum Waiters {}
 
@@ -44,32 +41,32 @@ impl Clients for Waiters {
     }
 }
 
-/// What is done with an answer.
+/// A completion callback.
 type Then<T> = Box<dyn FnOnce(Result<T, Failure>) + Send>;
 
-/// Waits for an answer.
+/// A one-shot callback for the result of a request.
 pub struct Waiter<T> {
-    /// None once it was called.
+    /// `None` after the callback has run.
     then: Option<Then<T>>,
     queue: Option<Arc<ResponseQueue>>,
-    /// What its answer frees, if it waits for a write that was admitted.
+    /// The admission ticket of an admitted write, released when its response is delivered.
     pub(crate) ticket: Ticket,
-    /// Whether the audit log needs the outcome of its write even after a timeout.
+    /// Whether the audit log needs the write's outcome even after a timeout.
     pub(crate) is_audited: bool,
 }
 
-/// Linearizable reads that share one confirmation of leadership.
+/// Linearizable reads that share one read index request.
 #[derive(Debug)]
 pub struct Readers(pub(crate) Vec<Waiter<()>>);
 
 impl<T> Waiter<T> {
-    /// A waiter on this thread.
+    /// Creates a waiter that is bound to the current thread's response queue.
     pub(crate) fn new(then: impl FnOnce(Result<T, Failure>) + Send + 'static) -> Self {
         let queue = QUEUE.with_borrow(Clone::clone);
         Self { then: Some(Box::new(then)), queue, ticket: Ticket::default(), is_audited: false }
     }
 
-    /// Gives it the answer.
+    /// Runs the callback with the result.
     pub(crate) fn call(mut self, answer: Result<T, Failure>) {
         if let Some(then) = self.then.take() {
             then(answer);
@@ -91,14 +88,14 @@ impl<T> fmt::Debug for Waiter<T> {
     }
 }
 
-/// An answer, and who waits for it.
+/// A result, paired with the waiter that receives it.
 #[derive(Debug)]
 enum Response {
     Write(Waiter<Applied>, Result<Applied, Failure>),
     Read(Waiter<()>, Result<(), Failure>),
     Lease(Waiter<Option<LeaseTime>>, Result<Option<LeaseTime>, Failure>),
     LeaseList(Waiter<Arc<[i64]>>, Result<Arc<[i64]>, Failure>),
-    /// Called when the responses before it were delivered.
+    /// Runs after the preceding responses are delivered, to return their admission tickets.
     Receipt(Waiter<()>),
 }
 
@@ -127,7 +124,7 @@ impl Response {
     }
 }
 
-/// The responses that wait for one network thread.
+/// The responses queued for one network thread.
 #[derive(Debug, Default)]
 pub struct ResponseQueue {
     waiting: Mutex<Vec<Response>>,
@@ -135,17 +132,20 @@ pub struct ResponseQueue {
 }
 
 impl ResponseQueue {
-    /// Gives this thread a queue, from which [`Self::run`] delivers.
+    /// Installs a response queue for the current thread. Run [`Self::run`] on that thread to drain
+    /// it.
     pub fn of_this_thread() -> Arc<Self> {
         let queue = Arc::new(Self::default());
         QUEUE.set(Some(Arc::clone(&queue)));
         queue
     }
 
-    /// Delivers what comes. Never ends.
+    /// Delivers queued responses as they arrive. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.filled.notified().await;
+            // Run the callbacks outside the lock, so that they never block the consensus thread. A
+            // push after this finds the queue empty and stores a new notification.
             let waiting = std::mem::take(&mut *self.waiting());
             waiting.into_iter().for_each(Response::deliver);
         }
@@ -155,7 +155,8 @@ impl ResponseQueue {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds responses, and wakes the thread if it has not been woken since it was last here.
+    /// Appends responses and wakes the thread if the queue was empty. A nonempty queue already has
+    /// a wakeup pending.
     fn push(&self, mut responses: Vec<Response>) {
         let mut waiting = self.waiting();
         let is_woken = !waiting.is_empty();
@@ -171,17 +172,17 @@ impl ResponseQueue {
     }
 }
 
-/// The responses of one turn. They are on their way when this is dropped.
+/// The responses of one turn, grouped by network thread. Dropping the batch sends them.
 #[derive(Debug, Default)]
 pub(crate) struct ResponseBatch {
-    /// There are few queues: one for each network thread.
+    /// One entry per network thread; few enough for a linear search.
     queues: Vec<(Arc<ResponseQueue>, Vec<Response>)>,
-    /// Of the writes that have no queue, and so were delivered at once.
+    /// The tickets of writes whose waiters have no queue and were called immediately.
     delivered: Vec<Ticket>,
 }
 
 impl ResponseBatch {
-    /// Adds an answer of the node.
+    /// Adds a result from the node.
     pub(crate) fn add(&mut self, answer: Answer<Waiters>) {
         match answer {
             Answer::Write(waiter, answer) => self.push(Response::Write(waiter, answer)),
@@ -193,7 +194,8 @@ impl ResponseBatch {
         }
     }
 
-    /// Sends the responses. Each thread calls `give_back` with the tickets of those it delivered.
+    /// Sends the responses. After delivering its share, each thread calls `give_back` with the
+    /// admission tickets of those writes.
     pub(crate) fn send(mut self, give_back: impl Fn(&[Ticket]) + Clone + Send + 'static) {
         for (_, responses) in &mut self.queues {
             let tickets: Vec<Ticket> = responses.iter().filter_map(Response::ticket).collect();
@@ -229,7 +231,7 @@ impl Drop for ResponseBatch {
     }
 }
 
-/// Returns how a failure is told to clients.
+/// Converts a node failure to the error that clients see.
 pub fn error_of(failure: Failure) -> Error {
     match failure {
         Failure::NeverProposed => Error::ContextDeadlineExceeded,
@@ -252,7 +254,8 @@ mod tests {
 
     use super::*;
 
-    /// Tasks wait on a thread with a queue or without, while another thread answers in turns.
+    /// Creates waiters on a thread with or without a queue, while another thread completes them in
+    /// batches.
     fn check(has_queue: bool) {
         let (sender, receiver) = mpsc::channel::<Waiter<()>>();
         let answering = std::thread::spawn(move || {
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_comes_back_when_its_answer_was_delivered() {
+    fn ticket_is_returned_after_its_response_is_delivered() {
         let (sender, receiver) = mpsc::channel();
         let write = || Answer::Write(Waiter::new(drop), Err(Failure::Timeout));
         let mut turn = ResponseBatch::default();
@@ -304,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_that_nobody_answers_learns_that_the_member_has_stopped() {
+    fn dropped_waiter_is_called_with_stopped() {
         let (sender, receiver) = mpsc::channel();
         drop(Waiter::<()>::new(move |answer| sender.send(answer).unwrap()));
         assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [Err(Failure::Stopped)]);

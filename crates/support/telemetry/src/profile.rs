@@ -1,11 +1,9 @@
-//! Profiles of this process: the pages below `/debug/pprof/`, for people and `go tool pprof`.
+//! Serves profiles of this process under `/debug/pprof/`, as text or for `go tool pprof`.
 //!
-//! In reading order: `pages` (which page is what), `cpu` (samples of stacks), `system` (threads and
-//! memory, as the system counts them), `form` (how a profile becomes bytes).
+//! In reading order: `pages` (routes), `cpu` (stack sampling), `system` (thread and memory
+//! statistics from the OS), `form` (encoding). The caller handles connections and access control.
 //!
-//! Invariant: one profile of the processor is taken at a time, for [`SECONDS_MAX`] at most.
-//!
-//! Not here: who may ask, and connections.
+//! Invariant: only one CPU profile runs at a time, for at most [`SECONDS_MAX`].
 
 mod cpu;
 mod form;

@@ -1,7 +1,7 @@
-//! The binary `quoin`: `etcd`, `etcdctl` or `etcdutl`, by the name under which it is called or by
-//! its first argument.
+//! The multicall binary `quoin`. Runs `etcd`, `etcdctl` or `etcdutl`, selected by `argv[0]` or by
+//! the first argument.
 //!
-//! Invariant: a program sees the same arguments as if it were a file of its own.
+//! Invariant: each program sees the same arguments as it would in a standalone binary.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
@@ -21,7 +21,7 @@ const PROGRAMS: [(&str, Main); 3] =
 const USAGE: &str = "\
 Usage:
   quoin etcd|etcdctl|etcdutl [arguments]   runs that program
-  quoin link                               makes links with these names beside this file
+  quoin link                               creates symlinks with these names next to this binary
   quoin --version
 ";
 
@@ -32,11 +32,11 @@ fn main() -> ExitCode {
         return main();
     }
     let arguments: Vec<OsString> = arguments.collect();
-    // Without /proc, the name of the call is all that is known.
+    // Without /proc, fall back to `argv[0]`.
     let own = std::env::current_exe().unwrap_or_else(|_| called.into());
     let done = match arguments.as_slice() {
-        // The programs read their arguments in several places, and a damaged member executes
-        // itself again with them. Replacing the process makes them right for all of that.
+        // Re-execute with a new `argv[0]` instead of calling `main`: the programs read their
+        // arguments in several places, and a corrupt member re-executes itself with them.
         [name, rest @ ..] if program(name).is_some() => {
             let error = Command::new(&own).arg0(name).args(rest).exec();
             Err(io::Error::other(format!("cannot execute {}: {error}", own.display())))
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
             writeln!(io::stdout(), "quoin Version: {}", env!("CARGO_PKG_VERSION"))
         }
         [word] if word == "--help" || word == "-h" => write!(io::stdout(), "{USAGE}"),
-        _ => Err(io::Error::other(format!("name a program\n{}", USAGE.trim_end()))),
+        _ => Err(io::Error::other(format!("specify a program\n{}", USAGE.trim_end()))),
     };
     let Err(error) = done else { return ExitCode::SUCCESS };
     writeln!(io::stderr(), "Error: {error}").ok();
@@ -57,10 +57,11 @@ fn program(name: &OsStr) -> Option<Main> {
     PROGRAMS.iter().find(|(known, _)| name == *known).map(|(_, main)| *main)
 }
 
-/// Makes the links, also where there is no `ln`, as in an empty image. It replaces nothing.
+/// Creates symlinks named after the programs next to the binary, for images that have no `ln`.
+/// Never overwrites an existing file.
 fn link(own: &Path) -> io::Result<()> {
     let Some(target) = own.file_name().filter(|_| own.is_file()) else {
-        return Err(io::Error::other("cannot find this file: call it by its whole path"));
+        return Err(io::Error::other("cannot locate this binary; run it by its full path"));
     };
     for (name, _) in PROGRAMS {
         let path = own.with_file_name(name);
@@ -68,7 +69,7 @@ fn link(own: &Path) -> io::Result<()> {
             continue;
         }
         symlink(target, &path).map_err(|error| {
-            io::Error::other(format!("cannot make the link {}: {error}", path.display()))
+            io::Error::other(format!("cannot create the symlink {}: {error}", path.display()))
         })?;
     }
     Ok(())

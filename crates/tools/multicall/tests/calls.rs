@@ -1,17 +1,18 @@
-//! The binary under each of its names.
+//! Runs the multicall binary under each of its names.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 fn run(program: &Path, arguments: &[&str]) -> (Option<i32>, String) {
-    let output = Command::new(program).env_clear().args(arguments).output().expect("it starts");
+    let output =
+        Command::new(program).env_clear().args(arguments).output().expect("the program starts");
     let text = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8_lossy(&text).into_owned())
 }
 
 #[test]
-fn a_link_and_the_first_argument_call_the_same_program() {
+fn symlink_and_first_argument_run_the_same_program() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("calls-{}", std::process::id()));
     fs::create_dir_all(&dir).unwrap();
     let quoin = dir.join("quoin");

@@ -1,13 +1,13 @@
-//! `etcd gateway start`: one address for clients, whose connections go to the servers of a cluster.
+//! `etcd gateway start`: a TCP proxy that gives clients one address for all servers of a cluster.
 //!
-//! In reading order: `command` (flags and help), `start` (from the flags to a listener),
-//! `forward` (connections), `servers` (whose turn it is, and which servers fail), `address`.
+//! In reading order: `command` (flags and help), `start` (startup), `forward` (connections),
+//! `servers` (load balancing and health), `address`.
 //!
 //! Invariants:
-//! - Bytes are forwarded as they are: TLS is between the client and the server.
-//! - Connections are bounded. Those beyond the bound wait in the queue of the listener.
+//! - Bytes are forwarded unmodified, so TLS is end to end between client and server.
+//! - The number of connections is bounded. Those over the limit wait in the listen backlog.
 //!
-//! Not here: what is said on a connection; the JSON gateway (the crate `gateway`).
+//! The JSON gateway is unrelated; see the crate `gateway`.
 
 mod address;
 mod command;
@@ -28,10 +28,10 @@ pub use command::ROOT;
 
 pub use start::endpoints;
 
-/// Does what the arguments of `etcd` ask for, of which the first is `gateway`. A gateway runs until
-/// a signal ends the process. `on_ready` is called once it listens.
+/// Runs `etcd gateway`; the first argument must be `gateway`. The gateway runs until a signal
+/// terminates the process, and calls `on_ready` once it is listening.
 ///
-/// Call it before the first thread, as the time in log lines needs it.
+/// Must be called before any thread is spawned; log timestamps depend on that.
 pub fn run(arguments: Vec<Argument>, on_ready: impl FnOnce()) -> ExitCode {
     program::run_server(&ROOT, arguments, |flags| {
         let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());

@@ -2,19 +2,19 @@ use quoin_api::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::*;
 
-/// Writes are their connection and their number on it.
+/// Each write is a (connection, sequence number) pair.
 type Numbered = Admission<(u64, usize)>;
 
-/// An admission whose window is taken by one write.
+/// Returns a controller whose window is filled by one write, and that write's ticket.
 fn full(now: Instant) -> (Numbered, Ticket) {
     let mut admission = Admission::new(now);
     match admission.offer((0, 0), Demand::default(), 1 << 30) {
         Verdict::Admitted(_, ticket) => (admission, ticket),
-        other => panic!("any write enters an empty window: {other:?}"),
+        other => panic!("an empty window admits any write: {other:?}"),
     }
 }
 
-/// Offers writes of one connection. Returns how many were queued.
+/// Offers `count` writes from one connection and returns how many were queued.
 fn offer(admission: &mut Numbered, flow: u64, count: usize, bytes: usize) -> usize {
     let demand = Demand { flow: Flow(flow), operations: 1 };
     let verdicts = (0..count).map(|number| admission.offer((flow, number), demand, bytes));
@@ -25,7 +25,7 @@ fn admit(admission: &mut Numbered) -> Vec<(u64, usize)> {
     std::iter::from_fn(|| admission.admit_next()).map(|(write, _)| write).collect()
 }
 
-/// All writes shared one queue, so a single put waited behind all of a flood.
+/// A single put must not wait behind another connection's flood.
 #[test]
 fn connections_share_the_window_by_cost_and_keep_their_order() {
     let (mut admission, ticket) = full(Instant::now());
@@ -33,7 +33,7 @@ fn connections_share_the_window_by_cost_and_keep_their_order() {
     offer(&mut admission, 2, 100, 31 * BYTES_PER_UNIT);
     assert_eq!(admit(&mut admission), []);
     admission.answered(ticket);
-    assert_eq!(offer(&mut admission, 3, 1, 10), 1, "it does not overtake");
+    assert_eq!(offer(&mut admission, 3, 1, 10), 1, "a new write does not bypass the queues");
     let admitted = admit(&mut admission);
     assert_eq!(admitted[QUANTUM as usize], (3, 0));
     for (flow, count) in [(1, 1024), (2, 32)] {
@@ -43,7 +43,7 @@ fn connections_share_the_window_by_cost_and_keep_their_order() {
 }
 
 #[test]
-fn a_flood_is_refused_before_others_are() {
+fn flooding_connection_is_rejected_before_others() {
     for (bytes, max) in [(1, WAITING_MAX), (1 << 20, WAITING_BYTES_MAX >> 20)] {
         let (mut admission, _) = full(Instant::now());
         assert_eq!(offer(&mut admission, 1, 2 * max, bytes), max);
@@ -53,7 +53,7 @@ fn a_flood_is_refused_before_others_are() {
 }
 
 #[test]
-fn lost_writes_leave_the_window_and_waiting_ones_expire() {
+fn lost_writes_leave_the_window_and_queued_writes_expire() {
     let now = Instant::now();
     let (mut admission, lost) = full(now);
     offer(&mut admission, 1, WINDOW as usize + 5, 10);
@@ -62,13 +62,13 @@ fn lost_writes_leave_the_window_and_waiting_ones_expire() {
         assert_eq!(admit(&mut admission).len(), admitted);
     }
     admission.answered(lost);
-    assert_eq!(admit(&mut admission), [], "its part is not freed twice");
+    assert_eq!(admit(&mut admission), [], "an expired ticket is not released twice");
     assert_eq!(admission.tick(now + WAIT_MAX).len(), 5);
     assert_eq!((admission.waiting, admission.waiting_bytes, admission.turns.len()), (0, 0, 0));
 }
 
 #[test]
-fn a_transaction_costs_its_longer_branch() {
+fn transaction_costs_its_longer_branch() {
     let txn = |request: Request, success, failure| {
         let branch = |count| vec![RequestOp { request: Some(request.clone()) }; count];
         let (success, failure) = (branch(success), branch(failure));

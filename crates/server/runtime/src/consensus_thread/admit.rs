@@ -1,4 +1,5 @@
-//! The way of a request from its queue to the node. Usual writes pass `admission`.
+//! Passes client requests from the request queue to the node. Non-urgent writes go through
+//! `admission`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,7 +14,7 @@ use crate::inputs::Input;
 use crate::requests::Request;
 use crate::responses::{ResponseBatch, Waiter, Waiters};
 
-/// A usual write that is not proposed yet.
+/// A non-urgent write that has not been proposed yet.
 pub(super) struct Write {
     id: u64,
     data: Bytes,
@@ -27,7 +28,8 @@ impl Write {
 }
 
 impl ConsensusThread {
-    /// Takes new requests. Returns true if a write that had to wait was proposed.
+    /// Passes new requests to the node, then proposes the queued writes that fit the window.
+    /// Returns true if it proposed a queued write.
     pub(super) fn admit(&mut self, requests: impl Iterator<Item = Request>) -> bool {
         let mut refusals = ResponseBatch::default();
         for request in requests {
@@ -51,7 +53,7 @@ impl ConsensusThread {
         has_proposed
     }
 
-    /// Refuses the writes that have waited too long, and reports how many still wait.
+    /// Rejects the writes that have been queued too long and updates the queue metrics.
     pub(super) fn tick_admission(&mut self, now: Instant) {
         let mut refusals = ResponseBatch::default();
         for write in self.admission.tick(now) {
@@ -62,8 +64,9 @@ impl ConsensusThread {
         metrics.writes_queued_bytes.set(self.admission.waiting_bytes as i64);
     }
 
-    /// Sends the responses of a turn. Writes stay in the window until a network thread has got to
-    /// them: if those threads are the bottleneck, a flood would pile up there, ahead of all others.
+    /// Sends a turn's responses. A write stays in the admission window until its network thread has
+    /// delivered the response. Otherwise, if those threads are the bottleneck, a flood would pile
+    /// up there ahead of other clients.
     pub(super) fn respond(&self, responses: ResponseBatch) {
         let member = Arc::clone(&self.parts.member);
         responses.send(move |tickets| {

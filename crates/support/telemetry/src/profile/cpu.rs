@@ -1,5 +1,4 @@
-//! Samples of what the processors do: a hundred times in each second of their time, the stack of
-//! the thread that runs.
+//! CPU profiling: samples the running thread's stack 100 times per second of CPU time.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -8,21 +7,21 @@ use pprof::{ProfilerGuardBuilder, Symbol};
 
 use crate::profile::form::{Builder, Place, Profile};
 
-/// The longest time of a profile.
+/// Maximum duration of a CPU profile, in seconds.
 pub const SECONDS_MAX: u64 = 600;
-/// Samples in a second of processor time, as in Go.
+/// Samples per second of CPU time, as in Go.
 const FREQUENCY: i32 = 100;
-/// Libraries whose stacks are not looked at: a signal may come where they hold a lock that looking
-/// needs.
+/// Libraries whose stacks are not unwound: the profiling signal may arrive while they hold a lock
+/// that the unwinder needs.
 const NOT_LOOKED_AT: [&str; 4] = ["libc", "libgcc", "pthread", "vdso"];
 
-/// The turn to take a profile.
+/// Held while a CPU profile runs, so that only one runs at a time.
 static TURN: Mutex<()> = Mutex::new(());
 
-/// Takes a profile for so many seconds.
+/// Records a CPU profile, blocking for `seconds`.
 ///
 /// # Errors
-/// Returns Go's text if another one is being taken, or why the system refuses it.
+/// Returns Go's message if a profile is already running, or the reason that the profiler failed.
 pub(crate) fn take(seconds: u64) -> Result<Profile, String> {
     let _turn = TURN.try_lock().map_err(|_| "cpu profiling already in use".to_owned())?;
     let duration = Duration::from_secs(seconds.min(SECONDS_MAX));
@@ -69,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_function_is_found_and_two_profiles_are_one_too_many() {
+    fn finds_a_busy_function_and_rejects_a_concurrent_profile() {
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| busy_with_a_name(&stop));

@@ -1,6 +1,6 @@
-//! The form of a profile: `profile.proto` of the tool `pprof`, compressed with gzip.
+//! The pprof format: a gzip-compressed `profile.proto` message.
 //!
-//! Texts, functions and places are in tables of the profile, and named by their numbers there.
+//! Strings, functions and locations are stored once in tables and referenced by index or ID.
 
 use std::collections::HashMap;
 use std::io::Write as _;
@@ -10,7 +10,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message;
 
-/// A profile.
+/// pprof's `Profile` message.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Profile {
     #[prost(message, repeated, tag = "1")]
@@ -33,7 +33,7 @@ pub(crate) struct Profile {
     period: i64,
 }
 
-/// What a number of a sample counts, and in which unit.
+/// The type and unit of a sample value, as string table indexes.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct ValueType {
     #[prost(int64, tag = "1")]
@@ -42,7 +42,7 @@ pub(crate) struct ValueType {
     unit: i64,
 }
 
-/// Numbers for one stack, the innermost place first.
+/// The values recorded for one stack, innermost frame first.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Sample {
     #[prost(uint64, repeated, tag = "1")]
@@ -89,7 +89,7 @@ struct Function {
     file_name: i64,
 }
 
-/// A place in the source: a function, a file and a line.
+/// A source position: function, file and line.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Place {
     pub(crate) function: String,
@@ -97,22 +97,22 @@ pub(crate) struct Place {
     pub(crate) line: i64,
 }
 
-/// Fills the tables of a profile.
+/// Builds a profile, deduplicating its strings, functions and locations.
 pub(crate) struct Builder {
     profile: Profile,
     texts: HashMap<String, i64>,
     functions: HashMap<(String, String), u64>,
-    /// By the places that are one address, because some are inlined into others.
+    /// Location IDs by source positions. With inlining, one address has several positions.
     locations: HashMap<Vec<Place>, u64>,
 }
 
 impl Profile {
-    /// An empty profile whose samples have these numbers.
+    /// Returns an empty profile with the given (type, unit) sample types.
     pub(crate) fn of(kinds: &[(&str, &str)]) -> Self {
         Builder::new(kinds).finish()
     }
 
-    /// Returns the profile as Go writes it for people.
+    /// Formats the profile as text, like Go's `debug=1` output.
     pub(crate) fn text(&self, name: &str) -> String {
         let count = |sample: &Sample| sample.value.first().copied().unwrap_or(0);
         let total: i64 = self.sample.iter().map(count).sum();
@@ -136,11 +136,11 @@ impl Profile {
         found().map_or("", String::as_str)
     }
 
-    /// Returns the profile as the tool reads it.
+    /// Encodes the profile as gzip-compressed protobuf for `go tool pprof`.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         let written = encoder.write_all(&self.encode_to_vec());
-        written.and_then(|()| encoder.finish()).expect("memory takes everything")
+        written.and_then(|()| encoder.finish()).expect("writing to a Vec cannot fail")
     }
 }
 
@@ -152,7 +152,7 @@ impl Builder {
             functions: HashMap::new(),
             locations: HashMap::new(),
         };
-        // The first text is the empty one.
+        // pprof requires string 0 to be empty.
         new.text("");
         new.profile.sample_type = kinds.iter().map(|(what, unit)| new.kind(what, unit)).collect();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -160,14 +160,14 @@ impl Builder {
         new
     }
 
-    /// Says how often samples were taken, and for how long.
+    /// Sets the sampling period and the duration of the profile.
     pub(crate) fn timed(&mut self, what: &str, period: Duration, duration: Duration) {
         self.profile.period_type = Some(self.kind(what, "nanoseconds"));
         self.profile.period = nanos(period);
         self.profile.duration_nanos = nanos(duration);
     }
 
-    /// Adds a sample of a stack. Each of its addresses may be several places.
+    /// Adds a sample. Each frame of `stack` lists one source position, or several if inlined.
     pub(crate) fn add(&mut self, stack: Vec<Vec<Place>>, value: Vec<i64>, thread: Option<&str>) {
         let location_id = stack.into_iter().map(|places| self.location(places)).collect();
         let label = thread.map(|name| Label { key: self.text("thread"), text: self.text(name) });
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_the_same_is_in_the_tables_once() {
+    fn tables_are_deduplicated() {
         let place = |function: &str| Place { function: function.into(), file: "f".into(), line: 1 };
         let mut builder = Builder::new(&[("samples", "count")]);
         builder.add(vec![vec![place("a"), place("b")], vec![place("c")]], vec![2], Some("t"));

@@ -1,40 +1,40 @@
-//! Which page is what, as Go's `net/http/pprof` has it.
+//! The routes under `/debug/pprof/`, modeled on Go's `net/http/pprof`.
 
 use crate::profile::form::Profile;
 use crate::profile::{cpu, system};
 
-/// The time of a profile that is asked for without one, as in Go.
+/// Default duration of a CPU profile, as in Go.
 const SECONDS_DEFAULT: u64 = 30;
 
-/// A page.
+/// The HTTP response of a profiling endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// The status of HTTP.
+    /// The HTTP status code.
     pub status: u16,
-    /// What the body is.
+    /// The `Content-Type` header.
     pub content_type: &'static str,
-    /// The body.
+    /// The response body.
     pub body: Vec<u8>,
 }
 
-/// The profiles that the first page lists, with what is to be said of them here.
+/// The profiles listed on the index page, with their descriptions.
 const PROFILES: [(&str, &str); 7] = [
-    ("block", "always empty: nothing counts how long threads wait for each other"),
-    ("goroutine", "the threads of this process, by their names"),
-    ("heap", "the memory that the system gives this process"),
-    ("allocs", "the same"),
+    ("block", "always empty: blocking is not tracked"),
+    ("goroutine", "threads of this process, by name"),
+    ("heap", "resident memory of this process"),
+    ("allocs", "same as heap"),
     ("mutex", "always empty"),
-    ("threadcreate", "the threads of this process, by their names"),
-    ("profile?seconds=30", "samples of what the processors do; it takes as long as it says"),
+    ("threadcreate", "threads of this process, by name"),
+    ("profile?seconds=30", "CPU profile; the request takes the given number of seconds"),
 ];
 
-/// Returns the page with this name, of those below `/debug/pprof/`. It may take as long as the
-/// query says, so it must not be called where others wait.
+/// Serves the endpoint `name` under `/debug/pprof/`. A CPU profile blocks for the requested
+/// duration, so do not call this on an event loop.
 pub fn page(name: &str, query: &str) -> Page {
     let profile = match name {
         "" => return html(),
         "cmdline" => return text(200, command_line()),
-        // Profiles have their names with them.
+        // Profiles already include symbol names, so there is nothing to look up.
         "symbol" => return text(200, "num_symbols: 1\n".to_owned()),
         "profile" => {
             let seconds = parameter(query, "seconds").and_then(|text| text.parse().ok());
@@ -49,7 +49,7 @@ pub fn page(name: &str, query: &str) -> Page {
         "goroutine" | "threadcreate" => system::threads(name),
         "heap" | "allocs" => system::memory(),
         "block" | "mutex" => Profile::of(&[("contentions", "count"), ("delay", "nanoseconds")]),
-        "trace" => return text(404, "there are no execution traces\n".to_owned()),
+        "trace" => return text(404, "execution traces are not supported\n".to_owned()),
         _ => return text(404, "Unknown profile\n".to_owned()),
     };
     let debug = parameter(query, "debug").and_then(|text| text.parse::<i64>().ok());
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_name_has_its_page() {
+    fn each_endpoint_has_its_status_and_content_type() {
         for (name, status, kind) in [
             ("", 200, "text/html; charset=utf-8"),
             ("cmdline", 200, "text/plain; charset=utf-8"),

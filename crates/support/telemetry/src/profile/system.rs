@@ -1,4 +1,5 @@
-//! What the system counts: threads and memory. Neither has stacks, so their names stand for them.
+//! Thread and memory profiles from `/proc`. They have no stacks, so each sample is one frame with a
+//! descriptive name.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,15 +8,15 @@ use crate::profile::form::{Builder, Place, Profile};
 
 const THREADS: &str = "/proc/self/task";
 const STATUS: &str = "/proc/self/status";
-/// Kinds of memory that belong to this process, as the system names them.
+/// The resident memory fields of `/proc/self/status`, with their labels in the profile.
 const MEMORY: [(&str, &str); 3] =
     [("RssAnon", "[anonymous memory]"), ("RssFile", "[files]"), ("RssShmem", "[shared memory]")];
 
-/// Returns the threads by their names.
+/// Returns a profile that counts threads by name.
 pub(crate) fn threads(kind: &str) -> Profile {
     let mut threads: BTreeMap<String, i64> = BTreeMap::new();
     for task in fs::read_dir(THREADS).into_iter().flatten().flatten() {
-        // One that has ended meanwhile does not count.
+        // Skip threads that have exited in the meantime.
         if let Ok(name) = fs::read_to_string(task.path().join("comm")) {
             *threads.entry(name.trim_end().to_owned()).or_default() += 1;
         }
@@ -27,7 +28,7 @@ pub(crate) fn threads(kind: &str) -> Profile {
     profile.finish()
 }
 
-/// Returns the memory that is in use. Nobody counts what was allocated before.
+/// Returns a profile of resident memory. Past allocations are not tracked.
 pub(crate) fn memory() -> Profile {
     let kinds = [
         ("alloc_objects", "count"),
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_has_a_thread_and_memory() {
+    fn reports_threads_and_memory() {
         let thread = std::thread::Builder::new().name("a-name".to_owned());
         let text = thread.spawn(|| threads("goroutine").text("goroutine")).unwrap().join().unwrap();
         assert!(text.contains("1 @ a-name\n"), "{text}");

@@ -1,8 +1,7 @@
-//! Addresses as an operator writes them: `host:port`, with brackets around an IPv6 address.
+//! Parses `host:port` addresses, with brackets around IPv6 hosts.
 
 use std::fmt;
 
-/// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
     pub(crate) host: String,
@@ -34,7 +33,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// Returns the host and port of an endpoint, which may be a URL.
+/// Returns the `host:port` part of an endpoint, which may be a URL.
 pub(crate) fn host_port(endpoint: &str) -> &str {
     let Some((scheme, rest)) = endpoint.split_once("//") else { return endpoint };
     if !scheme.is_empty() && !scheme.ends_with(':') {

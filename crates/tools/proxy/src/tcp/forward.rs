@@ -1,9 +1,9 @@
-//! Connections of clients, each joined to one of a server.
+//! Forwards each client connection to a server connection.
 //!
 //! Invariants:
-//! - A connection has a place from when it is accepted until both of its sides are closed.
-//! - Once one side has said all, the other has [`HALF_CLOSED_TIME_MAX`] to end. One that vanished
-//!   without a word is found by keep-alive packets.
+//! - A connection holds a permit from accept until both sides are closed.
+//! - After one side half-closes, the other has [`HALF_CLOSED_TIME_MAX`] to finish. TCP keepalive
+//!   detects a peer that disappears without closing.
 
 use std::io;
 use std::pin::pin;
@@ -21,21 +21,20 @@ use tokio::time::{sleep, timeout};
 
 use crate::tcp::servers::Servers;
 
-/// Connections of clients at once, if there are file descriptors for them.
+/// Maximum number of concurrent client connections, if the file descriptor limit allows that many.
 const CONNECTIONS_MAX: usize = 1 << 15;
-/// File descriptors that are left for attempts to connect, look-ups of names and the log.
+/// File descriptors reserved for connection attempts, DNS lookups and log files.
 const RESERVED_FILES: usize = 50;
-/// How long one side may go on after the other has said all.
+/// How long one side may keep sending after the other has half-closed.
 const HALF_CLOSED_TIME_MAX: Duration = Duration::from_secs(30);
-/// The time without a packet after which the other side is asked for one, and between two such
-/// questions; as in etcd.
+/// The TCP keepalive idle time and probe interval, as in etcd.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// The pause after a failed accept.
+/// Delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The time between two log lines about connections that wait.
+/// Minimum interval between warnings about the connection limit.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// Forwards the connections that come to the listener. Never ends.
+/// Accepts connections and forwards each to a server. Never returns.
 pub(crate) async fn accept_all(listener: TcpListener, servers: Arc<Servers>) {
     let connections_max = connections_max();
     let places = Arc::new(Semaphore::new(connections_max));
@@ -44,11 +43,11 @@ pub(crate) async fn accept_all(listener: TcpListener, servers: Arc<Servers>) {
         let is_due = last_warning.is_none_or(|last| last.elapsed() > LOG_PERIOD);
         if places.available_permits() == 0 && is_due {
             last_warning = Some(Instant::now());
-            log::warn!("new connections wait: too many are open",
+            log::warn!("connection limit reached; new connections are waiting",
                 "max-connections" => connections_max);
         }
         let place = Arc::clone(&places).acquire_owned().await;
-        let place = place.expect("nobody closes the semaphore");
+        let place = place.expect("the semaphore is never closed");
         match listener.accept().await {
             Ok((client, _)) => {
                 let servers = Arc::clone(&servers);
@@ -67,17 +66,17 @@ pub(crate) async fn accept_all(listener: TcpListener, servers: Arc<Servers>) {
     }
 }
 
-/// How many connections the limit of file descriptors allows, at two for each.
+/// Returns the connection limit that the file descriptor limit allows, at two descriptors each.
 fn connections_max() -> usize {
     let files = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
     let files: usize = files.unwrap_or(usize::MAX);
     (files.saturating_sub(RESERVED_FILES) / 2).clamp(1, CONNECTIONS_MAX)
 }
 
-/// Copies both ways until both sides have said all, or one of them is gone.
+/// Copies data in both directions until both sides reach EOF, one fails, or a half-close times out.
 pub(crate) async fn forward(mut client: TcpStream, mut server: TcpStream) {
     if prepare(&client).and_then(|()| prepare(&server)).is_err() {
-        // It is gone already.
+        // One side has already disconnected.
         return;
     }
     let (from_client, to_client) = client.split();
@@ -95,7 +94,7 @@ pub(crate) async fn forward(mut client: TcpStream, mut server: TcpStream) {
 }
 
 fn prepare(stream: &TcpStream) -> io::Result<()> {
-    // Small packets would wait for the acknowledgement of those before them.
+    // Disable Nagle's algorithm, which would delay small writes.
     stream.set_nodelay(true)?;
     set_socket_keepalive(stream, true)?;
     set_tcp_keepidle(stream, KEEP_ALIVE)?;

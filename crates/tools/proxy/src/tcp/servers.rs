@@ -1,8 +1,8 @@
-//! The servers behind the gateway: whose turn it is, and which of them cannot be reached.
+//! Chooses a backend server for each connection and tracks which servers are unreachable.
 //!
 //! Invariants:
-//! - A server that cannot be reached gets no connection until a later attempt reaches it.
-//! - Each attempt to connect ends after [`CONNECT_TIME_MAX`].
+//! - An unreachable server gets no connections until a retry reaches it.
+//! - Each connection attempt times out after [`CONNECT_TIME_MAX`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,23 +14,25 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// How long one attempt to connect may take.
+/// Timeout of one connection attempt.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
-/// The time between two attempts where none is given, as in etcd.
+/// The retry delay used when `--retry-delay` is zero, as in etcd.
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 
-/// Where a server is, and when it is to get connections.
+/// A server's address, with its SRV priority and weight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     /// `host:port`.
     pub(crate) address: String,
-    /// Servers of the lowest number come first; the others only when all of these have failed.
+    /// Lower values are preferred. Higher ones are used only when all preferred servers have
+    /// failed.
     pub(crate) priority: u16,
-    /// The share of connections among servers of one priority. Without any weights they take turns.
+    /// The relative share of connections within a priority. If all weights are zero, selection is
+    /// round robin.
     pub(crate) weight: u16,
 }
 
-/// All servers.
+/// The backend servers and their health.
 #[derive(Debug)]
 pub(crate) struct Servers {
     all: Vec<Arc<Server>>,
@@ -45,7 +47,7 @@ struct Server {
 }
 
 impl Servers {
-    /// These servers. Those that fail are tried again after `retry_delay`.
+    /// Creates the pool with all servers active. Failed servers are retried every `retry_delay`.
     pub(crate) fn new(endpoints: Vec<Endpoint>, retry_delay: Duration) -> Self {
         let new = |endpoint| Arc::new(Server { endpoint, is_active: AtomicBool::new(true) });
         let retry_delay = if retry_delay.is_zero() { DEFAULT_RETRY_DELAY } else { retry_delay };
@@ -53,15 +55,16 @@ impl Servers {
         Self { all, turn: AtomicUsize::new(0), retry_delay }
     }
 
-    /// Connects to the server whose turn it is, or to the next that can be reached.
+    /// Connects to the next active server, and fails over to others. Returns `None` if none is
+    /// reachable.
     pub(crate) async fn connect(&self) -> Option<TcpStream> {
-        // Each failure takes a server out, so no client waits for more attempts than these.
+        // Each failure deactivates a server, so one attempt per server is enough.
         for _ in &self.all {
             let server = self.choose()?;
             match connect(&server.endpoint.address).await {
                 Ok(stream) => return Some(stream),
                 Err(reason) => {
-                    // Of many connections that fail at once, one says so.
+                    // When many connections fail at once, only the first logs it.
                     if server.is_active.swap(false, Ordering::Relaxed) {
                         log::warn!("deactivated endpoint", "address" => &server.endpoint.address,
                             "interval" => self.retry_delay, "error" => reason);
@@ -72,7 +75,7 @@ impl Servers {
         None
     }
 
-    /// Returns the server that gets the next connection, of those that can be reached.
+    /// Chooses an active server by priority and weight.
     fn choose(&self) -> Option<&Server> {
         let active = self.all.iter().filter(|server| server.is_active());
         let mut active: Vec<&Server> = active.map(|server| &**server).collect();
@@ -91,7 +94,7 @@ impl Servers {
         })
     }
 
-    /// Tries the servers that failed again and again. Never ends.
+    /// Periodically retries the inactive servers. Never returns.
     pub(crate) async fn retry_failed(&self) {
         loop {
             sleep(self.retry_delay).await;
@@ -115,8 +118,8 @@ impl Server {
         self.is_active.load(Ordering::Relaxed)
     }
 
-    /// Its share of connections among servers with weights. One without a weight gets hardly any,
-    /// as the definition of SRV records asks.
+    /// Returns the server's effective weight. A zero weight gets a very small share, as the SRV
+    /// specification requires.
     fn share(&self) -> u64 {
         (u64::from(self.endpoint.weight) * 100).max(1)
     }
@@ -139,7 +142,7 @@ impl Server {
 /// Connects to `host:port`.
 ///
 /// # Errors
-/// Returns the reason in Go's words.
+/// Returns the dial error, worded as in Go.
 pub(crate) async fn connect(address: &str) -> Result<TcpStream, String> {
     let Ok(connected) = timeout(CONNECT_TIME_MAX, dial(address, Route::Direct, None)).await else {
         return Err(format!("dial tcp {address}: i/o timeout"));

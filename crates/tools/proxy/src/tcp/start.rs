@@ -1,6 +1,6 @@
-//! From the flags to a gateway that listens.
+//! Starts the gateway from its parsed flags.
 //!
-//! What is wrong with the addresses is said on standard output, in etcd's words.
+//! As in etcd, address errors are printed to standard output, with etcd's wording.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::tcp::address::{Address, host_port};
 use crate::tcp::forward::accept_all;
 use crate::tcp::servers::{Endpoint, Servers, connect};
 
-/// Runs the gateway. `on_ready` is called once it listens.
+/// Runs the gateway and calls `on_ready` once it is listening.
 ///
 /// # Errors
-/// If it cannot start.
+/// Fails if the gateway cannot start.
 pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(), Exit> {
     let found = endpoints(flags).await?;
     let parse = |endpoint: &Discovered| {
@@ -40,7 +40,7 @@ pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(),
         let Discovered { priority, weight, url: _ } = found;
         Endpoint { address, priority, weight }
     });
-    // A negative time passes as a flag and means none, as in Go.
+    // A negative duration is accepted and treated as zero, as in Go.
     let retry_delay = u64::try_from(flags.int("retry-delay")).unwrap_or(0);
     let servers = Servers::new(servers.collect(), Duration::from_nanos(retry_delay));
     let servers = Arc::new(servers);
@@ -48,7 +48,7 @@ pub(crate) async fn start(flags: &Values, on_ready: impl FnOnce()) -> Result<(),
     Ok(())
 }
 
-/// Listens at the address unless it is that of a server: connections would go round in circles.
+/// Binds the listen address. Rejects it if an endpoint resolves to it, which would create a loop.
 async fn listen(text: &str, servers: &[Address]) -> Result<TcpListener, Exit> {
     let Some(own) = Address::parse(text) else {
         return Err(refused(format!("failed to validate listen address: {text}")));
@@ -78,11 +78,12 @@ async fn listen(text: &str, servers: &[Address]) -> Result<TcpListener, Exit> {
     })
 }
 
-/// Whether a connection to `address` arrives at `listener`, which may stand for all addresses of
-/// this machine.
+/// Returns whether a connection to `address` would arrive at `listener`, which may be a wildcard
+/// address.
 fn reaches(address: SocketAddr, listener: SocketAddr) -> bool {
     let is_local = || {
-        // This sends nothing. It asks for the route, which to a local address begins there too.
+        // Connecting a UDP socket sends nothing but selects a route. For a local destination, the
+        // source address equals the destination.
         let socket =
             UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
         socket.connect(address).ok()?;
@@ -101,11 +102,11 @@ async fn resolve(address: &Address) -> Option<Vec<SocketAddr>> {
     Some(found.collect()).filter(|found: &Vec<SocketAddr>| !found.is_empty())
 }
 
-/// Returns the endpoints that a domain names, or those that are given: what the flags `endpoints`,
-/// `discovery-srv`, `discovery-srv-name` and `insecure-discovery` say.
+/// Returns the endpoints discovered through `--discovery-srv`, or else those in `--endpoints`. Also
+/// honors `--discovery-srv-name` and `--insecure-discovery`.
 ///
 /// # Errors
-/// If the domain names none.
+/// Fails if SRV discovery finds no records.
 pub async fn endpoints(flags: &Values) -> Result<Vec<Discovered>, Exit> {
     let given = || {
         let urls = flags.list("endpoints").into_iter();
@@ -125,8 +126,8 @@ pub async fn endpoints(flags: &Values) -> Result<Vec<Discovered>, Exit> {
     Ok(if found.is_empty() { given() } else { found })
 }
 
-/// Returns the endpoints that speak TLS and can be reached. As in etcd, nobody looks at their
-/// certificates here: clients see them through the gateway.
+/// Keeps the endpoints that use `https` and accept a TCP connection. As in etcd, certificates are
+/// not verified here; clients verify them through the gateway.
 async fn validated(domain: &str, found: Vec<Discovered>) -> Vec<Discovered> {
     log::info!("validating discovered SRV endpoints",
         "srv-server" => domain.to_owned(), "endpoints" => urls(&found));
@@ -156,7 +157,7 @@ fn urls(endpoints: &[Discovered]) -> Vec<String> {
     endpoints.iter().map(|endpoint| endpoint.url.clone()).collect()
 }
 
-/// Says on standard output why there is no gateway.
+/// Prints a startup error to standard output and returns a silent exit.
 fn refused(message: String) -> Exit {
     match output::print(&format!("{message}\n")) {
         Ok(()) => Exit::silent(),
@@ -168,9 +169,10 @@ fn refused(message: String) -> Exit {
 mod tests {
     use super::*;
 
-    /// A gateway at 0.0.0.0 forwarded to itself, until one request had used all its connections.
+    /// A gateway on 0.0.0.0 must not forward to itself, or one request would use up all its
+    /// connections.
     #[test]
-    fn a_wildcard_listener_is_reached_at_local_addresses() {
+    fn wildcard_listener_matches_local_addresses() {
         let reaches = |to: &str, own: &str| reaches(to.parse().unwrap(), own.parse().unwrap());
         assert!(reaches("127.0.0.1:7", "0.0.0.0:7") && reaches("127.0.0.2:7", "0.0.0.0:7"));
         assert!(!reaches("127.0.0.2:7", "127.0.0.1:7"));

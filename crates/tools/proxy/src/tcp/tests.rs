@@ -1,4 +1,4 @@
-//! Sockets of this machine stand for clients and servers.
+//! Tests with loopback sockets as clients and servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ async fn listener() -> (TcpListener, String) {
     (listener, address)
 }
 
-/// Servers without priorities and weights.
+/// Builds a pool whose servers have no priorities or weights.
 fn servers(addresses: &[&String], retry_delay: Duration) -> Servers {
     let endpoint =
         |address: &&String| Endpoint { address: (*address).clone(), priority: 0, weight: 0 };
@@ -28,7 +28,7 @@ fn servers(addresses: &[&String], retry_delay: Duration) -> Servers {
 }
 
 #[test]
-fn addresses_are_read_with_or_without_a_scheme() {
+fn addresses_parse_with_or_without_a_scheme() {
     for (endpoint, address) in [
         ("127.0.0.1:2379", "127.0.0.1:2379"),
         ("http://127.0.0.1:2379", "127.0.0.1:2379"),
@@ -46,7 +46,7 @@ fn addresses_are_read_with_or_without_a_scheme() {
 }
 
 #[tokio::test]
-async fn servers_take_turns_and_those_that_fail_are_left_out_until_they_are_back() {
+async fn round_robin_skips_failed_servers_until_they_recover() {
     let (one, one_address) = listener().await;
     let (two, two_address) = listener().await;
     let (lost, lost_address) = listener().await;
@@ -78,7 +78,7 @@ async fn servers_take_turns_and_those_that_fail_are_left_out_until_they_are_back
 }
 
 #[tokio::test]
-async fn records_say_which_servers_come_first_and_how_often() {
+async fn selection_follows_srv_priority_and_weight() {
     let (often, often_address) = listener().await;
     let (seldom, seldom_address) = listener().await;
     let (spare, spare_address) = listener().await;
@@ -95,7 +95,7 @@ async fn records_say_which_servers_come_first_and_how_often() {
         assert_ne!(reached, spare_address);
         counts[usize::from(reached == often_address)] += 1;
     }
-    // The odds of fewer are below one in ten billion.
+    // The chance of a spurious failure is below one in ten billion.
     assert!(counts[1] > counts[0], "{counts:?}");
     drop((often, seldom));
     let reached = servers.connect().await.unwrap().peer_addr().unwrap().to_string();
@@ -104,7 +104,7 @@ async fn records_say_which_servers_come_first_and_how_often() {
 }
 
 #[tokio::test]
-async fn a_client_is_let_go_when_no_server_can_be_reached() {
+async fn client_is_disconnected_when_no_server_is_reachable() {
     let (lost, lost_address) = listener().await;
     drop(lost);
     let (gateway, address) = listener().await;
@@ -114,9 +114,9 @@ async fn a_client_is_let_go_when_no_server_can_be_reached() {
     assert_eq!(read.unwrap(), 0);
 }
 
-/// etcd closes both connections as soon as one side has said all, and the answer is lost.
+/// etcd's gateway closes both connections when one side half-closes, which loses the response.
 #[tokio::test]
-async fn a_client_that_has_said_all_still_gets_its_answer() {
+async fn half_closed_client_still_receives_the_response() {
     let (server, server_address) = listener().await;
     let (gateway, address) = listener().await;
     tokio::spawn(accept_all(gateway, Arc::new(servers(&[&server_address], LONG))));
