@@ -1,5 +1,5 @@
-//! Answers in the form that Go's `net/http` gives them: which headers, and which bodies have their
-//! length in front.
+//! Builds HTTP responses that match Go's `net/http`: the same headers, and the same choice between
+//! `Content-Length` and chunked encoding.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -12,10 +12,10 @@ use hyper::body::{Body as HttpBody, Frame};
 use quoin_store::push_json_string;
 use tonic::body::Body;
 
-/// Bytes up to which a body has its length in front; a longer one is sent in chunks.
+/// The largest body that is sent with `Content-Length`. Larger bodies are chunked.
 pub(super) const COUNTED_BYTES_MAX: usize = 2048;
 
-/// Headers that most responses have.
+/// The header capacity to reserve; enough for most responses.
 const HEADERS: usize = 12;
 
 pub(super) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
@@ -24,7 +24,7 @@ pub(super) const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index"
 pub(super) const RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 const NO_SNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
 
-/// A body whose length is not told in front.
+/// A body with no size hint, which forces chunked encoding.
 struct Chunked(Bytes);
 
 impl HttpBody for Chunked {
@@ -40,7 +40,7 @@ impl HttpBody for Chunked {
     }
 }
 
-/// Returns a response with this body and no header yet.
+/// Builds a response with `body` and no headers.
 pub(super) fn plain(status: StatusCode, body: Vec<u8>) -> Response<Body> {
     let body = Bytes::from(body);
     let body = match body.len() {
@@ -70,20 +70,19 @@ pub(super) fn text(status: StatusCode, body: &str) -> Response<Body> {
     response
 }
 
-/// An error of the HTTP library, with a line that says it.
+/// Builds a plain-text error like Go's `http.Error`.
 fn error(status: StatusCode, line: &'static str) -> Response<Body> {
     let mut response = text(status, line);
     response.headers_mut().insert(NO_SNIFF, HeaderValue::from_static("nosniff"));
     response
 }
 
-/// A path that nothing answers.
+/// Returns the 404 response for an unknown path.
 pub fn not_found() -> Response<Body> {
     error(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
-/// A method that the path does not have. Where `allowed` is empty the header is missing, as in
-/// etcd.
+/// Returns a 405 response. If `allowed` is empty, omits the `Allow` header, as etcd does.
 pub(super) fn method_not_allowed(allowed: &'static str) -> Response<Body> {
     let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     if !allowed.is_empty() {
@@ -92,29 +91,29 @@ pub(super) fn method_not_allowed(allowed: &'static str) -> Response<Body> {
     response
 }
 
-/// A path that is malformed.
+/// Returns the 400 response for a malformed path, and closes the connection.
 pub fn bad_request() -> Response<Body> {
     closing(text(StatusCode::BAD_REQUEST, "400 Bad Request"))
 }
 
-/// `*`, which only the method OPTIONS may ask about.
+/// Returns the 400 response for the request target `*`, which only OPTIONS may use.
 pub fn no_path() -> Response<Body> {
     closing(plain(StatusCode::BAD_REQUEST, Vec::new()))
 }
 
-/// Ends the connection after this response.
+/// Adds `Connection: close` to a response.
 fn closing(mut response: Response<Body>) -> Response<Body> {
     let close = HeaderValue::from_static("close");
     response.headers_mut().insert(http::header::CONNECTION, close);
     response
 }
 
-/// The answer to the question which methods another origin may use.
+/// Returns the response to a CORS preflight request.
 pub fn options() -> Response<Body> {
     plain(StatusCode::OK, Vec::new())
 }
 
-/// Sends the client to another path.
+/// Returns a redirect to `location`, like Go's `http.Redirect`.
 pub fn redirect(status: StatusCode, method: &Method, location: &str) -> Response<Body> {
     let mut response = match *method {
         Method::GET => {
@@ -129,7 +128,7 @@ pub fn redirect(status: StatusCode, method: &Method, location: &str) -> Response
         let html = HeaderValue::from_static("text/html; charset=utf-8");
         response.headers_mut().insert(CONTENT_TYPE, html);
     }
-    // What the escaping of the path leaves is allowed in a header.
+    // The path is percent-encoded, so it is a valid header value.
     if let Ok(location) = HeaderValue::from_str(location) {
         response.headers_mut().insert(LOCATION, location);
     }
@@ -151,7 +150,7 @@ fn escape_html(text: &str) -> String {
     escaped
 }
 
-/// An error that is not about a key: `{"message":"..."}`.
+/// Builds an error response for endpoints other than keys: `{"message":"..."}`.
 pub(super) fn message(status: StatusCode, message: &[u8]) -> Response<Body> {
     let mut body = b"{\"message\":".to_vec();
     push_json_string(&mut body, message);
@@ -159,12 +158,12 @@ pub(super) fn message(status: StatusCode, message: &[u8]) -> Response<Body> {
     json(status, body)
 }
 
-/// Sets a header to a number.
+/// Sets a numeric header.
 pub(super) fn set_number(response: &mut Response<Body>, name: HeaderName, number: u64) {
     response.headers_mut().insert(name, HeaderValue::from(number));
 }
 
-/// Sets the header that names the cluster.
+/// Sets the `X-Etcd-Cluster-Id` header.
 pub(super) fn set_cluster(response: &mut Response<Body>, cluster_id: u64) {
     if let Ok(value) = HeaderValue::from_str(&format!("{cluster_id:x}")) {
         response.headers_mut().insert(CLUSTER_ID, value);

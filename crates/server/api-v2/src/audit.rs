@@ -1,5 +1,5 @@
-//! What the audit log says of a request: its method and path, but neither query nor body, where
-//! values and passwords are.
+//! Audit records for v2 requests. A record has the method and path but not the query or body, which
+//! may contain values and passwords.
 
 use std::net::SocketAddr;
 
@@ -10,14 +10,14 @@ use tonic::body::Body;
 
 use crate::answer::ETCD_INDEX;
 
-/// Begins the record of a request, if there is an audit log.
+/// Starts the audit record of a request. Returns `None` if auditing is off.
 pub(crate) fn begin(method: &Method, path: &[u8], remote: Option<SocketAddr>) -> Option<Record> {
     let mut record = quoin_audit::begin("V2", remote)?;
     record.text("method", method.as_str()).text("path", path);
     Some(record)
 }
 
-/// Ends a record with what the head of the response says.
+/// Completes a record with the response's status and `X-Etcd-Index`.
 pub(crate) fn end_with(record: Record, response: &Response<Body>) {
     let index = response.headers().get(ETCD_INDEX);
     let index = index.and_then(|index| index.to_str().ok()?.parse().ok());

@@ -1,10 +1,10 @@
-//! Who may do what in the v2 API.
+//! Authentication and authorization in the v2 API.
 //!
-//! Users, roles and whether they count are files below `/2`, written by the very requests that etcd
-//! makes, so members that run etcd and ours agree. Every question looks at the view of this member,
-//! and counts as a read, as in etcd.
+//! Users, roles and the enabled flag are nodes under `/2`. They are written with the same requests
+//! as in etcd, so etcd and quoin members stay consistent. Every check reads this member's view and
+//! counts as a read in the statistics, as in etcd.
 //!
-//! Passwords are hashed with bcrypt on threads for such work, [`HASHES_AT_ONCE`] at a time.
+//! Passwords are hashed with bcrypt on blocking threads, [`HASHES_AT_ONCE`] at a time.
 
 use std::sync::atomic::Ordering;
 
@@ -25,23 +25,23 @@ use super::service::{Done, V2};
 use super::users::{GUEST, ROOT, Role, User};
 use super::{audit, path};
 
-/// Passwords that are hashed at once; each takes a processor for a tenth of a second.
+/// Maximum number of concurrent password hashes. Each takes about 100 ms of CPU time.
 pub(super) const HASHES_AT_ONCE: usize = 2;
-/// The work that a hash takes, as in etcd.
+/// The bcrypt cost, as in etcd.
 const BCRYPT_COST: u32 = 10;
-/// Where users and roles are in the store.
+/// The store directory that holds users and roles.
 const PREFIX: &str = "/2";
-/// Whether they count.
+/// The key that records whether v2 authentication is enabled.
 const ENABLED: &[u8] = b"/2/enabled";
 
-/// Why something about users or roles was not done.
+/// An error from a user or role operation.
 #[derive(Debug)]
 pub(super) enum AuthError {
-    /// A rule of users and roles; the text lacks etcd's `auth: `.
+    /// The request violates a user or role rule. The message excludes etcd's `auth: ` prefix.
     Rule(StatusCode, Vec<u8>),
-    /// The store refused, or was not reached.
+    /// The store rejected the request, or the proposal failed.
     Key(KeyError),
-    /// What is stored cannot be read, or a password cannot be hashed.
+    /// Stored data is malformed, or hashing a password failed.
     Internal,
 }
 
@@ -51,17 +51,17 @@ fn rule(status: StatusCode, text: impl Into<Vec<u8>>) -> AuthError {
     AuthError::Rule(status, text.into())
 }
 
-/// Returns the error about a user or role of this name.
+/// Builds a rule error whose message has `name` between `before` and `after`.
 fn named(status: StatusCode, before: &str, name: &[u8], after: &str) -> AuthError {
     rule(status, [before.as_bytes(), name, after.as_bytes()].concat())
 }
 
-/// What `error` becomes if it is `code`.
+/// Maps a store error with `code` to the result of `rule`, and wraps any other error.
 fn or_rule(error: KeyError, code: V2ErrorCode, rule: impl FnOnce() -> AuthError) -> AuthError {
     if error.is(code) { rule() } else { AuthError::Key(error) }
 }
 
-/// How something is read: from the view of this member, or through consensus.
+/// Whether to read from this member's view or through Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Read {
     Local,
@@ -69,21 +69,23 @@ enum Read {
 }
 
 impl V2 {
-    /// Whether users and roles count. The look is one of the reads that are counted, as in etcd.
+    /// Returns whether v2 authentication is enabled. Counts as a read in the statistics, as in
+    /// etcd.
     pub(super) fn is_auth_enabled(&self) -> bool {
         let setting = self.auth_setting();
         self.count_read(setting.is_some());
         setting == Some(true)
     }
 
-    /// What is stored about whether users and roles count, if anything is. It is not counted.
+    /// Returns the stored enabled flag, or `None` if it was never set. Does not count as a read.
     pub(super) fn auth_setting(&self) -> Option<bool> {
         let listing = self.member.peek().v2().get(ENABLED, false).ok()?;
         let value = listing.node.value.unwrap_or_default();
         Some(Json::parse(&value) == Ok(Json::Bool(true)))
     }
 
-    /// Whether the v2 users allow this request to change members, users and roles.
+    /// Returns whether the request has the v2 root role or v2 authentication is off. Required to
+    /// change members, users and roles.
     pub(super) async fn has_root_access(&self, parts: &Parts) -> bool {
         if !self.is_auth_enabled() {
             return true;
@@ -98,7 +100,7 @@ impl V2 {
         has_root
     }
 
-    /// Whether the v2 users allow this request to read or write a key.
+    /// Returns whether the v2 roles allow the request to read or write `key`.
     pub(super) async fn may_access_key(&self, parts: &Parts, key: &[u8], recursive: bool) -> bool {
         if !self.is_auth_enabled() {
             return true;
@@ -106,7 +108,7 @@ impl V2 {
         let writes = !matches!(parts.method, Method::GET | Method::HEAD);
         let key_text = || String::from_utf8_lossy(key).into_owned();
         if authorization(parts).is_empty() {
-            // A guest may list what he may read, also recursively, as in etcd.
+            // As in etcd, a guest that may read a directory may also list it recursively.
             let Ok(guest) = self.role(GUEST.as_bytes(), Read::Local).await else { return false };
             let may = guest.may_access(key, writes);
             if !may {
@@ -130,7 +132,7 @@ impl V2 {
         false
     }
 
-    /// Returns who this request says it is from, if the password is right.
+    /// Authenticates the request's basic credentials and returns the user.
     async fn user_of(&self, parts: &Parts) -> Option<User> {
         let Some((name, password)) = credentials(authorization(parts)) else {
             log::warn!("malformed basic auth encoding");
@@ -149,7 +151,7 @@ impl V2 {
         Some(user)
     }
 
-    /// Runs work with passwords where it holds nobody up.
+    /// Runs password hashing on a blocking thread, with limited concurrency.
     async fn hashed<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -159,7 +161,7 @@ impl V2 {
     }
 
     async fn hash(&self, password: &str) -> Outcome<String> {
-        // What is behind 72 bytes does not count, as in etcd 3.4.
+        // bcrypt ignores bytes after the first 72, as in etcd 3.4.
         let password = password.to_owned();
         let hashed = self.hashed(move || bcrypt::hash_with_result(password, BCRYPT_COST)).await;
         let parts = hashed.and_then(Result::ok).ok_or(AuthError::Internal)?;
@@ -194,12 +196,12 @@ impl V2 {
         Ok(names)
     }
 
-    /// Returns a user as this member knows it.
+    /// Returns a user from this member's view.
     pub(super) async fn known_user(&self, name: &[u8]) -> Outcome<User> {
         self.user(name, Read::Local).await
     }
 
-    /// Returns a role as this member knows it.
+    /// Returns a role from this member's view.
     pub(super) async fn known_role(&self, name: &[u8]) -> Outcome<Role> {
         self.role(name, Read::Local).await
     }
@@ -229,7 +231,7 @@ impl V2 {
         Role::read(&json).ok_or(AuthError::Internal)
     }
 
-    /// Makes a user or changes one. Returns whether it is new.
+    /// Creates or updates a user. The returned flag is true if the user was created.
     pub(super) async fn create_or_update_user(&self, user: User) -> Outcome<(User, bool)> {
         match self.user(user.name.as_bytes(), Read::Quorum).await {
             Ok(_) => Ok((self.update_user(user).await?, false)),
@@ -237,7 +239,7 @@ impl V2 {
         }
     }
 
-    /// Makes a user.
+    /// Creates a user, hashing its password.
     pub(super) async fn create_user(&self, user: User) -> Outcome<User> {
         let mut user = user.with_root();
         if user.password.is_empty() {
@@ -257,7 +259,7 @@ impl V2 {
         Ok(user)
     }
 
-    /// Changes a user.
+    /// Applies a password change, role grants and role revocations to a user.
     pub(super) async fn update_user(&self, mut change: User) -> Outcome<User> {
         let old = self.user(change.name.as_bytes(), Read::Quorum).await?;
         if old.name != change.name {
@@ -280,7 +282,7 @@ impl V2 {
         Ok(merged)
     }
 
-    /// Removes a user.
+    /// Deletes a user. Root cannot be deleted while authentication is enabled.
     pub(super) async fn delete_user(&self, name: &[u8]) -> Outcome<()> {
         if self.is_auth_enabled() && name == ROOT.as_bytes() {
             let text = "Cannot delete root user while auth is enabled.";
@@ -295,7 +297,6 @@ impl V2 {
         Ok(())
     }
 
-    /// Makes a role.
     pub(super) async fn create_role(&self, role: &Role) -> Outcome<()> {
         check_not_root(role.name.as_bytes())?;
         let mut json = Vec::new();
@@ -309,7 +310,7 @@ impl V2 {
         Ok(())
     }
 
-    /// Changes a role.
+    /// Applies permission grants and revocations to a role.
     pub(super) async fn update_role(&self, change: &Role) -> Outcome<Role> {
         check_not_root(change.name.as_bytes())?;
         let old = self.role(change.name.as_bytes(), Read::Quorum).await?;
@@ -330,7 +331,6 @@ impl V2 {
         Ok(merged)
     }
 
-    /// Removes a role.
     pub(super) async fn delete_role(&self, name: &[u8]) -> Outcome<()> {
         check_not_root(name)?;
         self.delete("roles", name).await.map_err(|error| {
@@ -342,7 +342,8 @@ impl V2 {
         Ok(())
     }
 
-    /// Lets users and roles count from now on.
+    /// Enables v2 authentication. Requires a root user, and creates the guest role if it is
+    /// missing.
     pub(super) async fn enable_auth(&self) -> Outcome<()> {
         if self.is_auth_enabled() {
             return Err(rule(StatusCode::CONFLICT, "already enabled"));
@@ -360,7 +361,7 @@ impl V2 {
         Ok(())
     }
 
-    /// Lets everybody do everything again.
+    /// Disables v2 authentication.
     pub(super) async fn disable_auth(&self) -> Outcome<()> {
         if !self.is_auth_enabled() {
             return Err(rule(StatusCode::CONFLICT, "already disabled"));
@@ -415,7 +416,8 @@ impl V2 {
         self.carry_out(request).await.map(drop)
     }
 
-    /// Makes the directories of users and roles, once in the life of this process.
+    /// Creates the auth directories and the enabled flag if they are missing. After one success,
+    /// later calls do nothing.
     async fn ensure_auth_directories(&self) -> Result<(), KeyError> {
         if self.has_auth_directories.load(Ordering::Relaxed) {
             return Ok(());
@@ -466,7 +468,7 @@ pub(super) fn authorization(parts: &Parts) -> &[u8] {
     parts.headers.get(AUTHORIZATION).map(|value| value.as_bytes()).unwrap_or_default()
 }
 
-/// Reads name and password of HTTP's basic authorization.
+/// Parses the user name and password from a basic `Authorization` header.
 pub(super) fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     const SCHEME: &[u8] = b"Basic ";
     let (scheme, encoded) = header.split_at_checked(SCHEME.len())?;
@@ -483,7 +485,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_read_from_the_header() {
+    fn basic_credentials_are_parsed() {
         let check = |header: &str, expected: Option<(&str, &str)>| {
             let expected = expected.map(|(name, password)| (name.into(), password.into()));
             assert_eq!(credentials(header.as_bytes()), expected, "{header}");
@@ -496,8 +498,8 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_of_ours_has_the_form_that_etcd_writes() {
-        let hash = bcrypt::hash_with_result("secret", 4).expect("it can be hashed");
+    fn password_hash_has_etcd_format() {
+        let hash = bcrypt::hash_with_result("secret", 4).expect("hashing succeeds");
         let text = hash.format_for_version(bcrypt::Version::TwoA);
         assert!(text.starts_with("$2a$04$"), "{text}");
         assert_eq!(bcrypt::verify("secret", &text).ok(), Some(true));

@@ -1,4 +1,4 @@
-//! `/v2/auth`: users, roles, and whether they count.
+//! The `/v2/auth` endpoints: users, roles, and enabling or disabling authentication.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::users::{Role, User, is_empty};
 const URL_PREFIX: &[u8] = b"/v2/auth";
 const METHODS: &str = "GET,PUT,DELETE";
 
-/// What a path below the prefix names.
+/// The resource that a path under `/v2/auth` names.
 enum Resource {
     Users,
     User(Vec<u8>),
@@ -31,7 +31,7 @@ enum Resource {
 }
 
 impl Resource {
-    /// Nothing for a path that etcd does not have.
+    /// Parses a path. Returns `None` if etcd has no such route.
     fn of(path: &[u8]) -> Option<Self> {
         let below = path.strip_prefix(URL_PREFIX)?;
         match below {
@@ -56,7 +56,7 @@ impl Resource {
     }
 }
 
-/// Why a request is answered with an error.
+/// An error from a `/v2/auth` handler.
 enum Refusal {
     Auth(AuthError),
     BadRequest(&'static str),
@@ -68,7 +68,7 @@ impl From<AuthError> for Refusal {
     }
 }
 
-/// Answers a request below `/v2/auth`.
+/// Handles a request under `/v2/auth`.
 pub(super) async fn handle<B>(
     v2: &Arc<V2>,
     guards: &dyn Guards,
@@ -106,7 +106,7 @@ where
     let effect = match (&resource, &parts.method) {
         (Resource::User(_) | Resource::Role(_), &Method::PUT) => Effect::Store(body.len()),
         (Resource::User(_) | Resource::Role(_), &Method::DELETE) => Effect::Delete,
-        // No alarm keeps an operator from switching authentication on or off.
+        // Alarms never block reads, or enabling and disabling authentication.
         _ => Effect::None,
     };
     let _charge = match v2.admit(guards, effect).await {
@@ -129,7 +129,7 @@ where
     response
 }
 
-/// The answer to those who may not do this.
+/// Returns the 401 response for insufficient credentials.
 pub(super) fn no_access() -> Response<Body> {
     answer::message(StatusCode::UNAUTHORIZED, b"Insufficient credentials")
 }
@@ -155,7 +155,7 @@ async fn users(v2: &V2) -> Answered {
         body.push(if position == 0 { b'[' } else { b',' });
         let user = v2.known_user(name).await?;
         let mut roles = Vec::new();
-        // A role that is gone is not missed here.
+        // Skip roles that have been deleted.
         for role in user.roles.iter().flatten() {
             roles.extend(v2.known_role(role.as_bytes()).await.ok());
         }
@@ -165,7 +165,7 @@ async fn users(v2: &V2) -> Answered {
     Ok((StatusCode::OK, body))
 }
 
-/// Writes a user with all that his roles allow.
+/// Appends a user as JSON, with the permissions of each role.
 fn push_user(out: &mut Vec<u8>, name: &str, roles: &[Role]) {
     out.extend_from_slice(b"{\"user\":");
     push_json_string(out, name.as_bytes());
@@ -213,7 +213,7 @@ async fn user(v2: &V2, method: &Method, name: &[u8], body: &[u8]) -> Answered {
             return Err(Refusal::BadRequest("User JSON contains both roles and grant/revoke"));
         }
         (false, true) => v2.create_or_update_user(given).await?,
-        // etcd says 200 for a new user with roles.
+        // etcd returns 200, not 201, for a new user with roles.
         (false, false) => (v2.create_user(given).await?, false),
     };
     user.password.clear();

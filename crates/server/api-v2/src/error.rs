@@ -1,4 +1,4 @@
-//! Errors of the v2 API: their numbers, texts and statuses.
+//! v2 API errors: their codes, messages and HTTP statuses.
 
 use http::{Response, StatusCode};
 use quoin_api::error::Error;
@@ -8,43 +8,43 @@ use tonic::body::Body;
 use super::answer;
 use super::path::KEYS_PREFIX;
 
-/// The status of a write that a guard rejects. v2 clients would hide the reason of a 5xx response
-/// and send the write to the next member.
+/// The status of a write that a guard rejects. It is not a 5xx, because v2 clients would hide the
+/// reason and retry on the next member.
 pub(crate) const REJECTED: StatusCode = StatusCode::FORBIDDEN;
 
-/// Rules that a request breaks before the store sees it, and failures to reach the store.
+/// The kind of a v2 error: a store error, an invalid request or a failed proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Code {
-    /// A rule of the store was broken.
+    /// The store rejected the request.
     Store(V2ErrorCode),
-    /// Who asks may not do this.
+    /// The client lacks permission.
     Unauthorized,
     /// `prevValue` is empty.
     PrevValueRequired,
-    /// `ttl` is no number.
+    /// `ttl` is not a number.
     TtlNotNumber,
-    /// An index is no number.
+    /// `prevIndex` or `waitIndex` is not a number.
     IndexNotNumber,
-    /// A field is not what it must be.
+    /// A form field has an invalid value.
     InvalidField,
     /// The form is malformed.
     InvalidForm,
-    /// A refresh has a value.
+    /// A refresh includes a value.
     RefreshValue,
-    /// A refresh has no time to live.
+    /// A refresh has no TTL.
     RefreshTtlRequired,
-    /// The request was not replicated.
+    /// The proposal failed or timed out.
     RaftInternal,
     /// An alarm, the quota or a limit rejected the write before it was proposed.
     Rejected,
 }
 
-/// An error about a key.
+/// An error response of the `/v2/keys` API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyError {
     pub(super) code: Code,
     pub(super) cause: Vec<u8>,
-    /// The v2 index when the store refused it, else 0.
+    /// The v2 index at which the store rejected the request; 0 for other errors.
     pub(super) index: u64,
 }
 
@@ -94,14 +94,14 @@ impl Code {
 }
 
 impl KeyError {
-    /// A request that breaks a rule of the form.
+    /// Creates an error that did not come from the store, so its index is 0.
     pub(super) fn request(code: Code, cause: impl Into<Vec<u8>>) -> Self {
         Self { code, cause: cause.into(), index: 0 }
     }
 
-    /// A request that did not reach the store.
+    /// Creates a "Raft Internal Error" with the message of `error` as the cause.
     pub(super) fn raft(error: Error) -> Self {
-        // A leader that was never found is a timeout to etcd as well.
+        // etcd also reports a timeout when no leader was found.
         let error = match error {
             Error::ContextDeadlineExceeded => Error::Timeout,
             other => other,
@@ -109,12 +109,12 @@ impl KeyError {
         Self::request(Code::RaftInternal, error.message())
     }
 
-    /// A write that an alarm, the quota or a limit rejected.
+    /// Creates the error for a write that an alarm, the quota or a limit rejected.
     pub(super) fn rejected(error: Error) -> Self {
         Self::request(Code::Rejected, error.message())
     }
 
-    /// The same error without the prefix that clients of keys do not know.
+    /// Strips the internal `/1` key prefix from the cause.
     pub(super) fn without_prefix(mut self) -> Self {
         if self.cause.starts_with(KEYS_PREFIX.as_bytes()) {
             self.cause.drain(..KEYS_PREFIX.len());
@@ -122,17 +122,17 @@ impl KeyError {
         self
     }
 
-    /// Whether the store refused with this code.
+    /// Returns whether this is a store error with `code`.
     pub(super) fn is(&self, code: V2ErrorCode) -> bool {
         self.code == Code::Store(code)
     }
 
-    /// Whether the store refused, whatever the reason.
+    /// Returns whether this is a store error.
     pub(super) fn is_of_store(&self) -> bool {
         matches!(self.code, Code::Store(_))
     }
 
-    /// Returns the answer, which lacks the cluster's ID.
+    /// Builds the HTTP response. The caller adds the cluster ID header.
     pub(super) fn into_response(self) -> Response<Body> {
         let (number, status, message) = self.code.row();
         let mut body = format!("{{\"errorCode\":{number},\"message\":\"{message}\"").into_bytes();

@@ -1,34 +1,33 @@
-//! The fields of a request: those of its query and, for PUT and POST, those of a form in its body.
+//! Parses a request's form fields from its query and, for PUT and POST, its body.
 //!
-//! Which texts are refused, and with which words, is what Go's `net/http`, `net/url` and `mime`
-//! say, because clients see the words.
+//! Validation and error messages match Go's `net/http`, `net/url` and `mime`, because clients see
+//! the messages.
 //!
-//! Invariants:
-//! - Of a field that is given more than once the first counts; the body comes before the query.
+//! If a field is repeated, the first value wins, and the body comes before the query.
 
 use quoin_gocompat::{quote, unescape};
 
-/// The media type of a form. Other bodies are not looked at.
+/// The media type of a form body. Bodies of other types are ignored.
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 
-/// The fields in the order in which they count.
+/// Form fields as (name, value) pairs, in order of precedence.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Form(Vec<(Vec<u8>, Vec<u8>)>);
 
-/// What the `Content-Type` of a body says.
+/// A parsed `Content-Type` header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ContentType {
     /// Whether the body is a form.
     pub(super) is_form: bool,
-    /// What is wrong with it.
+    /// Go's error message, if the header is malformed.
     pub(super) error: Option<&'static str>,
 }
 
 impl Form {
-    /// Reads the fields of a body and of a query.
+    /// Parses the fields of a body and a query.
     ///
     /// # Errors
-    /// Returns what is wrong first.
+    /// Returns Go's message for the first malformed field.
     pub(super) fn parse(body: Option<&[u8]>, query: Option<&str>) -> Result<Self, Vec<u8>> {
         let mut form = Self::default();
         let mut first_error = None;
@@ -38,7 +37,7 @@ impl Form {
         first_error.map_or(Ok(form), Err)
     }
 
-    /// Adds all fields that can be read, whatever is wrong with others.
+    /// Adds every valid field, and returns the first error if any field is malformed.
     fn read(&mut self, text: &[u8]) -> Result<(), Vec<u8>> {
         let mut first_error = None;
         for pair in text.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
@@ -60,7 +59,7 @@ impl Form {
         first_error.map_or(Ok(()), Err)
     }
 
-    /// Returns the value of a field, if it is given.
+    /// Returns the first value of the field `name`.
     pub(super) fn first(&self, name: &str) -> Option<&[u8]> {
         let found = self.0.iter().find(|(given, _)| given == name.as_bytes());
         found.map(|(_, value)| value.as_slice())
@@ -74,9 +73,9 @@ fn bad_escape(escape: &[u8]) -> Vec<u8> {
 }
 
 impl ContentType {
-    /// Reads the header. A body without one is no form.
+    /// Parses the header. An empty header means that the body is not a form.
     pub(super) fn parse(header: &str) -> Self {
-        // What nearly every client sends needs no reading.
+        // Fast path for the values that most clients send.
         if header.is_empty() || header == FORM {
             return Self { is_form: header == FORM, error: None };
         }
@@ -88,7 +87,7 @@ impl ContentType {
         }
         match check_parameters(parameters) {
             Ok(()) => Self { is_form: media_type == FORM, error: None },
-            // The type is lost with a parameter that contradicts another one.
+            // As in Go, a conflicting duplicate parameter also discards the media type.
             Err(error @ DUPLICATE) => Self { is_form: false, error: Some(error) },
             Err(error) => Self { is_form: media_type == FORM, error: Some(error) },
         }
@@ -120,7 +119,7 @@ fn check_parameters(text: &str) -> Result<(), &'static str> {
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let Some((name, value, after)) = parameter(rest) else {
-            // A semicolon at the end does no harm.
+            // A trailing semicolon is allowed.
             let is_end = rest.trim() == ";";
             return if is_end { Ok(()) } else { Err("mime: invalid media parameter") };
         };
@@ -133,7 +132,7 @@ fn check_parameters(text: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Reads `; name=value`.
+/// Parses `; name=value` and returns the name, the value and the remaining text.
 fn parameter(text: &str) -> Option<(String, String, &str)> {
     let (name, rest) = token(text.strip_prefix(';')?.trim_start());
     let rest = rest.trim_start().strip_prefix('=')?.trim_start();
@@ -170,7 +169,7 @@ fn unquote(text: &str) -> Option<(String, &str)> {
     None
 }
 
-/// Splits off the token at the beginning.
+/// Splits `text` after its leading MIME token.
 fn token(text: &str) -> (&str, &str) {
     let is_token = |character: char| character.is_ascii_graphic() && !is_special(character);
     text.split_at(text.find(|character| !is_token(character)).unwrap_or(text.len()))
@@ -194,21 +193,22 @@ mod tests {
     }
 
     #[test]
-    fn the_body_counts_before_the_query() {
+    fn body_takes_precedence_over_the_query() {
         check(
             Some("value=a+b%26&dir"),
             Some("ttl=1"),
             &[("value", "a b&"), ("dir", ""), ("ttl", "1")],
         );
-        let form = Form::parse(Some(b"value=1"), Some("value=2&value=3")).expect("it is valid");
+        let form =
+            Form::parse(Some(b"value=1"), Some("value=2&value=3")).expect("the form is valid");
         assert_eq!(form.first("value"), Some(&b"1"[..]));
         check(None, Some("&&=x&a=b=c"), &[("", "x"), ("a", "b=c")]);
     }
 
     #[test]
-    fn a_malformed_form_is_refused_as_go_does() {
+    fn malformed_forms_fail_with_go_messages() {
         let check = |text: &str, reason: &str| {
-            let refused = Form::parse(None, Some(text)).expect_err("it is malformed");
+            let refused = Form::parse(None, Some(text)).expect_err("the form is malformed");
             assert_eq!(String::from_utf8_lossy(&refused), reason);
         };
         check("x=%zz", "invalid URL escape \"%zz\"");
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn content_types_are_read_as_go_does() {
+    fn content_types_parse_as_in_go() {
         let check = |header: &str, is_form: bool, error: Option<&'static str>| {
             assert_eq!(ContentType::parse(header), ContentType { is_form, error }, "{header}");
         };

@@ -1,11 +1,11 @@
-//! The v3 guards that also cover the v2 API: authentication, alarms, the quota and rate limits.
+//! Applies the v3 guards to the v2 API: authentication, alarms, the quota and rate limits.
 //!
-//! While v3 authentication is on, a request needs:
+//! While v3 authentication is enabled, a request requires:
 //!
 //! | request | by default | with an explicit `--enable-v2` |
 //! |---|---|---|
-//! | read or watch keys | what v2 users allow, or v3 root | what v2 users allow |
-//! | write keys | v3 root | what v2 users allow |
+//! | read or watch keys | v2 permission, or v3 root | v2 permission |
+//! | write keys | v3 root | v2 permission |
 //! | list members, read statistics | a v3 user | nothing |
 //! | manage v2 users and roles | v3 root | v3 root, or v2 root if v2 authentication is on |
 //! | change members | v3 root | v3 root |
@@ -26,13 +26,13 @@ use super::audit;
 use super::auth::{authorization, credentials};
 use super::service::V2;
 
-/// The pending result of a guard.
+/// The future that an asynchronous guard returns.
 pub type Verdict<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
 
 /// Bytes that are charged to the quota until this is dropped.
 pub type QuotaCharge<'a> = Box<dyn Send + 'a>;
 
-/// The member's v3 users, quota and limits.
+/// Gives the v2 API access to the member's v3 authentication, quota and rate limits.
 pub trait Guards: Sync {
     /// Authenticates a request by a user name and password, or else by its token or certificate.
     fn log_in<'a>(
@@ -44,17 +44,17 @@ pub trait Guards: Sync {
     /// Counts a request against the rate limit of a v3 user.
     ///
     /// # Errors
-    /// If the user is over the limit.
+    /// Fails if the user is over the limit.
     fn throttle(&self, user: &RequestUser) -> Result<(), Error>;
 
     /// Charges `bytes` to the quota until the result is dropped.
     fn charge(&self, bytes: i64) -> Verdict<'_, QuotaCharge<'_>>;
 }
 
-/// The effect of a request on the store, which decides the alarms that stop it.
+/// The effect of a request on the store, which determines the alarms that block it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// A read or a TTL refresh. No alarm stops it, as none stops a lease renewal.
+    /// A read or a TTL refresh. Like a lease renewal, it is exempt from alarms.
     None,
     Delete,
     /// Stores up to this many bytes.
@@ -73,7 +73,7 @@ impl Effect {
     }
 }
 
-/// Why a request for a key is rejected.
+/// The reason that a key request is denied.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum KeyDenial {
     Credentials,
@@ -81,7 +81,8 @@ pub(crate) enum KeyDenial {
 }
 
 impl V2 {
-    /// Checks a write against the alarms and the quota. Hold the result until it is applied.
+    /// Checks a write against the alarms and the quota. The caller must hold the returned charge
+    /// until the write is applied.
     pub(crate) async fn admit<'a>(
         &self,
         guards: &'a dyn Guards,
@@ -101,7 +102,8 @@ impl V2 {
         !self.member.peek().alarms(alarm).is_empty()
     }
 
-    /// Whether v3 authentication covers keys and listings. Warns once if the flag exempts them.
+    /// Returns whether v3 authentication applies to v2 keys, member lists and statistics. Warns
+    /// once if an explicit `--enable-v2` exempts them.
     pub(crate) fn requires_v3_login(&self) -> bool {
         let is_enabled = self.has_v3_auth();
         if is_enabled && self.config.v2_is_explicit {
@@ -140,7 +142,7 @@ impl V2 {
         if is_allowed { Ok(()) } else { Err(KeyDenial::Credentials) }
     }
 
-    /// Whether a request may list members and read statistics.
+    /// Returns whether the request may list members and read statistics.
     pub(crate) async fn may_inspect(&self, guards: &dyn Guards, parts: &Parts) -> bool {
         !self.requires_v3_login() || self.require_user(guards, parts).await.is_some()
     }
@@ -173,9 +175,9 @@ impl V2 {
         self.require_user(guards, parts).await.filter(|user| self.is_root(user))
     }
 
-    /// Whether the request is from v3 root. If not, the caller checks it against the v2 users.
+    /// Returns whether the request is from v3 root. If not, the caller falls back to the v2 users.
     async fn try_root(&self, guards: &dyn Guards, parts: &Parts) -> bool {
-        // The password of a v2 user should not cost a second hash.
+        // Skip the v3 login for non-root names, so that a v2 user's password is hashed only once.
         if let Some((name, _)) = password(parts)
             && !self.is_root(&RequestUser { name, auth_revision: 0 })
         {
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refresh_is_exempt_only_if_it_cannot_create_a_node() {
+    fn refresh_is_exempt_only_if_it_cannot_create_a_node() {
         let refresh = |method: &str, prev_exist| {
             let (method, path) = (method.to_owned(), "/1/a".into());
             let refresh = Some(true);

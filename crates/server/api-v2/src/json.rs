@@ -1,16 +1,14 @@
-//! JSON as Go's `encoding/json` reads it, with its words for what is malformed.
+//! Parses JSON like Go's `encoding/json`, with the same error messages.
 //!
-//! Names of fields count in any case, an unknown one is ignored, `null` leaves a field as it was,
-//! and what is not UTF-8 is replaced.
-//!
-//! Not here: what is JSON and what is not (`quoin_gocompat::JsonScanner`), writing.
+//! Field names are case-insensitive, unknown fields are ignored, `null` leaves a field unset, and
+//! invalid UTF-8 is replaced. `quoin_gocompat::JsonScanner` validates the syntax.
 
 use quoin_gocompat::{JsonEnd, JsonScanner, read_json_string};
 
-/// How deep arrays and objects may be nested.
+/// Maximum nesting depth of arrays and objects.
 const DEPTH_MAX: usize = 500;
 
-/// A value.
+/// A parsed JSON value. The values of numbers are not kept.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Json {
     Null,
@@ -18,15 +16,15 @@ pub(super) enum Json {
     Number,
     Text(String),
     Array(Vec<Self>),
-    /// The fields in the order in which they stand.
+    /// The fields in source order.
     Object(Vec<(String, Self)>),
 }
 
 impl Json {
-    /// Reads a text that is one value.
+    /// Parses `text` as exactly one JSON value.
     ///
     /// # Errors
-    /// Returns Go's text.
+    /// Returns Go's error message.
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
         let (value, rest) = Self::split_first(text)?;
         let blanks = rest.iter().take_while(|byte| b" \t\r\n".contains(byte)).count();
@@ -36,10 +34,10 @@ impl Json {
         }
     }
 
-    /// Reads the value at the beginning of a text.
+    /// Parses the first JSON value in `text` and ignores the rest.
     ///
     /// # Errors
-    /// Returns Go's text.
+    /// Returns Go's error message.
     pub(super) fn parse_first(text: &[u8]) -> Result<Self, String> {
         Self::split_first(text).map(|(value, _)| value)
     }
@@ -55,7 +53,7 @@ impl Json {
         Ok((Reader { text: value, at: 0 }.value(), rest))
     }
 
-    /// What Go calls a value of this kind.
+    /// Returns the name of the value's type in Go's error messages.
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -67,7 +65,8 @@ impl Json {
         }
     }
 
-    /// Returns a field of an object; the one that stands last counts.
+    /// Returns the last field of an object that matches `name`, ignoring case. A `null` field
+    /// counts as absent.
     pub(super) fn field(&self, name: &str) -> Option<&Self> {
         let Self::Object(fields) = self else { return None };
         let found = fields.iter().rev().find(|(given, _)| given.eq_ignore_ascii_case(name));
@@ -75,21 +74,21 @@ impl Json {
     }
 }
 
-/// Reads a value of which the scanner has seen that it is one.
+/// Builds a value from text that the scanner has already validated.
 struct Reader<'a> {
     text: &'a [u8],
     at: usize,
 }
 
 impl Reader<'_> {
-    /// Returns the next byte; zero, which stands nowhere in JSON, at the end.
+    /// Returns the next byte, or zero at the end of the input. Valid JSON contains no zero byte.
     fn next(&mut self) -> u8 {
         let byte = self.text.get(self.at).copied().unwrap_or_default();
         self.at += 1;
         byte
     }
 
-    /// Returns the next byte that is no blank and not one of those between values.
+    /// Returns the next byte that is not whitespace, a comma or a colon.
     fn next_token(&mut self) -> u8 {
         loop {
             match self.next() {
@@ -141,7 +140,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads a string behind its first quote.
+    /// Parses a string, starting after its opening quote.
     fn string(&mut self) -> String {
         read_json_string(self.text, &mut self.at).unwrap_or_default()
     }
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_as_go_reads_them() {
+    fn values_parse_as_in_go() {
         let check = |given: &[u8], value: Json| assert_eq!(Json::parse(given), Ok(value));
         check(b" null ", Json::Null);
         check(b"-0.5e+7", Json::Number);
@@ -173,15 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn fields_count_in_any_case() {
-        let object = Json::parse(br#"{"user":"a","USER":"b","roles":null}"#).expect("it is valid");
+    fn field_names_are_case_insensitive() {
+        let object = Json::parse(br#"{"user":"a","USER":"b","roles":null}"#).expect("valid JSON");
         assert_eq!(object.field("User"), Some(&text("b")));
         assert_eq!(object.field("roles"), None);
         assert_eq!(object.field("other"), None);
     }
 
     #[test]
-    fn what_is_malformed_is_named_as_in_go() {
+    fn syntax_errors_match_go() {
         let check = |given: &str, reason: &str| {
             assert_eq!(Json::parse(given.as_bytes()), Err(reason.to_owned()), "{given}");
         };

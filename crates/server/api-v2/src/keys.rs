@@ -1,9 +1,9 @@
-//! `/v2/keys`: what a request asks for, and its answer.
+//! The `/v2/keys` endpoint: parses requests and builds their responses.
 //!
-//! A request is checked in etcd's order, so that of several faults the same one is named. What
-//! changes something, and a quorum read, is proposed; other reads look at the view of this member.
+//! Fields are validated in etcd's order, so a request with several errors reports the same one.
+//! Writes and quorum reads are proposed; other reads use this member's view.
 //!
-//! Not here: what a request does (`store::v2`), who may do it (`guards`), waiting (`watch`).
+//! See `store::v2` for the operations, `guards` for authorization and `watch` for watches.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,23 +26,24 @@ use super::render::now_ns;
 use super::service::{Done, V2};
 use super::{audit, path, render};
 
-/// Where they are in URLs.
+/// The URL path prefix of keys.
 pub(super) const URL_PREFIX: &[u8] = b"/v2/keys";
 const METHODS: &str = "HEAD,GET,PUT,POST,DELETE";
-/// Bytes of the paths of all directories that one request may create. A path of 64 kB with a slash
-/// at each second byte would otherwise make 32,000 directories, each with its path.
+/// Maximum total path length of the directories that one request may create. Without it, a 64 kB
+/// path with a slash at every second byte would create 32,000 directories, each storing its full
+/// path.
 const CREATED_PATH_BYTES_MAX: usize = 4 << 20;
 const NANOS_PER_S: u64 = 1_000_000_000;
 
-/// A request for a key.
+/// A parsed `/v2/keys` request.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct KeyRequest {
     pub(super) request: Request,
-    /// Whether the nodes are left out of the answer to a write.
+    /// Whether the response to a successful write omits the nodes.
     pub(super) no_value_on_success: bool,
 }
 
-/// Answers a request for a key. `path` is decoded.
+/// Handles a `/v2/keys` request. `path` must be percent-decoded.
 pub(super) async fn handle<B>(
     v2: &Arc<V2>,
     guards: &dyn Guards,
@@ -99,13 +100,13 @@ where
     }
 }
 
-/// Proposes a request for a key, unless an alarm or the quota rejects it.
+/// Proposes a key request, unless an alarm or the quota rejects it.
 pub(super) async fn write(
     v2: &V2,
     guards: &dyn Guards,
     request: Request,
 ) -> Result<Done, KeyError> {
-    // Before the quota: a write that can never be stored must not raise NOSPACE.
+    // Check the size first: a write that can never be stored must not raise NOSPACE.
     if request.val.len() > v2.member.limits.request_bytes {
         return Err(KeyError::raft(quoin_api::error::Error::RequestTooLarge));
     }
@@ -113,13 +114,13 @@ pub(super) async fn write(
     v2.carry_out(request).await
 }
 
-/// Reads a request for a key; none if it is refused.
+/// Parses and validates a key request. Returns `None` if it is invalid.
 pub(super) fn read(method: &Method, key: &[u8], form: &Form, now_ns: i64) -> Option<Request> {
     let parsed = parse(method, key, form, now_ns).ok()?;
     check_created_paths(&parsed.request).ok().map(|()| parsed.request)
 }
 
-/// Reads the fields of a request for a key.
+/// Converts the form fields of a key request to the request to propose or serve.
 pub(super) fn parse(
     method: &Method,
     key: &[u8],
@@ -145,7 +146,7 @@ pub(super) fn parse(
     }
     let no_value_on_success = flag(form, "noValueOnSuccess")?;
     let ttl_s = time_to_live(form)?;
-    // These two are told apart from their absence, and are named without quotes.
+    // These two fields distinguish false from absent, and etcd's errors name them without quotes.
     let nullable = |name: &str| {
         let invalid = || KeyError::request(Code::InvalidField, format!("invalid value for {name}"));
         form.first(name).map(|text| boolean(text).ok_or_else(invalid)).transpose()
@@ -162,9 +163,9 @@ pub(super) fn parse(
             return Err(KeyError::request(Code::RefreshTtlRequired, "No TTL value set"));
         }
     }
-    // A read through consensus has a method of its own.
+    // A quorum read is proposed with the method `QGET`.
     let method = if *method == Method::GET && quorum { "QGET" } else { method.as_str() };
-    // Reads pass no quota and need no login, so they must not carry a payload into the log.
+    // Reads bypass the quota and need no login, so they must not carry a payload into the log.
     let (value, prev_value) = if method == "QGET" { (&[][..], None) } else { (value, prev_value) };
     let request = Request {
         method: method.to_owned(),
@@ -187,7 +188,7 @@ pub(super) fn parse(
     Ok(KeyRequest { request, no_value_on_success })
 }
 
-/// Returns when a time to live ends. Far too long ones wrap around, as in etcd.
+/// Returns the expiration time for a TTL. Overflow wraps around, as in etcd.
 fn expiration_ns(ttl_s: u64, now_ns: i64) -> i64 {
     now_ns.wrapping_add(ttl_s.wrapping_mul(NANOS_PER_S).cast_signed())
 }
@@ -210,7 +211,7 @@ fn flag(form: &Form, name: &str) -> Result<bool, KeyError> {
     boolean(text).ok_or_else(|| KeyError::request(Code::InvalidField, cause()))
 }
 
-/// Reads decimal digits and nothing else.
+/// Parses an unsigned decimal integer; a sign or prefix is invalid.
 fn unsigned(text: &[u8]) -> Option<u64> {
     parse_uint(std::str::from_utf8(text).ok()?, Base::Ten).ok()
 }
@@ -219,7 +220,7 @@ fn boolean(text: &[u8]) -> Option<bool> {
     parse_bool(std::str::from_utf8(text).ok()?).ok()
 }
 
-/// Refuses a write that would create too many directories.
+/// Rejects a write whose parent directory paths total more than `CREATED_PATH_BYTES_MAX`.
 pub(super) fn check_created_paths(request: &Request) -> Result<(), KeyError> {
     if !matches!(request.method.as_str(), "PUT" | "POST") {
         return Ok(());
@@ -232,7 +233,7 @@ pub(super) fn check_created_paths(request: &Request) -> Result<(), KeyError> {
     Ok(())
 }
 
-/// Returns the status and the body that answer a write.
+/// Returns the status and body of the response to a write.
 pub(super) fn event_body(event: &V2Event, no_value_on_success: bool) -> (StatusCode, Vec<u8>) {
     let is_write = match event.action {
         V2Action::Set | V2Action::Create | V2Action::Update | V2Action::CompareAndSwap => true,
@@ -258,7 +259,7 @@ async fn listing_response(v2: &V2, reading: Reading) -> Result<Response<Body>, K
     Ok(response)
 }
 
-/// Lets a client wait. The answer begins at once.
+/// Starts a watch. The response headers are sent immediately, and the body waits for an event.
 fn watch(v2: &Arc<V2>, options: V2WatchOptions) -> Result<Response<Body>, KeyError> {
     let watching = v2.watchers.watch(options).map_err(KeyError::without_prefix)?;
     let index = watching.start_index;
@@ -268,7 +269,7 @@ fn watch(v2: &Arc<V2>, options: V2WatchOptions) -> Result<Response<Body>, KeyErr
     Ok(response)
 }
 
-/// Sets the headers that say where the store and the log are.
+/// Sets the `X-Etcd-Index`, `X-Raft-Index` and `X-Raft-Term` headers.
 fn set_indexes(v2: &V2, response: &mut Response<Body>, index: u64) {
     let (commit, _) = v2.member.indexes();
     answer::set_number(response, answer::ETCD_INDEX, index);
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_becomes_what_a_leader_of_etcd_would_propose() {
+    fn parsed_request_matches_the_etcd_proposal() {
         let put = || Request { method: "PUT".to_owned(), ..Request::default() };
         check(
             Method::PUT,
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_live_wraps_around_as_in_etcd() {
+    fn ttl_overflow_wraps_as_in_etcd() {
         check(
             Method::PUT,
             "ttl=18446744073709551615",
@@ -341,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_named() {
+    fn invalid_fields_fail_with_etcd_messages() {
         let index = Code::IndexNotNumber;
         refused(Method::PUT, "prevIndex=-1", index, "invalid value for \"prevIndex\"");
         refused(Method::PUT, "prevIndex=", index, "invalid value for \"prevIndex\"");
@@ -360,10 +361,10 @@ mod tests {
     }
 
     #[test]
-    fn a_path_with_too_many_directories_is_refused() {
+    fn path_with_too_many_directories_is_rejected() {
         let path = Bytes::from(b"/a".repeat(30_000));
         let request = Request { method: "PUT".to_owned(), path, ..Request::default() };
-        let error = check_created_paths(&request).expect_err("it is too deep");
+        let error = check_created_paths(&request).expect_err("the path is too deep");
         assert_eq!(error.cause, b"etcdserver: request is too large");
         let read = Request { method: "QGET".to_owned(), ..request };
         assert_eq!(check_created_paths(&read), Ok(()));

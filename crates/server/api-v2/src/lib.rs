@@ -1,16 +1,17 @@
-//! The v2 API over HTTP: `/v2/...` of the client port.
+//! etcd's v2 HTTP API, served under `/v2/` on the client port.
 //!
-//! In reading order: `path` and `form` (what a request says), `keys`, `usual` and `listing`
-//! (requests for keys), `watch` (clients that wait), `members`, `stats`, `auth_http` (the other
-//! paths), `guards`, `auth` and `users` (who may do what), `sync` (the clock of the store),
-//! `render`, `json`, `answer` and `error` (the forms of it all), `audit`; [`service`](V2) is what
-//! they share.
+//! In reading order:
+//! - `path` and `form` (request parsing), and [`service`](V2) (shared state)
+//! - `keys`, `usual`, `listing` and `watch` (key requests), and `sync` (TTL expiry)
+//! - `members`, `stats` and `auth_http` (the other endpoints)
+//! - `guards`, `auth` and `users` (authorization), and `audit`
+//! - `render`, `json`, `answer` and `error` (encoding)
 //!
 //! Invariants:
-//! - Status, headers and body are those of etcd 3.4, also for what is malformed.
-//! - What changes something goes through [`V2::carry_out`], the one place that proposes.
+//! - Statuses, headers and bodies match etcd 3.4, even for malformed requests.
+//! - Handlers propose only through [`V2::carry_out`].
 //!
-//! Not here: what a request does to the store (`store::v2`).
+//! See `store::v2` for how requests are applied.
 
 mod answer;
 mod audit;
@@ -53,7 +54,7 @@ pub use self::usual::{KeyAnswer, Usual};
 pub use self::watch::Watchers;
 
 impl V2 {
-    /// Answers a request whose path is decoded and clean.
+    /// Handles a v2 request. `path` must be percent-decoded and normalized.
     pub async fn handle<B>(
         self: &Arc<Self>,
         guards: &dyn Guards,
@@ -117,9 +118,10 @@ impl V2 {
     }
 }
 
-/// Reads a request for a key as the client port does, and returns what it would propose or read;
-/// none if it is refused, or is for something else. `now_ns` is the time since the epoch. The
-/// bodies of requests for users and roles are read as well. For the fuzz target.
+/// The fuzzing entry point: parses a key request as the client port does and returns what it would
+/// propose or read. Returns `None` if the request is invalid or not for a key.
+///
+/// Also parses the body as a user and as a role. `now_ns` is the Unix time.
 pub fn read_request(
     method: &Method,
     target: &str,
@@ -142,7 +144,7 @@ pub fn read_request(
     keys::read(method, key, &form, now_ns)
 }
 
-/// Says to browsers which origins may ask.
+/// Adds the CORS headers if `origin` is allowed.
 pub fn allow_origins(config: &Config, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
     const METHODS: HeaderName = HeaderName::from_static("access-control-allow-methods");
     const ORIGINS: HeaderName = HeaderName::from_static("access-control-allow-origin");

@@ -1,8 +1,7 @@
-//! Reading directories that may be large.
+//! Lists directories without blocking the network thread.
 //!
-//! A small one is listed where it is asked for. A larger one is listed and written on a thread for
-//! such work, a few at a time, and its answer takes its turn among the large answers of this
-//! member.
+//! A small directory is listed inline. A large one is listed and rendered on a blocking thread, a
+//! few at a time, and its response is charged to the member's budget for large responses.
 
 use std::sync::Arc;
 
@@ -19,32 +18,32 @@ use super::service::V2;
 use super::{answer, render};
 use quoin_response_budget::{self as large, ResponseBudget};
 
-/// Directories that are listed at once.
+/// Maximum number of large listings in progress.
 pub(super) const LISTINGS_AT_ONCE: usize = 4;
-/// Nodes up to which a directory is listed on the network thread.
+/// Maximum number of nodes that are listed inline on the network thread.
 const SMALL_NODES_MAX: usize = 100;
-/// Bytes of paths and values up to which it is listed there.
+/// Maximum total size of the paths and values that are listed inline.
 const SMALL_BYTES_MAX: usize = 256 << 10;
 
-/// What was read.
+/// The result of a v2 read.
 #[derive(Debug)]
 pub(super) struct Reading {
     pub(super) listing: V2Listing,
-    /// The v2 index at which it was read.
+    /// The v2 index at the time of the read.
     pub(super) index: u64,
-    /// Held as long as a large listing is there.
+    /// The concurrency permit, held for as long as a large listing is in memory.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl V2 {
-    /// Reads from the view of this member, and counts it.
+    /// Reads inline from this member's view, and counts the read in the statistics.
     pub(super) fn read(&self, path: &[u8], recursive: bool) -> Result<Reading, KeyError> {
         let read = read_view(&self.member.peek(), path, recursive);
         self.count_read(read.is_ok());
         read
     }
 
-    /// The same for a directory that may be large.
+    /// Reads a possibly large directory, and counts the read in the statistics.
     pub(super) async fn read_listed(
         &self,
         path: &[u8],
@@ -55,7 +54,7 @@ impl V2 {
         read
     }
 
-    /// Reads what may be large without counting it.
+    /// Reads a possibly large directory, without counting the read in the statistics.
     pub(super) async fn list(&self, path: &[u8], recursive: bool) -> Result<Reading, KeyError> {
         let view = self.member.peek();
         if is_small(view.v2(), path) {
@@ -69,7 +68,7 @@ impl V2 {
         Ok(Reading { permit: Some(permit), ..reading })
     }
 
-    /// Returns the answer to a read, with its body and no header.
+    /// Renders a read result as a response without headers.
     pub(super) async fn render(&self, reading: Reading) -> Result<Response<Body>, KeyError> {
         let Reading { listing, permit, .. } = reading;
         let now_ns = now_ns();
@@ -83,7 +82,7 @@ impl V2 {
         };
         let rendered = tokio::task::spawn_blocking(move || {
             let body = render::listing(&listing, now_ns);
-            // The nodes are gone before others are listed.
+            // Free the nodes before releasing the permit to the next listing.
             drop((listing, permit));
             body
         });
@@ -101,7 +100,7 @@ fn read_view(view: &View, path: &[u8], recursive: bool) -> Result<Reading, KeyEr
     Ok(Reading { listing, index: view.v2().index(), permit: None })
 }
 
-/// Whether a path is a file, nothing, or a directory with little below it.
+/// Returns whether `path` is a file, missing, or a directory small enough to list inline.
 fn is_small(view: &V2View, path: &[u8]) -> bool {
     let mut bytes = 0_usize;
     for (position, row) in view.rows(Some(path)).enumerate() {
@@ -129,10 +128,9 @@ mod tests {
 
     use super::*;
 
-    /// A directory was small if it had few nodes: a hundred values of a megabyte were listed and
-    /// written as JSON on the thread that serves connections.
+    /// Counting only nodes would let a hundred 1 MB values be rendered on the network thread.
     #[test]
-    fn a_few_long_values_are_not_small() {
+    fn directory_with_few_large_values_is_not_small() {
         let mut store = V2Store::new();
         let mut put = |path: String, bytes: usize| {
             let (path, val) = (Bytes::from(path), Bytes::from(vec![b'v'; bytes]));
@@ -147,7 +145,7 @@ mod tests {
         let view = store.view();
         assert!(is_small(&view, b"/1/short"));
         assert!(!is_small(&view, b"/1/long"));
-        assert!(is_small(&view, b"/1/long/a"), "one value is not longer than a request");
-        assert!(!is_small(&view, b"/1"), "there are many");
+        assert!(is_small(&view, b"/1/long/a"), "a single value is bounded by the request size");
+        assert!(!is_small(&view, b"/1"), "the root has too many nodes");
     }
 }

@@ -1,6 +1,5 @@
-//! `/v2/members` and `/v2/machines`.
-//!
-//! Not here: whether a change of members is safe, and making it (`quoin_cluster`).
+//! The `/v2/members` and `/v2/machines` endpoints. `quoin_cluster` validates and makes the
+//! membership changes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,11 +20,11 @@ use super::service::V2;
 
 const URL_PREFIX: &[u8] = b"/v2/members";
 
-/// Why a change is refused.
+/// The error response to a membership change.
 enum Refused {
-    /// With this status and text.
+    /// A JSON error with this status and message.
     Message(StatusCode, Vec<u8>),
-    /// It names no member.
+    /// The path has no member ID.
     WithoutId,
 }
 
@@ -42,7 +41,7 @@ impl Refused {
     }
 }
 
-/// Answers `/v2/machines`.
+/// Handles `/v2/machines`, which lists all client URLs.
 pub(super) fn machines(v2: &V2, parts: &Parts) -> Response<Body> {
     if !matches!(parts.method, Method::GET | Method::HEAD) {
         return answer::method_not_allowed("GET,HEAD");
@@ -53,7 +52,7 @@ pub(super) fn machines(v2: &V2, parts: &Parts) -> Response<Body> {
         members.flat_map(|member| member.client_urls.iter().map(String::as_str)).collect();
     urls.sort_unstable();
     let body = urls.join(", ");
-    // etcd lets its library guess the type, and nothing has none.
+    // etcd lets Go sniff the content type, so an empty body has none.
     if body.is_empty() {
         answer::plain(StatusCode::OK, Vec::new())
     } else {
@@ -61,7 +60,7 @@ pub(super) fn machines(v2: &V2, parts: &Parts) -> Response<Body> {
     }
 }
 
-/// Answers `/v2/members` and what is below it.
+/// Handles `/v2/members` and its subpaths.
 pub(super) async fn handle<B>(
     v2: &Arc<V2>,
     guards: &dyn Guards,
@@ -183,8 +182,7 @@ async fn remove(v2: &V2, name: &[u8]) -> Result<Response<Body>, Refused> {
     Ok(answer::plain(StatusCode::NO_CONTENT, Vec::new()))
 }
 
-/// Returns what a change is refused with that has no answer of its own. etcd keeps most reasons to
-/// itself.
+/// Maps a membership error to its response. As in etcd, most errors become a generic 500.
 fn refusal(error: Error) -> Refused {
     match error {
         Error::PeerUrlExists => refused(StatusCode::CONFLICT, "membership: peerURL exists"),
@@ -230,7 +228,7 @@ where
     read_peer_urls(&body).map_err(|text| bad(text.into_bytes()))
 }
 
-/// Reads `{"peerURLs":[...]}`. Errors are those of Go's JSON and of etcd's URLs.
+/// Parses `{"peerURLs":[...]}` and sorts the URLs. Error messages match Go's JSON decoder and etcd.
 fn read_peer_urls(text: &[u8]) -> Result<Vec<String>, String> {
     let json = Json::parse(text)?;
     let wrong = |value: &Json, place: &str| {
@@ -265,7 +263,7 @@ fn read_peer_urls(text: &[u8]) -> Result<Vec<String>, String> {
     }
     let urls: Result<Vec<Url>, String> = urls.into_iter().map(Url::parse).collect();
     let mut urls = urls?;
-    // A socket in the file system is an address for flags, but not in this API.
+    // Flags accept a Unix socket path, but this API requires `host:port`.
     if let Some(url) = urls.iter().find(|url| url.is_unix() && url.port_text().is_empty()) {
         return Err(format!("URL address does not have the form \"host:port\": {url}"));
     }
@@ -285,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_named() {
+    fn invalid_bodies_fail_with_etcd_messages() {
         let check = |text: &str, reason: &str| {
             assert_eq!(read_peer_urls(text.as_bytes()), Err(reason.to_owned()), "{text}");
         };

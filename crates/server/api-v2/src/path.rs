@@ -1,21 +1,19 @@
-//! Paths of requests, as the router of etcd sees them.
+//! Decodes and normalizes request paths like etcd's HTTP router.
 //!
-//! A path is decoded first and cleaned then: a request whose path is not clean is sent to the clean
-//! one, so no handler ever sees `..` or `//`.
-//!
-//! Not here: which path belongs to whom.
+//! A path is percent-decoded first and then cleaned. A request with an unclean path is redirected,
+//! so no handler sees `..` or `//`.
 
 use quoin_gocompat::{canonical_path, clean_path, escape_path, unescape};
 
-/// Where the keys of clients are in the store.
+/// The store directory that holds client keys.
 pub(super) const KEYS_PREFIX: &str = "/1";
 
-/// Undoes the percent encoding of a path; nothing if it is malformed.
+/// Percent-decodes a path. Returns `None` if an escape is malformed.
 pub fn decode(raw: &str) -> Option<Vec<u8>> {
     unescape(raw.as_bytes(), false).ok()
 }
 
-/// Returns the clean path below a prefix, which is clean itself.
+/// Joins `path` to the clean path `prefix` and cleans the result.
 pub(super) fn join(prefix: &str, path: &[u8]) -> Vec<u8> {
     let mut joined = Vec::with_capacity(prefix.len() + 1 + path.len());
     joined.extend_from_slice(prefix.as_bytes());
@@ -24,7 +22,8 @@ pub(super) fn join(prefix: &str, path: &[u8]) -> Vec<u8> {
     clean_path(&joined)
 }
 
-/// Returns where a request goes whose path is not clean. A slash at the end stays.
+/// Returns the redirect target for an unclean path, or `None` if the path is clean. Keeps a
+/// trailing slash.
 pub fn redirect(path: &[u8], query: Option<&str>) -> Option<String> {
     if is_clean(path) {
         return None;
@@ -41,7 +40,8 @@ pub fn redirect(path: &[u8], query: Option<&str>) -> Option<String> {
     Some(location)
 }
 
-/// Whether a path is rooted and has neither `.` nor `..` nor an empty part, but for one at its end.
+/// Returns whether `path` is absolute and has no `.`, `..` or empty segment. A trailing slash is
+/// allowed.
 fn is_clean(path: &[u8]) -> bool {
     let Some(inner) = path.strip_prefix(b"/") else { return false };
     let inner = inner.strip_suffix(b"/").unwrap_or(inner);
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clean_path_stays() {
+    fn is_clean_agrees_with_clean() {
         for path in
             ["/", "/a", "/a/", "/a/b.c/..d", "", "a", "//", "/a//", "/./a", "/a/..", "/a//b"]
         {
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_are_undone() {
+    fn percent_escapes_are_decoded() {
         assert_eq!(decode("/a%20b%2Fc+d"), Some(b"/a b/c+d".to_vec()));
         assert_eq!(decode("/%ff"), Some(vec![b'/', 0xff]));
         assert_eq!(decode("/%z1"), None);
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_is_not_clean_is_sent_on() {
+    fn unclean_path_is_redirected() {
         let check = |path: &str, query: Option<&str>, location: Option<&str>| {
             assert_eq!(redirect(path.as_bytes(), query).as_deref(), location, "{path}");
         };
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stay_below_their_prefix() {
+    fn join_cleans_the_prefixed_key() {
         assert_eq!(join("/1", b""), b"/1");
         assert_eq!(join("/1", b"/"), b"/1");
         assert_eq!(join("/1", b"/a/b/"), b"/1/a/b");

@@ -1,9 +1,8 @@
-//! Events and nodes as JSON, byte for byte as Go's `encoding/json` writes etcd's.
+//! Renders events and nodes as JSON, byte for byte like etcd.
 //!
-//! Invariants:
-//! - A time to live is reckoned from `now_ns`, so it may be negative: a node stays until the leader
-//!   says that its time is over.
-//! - Whether an event is a refresh is not shown, as in etcd.
+//! - The TTL is computed from `now_ns` and may be negative, because a node remains until the
+//!   leader's `SYNC` entry expires it.
+//! - As in etcd, the JSON does not show whether an event is a refresh.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -12,11 +11,11 @@ use time::OffsetDateTime;
 
 use super::path::KEYS_PREFIX;
 
-/// Bytes of an answer around its nodes.
+/// Estimated size of a response without its nodes.
 const ENVELOPE_BYTES: usize = 64;
 const NANOS_PER_S: i64 = 1_000_000_000;
 
-/// Returns an event without its line end, which depends on whether nodes are wanted.
+/// Renders an event as one line of JSON. Omits the nodes unless `with_nodes` is set.
 pub(super) fn event(event: &V2Event, with_nodes: bool, now_ns: i64) -> Vec<u8> {
     let nodes = std::iter::once(&event.node).chain(&event.prev_node);
     let mut out = Vec::with_capacity(ENVELOPE_BYTES + nodes.map(node_bytes).sum::<usize>());
@@ -35,7 +34,7 @@ pub(super) fn event(event: &V2Event, with_nodes: bool, now_ns: i64) -> Vec<u8> {
     out
 }
 
-/// Returns the answer to a read.
+/// Renders the response body of a read.
 pub(super) fn listing(listing: &V2Listing, now_ns: i64) -> Vec<u8> {
     let mut out = Vec::with_capacity(listing_bytes(listing));
     out.extend_from_slice(b"{\"action\":\"get\",\"node\":");
@@ -44,25 +43,26 @@ pub(super) fn listing(listing: &V2Listing, now_ns: i64) -> Vec<u8> {
     out
 }
 
-/// Bytes that the answer to a read will have, about; more only if a text has much to escape.
+/// Estimates the size of a read's response body. Heavy escaping can exceed the estimate.
 pub(super) fn listing_bytes(listing: &V2Listing) -> usize {
     ENVELOPE_BYTES + listing.below.iter().chain([&listing.node]).map(node_bytes).sum::<usize>()
 }
 
-/// Bytes that a node will have, about.
+/// Estimates the rendered size of a node.
 fn node_bytes(node: &V2Node) -> usize {
-    /// The names of the fields and the numbers.
+    /// Allowance for field names and numbers.
     const FIELDS_BYTES: usize = 96;
     FIELDS_BYTES + node.key.len() + node.value.as_ref().map_or(0, |value| value.len())
 }
 
-/// A directory that is being written, with whether a node stands in it already.
+/// A node whose JSON object is still open, and whether a child has been written.
 struct Open<'a> {
     node: &'a V2Node,
     has_nodes: bool,
 }
 
-/// Writes a node and what is below it. Nesting is as deep as a client made it, so this is a loop.
+/// Appends `top` and its descendants. Uses an explicit stack because clients control the nesting
+/// depth.
 fn push_node<'a>(
     out: &mut Vec<u8>,
     top: &'a V2Node,
@@ -73,12 +73,12 @@ fn push_node<'a>(
     push_head(out, top, now_ns);
     open.push(Open { node: top, has_nodes: false });
     for node in below {
-        // A node that is not in the directory written last ends it.
+        // Close every open node that is not an ancestor of this one.
         while let Some(last) = open.pop_if(|last| !is_in(node, last.node)) {
             push_tail(out, &last);
         }
         let Some(directory) = open.last_mut() else { break };
-        // A directory says that it is one, so there is a field before its nodes.
+        // A comma is always needed, because the `dir` field precedes `nodes`.
         out.extend_from_slice(if directory.has_nodes { b"," } else { b",\"nodes\":[" });
         directory.has_nodes = true;
         push_head(out, node, now_ns);
@@ -90,12 +90,12 @@ fn push_node<'a>(
 }
 
 fn is_in(node: &V2Node, directory: &V2Node) -> bool {
-    // The root of all is its own prefix.
+    // The store root `/` already includes the separator.
     let prefix: &[u8] = if directory.key == b"/"[..] { b"" } else { &directory.key };
     node.key.strip_prefix(prefix).is_some_and(|rest| rest.starts_with(b"/"))
 }
 
-/// Writes the fields before the nodes of a directory.
+/// Appends the fields that precede a node's children.
 fn push_head(out: &mut Vec<u8>, node: &V2Node, now_ns: i64) {
     out.push(b'{');
     let key = node.key.strip_prefix(KEYS_PREFIX.as_bytes()).unwrap_or(&node.key);
@@ -118,7 +118,7 @@ fn push_head(out: &mut Vec<u8>, node: &V2Node, now_ns: i64) {
     }
 }
 
-/// Writes the fields behind the nodes of a directory.
+/// Appends the fields that follow a node's children, and closes its object.
 fn push_tail(out: &mut Vec<u8>, open: &Open<'_>) {
     if open.has_nodes {
         out.push(b']');
@@ -137,7 +137,7 @@ fn push_name(out: &mut Vec<u8>, name: &str) {
     out.extend_from_slice(b"\":");
 }
 
-/// Writes a number unless it is zero.
+/// Appends a numeric field, unless it is zero.
 fn push_number(out: &mut Vec<u8>, name: &str, number: impl Into<i128>) {
     let number = number.into();
     if number != 0 {
@@ -146,13 +146,13 @@ fn push_number(out: &mut Vec<u8>, name: &str, number: impl Into<i128>) {
     }
 }
 
-/// Returns the seconds that are left, those that have begun in full.
+/// Returns the remaining TTL in seconds, rounded up.
 fn ttl_s(expiration_ns: i64, now_ns: i64) -> i64 {
     let left_ns = expiration_ns.saturating_sub(now_ns);
     left_ns / NANOS_PER_S + i64::from(left_ns % NANOS_PER_S > 0)
 }
 
-/// Returns a time as RFC 3339 has it, with as many digits of a second as it needs.
+/// Formats Unix nanoseconds as RFC 3339, without trailing zeros in the fraction.
 fn timestamp(nanos: i64) -> String {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(nanos))
         .expect("64 bits of nanoseconds lie between the years 1677 and 2262");
@@ -175,13 +175,13 @@ fn timestamp(nanos: i64) -> String {
     text
 }
 
-/// Returns a time as Go's JSON has it.
+/// Formats a time like Go's JSON encoder.
 pub(super) fn system_time(at: SystemTime) -> String {
     let nanos = OffsetDateTime::from(at).unix_timestamp_nanos();
     timestamp(i64::try_from(nanos).unwrap_or(i64::MAX))
 }
 
-/// Nanoseconds since the epoch.
+/// Returns the current Unix time in nanoseconds.
 pub(super) fn now_ns() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_is_nested_as_the_paths_are() {
+    fn listing_nests_nodes_by_path() {
         check_listing(directory("/1", 0), vec![], r#"{"action":"get","node":{"dir":true}}"#);
         check_listing(
             directory("/1", 0),
@@ -239,11 +239,12 @@ mod tests {
     }
 
     #[test]
-    fn an_event_has_its_nodes_only_if_they_are_wanted() {
+    fn event_includes_nodes_only_on_request() {
         let node = V2Node { expiration_ns: Some(1_500_000_000), ..file("/1/a", "1", 4) };
         let previous = Some(V2Node { expiration_ns: Some(-10), ..file("/1/a", "0", 3) });
         let set = V2Event { action: V2Action::Set, node, prev_node: previous, refresh: true };
-        let shown = |with_nodes| String::from_utf8(event(&set, with_nodes, 0)).expect("it is text");
+        let shown =
+            |with_nodes| String::from_utf8(event(&set, with_nodes, 0)).expect("the JSON is UTF-8");
         assert_eq!(shown(false), "{\"action\":\"set\"}\n");
         assert_eq!(
             shown(true),
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_live_counts_the_second_that_has_begun() {
+    fn ttl_rounds_up() {
         let check = |left_ns, ttl| assert_eq!(ttl_s(left_ns, 0), ttl, "{left_ns}");
         check(1, 1);
         check(NANOS_PER_S, 1);

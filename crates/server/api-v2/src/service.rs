@@ -1,6 +1,4 @@
-//! What the handlers of the v2 API share: the member, and the one way to change or read its store.
-//!
-//! Not here: what a path asks for.
+//! The state shared by the v2 handlers, and their common paths for reading bodies and proposing.
 
 use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
@@ -28,11 +26,11 @@ use crate::form::{ContentType, Form};
 use crate::listing::{self, Reading};
 use crate::watch::Watchers;
 
-/// Bytes of a body for each byte that a request may have: a form writes a byte as three.
+/// Body bytes allowed per byte of the request size limit: percent-encoding can triple the size.
 const BODY_BYTES_PER_BYTE: usize = 3;
-/// Bytes of a body beyond that, for the other fields.
+/// Additional body bytes allowed for the other form fields.
 const BODY_OVERHEAD_BYTES: usize = 64 << 10;
-/// Bytes that a form may have in etcd.
+/// Maximum size of a form, as in etcd.
 const FORM_BYTES_MAX: usize = 10 << 20;
 
 /// The v2 API of one member.
@@ -45,32 +43,32 @@ pub struct V2 {
     pub(crate) changes: MemberChanges,
     pub(crate) room: Arc<ResponseBudget>,
     reads: Reads,
-    /// Held while a password is hashed.
+    /// Limits concurrent password hashing.
     pub(crate) hashing: Semaphore,
-    /// Held while a directory is listed.
+    /// Limits concurrent listings of large directories.
     pub(crate) listing: Arc<Semaphore>,
     pub(crate) has_auth_directories: AtomicBool,
     pub(crate) exemption_warning: Once,
 }
 
-/// Reads that were answered by this member alone, which the store does not count.
+/// Counts local reads, which bypass Raft and so are missing from the store's statistics.
 #[derive(Default)]
 struct Reads {
     success: Counter,
     fail: Counter,
 }
 
-/// What became of a request.
+/// The result of a successful v2 request.
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// It changed something.
+    /// The event that a write produced.
     Event(Arc<V2Event>),
-    /// It read something.
+    /// The result of a read.
     Read(Reading),
 }
 
 impl V2 {
-    /// The API of the member that `peer_versions` know. Nobody has asked it anything yet.
+    /// Creates the v2 API for the member in `peer_versions`.
     pub fn new(
         peer_versions: Arc<PeerVersions>,
         config: Arc<Config>,
@@ -98,7 +96,7 @@ impl V2 {
         v2
     }
 
-    /// Reads the fields of a request.
+    /// Parses the form fields of a request from its query and body.
     pub(crate) async fn form<B>(&self, parts: &Parts, body: Pin<&mut B>) -> Result<Form, KeyError>
     where
         B: hyper::body::Body<Data = Bytes>,
@@ -121,7 +119,7 @@ impl V2 {
         }
     }
 
-    /// Reads the body of a request.
+    /// Reads a request body, up to the size limit.
     pub(crate) async fn body<B>(&self, mut body: Pin<&mut B>) -> Result<Bytes, KeyError>
     where
         B: hyper::body::Body<Data = Bytes>,
@@ -142,9 +140,10 @@ impl V2 {
         Ok(Bytes::from(read))
     }
 
-    /// Proposes a request and waits until it is applied here. While a member is in the cluster that
-    /// cannot apply requests of the v2 API, an etcd 3.6 or later, writes and quorum reads are
-    /// answered 300 with the reason as the cause.
+    /// Proposes a request and waits until this member has applied it.
+    ///
+    /// Fails with error code 300 while any member runs etcd 3.6 or later, which cannot apply v2
+    /// requests. That includes quorum reads.
     pub(crate) async fn carry_out(&self, request: V2Request) -> Result<Done, KeyError> {
         if let Some(reason) = self.peer_versions.refusal_heard().await {
             return Err(KeyError::request(Code::RaftInternal, reason));
@@ -168,7 +167,7 @@ impl V2 {
         counter.add(1);
     }
 
-    /// How often reads of this member alone succeeded and failed.
+    /// Returns the numbers of successful and failed local reads.
     pub(crate) fn local_reads(&self) -> (u64, u64) {
         (self.reads.success.load(), self.reads.fail.load())
     }

@@ -1,6 +1,4 @@
-//! `/v2/stats`: what this member has counted.
-//!
-//! Not here: counting (`store::v2`, `metrics::appends`, `peer`).
+//! The `/v2/stats` endpoints. The counters come from `store::v2`, `metrics::appends` and `peer`.
 
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
@@ -13,7 +11,7 @@ use tonic::body::Body;
 use super::service::V2;
 use super::{answer, render};
 
-/// Answers `/v2/stats/store`.
+/// Handles `/v2/stats/store`.
 pub(super) fn store(v2: &V2, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
         return answer::method_not_allowed("GET");
@@ -58,7 +56,7 @@ pub(super) fn store(v2: &V2, parts: &Parts) -> Response<Body> {
     answer::json(StatusCode::OK, format!("{{{}}}", rows.join(",")).into_bytes())
 }
 
-/// Answers `/v2/stats/self`.
+/// Handles `/v2/stats/self`.
 pub(super) fn own(v2: &V2, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
         return answer::method_not_allowed("GET");
@@ -88,14 +86,14 @@ pub(super) fn own(v2: &V2, parts: &Parts) -> Response<Body> {
     answer::json(StatusCode::OK, body)
 }
 
-/// Requests and bytes per second, unless nothing moves.
+/// Formats the request and byte rate fields, or nothing if there is no traffic.
 fn rates(way: &str, per_s: Option<(f64, f64)>) -> String {
     let Some((requests, bytes)) = per_s else { return String::new() };
     let (requests, bytes) = (float(requests), float(bytes));
     format!(",\"{way}PkgRate\":{requests},\"{way}BandwidthRate\":{bytes}")
 }
 
-/// Answers `/v2/stats/leader`.
+/// Handles `/v2/stats/leader`.
 pub(super) fn leader(v2: &V2, parts: &Parts) -> Response<Body> {
     if parts.method != Method::GET {
         return answer::method_not_allowed("GET");
@@ -127,8 +125,8 @@ fn follower(id: &str, stats: &FollowerStats) -> String {
     )
 }
 
-/// Returns a number as Go's JSON has it: the fewest digits, with an exponent where it is far from
-/// 1.
+/// Formats a float like Go's JSON encoder: the shortest form, with an exponent for very small or
+/// large values.
 fn float(number: f64) -> String {
     let size = number.abs();
     if size == 0.0 || (1e-6..1e21).contains(&size) {
@@ -146,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_gos() {
+    fn floats_format_as_in_go() {
         let check = |number: f64, text: &str| assert_eq!(float(number), text);
         check(0.0, "0");
         check(0.25, "0.25");
@@ -156,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_was_sent_nothing_has_an_endless_minimum() {
+    fn follower_without_samples_reports_the_sentinel_minimum() {
         assert_eq!(
             follower("a", &FollowerStats::default()),
             "\"a\":{\"latency\":{\"current\":0,\"average\":0,\"standardDeviation\":0,\

@@ -1,5 +1,5 @@
-//! The clock of the v2 store: the leader says through the log what time it is, so that every member
-//! ends the same nodes at the same entry.
+//! Expires v2 nodes: the leader proposes its clock in `SYNC` entries, so every member expires the
+//! same nodes at the same log index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,11 @@ use quoin_log as log;
 
 use super::render::now_ns;
 
-/// How often the leader looks whether some node may end, as in etcd.
+/// The interval between `SYNC` proposals, as in etcd.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Proposes the time as long as some node ends by itself and this member leads. Never ends.
+/// Proposes `SYNC` periodically while this member is the leader and any node has a TTL. Never
+/// returns.
 pub async fn run(peer_versions: Arc<PeerVersions>) {
     let member = &peer_versions.member;
     let mut ticks = tokio::time::interval(INTERVAL);
@@ -23,15 +24,15 @@ pub async fn run(peer_versions: Arc<PeerVersions>) {
         if !member.is_leader() || !member.view().v2().has_expiring() {
             continue;
         }
-        // Expiry is a delete, which CORRUPT stops, as it does for leases.
+        // Expiry is a delete, so the CORRUPT alarm suspends it, as it does for leases.
         let is_corrupt = !member.view().alarms(AlarmType::Corrupt).is_empty();
         if is_corrupt || peer_versions.refusal().is_some() {
             continue;
         }
         let request = Request { method: "SYNC".to_owned(), time: now_ns(), ..Request::default() };
-        // If it is lost the next one makes up for it.
+        // A lost proposal is harmless; the next one supersedes it.
         if let Err(error) = member.propose_v2(request).await {
-            log::debug!("failed to propose the time", "error" => error.to_string());
+            log::debug!("failed to propose a v2 SYNC request", "error" => error.to_string());
         }
     }
 }

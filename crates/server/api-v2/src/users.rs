@@ -1,9 +1,7 @@
-//! Users and roles of the v2 API: their JSON, how they are changed, and what a role allows.
+//! v2 users and roles: their JSON encoding, updates and permission checks.
 //!
-//! The JSON is etcd's to the byte, because a member that runs etcd reads it. So a list that is
-//! absent (`null`) is told apart from an empty one.
-//!
-//! Not here: where they are kept, and passwords.
+//! The JSON matches etcd's byte for byte, because etcd members also read it. An absent list
+//! (`null`) therefore differs from an empty one. See `auth` for storage and passwords.
 
 use std::collections::BTreeSet;
 
@@ -11,28 +9,28 @@ use quoin_store::push_json_string;
 
 use super::json::Json;
 
-/// The role that may do everything.
+/// The role with full access.
 pub(super) const ROOT: &str = "root";
-/// The role of those who do not say who they are.
+/// The role of unauthenticated clients.
 pub(super) const GUEST: &str = "guest";
 
-/// A list that may be absent.
+/// A list of strings that may be `null` in JSON.
 pub(super) type List = Option<Vec<String>>;
 
-/// A user.
+/// A stored v2 user, or a request to create or update one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) name: String,
-    /// The hash of the password, or in a request the password itself; may be empty.
+    /// The password hash, or the plaintext password in a request. May be empty.
     pub(super) password: String,
     pub(super) roles: List,
     /// Roles to add.
     pub(super) grant: List,
-    /// Roles to take away.
+    /// Roles to remove.
     pub(super) revoke: List,
 }
 
-/// A role.
+/// A stored v2 role, or a request to create or update one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Role {
     pub(super) name: String,
@@ -41,14 +39,14 @@ pub(super) struct Role {
     pub(super) revoke: Option<Permissions>,
 }
 
-/// Patterns of keys that may be read and written.
+/// The key patterns that a role may read and write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Permissions {
     pub(super) read: List,
     pub(super) write: List,
 }
 
-/// A change that contradicts what is there. The text lacks etcd's `auth: `.
+/// The message for an update that conflicts with the stored state, without etcd's `auth: ` prefix.
 pub(super) type Conflict = String;
 
 pub(super) fn is_empty(list: &List) -> bool {
@@ -60,7 +58,7 @@ fn entries(list: &List) -> &[String] {
 }
 
 impl User {
-    /// Reads a user. Nothing if a field is of the wrong kind.
+    /// Decodes a user from JSON. Returns `None` if a field has the wrong type.
     pub(super) fn read(json: &Json) -> Option<Self> {
         check_object(json)?;
         Some(Self {
@@ -90,7 +88,7 @@ impl User {
         out.push(b'}');
     }
 
-    /// Gives the user `root` the role of that name.
+    /// Adds the root role if this is the `root` user.
     pub(super) fn with_root(mut self) -> Self {
         let has_root = entries(&self.roles).iter().any(|role| role == ROOT);
         if self.name == ROOT && !has_root {
@@ -99,7 +97,7 @@ impl User {
         self
     }
 
-    /// Returns the user after a change, whose password is hashed already or empty.
+    /// Returns the user with `change` applied. The password in `change` must be hashed or empty.
     pub(super) fn merge(&self, change: &Self) -> Result<Self, Conflict> {
         let password = match change.password.as_str() {
             "" => &self.password,
@@ -127,17 +125,17 @@ impl User {
 }
 
 impl Role {
-    /// The role that may do everything.
+    /// Returns the built-in root role.
     pub(super) fn root() -> Self {
         Self { name: ROOT.to_owned(), permissions: Permissions::all(), ..Self::default() }
     }
 
-    /// What everybody may do unless an operator says otherwise.
+    /// Returns the default guest role, which may read and write all keys.
     pub(super) fn guest() -> Self {
         Self { name: GUEST.to_owned(), permissions: Permissions::all(), ..Self::default() }
     }
 
-    /// Reads a role. Nothing if a field is of the wrong kind.
+    /// Decodes a role from JSON. Returns `None` if a field has the wrong type.
     pub(super) fn read(json: &Json) -> Option<Self> {
         check_object(json)?;
         let permissions = |name| match json.field(name) {
@@ -166,12 +164,13 @@ impl Role {
         out.push(b'}');
     }
 
-    /// Whether a change adds or takes away nothing, so that it is a new role.
+    /// Returns whether this request grants and revokes nothing, which makes it a request to create
+    /// the role.
     pub(super) fn is_new(&self) -> bool {
         [&self.grant, &self.revoke].into_iter().flatten().all(Permissions::is_empty)
     }
 
-    /// Returns the role after a change.
+    /// Returns the role with the grants and revocations of `change` applied.
     pub(super) fn merge(&self, change: &Self) -> Result<Self, Conflict> {
         let mut permissions = self.permissions.clone();
         if let Some(grant) = &change.grant {
@@ -183,12 +182,12 @@ impl Role {
         Ok(Self { name: self.name.clone(), permissions, grant: None, revoke: None })
     }
 
-    /// Whether the role may read or write one key.
+    /// Returns whether the role may read `key`, or write it if `writes` is set.
     pub(super) fn may_access(&self, key: &[u8], writes: bool) -> bool {
         self.name == ROOT || self.permissions.of(writes).iter().any(|pattern| matches(pattern, key))
     }
 
-    /// Whether the role may read or write a key and all below it.
+    /// Returns whether the role may read or write `key` and all its descendants.
     pub(super) fn may_access_below(&self, key: &[u8], writes: bool) -> bool {
         let mut patterns = self.permissions.of(writes).iter();
         self.name == ROOT || patterns.any(|pattern| pattern.ends_with('*') && matches(pattern, key))
@@ -247,7 +246,7 @@ impl Permissions {
         })
     }
 
-    /// What was not granted is not missed.
+    /// Removes the patterns in `less`, ignoring any that were not granted.
     fn revoke(&self, less: &Self) -> Self {
         let remove = |old: &List, less: &List| {
             let mut all: BTreeSet<String> = entries(old).iter().cloned().collect();
@@ -303,22 +302,22 @@ mod tests {
     use super::*;
 
     fn user(text: &str) -> Option<User> {
-        User::read(&Json::parse(text.as_bytes()).expect("it is JSON"))
+        User::read(&Json::parse(text.as_bytes()).expect("valid JSON"))
     }
 
     fn role(text: &str) -> Role {
-        Role::read(&Json::parse(text.as_bytes()).expect("it is JSON")).expect("it is a role")
+        Role::read(&Json::parse(text.as_bytes()).expect("valid JSON")).expect("a valid role")
     }
 
     #[track_caller]
     fn check_user(given: &str, written: &str) {
         let mut out = Vec::new();
-        user(given).expect("it is a user").push(&mut out);
+        user(given).expect("a valid user").push(&mut out);
         assert_eq!(String::from_utf8_lossy(&out), written);
     }
 
     #[test]
-    fn a_user_is_written_as_etcd_does() {
+    fn user_json_matches_etcd() {
         check_user("{\"user\":\"a\"}", "{\"user\":\"a\",\"roles\":null}");
         check_user(
             "{\"USER\":\"a\",\"password\":\"<\",\"roles\":[],\"grant\":[],\"x\":1}",
@@ -333,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_is_written_as_etcd_does() {
+    fn role_json_matches_etcd() {
         let given = "{\"role\":\"r\",\"permissions\":{\"kv\":{\"read\":[\"/a\"]}},\"grant\":{}}";
         let mut out = Vec::new();
         role(given).push(&mut out);
@@ -345,11 +344,11 @@ mod tests {
     }
 
     #[test]
-    fn roles_are_granted_once_and_revoked_once() {
+    fn duplicate_grant_and_unknown_revoke_conflict() {
         let bob = user("{\"user\":\"b\",\"password\":\"h\",\"roles\":[\"y\",\"x\"]}");
-        let bob = bob.expect("it is a user");
+        let bob = bob.expect("a valid user");
         let merge = |change: &str| {
-            let merged = bob.merge(&user(change).expect("it is a user"));
+            let merged = bob.merge(&user(change).expect("a valid user"));
             merged.map(|user| (user.password, user.roles.unwrap_or_default().join(",")))
         };
         let change = "{\"user\":\"b\",\"grant\":[\"a\"],\"revoke\":[\"y\"]}";
@@ -365,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_are_granted_once() {
+    fn duplicate_permission_grant_conflicts() {
         let old = role("{\"role\":\"r\",\"permissions\":{\"kv\":{\"read\":[\"/b\",\"/a\"]}}}");
         let change = role("{\"grant\":{\"kv\":{\"read\":[\"/a\"]}}}");
         assert_eq!(old.merge(&change), Err("Granting duplicate read permission /a".to_owned()));
@@ -373,13 +372,13 @@ mod tests {
             "{\"grant\":{\"kv\":{\"write\":[\"/c\"]}},\
              \"revoke\":{\"kv\":{\"read\":[\"/b\",\"/z\"]}}}",
         );
-        let merged = old.merge(&change).expect("nothing contradicts");
+        let merged = old.merge(&change).expect("the change has no conflicts");
         assert_eq!(merged.permissions.read, Some(vec!["/a".to_owned()]));
         assert_eq!(merged.permissions.write, Some(vec!["/c".to_owned()]));
     }
 
     #[test]
-    fn a_pattern_is_exact_or_a_prefix() {
+    fn pattern_matches_exactly_or_by_prefix() {
         let allowed =
             role("{\"role\":\"r\",\"permissions\":{\"kv\":{\"read\":[\"/a\",\"/b*\",\"\"]}}}");
         assert!(allowed.may_access(b"/a", false));

@@ -1,9 +1,9 @@
-//! Usual requests for keys: one value is read or set, and nothing else is said.
+//! The fast path for the most common key requests: a plain GET or PUT of one value, with no query.
 //!
-//! Nearly all requests of old clients are such. The general forms of requests and responses cost
-//! more than what they ask for, so these are answered without them.
+//! Building the general HTTP request and response types costs more than serving such a request, so
+//! this path avoids them.
 //!
-//! Invariant: such a request is answered as `keys` answers it.
+//! Invariant: the response is identical to the one that `keys` would produce.
 
 use std::net::SocketAddr;
 
@@ -18,39 +18,41 @@ use super::render::{self, now_ns};
 use super::service::{Done, V2};
 use super::{answer, audit};
 
-/// The answer to a usual request.
+/// The response to a fast-path request.
 #[derive(Debug)]
 pub enum Usual {
-    /// The key.
+    /// A successful response.
     Key(KeyAnswer),
-    /// What is not usual about it turned out later.
+    /// A full HTTP response, for a write that failed.
     Response(Box<Response<Body>>),
 }
 
-/// A key as JSON, and what the headers say beside it.
+/// A successful key response: the JSON body and the header values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyAnswer {
-    /// Whether the request has created the key.
+    /// 201 if the request created the key, and 200 otherwise.
     pub status: StatusCode,
-    /// The v2 index.
+    /// The v2 index, for `X-Etcd-Index`.
     pub etcd_index: u64,
-    /// The committed index of the log.
+    /// The commit index, for `X-Raft-Index`.
     pub raft_index: u64,
-    /// The term.
+    /// The Raft term, for `X-Raft-Term`.
     pub raft_term: u64,
-    /// The body.
+    /// The JSON body.
     pub body: Vec<u8>,
 }
 
 impl KeyAnswer {
-    /// Whether the body is sent with its length in front, as in Go.
+    /// Returns whether the body is small enough to send with `Content-Length` instead of chunked,
+    /// as in Go.
     pub fn is_counted(&self) -> bool {
         self.body.len() <= answer::COUNTED_BYTES_MAX
     }
 }
 
 impl V2 {
-    /// Answers a request if it is usual. Nothing has been done if it is not.
+    /// Serves a request on the fast path. Returns `None`, with no side effects, if the request
+    /// needs the general path.
     pub async fn answer_usual(
         &self,
         guards: &dyn Guards,
@@ -84,17 +86,17 @@ impl V2 {
             (Some(record), Usual::Response(response)) => audit::end_with(record, response),
             (None, _) => {}
         }
-        // The look at the setting counts if the request was answered here.
+        // Count the read of the auth setting only now, because the general path counts its own.
         self.count_read(setting.is_some());
         Some(answer)
     }
 
-    /// Reads a key that has a value.
+    /// Reads a key. Returns `None` if it is missing or a directory.
     fn read_value(&self, key: &[u8]) -> Option<KeyAnswer> {
         let view = self.member.peek();
         let path = [super::path::KEYS_PREFIX.as_bytes(), key].concat();
         let listing = view.v2().get(&path, false).ok()?;
-        // What is below a directory may be much, and takes its turn.
+        // A directory may be large, so leave it to the general path.
         listing.node.value.as_ref()?;
         self.count_read(true);
         let body = render::listing(&listing, now_ns());
@@ -108,7 +110,7 @@ impl V2 {
                 let (status, body) = keys::event_body(&event, no_value_on_success);
                 return Usual::Key(self.key_answer(status, event.index(), body));
             }
-            // No write is answered so.
+            // Unreachable: a write never returns a read result.
             Ok(Done::Read(_)) => answer::not_found(),
             Err(error) => error.without_prefix().into_response(),
         };
@@ -123,8 +125,8 @@ impl V2 {
     }
 }
 
-/// Returns the path of a key, with the slash before it, if it stands in a request as it is: clean,
-/// without escapes and without a query.
+/// Returns the key, with its leading slash, if the target needs no decoding or cleaning and has no
+/// query.
 fn plain_key(target: &Uri) -> Option<&[u8]> {
     let key = target.path().as_bytes().strip_prefix(URL_PREFIX)?;
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(byte);
@@ -138,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_keys_that_stand_there_as_they_are_are_plain() {
+    fn fast_path_accepts_only_plain_keys() {
         let key = |target: &'static str| {
             plain_key(&Uri::from_static(target))
                 .map(|key| String::from_utf8_lossy(key).into_owned())

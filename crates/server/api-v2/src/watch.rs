@@ -1,17 +1,18 @@
-//! Clients that wait for a change of the v2 store.
+//! Delivers v2 store events to watching clients.
 //!
-//! The consensus thread puts the events of a turn into an inbox and rings; one task matches them to
-//! the watchers and puts them into the queues of those, which wakes their connections. A watcher is
-//! a row in the hub and a small queue: no thread, no task, no timer.
+//! The consensus thread appends each turn's events to an inbox and notifies one task. That task
+//! matches the events to watchers, appends them to the watchers' queues and wakes their
+//! connections. A watcher is only an entry in the hub plus a small queue; it needs no task or
+//! timer.
 //!
 //! Invariants:
-//! - An event is in the inbox before the view that shows it is published. So whoever empties the
-//!   inbox knows at least what any client can have seen.
-//! - A watcher begins between two events: its start index is the one of the last event that the hub
-//!   knows, and it gets every event after that.
-//! - A watcher that lags too far behind is cut off after what it has, and harms nobody else.
+//! - An event enters the inbox before its view is published. After draining the inbox, the hub is
+//!   therefore at least as current as anything that a client has read.
+//! - A watcher's start index is that of the last event in the hub, and it gets every later event.
+//! - A watcher that lags too far is closed after its queued events, without affecting others.
 //!
-//! Not here: which watcher an event concerns (`store::V2WatchHub`).
+//! Lock order: `board` first, then `inbox` or a watcher's queue. The consensus thread locks only
+//! `inbox`. See `store::V2WatchHub` for the matching.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -31,76 +32,77 @@ use super::error::KeyError;
 use super::render;
 use super::render::now_ns;
 
-/// Events that may wait for one client, as in etcd.
+/// Maximum number of events queued for one client, as in etcd.
 const QUEUE_EVENTS_MAX: usize = 100;
-/// Clients that may wait.
+/// Maximum number of watchers.
 const WATCHERS_MAX: usize = 100_000;
-/// Events that may wait to be matched. When there are more, all watchers are cut off.
+/// Maximum number of unmatched events. On overflow, all watchers are closed.
 const INBOX_EVENTS_MAX: usize = 16 * 1024;
-/// Bytes of the values among them, beyond the events that the history keeps anyway.
+/// Maximum total size of the values in the inbox. The newest `HISTORY_EVENTS` are kept even above
+/// it.
 const INBOX_BYTES_MAX: usize = 64 << 20;
-/// The last events are kept whatever they weigh: the history consists of them.
+/// The length of the event history. The inbox keeps this many events regardless of their size.
 const HISTORY_EVENTS: usize = 1000;
-/// Events that are matched before others may use the thread.
+/// Number of events matched before the task yields.
 const MATCHED_AT_ONCE: usize = 64;
-/// Marks the number of a client that the hub does not know: what it waits for never comes.
+/// A flag in the ID of a watcher that is not registered in the hub and gets no further events.
 const SILENT: V2WatcherId = 1 << 63;
 
-/// The watchers of this member.
+/// The v2 watchers of this member.
 pub struct Watchers {
     inbox: Mutex<Inbox>,
     bell: Notify,
     board: Mutex<Board>,
 }
 
-/// What happened and was not matched yet, in order.
+/// Changes that have not been matched yet, in order.
 #[derive(Default)]
 struct Inbox {
     changes: VecDeque<Change>,
     bytes: usize,
-    /// The store that the first change follows, if that is not the one that the hub knows.
+    /// A replacement store that overflow evicted from `changes`. It must be installed before them.
     base: Option<Box<V2Store>>,
     overflowed: bool,
 }
 
 enum Change {
     Replaced(Box<V2Store>),
-    /// An event, and when it was applied in nanoseconds since the epoch.
+    /// An event and the time at which it was applied, in Unix nanoseconds.
     Event(V2Notice, i64),
 }
 
-/// An event for one client. What is left of a time to live is reckoned from when it was applied,
-/// also for a client that asks for it later.
+/// An event and the time at which it was applied. The remaining TTL is computed from that time,
+/// even for a client that requests the event later.
 type Timed = (Arc<V2Event>, i64);
 
 struct Board {
     hub: V2WatchHub,
-    /// The index of the last event that the hub knows.
+    /// The index of the last event in the hub.
     index: u64,
-    /// When the last events were applied, by their index.
+    /// The (index, apply time) pairs of recent events, ordered by index.
     applied_ns: VecDeque<(u64, i64)>,
     queues: BTreeMap<V2WatcherId, Arc<Mutex<Queue>>>,
     silent_ids: u64,
     is_closed: bool,
 }
 
-/// What one client still has to get.
+/// The events that are waiting to be sent to one client.
 #[derive(Default)]
 struct Queue {
     events: VecDeque<Timed>,
-    /// Whether it wants more than one.
+    /// Whether the client asked for a stream of events instead of just one.
     stream: bool,
-    /// Whether nothing more comes.
+    /// Whether the watcher is closed, so no more events will be queued.
     ended: bool,
     waker: Option<Waker>,
 }
 
-/// The answer to a client that waits: an event a line, until the watcher ends.
+/// The response body of a watch: one line per event, until the watcher closes.
 pub(crate) struct Watching {
-    /// The v2 index at which it began.
+    /// The v2 index at which the watch started.
     pub(super) start_index: u64,
     queue: Arc<Mutex<Queue>>,
-    /// How the watcher is forgotten.
+    /// The registration to remove on drop.
     registered: Option<(Arc<Watchers>, V2WatcherId)>,
 }
 
@@ -136,7 +138,7 @@ impl Inbox {
 }
 
 impl Watchers {
-    /// Nobody waits. The history begins with that of a store.
+    /// Creates an empty set of watchers, with the event history of `store`.
     pub fn new(store: &V2Store) -> Self {
         let board = Board {
             hub: V2WatchHub::new(store),
@@ -149,7 +151,8 @@ impl Watchers {
         Self { inbox: Mutex::default(), bell: Notify::new(), board: Mutex::new(board) }
     }
 
-    /// Takes what a turn changed, before its view is published. Never waits for a watcher.
+    /// Queues a turn's changes. Must be called before the turn's view is published. Never blocks on
+    /// a watcher.
     pub fn push(&self, changes: V2Changes) {
         let V2Changes { replaced, notices } = changes;
         if replaced.is_none() && notices.is_empty() {
@@ -167,7 +170,7 @@ impl Watchers {
         self.bell.notify_one();
     }
 
-    /// Matches events to watchers for as long as the member runs.
+    /// Matches events to watchers as they arrive. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.bell.notified().await;
@@ -177,20 +180,22 @@ impl Watchers {
         }
     }
 
-    /// Matches at most so many events. Returns whether there may be more.
+    /// Matches up to `limit` events. Returns whether more are queued.
     fn deliver(&self, limit: usize) -> bool {
         let mut board = locked(&self.board);
         board.take_in(&self.inbox, limit)
     }
 
-    /// Lets a client wait.
+    /// Registers a watcher.
     ///
     /// # Errors
-    /// If the event that it asks for is forgotten, or too many wait.
+    /// Fails if the requested index is no longer in the history, there are too many watchers, or
+    /// the member is stopping.
     pub(super) fn watch(self: &Arc<Self>, options: V2WatchOptions) -> Result<Watching, KeyError> {
         let stream = options.stream;
         let mut board = locked(&self.board);
-        // Events that are published may not look to this watcher as if they were still to come.
+        // Drain the inbox first, so that this watcher does not get already published events as new
+        // ones.
         board.take_in(&self.inbox, INBOX_EVENTS_MAX);
         if board.is_closed {
             return Err(KeyError::raft(Error::Stopped));
@@ -202,7 +207,8 @@ impl Watchers {
         let found = board.hub.watch(options, start_index)?;
         let (events, id) = match found {
             V2Watch::Waits(id) => (VecDeque::new(), Some(id)),
-            // A stream that begins with an old event gets that one and no other, as in etcd.
+            // As in etcd, a stream that starts at a past event gets only that event and then stays
+            // open.
             V2Watch::Found(event) if stream => {
                 board.silent_ids += 1;
                 (VecDeque::from([board.timed(event)]), Some(SILENT | board.silent_ids))
@@ -218,22 +224,22 @@ impl Watchers {
         Ok(Watching { start_index, queue, registered })
     }
 
-    /// Ends all watchers; new ones are refused.
+    /// Closes all watchers and rejects new ones.
     pub fn close(&self) {
         let mut board = locked(&self.board);
         board.is_closed = true;
         board.cut_off_all();
     }
 
-    /// How many clients wait.
+    /// Returns the number of registered watchers.
     pub fn waiting(&self) -> usize {
         locked(&self.board).hub.len()
     }
 }
 
 impl Board {
-    /// Takes at most so many changes out of the inbox and tells those whom they concern. Returns
-    /// whether there may be more.
+    /// Drains up to `limit` changes from the inbox and delivers them to the matching watchers.
+    /// Returns whether more are queued.
     fn take_in(&mut self, inbox: &Mutex<Inbox>, limit: usize) -> bool {
         let mut inbox = locked(inbox);
         let base = inbox.base.take();
@@ -268,7 +274,8 @@ impl Board {
         has_more
     }
 
-    /// Finds out when an event was applied. What is in no log of this process is as of now.
+    /// Pairs an event with its apply time, or with the current time if this process did not record
+    /// one.
     fn timed(&self, event: Arc<V2Event>) -> Timed {
         let at = self.applied_ns.binary_search_by_key(&event.index(), |(index, _)| *index);
         let applied_ns = at.ok().and_then(|at| self.applied_ns.get(at)).map(|(_, at)| *at);
@@ -281,7 +288,8 @@ impl Board {
         self.index = store.index();
     }
 
-    /// Puts events into the queues that they are for.
+    /// Appends events to their watchers' queues, and closes one-shot watchers and those whose queue
+    /// is full.
     fn hand_over(&mut self, deliveries: &mut Vec<V2Delivery>, applied_ns: i64) {
         for V2Delivery { watcher, event } in deliveries.drain(..) {
             let Some(queue) = self.queues.get(&watcher) else { continue };
@@ -354,7 +362,7 @@ impl Drop for Watching {
     }
 }
 
-/// Takes a lock. A panic of another holder leaves at worst an event undelivered.
+/// Locks a mutex, ignoring poisoning: at worst, a panic left an event undelivered.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,29 +1,30 @@
-//! The hashes of the recent states of this member, by which it is compared with the others.
+//! Recent state hashes of this member, used to detect divergence from other members.
 //!
-//! Not here: what they cover (`quoin_store`), and who compares them (`quoin_cluster`).
+//! See `quoin_store` for what the hashes cover and `quoin_cluster` for the comparison.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 use quoin_store::StatePoint;
 
-/// Points that are kept. They reach back far enough that a member that is a little behind has some
-/// of them.
+/// Number of state hashes kept: enough to overlap with a member that lags slightly.
 const KEPT_MAX: usize = 1024;
 
-/// The recent points, the oldest first, without a gap.
+/// The recent state hashes, oldest first and without gaps.
 #[derive(Debug, Default)]
 pub struct StatePoints(Mutex<VecDeque<StatePoint>>);
 
 impl StatePoints {
-    /// Returns those that are kept.
+    /// Returns the kept state hashes, oldest first.
     pub fn recent(&self) -> Vec<StatePoint> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
     }
 
-    /// Adds one, unless it is of an entry that the log held at the start, up to `last_before`. The
-    /// state from which these are replayed may be newer than it says: an etcd 3.4 does not count
-    /// entries that change no key. Behind the last of them it is right again.
+    /// Adds a state hash, unless its entry was already in the log at startup (up to `last_before`).
+    ///
+    /// Replayed entries may hash differently: etcd 3.4 does not advance its applied index for
+    /// entries that change no key, so an imported state can be newer than its index. Hashes are
+    /// correct again after the replayed entries.
     pub(crate) fn push(&self, point: StatePoint, last_before: u64) {
         if point.index <= last_before {
             return;
@@ -35,7 +36,7 @@ impl StatePoints {
         points.push_back(point);
     }
 
-    /// Forgets all of them: the state is another one now.
+    /// Removes all hashes. Called when a snapshot replaces the state.
     pub(crate) fn clear(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
@@ -45,10 +46,10 @@ impl StatePoints {
 mod tests {
     use super::*;
 
-    /// A healthy member that had taken over the data of an etcd 3.4 compared the hashes of entries
-    /// that it replayed, differed from the others, and gave up its data.
+    /// Otherwise a healthy member that imported etcd 3.4 data would appear to diverge and discard
+    /// its data.
     #[test]
-    fn what_is_replayed_is_not_compared() {
+    fn replayed_entries_are_not_compared() {
         let points = StatePoints::default();
         let point = |index| StatePoint { index, state: 1 };
         (64..=256).step_by(64).for_each(|index| points.push(point(index), 128));

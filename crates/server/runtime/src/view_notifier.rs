@@ -1,8 +1,7 @@
-//! View notifiers: how network threads learn that there is a new view.
+//! Wakes network threads when the consensus thread publishes a new view.
 //!
-//! A notification costs the consensus thread next to nothing, and only where one is wanted.
-//!
-//! Not here: the view itself, which everybody loads from the member.
+//! Only active notifiers are woken, which keeps publishing cheap. A woken thread loads the view
+//! itself from the member.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
@@ -12,26 +11,27 @@ use arc_swap::ArcSwap;
 use quoin_store::View;
 use tokio::sync::Notify;
 
-/// Views right before compactions that are kept for a thread that is behind.
+/// Maximum number of pre-compaction views kept for a thread that lags.
 const PRE_COMPACTION_VIEWS_MAX: usize = 16;
 
-/// The notifiers of a member.
+/// All view notifiers of a member.
 #[derive(Debug, Default)]
 pub struct ViewNotifiers {
     all: ArcSwap<Vec<Arc<ViewNotifier>>>,
 }
 
-/// Tells one thread of new views while it wants to know.
+/// Notifies one thread of new views while it is active.
 #[derive(Debug, Default)]
 pub struct ViewNotifier {
     is_active: AtomicBool,
     notify: Notify,
-    /// The oldest first. The newest view does not have all changes of these.
+    /// Views from just before each compaction, oldest first. They hold events that the latest view
+    /// lacks.
     pre_compaction_views: Mutex<VecDeque<View>>,
 }
 
 impl ViewNotifiers {
-    /// Adds a notifier that is not active yet.
+    /// Registers a new notifier, initially inactive.
     pub fn add(&self) -> Arc<ViewNotifier> {
         let notifier = Arc::new(ViewNotifier::default());
         self.all.rcu(|all| {
@@ -42,7 +42,7 @@ impl ViewNotifiers {
         notifier
     }
 
-    /// Keeps the views right before compactions for those who follow all changes.
+    /// Queues pre-compaction views on every active notifier, so that watchers miss no events.
     pub(crate) fn keep(&self, pre_compaction_views: &[View]) {
         if pre_compaction_views.is_empty() {
             return;
@@ -55,10 +55,10 @@ impl ViewNotifiers {
         }
     }
 
-    /// Tells those who want to know. The view must have been published.
+    /// Wakes every active notifier. Must be called after the view is published.
     pub(crate) fn notify(&self) {
-        // With the fence in `set_active`: a thread that becomes active sees the view, or is seen
-        // here.
+        // Pairs with the fence in `set_active`: a thread that becomes active either sees the new
+        // view or is seen as active here.
         fence(Ordering::SeqCst);
         for notifier in self.all.load().iter() {
             if notifier.is_active.load(Ordering::Relaxed) {
@@ -69,9 +69,10 @@ impl ViewNotifiers {
 }
 
 impl ViewNotifier {
-    /// Says whether this thread wants to know. It is told of every view that it does not see after
-    /// this.
+    /// Enables or disables notifications. After enabling, load the view: any view that this load
+    /// misses triggers a notification.
     pub fn set_active(&self, is_active: bool) {
+        // The fence pairs with the one in `ViewNotifiers::notify`.
         self.is_active.store(is_active, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if !is_active {
@@ -79,17 +80,18 @@ impl ViewNotifier {
         }
     }
 
-    /// Takes the views right before compactions since the last call.
+    /// Removes and returns the pre-compaction views queued since the last call.
     pub fn take_pre_compaction_views(&self) -> VecDeque<View> {
         std::mem::take(&mut *self.pre_compaction_views())
     }
 
-    /// A list of views is whole whatever its last user did.
+    /// Locks the queued views. Ignores poisoning, because the list is valid after any partial
+    /// update.
     fn pre_compaction_views(&self) -> MutexGuard<'_, VecDeque<View>> {
         self.pre_compaction_views.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until there was a view since the last call.
+    /// Waits for a new view. Returns immediately if one was published since the last call.
     pub async fn notified(&self) {
         self.notify.notified().await;
     }

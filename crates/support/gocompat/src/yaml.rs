@@ -1,11 +1,9 @@
-//! YAML and JSON as values, read and written as etcd's and Kubernetes' tools do.
+//! Reads and writes YAML and JSON documents the way the etcd and Kubernetes tools do.
 //!
-//! Both keep a document as what JSON can say, with the fields of an object sorted by their names.
-//! `read` reads YAML, `write` writes it, `json` does both for JSON.
+//! Both formats map to the JSON data model, with object fields sorted by name. `read` parses YAML,
+//! `write` emits it, and `json` does both for JSON.
 //!
-//! Invariant: what is written here is read back as the same value.
-//!
-//! Not here: which fields a document has.
+//! Invariant: a written document parses back to the same value.
 
 mod json;
 mod node;

@@ -1,17 +1,15 @@
-//! Distributed tracing: a span for each call of gRPC and one for the request in it, with the names
-//! and attributes of etcd 3.7, sent to an OpenTelemetry collector.
+//! Distributed tracing: exports a span for each RPC, and a child span for its request, to an
+//! OpenTelemetry collector. Names and attributes match etcd 3.7.
 //!
-//! Who calls may say that the call belongs to a trace (`traceparent`), and whether that is
-//! recorded. Of other calls a share is.
+//! A client's `traceparent` header sets the parent trace and the sampling decision. Other RPCs are
+//! sampled at the configured rate.
 //!
-//! In reading order: [`Tracing`], [`CallSpan`], `request` (what is said of a request).
+//! In reading order: [`Tracing`], [`CallSpan`], `request` (request attributes).
 //!
 //! Invariants:
-//! - Spans wait in a queue of the library that is bounded. Those beyond it are lost, and nothing
-//!   waits for the collector.
-//! - A call that is not recorded costs a look at its head.
-//!
-//! Not here: where calls are, and whether there is tracing at all.
+//! - Spans wait in the SDK's bounded queue and are dropped when it is full. No RPC waits for the
+//!   collector.
+//! - An RPC that is not sampled costs only an inspection of its headers.
 
 mod request;
 #[cfg(test)]
@@ -32,27 +30,27 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, Span};
 
-/// What a sampling rate is a share of.
+/// The denominator of the sampling rate.
 const MILLION: f64 = 1_000_000.0;
-/// How long the last spans may take at the end.
+/// Timeout for flushing the remaining spans at shutdown.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(2);
-/// The name under which etcd's spans come.
+/// The instrumentation scope that etcd uses.
 const SCOPE: &str = "go.etcd.io/etcd";
 
-/// Where spans go, and which.
+/// The tracing configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The host and port of the collector.
     pub address: String,
-    /// The name of the service, the same for all members.
+    /// The service name, shared by all members.
     pub service_name: String,
-    /// The name of this member; empty for none.
+    /// The service instance ID of this member; omitted if empty.
     pub instance_id: String,
-    /// How many calls of a million are recorded, of those whose clients say nothing.
+    /// The number of RPCs sampled per million, among those without a `traceparent` header.
     pub sampling_per_million: u32,
 }
 
-/// Makes spans and sends them.
+/// Creates spans and exports them.
 #[derive(Clone)]
 pub struct Tracing {
     provider: SdkTracerProvider,
@@ -66,10 +64,11 @@ impl fmt::Debug for Tracing {
 }
 
 impl Tracing {
-    /// Begins to send spans. Call it within the tokio runtime that is to hold the connection.
+    /// Starts the span exporter. Call this within the tokio runtime that should own the collector
+    /// connection.
     ///
     /// # Errors
-    /// If the address is none.
+    /// Fails if the address is invalid.
     pub fn begin(settings: &Settings) -> Result<Self, String> {
         let endpoint = format!("http://{}", settings.address);
         let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint).build();
@@ -98,7 +97,7 @@ impl Tracing {
         Self { provider, tracer }
     }
 
-    /// Begins the span of a call; none if it is not recorded.
+    /// Starts the span of an RPC. Returns `None` if the RPC is not sampled.
     pub fn call(&self, path: &str, headers: &HeaderMap) -> Option<CallSpan> {
         let parent =
             TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
@@ -114,14 +113,15 @@ impl Tracing {
         })
     }
 
-    /// Sends the last spans. It waits for the collector a little, so nothing else may wait for it.
+    /// Flushes the remaining spans. Blocks briefly on the collector, so do not call this on an
+    /// event loop.
     pub fn shut_down(&self) {
-        // Nobody is left to tell who could do something about it.
+        // Ignore errors: the process is exiting.
         drop(self.provider.shutdown_with_timeout(SHUTDOWN_TIME_MAX));
     }
 }
 
-/// The span of a call. It ends when it is dropped.
+/// The span of an RPC. Dropping it finishes the span.
 pub struct CallSpan {
     tracer: SdkTracer,
     span: Span,
@@ -134,32 +134,32 @@ impl fmt::Debug for CallSpan {
     }
 }
 
-/// The span of a request within a call. It ends when it is dropped.
+/// The span of a request within an RPC. Dropping it finishes the span.
 #[derive(Debug)]
 pub struct RequestSpan {
     _span: Span,
 }
 
 impl CallSpan {
-    /// Begins the span of the request of a call of this method, if etcd has one for it.
+    /// Starts a child span for a request to the method `path`, if etcd creates one for that method.
     pub fn request(&self, path: &str, message: &Bytes) -> Option<RequestSpan> {
         let (name, attributes) = request::describe(path, message)?;
         let builder = self.tracer.span_builder(name).with_attributes(attributes);
         Some(RequestSpan { _span: builder.start_with_context(&self.tracer, &self.context) })
     }
 
-    /// Ends the call with a code of gRPC and its text.
+    /// Finishes the span with a gRPC status code and message.
     pub fn end(mut self, code: i32, message: &str) {
         let name = CODES.get(usize::try_from(code).unwrap_or(usize::MAX)).unwrap_or(&"UNKNOWN");
         self.span.set_attribute(KeyValue::new("rpc.response.status_code", *name));
-        // Others are the client's own doing.
+        // Other codes are client errors, which do not mark the span as failed.
         if SERVER_ERRORS.contains(&code) {
             self.span.set_status(Status::error(message.to_owned()));
         }
     }
 }
 
-/// The names of gRPC's codes in their order.
+/// The gRPC status code names, indexed by code.
 const CODES: [&str; 17] = [
     "OK",
     "CANCELLED",
@@ -179,11 +179,11 @@ const CODES: [&str; 17] = [
     "DATA_LOSS",
     "UNAUTHENTICATED",
 ];
-/// The codes with which a server has failed: unknown, deadline exceeded, unimplemented, internal,
-/// unavailable, data loss.
+/// The status codes that indicate a server error: unknown, deadline exceeded, unimplemented,
+/// internal, unavailable and data loss.
 const SERVER_ERRORS: [i32; 6] = [2, 4, 12, 13, 14, 15];
 
-/// The head of a call, as the library looks at it.
+/// Exposes request headers to the trace context propagator.
 struct Headers<'a>(&'a HeaderMap);
 
 impl Extractor for Headers<'_> {

@@ -4,7 +4,7 @@ use quoin_api::etcdserverpb::Request;
 
 use super::*;
 
-/// A store whose events go to watchers.
+/// A store that feeds its events to a set of watchers.
 struct Watched {
     store: V2Store,
     watchers: Arc<Watchers>,
@@ -17,7 +17,7 @@ impl Watched {
         Self { store, watchers }
     }
 
-    /// Sets a key without matching its event to anybody.
+    /// Sets a key and queues its event without delivering it.
     fn set(&mut self, path: &'static str) {
         let request = Request {
             method: "PUT".to_owned(),
@@ -36,19 +36,19 @@ impl Watched {
     fn watch(&self, path: &'static str, stream: bool, since: u64) -> Watching {
         let path = Bytes::from_static(path.as_bytes());
         let options = V2WatchOptions { path, recursive: false, stream, since };
-        self.watchers.watch(options).expect("the event is not forgotten")
+        self.watchers.watch(options).expect("the event is in the history")
     }
 }
 
-/// Takes the modified indexes of the lines that are there, and whether there is an end behind them.
+/// Drains the body. Returns the modified indexes of its events and whether the body is finished.
 fn lines(watching: &mut Watching) -> (Vec<u64>, bool) {
     let mut context = Context::from_waker(Waker::noop());
     let mut indexes = Vec::new();
     loop {
         match Pin::new(&mut *watching).poll_frame(&mut context) {
             Poll::Ready(Some(Ok(frame))) => {
-                let line = frame.into_data().expect("there are only lines");
-                let json: serde_json::Value = serde_json::from_slice(&line).expect("it is JSON");
+                let line = frame.into_data().expect("the body has only data frames");
+                let json: serde_json::Value = serde_json::from_slice(&line).expect("valid JSON");
                 let index = json["node"]["modifiedIndex"].as_u64();
                 indexes.push(index.expect("an event has an index"));
             }
@@ -59,7 +59,7 @@ fn lines(watching: &mut Watching) -> (Vec<u64>, bool) {
 }
 
 #[test]
-fn a_watcher_gets_one_event_and_a_stream_all() {
+fn one_shot_watcher_gets_one_event_and_stream_gets_all() {
     let mut watched = Watched::new();
     let mut once = watched.watch("/1/a", false, 0);
     let mut stream = watched.watch("/1/a", true, 0);
@@ -78,7 +78,7 @@ fn a_watcher_gets_one_event_and_a_stream_all() {
 }
 
 #[test]
-fn a_watcher_begins_behind_what_is_not_matched_yet() {
+fn watcher_starts_after_undelivered_events() {
     let mut watched = Watched::new();
     watched.set("/1/a");
     let mut watching = watched.watch("/1/a", false, 0);
@@ -88,7 +88,7 @@ fn a_watcher_begins_behind_what_is_not_matched_yet() {
 }
 
 #[test]
-fn a_stream_from_an_old_event_gets_nothing_else() {
+fn stream_from_a_past_event_gets_only_that_event() {
     let mut watched = Watched::new();
     watched.set("/1/a");
     let mut stream = watched.watch("/1/a", true, 1);
@@ -101,7 +101,7 @@ fn a_stream_from_an_old_event_gets_nothing_else() {
 }
 
 #[test]
-fn a_slow_stream_is_cut_off_behind_what_it_has() {
+fn slow_stream_is_closed_after_its_queued_events() {
     let mut watched = Watched::new();
     let mut slow = watched.watch("/1/a", true, 0);
     let mut fast = watched.watch("/1/a", true, 0);
@@ -116,7 +116,7 @@ fn a_slow_stream_is_cut_off_behind_what_it_has() {
 }
 
 #[test]
-fn when_nobody_matches_events_all_watchers_are_cut_off() {
+fn inbox_overflow_closes_all_watchers() {
     let mut watched = Watched::new();
     let mut stream = watched.watch("/1/b", true, 0);
     for _ in 0..=INBOX_EVENTS_MAX {
@@ -124,7 +124,7 @@ fn when_nobody_matches_events_all_watchers_are_cut_off() {
     }
     watched.deliver();
     assert_eq!(lines(&mut stream), (vec![], true));
-    // The history is whole all the same.
+    // The history is still complete.
     let last = INBOX_EVENTS_MAX as u64 + 1;
     let first = last + 1 - HISTORY_EVENTS as u64;
     let mut old = watched.watch("/1/a", false, first);
@@ -132,7 +132,7 @@ fn when_nobody_matches_events_all_watchers_are_cut_off() {
 }
 
 #[test]
-fn a_store_that_replaces_another_keeps_the_watchers() {
+fn replacing_the_store_keeps_the_watchers() {
     let mut watched = Watched::new();
     let mut stream = watched.watch("/1/a", true, 0);
     let mut other = V2Store::new();
@@ -156,7 +156,7 @@ fn a_store_that_replaces_another_keeps_the_watchers() {
 }
 
 #[test]
-fn after_the_stop_nobody_waits() {
+fn close_finishes_watchers_and_rejects_new_ones() {
     let watched = Watched::new();
     let mut watching = watched.watch("/1/a", false, 0);
     watched.watchers.close();

@@ -1,4 +1,4 @@
-//! JSON, read and written as Go does where it keeps values and no structures.
+//! Converts between JSON text and nodes, as Go does for untyped values.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +8,22 @@ use serde_json::value::RawValue;
 use crate::yaml::Node;
 use crate::yaml::read::scalar::float_text;
 
-/// Values within each other, as in YAML.
+/// Maximum nesting depth; the same as for YAML.
 const DEPTH_MAX: usize = 100;
 
 impl Node {
-    /// Reads one JSON value. Of a name that stands twice in an object the last value counts.
+    /// Parses one JSON value. For a duplicate object key, the last value wins.
     ///
     /// # Errors
     ///
-    /// Returns what is wrong with the text.
+    /// Fails if the text is not valid JSON or is nested too deeply.
     pub fn from_json(text: &[u8]) -> Result<Self, String> {
         let raw: &RawValue = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         read(raw, 0)
     }
 
-    /// Returns the value with the digits that `old` has for the same numbers at the same places.
+    /// Restores the spelling from `old` of each number that has the same value at the same path. A
+    /// YAML round trip would otherwise turn `1.0` into `1`.
     #[must_use]
     pub fn with_digits_of(self, old: &Self) -> Self {
         match (self, old) {
@@ -54,7 +55,7 @@ impl Node {
         }
     }
 
-    /// Writes the value as JSON without blanks, strings as Go does.
+    /// Encodes the value as compact JSON, with Go's string escapes.
     pub fn to_json(&self) -> String {
         let mut text = String::new();
         self.write_json(&mut text);
@@ -89,7 +90,7 @@ impl Node {
     }
 }
 
-/// Reads a value whose syntax is right.
+/// Converts a syntactically valid JSON value to a node.
 fn read(raw: &RawValue, depth: usize) -> Result<Node, String> {
     let text = raw.get();
     let failed = |error: serde_json::Error| error.to_string();
@@ -114,12 +115,12 @@ fn read(raw: &RawValue, depth: usize) -> Result<Node, String> {
             let entries = entries.map(|(name, value)| Ok((name, read(value, depth + 1)?)));
             Node::Map(entries.collect::<Result<_, String>>()?)
         }
-        // The digits stay as they are: a number that is longer than any type has its meaning, too.
+        // Keep the digits verbatim: the number may not fit any numeric type.
         _ => Node::Number(text.to_owned()),
     })
 }
 
-/// Writes a number as it is read from YAML, which has its value and not its digits.
+/// Returns the spelling that the YAML reader produces for this number, which keeps only its value.
 fn canonical(digits: &str) -> Option<String> {
     let whole = digits.parse::<i64>().map(|value| value.to_string());
     let whole = whole.or_else(|_| digits.parse::<u64>().map(|value| value.to_string()));
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_sorted_and_keep_their_numbers() {
+    fn object_keys_are_sorted_and_numbers_kept_verbatim() {
         for (text, expected) in [
             (
                 r#" {"b": [1, -2.50, 1e3], "a": {"c": null}}"#,
@@ -154,10 +155,9 @@ mod tests {
         }
     }
 
-    /// A float was read with its last digit wrong, and `1.0` came back as `1`, when another field
-    /// was changed.
+    /// Editing one field must not change the last digit of another float, or turn `1.0` into `1`.
     #[test]
-    fn numbers_that_were_not_changed_keep_their_digits() {
+    fn unchanged_numbers_keep_their_digits() {
         let json = r#"{"a":[15.655466379538385,1.0,1e3,123456789012345678901234567890],"b":1}"#;
         let old = Node::from_json(json.as_bytes()).unwrap();
         let yaml = old.to_yaml().replace("b: 1", "b: 2");

@@ -1,26 +1,26 @@
-//! A value as JSON has it.
+//! The document tree.
 
 use std::collections::BTreeMap;
 
-/// A value as JSON has it.
+/// A value in the JSON data model.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Node {
-    /// Nothing.
+    /// JSON `null`.
     Null,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
-    /// The digits, as JSON writes them.
+    /// A number, as its JSON text.
     Number(String),
     /// A string.
     Text(String),
     /// An array.
     List(Vec<Self>),
-    /// An object, sorted by the bytes of the names, which is the order in which etcd reads them.
+    /// An object, sorted bytewise by key, which is the order in which etcd processes the fields.
     Map(BTreeMap<String, Self>),
 }
 
 impl Node {
-    /// Returns the name of the type, as error texts give it.
+    /// Returns the type's name for error messages.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -32,8 +32,8 @@ impl Node {
         }
     }
 
-    /// Returns the name of the type, with the number if it is one, as error texts give it where
-    /// another number is expected.
+    /// Like `type_name`, but includes the value of a number. Used in errors about a number of the
+    /// wrong type or range.
     pub fn number_name(&self) -> String {
         match self {
             Self::Number(digits) => format!("number {digits}"),

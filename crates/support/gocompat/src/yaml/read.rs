@@ -1,16 +1,13 @@
-//! YAML 1.1 as etcd and Kubernetes read it, and what Go makes of it as JSON.
+//! Parses YAML 1.1 into the JSON value that etcd and Kubernetes would get.
 //!
-//! They hand a file to Go's yaml.v2, write what they get as JSON, and read that into their
-//! structures. So a value has the type that YAML 1.1 gives it (`yes` is true, `010` is 8,
-//! `8_589_934_592` is a number), and then the shape that JSON gives it (keys are texts and sorted,
-//! a number is its decimal digits).
+//! They parse a file with Go's yaml.v2, convert the result to JSON, and decode that into their
+//! structs. A value therefore has its YAML 1.1 type (`yes` is true, `010` is 8, `8_589_934_592` is
+//! a number) and its JSON form (keys are sorted strings, numbers are decimal).
 //!
 //! Invariants:
-//! - What cannot be read is an error; nothing that is written there passes as absent.
-//! - Only the first document counts, and whether there are others is said.
-//! - Nesting and the values that aliases multiply are bounded.
-//!
-//! Not here: which keys there are, and which type each wants.
+//! - Unreadable input is an error; content is never silently treated as absent.
+//! - Only the first document is read, and the result reports whether more follow.
+//! - Nesting depth and alias expansion are bounded.
 
 pub(crate) mod scalar;
 mod source;
@@ -25,36 +22,36 @@ use libyaml_safer::{Error, ErrorKind, Event, EventData, Mark, Parser, ScalarStyl
 use self::scalar::Scalar;
 use crate::yaml::Node;
 
-/// How deep lists and mappings may be nested. etcd stops at 10000; its own keys need 4.
+/// Maximum nesting depth of lists and mappings. etcd allows 10,000, but its configuration needs
+/// only 4.
 const MAX_DEPTH: usize = 100;
 
-/// Values of the document, those that aliases repeat counted each time, beyond which the file is
-/// refused.
+/// Maximum number of values in a document, counting each alias expansion.
 const MAX_VALUES: usize = 400_000;
 
-/// Values below which aliases may repeat as much as they like, as in etcd.
+/// Documents with at most this many values are exempt from the alias ratio check, as in etcd.
 const FREE_VALUES: usize = 1_000;
 
-/// What a file holds.
+/// A parsed YAML file.
 #[derive(Debug, PartialEq)]
 pub struct File {
     /// The first document; null if there is none.
     pub root: Node,
-    /// Whether something follows the first document. etcd does not read it.
+    /// Whether anything follows the first document. etcd ignores it.
     pub has_more_documents: bool,
 }
 
-/// Reads a file.
+/// Parses the first document of a YAML file.
 ///
 /// # Errors
 ///
-/// Returns the reason in etcd's words, without etcd's prefix for all of them.
+/// Returns etcd's error message, without the prefix that etcd adds to all of them.
 pub fn read(bytes: &[u8]) -> Result<File, String> {
     let mut text = source::decode(bytes)?;
     let has_newline_of_ours = source::end_line(&mut text);
-    // The scanner gives up on a few malformed files by a panic (a tag right before a comma).
+    // The scanner panics on a few malformed inputs, such as a tag directly before a comma.
     panic::catch_unwind(|| read_text(&text, has_newline_of_ours))
-        .unwrap_or_else(|_| Err("yaml: the scanner gave up on this file".to_owned()))
+        .unwrap_or_else(|_| Err("yaml: the scanner cannot parse this file".to_owned()))
 }
 
 fn read_text(text: &str, has_newline_of_ours: bool) -> Result<File, String> {
@@ -66,7 +63,7 @@ fn read_text(text: &str, has_newline_of_ours: bool) -> Result<File, String> {
     let Some(root) = tree.document()? else {
         return Ok(File { root: Node::Null, has_more_documents: false });
     };
-    // A later document need not even be well-formed, because nobody reads it.
+    // Later documents are never read, so they need not be well-formed.
     let has_more_documents =
         !matches!(tree.parser.parse(), Ok(event) if event.data == EventData::StreamEnd);
     let items = &tree.items;
@@ -75,7 +72,7 @@ fn read_text(text: &str, has_newline_of_ours: bool) -> Result<File, String> {
     Ok(File { root: reading.node(root)?, has_more_documents })
 }
 
-/// A place in the document, as it is written.
+/// A node of the syntax tree, before aliases and types are resolved.
 enum Item {
     Scalar(Written),
     List(Vec<usize>),
@@ -84,15 +81,15 @@ enum Item {
         anchor: String,
         target: usize,
     },
-    /// A list or mapping that is still being read.
+    /// A placeholder for a list or mapping that is still being parsed.
     Open,
 }
 
-/// A scalar as it is written.
+/// A scalar before type resolution.
 struct Written {
     tag: Option<String>,
     text: String,
-    /// Whether it stands without quotes and without a tag.
+    /// Whether the scalar has neither quotes nor a tag.
     is_plain: bool,
 }
 
@@ -102,18 +99,18 @@ impl Written {
     }
 }
 
-/// The document as it is written; places point to places by number, because an alias may point
-/// to what it stands in.
+/// Builds the syntax tree. Nodes refer to each other by index, because an alias may point to its
+/// own ancestor.
 struct Tree<'a, 'b> {
     parser: Parser<&'a mut &'b [u8]>,
-    /// The end of the text if the line break there is not the file's.
+    /// The end offset of the text, if `source::end_line` added a final newline.
     cut_at: Option<u64>,
     items: Vec<Item>,
     anchors: BTreeMap<String, usize>,
 }
 
 impl Tree<'_, '_> {
-    /// Reads the first document and returns the number of its root.
+    /// Parses the first document and returns the index of its root.
     fn document(&mut self) -> Result<Option<usize>, String> {
         loop {
             match self.next()?.data {
@@ -140,7 +137,7 @@ impl Tree<'_, '_> {
         self.parser.parse().map_err(|error| format!("yaml: {}", reason(&error)))
     }
 
-    /// Reads the place that begins with `event` and returns its number.
+    /// Parses the node that starts with `event` and returns its index.
     fn item(&mut self, event: Event, depth: usize) -> Result<usize, String> {
         if depth > MAX_DEPTH {
             return Err(format!("yaml: exceeded max depth of {MAX_DEPTH}"));
@@ -160,7 +157,7 @@ impl Tree<'_, '_> {
                 None => Err(format!("yaml: unknown anchor '{anchor}' referenced")),
             },
             EventData::SequenceStart { anchor, .. } => {
-                // The anchor exists before the list ends: the list may point to itself.
+                // Register the anchor first: the list may contain an alias to itself.
                 let list = self.place(anchor, Item::Open);
                 let mut items = Vec::new();
                 loop {
@@ -213,8 +210,8 @@ impl Tree<'_, '_> {
     }
 }
 
-/// Returns the reason with the line in front where etcd has one: errors of the scanner name the
-/// line that they stand in, those of the parser the one before it.
+/// Formats a parse error with the line number that etcd reports: the error's line for scanner
+/// errors, and the line before it for parser errors.
 fn reason(error: &Error) -> String {
     let problem = error.problem();
     let line_of = |mark: Option<Mark>| mark.map_or(0, |mark| mark.line);
@@ -227,14 +224,14 @@ fn reason(error: &Error) -> String {
     format!("line {line}: {problem}")
 }
 
-/// What a written document means: aliases followed, mappings merged, scalars typed.
+/// Converts the syntax tree to values: expands aliases, merges mappings and types scalars.
 struct Reading<'a> {
     items: &'a [Item],
-    /// Aliases that are being followed.
+    /// The aliases being expanded, for cycle detection.
     open_aliases: BTreeSet<usize>,
-    /// Values read so far, those that aliases repeat counted each time.
+    /// Number of values produced so far, counting each alias expansion.
     value_count: usize,
-    /// Those of them that were read through an alias.
+    /// Number of values produced through an alias.
     repeated_count: usize,
 }
 
@@ -262,7 +259,7 @@ impl Reading<'_> {
         }
     }
 
-    /// Aliases let a short file stand for a long one, so values count as often as they are read.
+    /// Counts a value and rejects excessive aliasing, which can expand a short file exponentially.
     fn count(&mut self) -> Result<(), String> {
         self.value_count += 1;
         self.repeated_count += usize::from(!self.open_aliases.is_empty());
@@ -281,8 +278,7 @@ impl Reading<'_> {
         Err(format!("yaml: anchor '{anchor}' value contains itself"))
     }
 
-    /// Adds the pairs to `entries`. What comes later replaces what came before, also where the
-    /// one is merged and the other is not.
+    /// Adds `pairs` to `entries`. Later keys override earlier ones, whether merged or explicit.
     fn fill(
         &mut self,
         pairs: &[(usize, usize)],
@@ -301,7 +297,7 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Adds what stands behind a `<<`: a mapping, or a list of them of which the first wins.
+    /// Merges the value of a `<<` key: a mapping, or a list of mappings in which the first wins.
     fn merge(&mut self, number: usize, entries: &mut BTreeMap<String, Node>) -> Result<(), String> {
         match &self.items[number] {
             Item::List(items) => {
@@ -338,7 +334,7 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Returns a key as JSON has it: a text, whatever it is in YAML.
+    /// Resolves a mapping key and converts it to a string, as JSON requires.
     fn key(&mut self, number: usize) -> Result<String, String> {
         self.count()?;
         match &self.items[number] {
@@ -350,7 +346,7 @@ impl Reading<'_> {
                 Ok(key)
             }
             Item::List(_) | Item::Map(_) | Item::Open => {
-                Err("yaml: invalid map key: neither list nor mapping can be one".to_owned())
+                Err("yaml: invalid map key: a list or mapping cannot be a key".to_owned())
             }
         }
     }

@@ -1,7 +1,7 @@
-//! YAML in the manner of `kubectl`: two blanks for each level, lists as far left as the name above
-//! them, texts of several lines as blocks.
+//! Writes YAML in the style of `kubectl`: two-space indentation, lists not indented under their
+//! key, and multi-line strings as block scalars.
 //!
-//! A text stands without quotes only where every reader of YAML takes it for a text.
+//! A string is unquoted only if every YAML parser reads it as a string.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ use crate::yaml::Node;
 use crate::yaml::read::scalar::is_plain_text;
 
 impl Node {
-    /// Writes the value as a document of YAML, with the end of its last line.
+    /// Encodes the value as a YAML document with a trailing newline.
     pub fn to_yaml(&self) -> String {
         let mut text = String::new();
         match self {
@@ -29,7 +29,7 @@ impl Node {
     }
 }
 
-/// Writes the lines of an object or a list that is not empty.
+/// Writes a nonempty object or list in block style.
 fn lines(text: &mut String, node: &Node, indent: usize) {
     match node {
         Node::Map(entries) => {
@@ -45,7 +45,7 @@ fn lines(text: &mut String, node: &Node, indent: usize) {
                 text.push_str(&" ".repeat(indent));
                 text.push_str("- ");
                 if has_lines(item) {
-                    // The first line stands behind the dash, the others below it.
+                    // The item's first line follows the dash, so drop its indentation.
                     let mut inner = String::new();
                     lines(&mut inner, item, indent + 2);
                     text.push_str(&inner[indent + 2..]);
@@ -79,7 +79,8 @@ fn has_lines(node: &Node) -> bool {
     }
 }
 
-/// Returns a value that stands behind a name or a dash. If it has more lines, they are indented.
+/// Formats a scalar or empty collection that follows a key or a dash. `indent` applies to the lines
+/// of a block scalar.
 fn inline(node: &Node, indent: usize) -> String {
     match node {
         Node::Null => "null".to_owned(),
@@ -95,11 +96,12 @@ fn name_text(text: &str) -> String {
     if is_plain_text(text) { text.to_owned() } else { quoted(text) }
 }
 
-/// Returns a text of several lines as a block; none if it would not be read back as it is.
+/// Formats a multi-line string as a block scalar. Returns `None` if it would not round-trip.
 fn block(text: &str, indent: usize) -> Option<String> {
     let body = text.strip_suffix('\n').unwrap_or(text);
     let is_simple = |line: &str| !line.ends_with([' ', '\t']) && line.chars().all(is_printable);
-    // The first line says how far the block is indented.
+    // A parser infers the block's indentation from its first line, so that line cannot start with
+    // whitespace.
     let begins_well = !body.starts_with([' ', '\t', '\n']) && !body.is_empty();
     if !text.contains('\n')
         || !begins_well
@@ -119,7 +121,7 @@ fn block(text: &str, indent: usize) -> Option<String> {
     Some(block)
 }
 
-/// Whether a character stands for itself in a block and between quotes.
+/// Returns whether `c` may appear unescaped in a block scalar or a quoted string.
 fn is_printable(c: char) -> bool {
     match c {
         '\t' | ' '..='~' => true,
@@ -153,7 +155,7 @@ mod tests {
     use crate::yaml::read;
 
     #[test]
-    fn documents_look_like_those_of_kubectl() {
+    fn output_matches_kubectl_style() {
         let json = br#"{"a":{"b":[{"c":1,"d":["x"]},{}],"e":"true","f":"on e","g":[]},
             "script":"if a\n  b\n\nend\n","when":"2020-01-02T03:04:05Z","zone":"a: b"}"#;
         let expected = "\
@@ -204,7 +206,7 @@ zone: \"a: b\"
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn written_documents_round_trip() {
         let seed = fastrand::u64(..);
         let mut random = fastrand::Rng::with_seed(seed);
         for _ in 0..20_000 {

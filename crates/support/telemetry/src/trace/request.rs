@@ -1,4 +1,4 @@
-//! What is said of a request: the names and attributes of etcd 3.7.
+//! Span names and attributes for requests, as in etcd 3.7.
 
 use bytes::Bytes;
 use opentelemetry::KeyValue;
@@ -12,7 +12,7 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::rpc::Rpc;
 
-/// Returns the name of the span of a request, and its attributes; none if etcd has no such span.
+/// Returns the span name and attributes for a request, or `None` if etcd has no span for it.
 pub(crate) fn describe(path: &str, message: &Bytes) -> Option<(&'static str, Vec<KeyValue>)> {
     Some(match Rpc::from_path(path)? {
         Rpc::Range => {
@@ -68,12 +68,13 @@ fn of_watch(create: &WatchCreateRequest) -> Vec<KeyValue> {
     ]
 }
 
-/// A request that cannot be read is refused elsewhere.
+/// Decodes a request, ignoring errors; the RPC handler rejects malformed requests.
 fn decode<T: Message + Default>(message: &Bytes) -> Option<T> {
     T::decode(message.clone()).ok()
 }
 
-/// Bytes of a key that are told. A span lives as long as its stream, and nobody counts its bytes.
+/// Maximum bytes of a key recorded in an attribute. A span lives as long as its stream, and no
+/// memory budget counts it.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
 fn text(name: &'static str, value: &[u8]) -> KeyValue {

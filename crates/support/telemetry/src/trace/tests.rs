@@ -1,4 +1,4 @@
-//! Spans as a collector gets them.
+//! Checks the spans that a collector receives.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,7 +12,7 @@ use quoin_api::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnR
 
 use super::*;
 
-/// A collector in memory.
+/// An in-memory span exporter.
 #[derive(Clone, Debug, Default)]
 struct Collected(Arc<Mutex<Vec<SpanData>>>);
 
@@ -46,7 +46,7 @@ fn attribute(span: &SpanData, name: &str) -> Value {
 }
 
 #[test]
-fn a_call_of_a_trace_has_a_span_with_one_for_its_request() {
+fn traced_rpc_has_a_span_with_a_child_for_its_request() {
     let collected = Collected::default();
     let tracing = Tracing::with(&settings(0), collected.clone());
     let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -61,7 +61,8 @@ fn a_call_of_a_trace_has_a_span_with_one_for_its_request() {
         failure: Vec::new(),
     };
     let path = "/etcdserverpb.KV/Txn";
-    let call = tracing.call(path, &headers(Some(parent))).expect("the client records it");
+    let call =
+        tracing.call(path, &headers(Some(parent))).expect("the client's traceparent is sampled");
     drop(call.request(path, &txn.encode_to_vec().into()));
     assert!(call.request("/etcdserverpb.Cluster/MemberList", &Bytes::new()).is_none());
     call.end(14, "no leader");
@@ -91,7 +92,7 @@ fn a_call_of_a_trace_has_a_span_with_one_for_its_request() {
 }
 
 #[test]
-fn other_calls_are_recorded_by_their_share_unless_the_client_says_no() {
+fn sampling_follows_the_rate_unless_the_client_opts_out() {
     let never = Tracing::with(&settings(0), Collected::default());
     let always = Tracing::with(&settings(1_000_000), Collected::default());
     let path = "/etcdserverpb.KV/Range";

@@ -1,9 +1,7 @@
-//! The types of scalars: what a word, a number or a text is in the YAML of Go's yaml.v2.
+//! Resolves the types of scalars like Go's yaml.v2.
 //!
-//! It is YAML 1.1 with exceptions: numbers to the base of 60 are texts, and integers may be written
-//! as in Go (`0o17`). Quoted scalars are texts.
-//!
-//! Not here: which scalars are quoted, and what JSON makes of a type.
+//! The rules are those of YAML 1.1, except that base-60 numbers are strings and integers may use Go
+//! syntax (`0o17`). Quoted scalars are always strings.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -28,7 +26,7 @@ pub(super) enum Scalar {
 }
 
 impl Scalar {
-    /// Returns the short tag of the type, which error texts show.
+    /// Returns the type's short tag, for error messages.
     fn tag(&self) -> &'static str {
         match self {
             Self::Null => "!!null",
@@ -40,11 +38,11 @@ impl Scalar {
     }
 }
 
-/// Returns what a scalar is.
+/// Resolves the type and value of a scalar.
 ///
 /// # Errors
 ///
-/// Returns the reason if its tag asks for a type that the text does not have.
+/// Fails if the text does not match its explicit tag.
 pub(super) fn resolve(written: &Written) -> Result<Scalar, String> {
     let text = written.text.as_str();
     let Some(tag) = written.tag.as_deref() else {
@@ -54,10 +52,10 @@ pub(super) fn resolve(written: &Written) -> Result<Scalar, String> {
     let found = match tag.strip_prefix(PREFIX) {
         Some("binary") => return binary(text),
         Some("bool" | "int" | "float" | "null") => plain(text),
-        // Dates are texts for JSON; that they are dates is looked at no closer than this.
+        // Timestamps are strings in JSON, so only their year prefix is checked.
         Some("timestamp") if is_date(text) => return Ok(Scalar::Text(text.to_owned())),
         Some("timestamp") => plain(text),
-        // A text is what it is, and unknown tags say nothing.
+        // `!!str` and unknown tags yield a string.
         _ => return Ok(Scalar::Text(text.to_owned())),
     };
     let wanted = format!("!!{}", &tag[PREFIX.len()..]);
@@ -81,8 +79,8 @@ fn is_date(text: &str) -> bool {
     year == 4 && text[year..].starts_with('-')
 }
 
-/// Whether a text is taken for itself when it stands without quotes, by newer readers of YAML and
-/// by older ones, which know dates and numbers to the base of 60.
+/// Returns whether `text` can be written without quotes and still be read as the same string, even
+/// by older YAML parsers that recognize dates and base-60 numbers.
 pub(crate) fn is_plain_text(text: &str) -> bool {
     let is_safe = |c: char| c.is_ascii_alphanumeric() || " _./-+=@,():".contains(c);
     let may_begin = |c: char| c.is_ascii_alphanumeric() || "_./".contains(c);
@@ -97,7 +95,7 @@ pub(crate) fn is_plain_text(text: &str) -> bool {
         && plain(text) == Scalar::Text(text.to_owned())
 }
 
-/// Returns what a scalar without quotes is.
+/// Resolves an unquoted scalar.
 fn plain(text: &str) -> Scalar {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => Scalar::Null,
@@ -114,8 +112,8 @@ fn plain(text: &str) -> Scalar {
     }
 }
 
-/// Reads a number. Underscores may stand anywhere in it behind the first character; in one that
-/// begins with a point, only between digits.
+/// Parses a number. Underscores may appear anywhere after the first character, but only between
+/// digits if the number starts with a dot.
 fn number(text: &str) -> Option<Scalar> {
     match text.as_bytes().first()? {
         b'.' => float(&without_separators(text)?),
@@ -135,8 +133,7 @@ fn without_separators(text: &str) -> Option<String> {
     text.match_indices('_').all(is_between).then(|| text.replace('_', ""))
 }
 
-/// Reads an integer as Go writes it: the base follows from the prefix, and a leading zero is the
-/// prefix of octal numbers.
+/// Parses an integer in Go syntax: the prefix selects the base, and a leading zero means octal.
 fn int(text: &str) -> Option<Scalar> {
     let (sign, unsigned) = match text.as_bytes().first()? {
         b'-' => (-1, &text[1..]),
@@ -151,7 +148,7 @@ fn int(text: &str) -> Option<Scalar> {
         [b'0', _, ..] => (8, &lower[1..]),
         _ => (10, lower.as_str()),
     };
-    // A second sign is not a digit.
+    // `from_str_radix` would accept a second sign.
     if !digits.starts_with(|c: char| c.is_ascii_hexdigit()) {
         return None;
     }
@@ -159,12 +156,12 @@ fn int(text: &str) -> Option<Scalar> {
     if let Ok(value) = i64::try_from(value) {
         return Some(Scalar::Int(value));
     }
-    // Only without a sign can a number have 64 bits of its own.
+    // Only a number written without a sign may use the full `u64` range.
     let is_unsigned = unsigned.len() == text.len();
     u64::try_from(value).ok().filter(|_| is_unsigned).map(Scalar::Uint)
 }
 
-/// Reads digits with at most one point among them, and an exponent.
+/// Parses a decimal float with an optional exponent.
 fn float(text: &str) -> Option<Scalar> {
     let digits_of = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -182,11 +179,11 @@ fn float(text: &str) -> Option<Scalar> {
     if !is_mantissa || !is_exponent {
         return None;
     }
-    // What is too large for a float is no number but a text.
+    // A number that overflows `f64` stays a string.
     text.parse().ok().filter(|value: &f64| value.is_finite()).map(Scalar::Float)
 }
 
-/// Writes a finite float as Go's JSON does.
+/// Formats a finite float like Go's JSON encoder.
 pub(crate) fn float_text(value: f64) -> String {
     let size = value.abs();
     if size == 0.0 || (1e-6..1e21).contains(&size) {
@@ -196,7 +193,7 @@ pub(crate) fn float_text(value: f64) -> String {
     if text.contains("e-") { text } else { text.replace('e', "e+") }
 }
 
-/// The name of a float that is no number, in Go and in YAML.
+/// Returns the Go and YAML spellings of a NaN or infinite float.
 pub(super) fn not_finite(value: f64) -> (&'static str, &'static str) {
     match value {
         value if value.is_nan() => ("NaN", ".nan"),

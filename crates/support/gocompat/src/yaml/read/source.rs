@@ -1,20 +1,18 @@
-//! The bytes of the configuration file as text, made ready for the scanner.
+//! Decodes a file's bytes and prepares the text for the YAML scanner.
 //!
-//! A byte order mark says how the text is encoded, and is no part of it. The scanner below takes a
-//! mark at the beginning of any line for one, where etcd's takes it for a letter, so such a file is
-//! refused; and it needs a line break behind some endings.
-//!
-//! Not here: what the text means.
+//! A leading byte order mark selects the encoding and is removed. A file with a mark at the start
+//! of a later line is rejected, because this scanner would skip the mark while etcd's reads it as a
+//! character. The scanner also needs a final newline after some constructs.
 
 const MARK: char = '\u{feff}';
 
 const LINE_BREAKS: [char; 5] = ['\n', '\r', '\u{85}', '\u{2028}', '\u{2029}'];
 
-/// Returns the text without its byte order mark.
+/// Decodes UTF-8 or UTF-16 and strips the byte order mark.
 ///
 /// # Errors
 ///
-/// Returns why the bytes are no text.
+/// Fails if the encoding is invalid or a line starts with another byte order mark.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes)?,
@@ -22,7 +20,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
         [0xef, 0xbb, 0xbf, text @ ..] | text => utf8(text)?,
     };
     if text.split(LINE_BREAKS).any(|line| line.starts_with(MARK)) {
-        return Err("yaml: a byte order mark stands inside the file".to_owned());
+        return Err("yaml: found a byte order mark inside the file".to_owned());
     }
     Ok(text)
 }
@@ -51,12 +49,12 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     text.map_err(|_| "yaml: incomplete UTF-16 surrogate pair".to_owned())
 }
 
-/// Ends the last line where the scanner needs it, which is where a block scalar (`|`, `>`) or a
-/// backslash ends the file. Returns whether that took a line break that the file does not have.
+/// Appends a final newline if the scanner may need one: when the text may end in a block scalar
+/// (`|`, `>`), or has a trailing backslash. Returns whether it added one.
 pub(super) fn end_line(text: &mut String) -> bool {
     let without_spaces = text.trim_end_matches(' ');
     if without_spaces.ends_with(LINE_BREAKS) {
-        // Spaces alone on the last line are no line.
+        // Drop a final line that has only spaces.
         text.truncate(without_spaces.len());
     }
     let needs_end = text.contains(['|', '>']) || text.ends_with('\\');

@@ -1,19 +1,18 @@
-//! Documents and what etcd's reader makes of them.
+//! Compares the YAML reader with etcd's.
 //!
-//! The story: a file that began with a byte order mark, as editors on Windows write it, was read
-//! as empty, and the member started afresh with the default directory and ports. `8_589_934_592`
-//! was refused, `<<: *base` was not merged, `010` was 10. The reader followed YAML 1.2, and etcd's
-//! follows 1.1.
+//! etcd follows YAML 1.1, so `8_589_934_592` is a number, `010` is 8 and `<<: *base` merges. A file
+//! that starts with a byte order mark must not be read as empty, or the member would start with the
+//! default data directory and ports.
 //!
-//! `cases.txt` has what `YAMLToJSON` of sigs.k8s.io/yaml 1.6.0, the reader of etcd 3.7.1, makes of
-//! each document: the document as a JSON string, and below it the JSON after `=` or the error after
-//! `!`.
+//! `cases.txt` holds the output of `YAMLToJSON` from sigs.k8s.io/yaml 1.6.0, which etcd 3.7.1 uses.
+//! Each case is a document as a JSON string, followed by a line with `=` and the JSON, or with `!`
+//! and the error.
 
 use super::*;
 
 const CASES: &str = include_str!("cases.txt");
 
-/// Beginnings of the errors that go on with values in Go's notation, and of ours in their place.
+/// The (etcd, quoin) prefixes of errors whose etcd version continues with a value in Go syntax.
 const GO_NOTATION: [(&str, &str); 3] = [
     ("yaml: invalid map key: ", "yaml: invalid map key: "),
     ("unsupported map key of type: %!s(<nil>), ", "unsupported map key of type: %!s(<nil>)"),
@@ -21,7 +20,7 @@ const GO_NOTATION: [(&str, &str); 3] = [
 ];
 
 #[test]
-fn documents_are_read_as_etcd_reads_them() {
+fn documents_parse_as_in_etcd() {
     let mut lines = CASES.lines();
     let mut wrong = Vec::new();
     let mut count = 0;
@@ -40,25 +39,25 @@ fn documents_are_read_as_etcd_reads_them() {
     assert!(count > 400, "only {count} documents");
 }
 
-/// Documents that etcd reads, or refuses with other words, and that are refused here.
+/// Documents that quoin rejects, and that etcd accepts or rejects with a different message.
 #[test]
-fn what_the_scanner_cannot_read_is_refused_and_never_empty() {
+fn unscannable_documents_are_rejected_and_never_empty() {
     for (document, reason) in [
-        // etcd takes the mark for the first letter of a key that it does not know.
-        ("a: 1\n\u{feff}b: 2\n", "a byte order mark stands inside the file"),
-        ("\u{feff}\u{feff}a: 1\n", "a byte order mark stands inside the file"),
+        // etcd reads the mark as the first character of an unknown key.
+        ("a: 1\n\u{feff}b: 2\n", "found a byte order mark inside the file"),
+        ("\u{feff}\u{feff}a: 1\n", "found a byte order mark inside the file"),
         // etcd reads the key `a:`.
         ("{a:}", "found unexpected ':'"),
         ("!tag, a", "did not find expected whitespace or line break"),
         ("a: \"x\\", "line 2: found unexpected end of stream"),
-        ("{a: !!str, b: 1}", "the scanner gave up on this file"),
+        ("{a: !!str, b: 1}", "the scanner cannot parse this file"),
     ] {
         assert_eq!(read(document.as_bytes()), Err(format!("yaml: {reason}")), "{document:?}");
     }
 }
 
 #[test]
-fn bytes_are_read_in_the_encoding_of_their_mark() {
+fn byte_order_mark_selects_the_encoding() {
     let units: Vec<u16> = "a: \u{e9}\n".encode_utf16().collect();
     let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();
     let big: Vec<u8> = units.iter().flat_map(|unit| unit.to_be_bytes()).collect();
@@ -83,7 +82,7 @@ fn bytes_are_read_in_the_encoding_of_their_mark() {
 }
 
 #[test]
-fn only_the_first_document_counts_and_others_are_noticed() {
+fn only_the_first_document_is_read_and_others_are_reported() {
     for (document, has_more_documents) in [
         ("a: 1\n", false),
         ("a: 1\n...\n", false),
@@ -98,21 +97,22 @@ fn only_the_first_document_counts_and_others_are_noticed() {
 }
 
 #[test]
-fn nesting_and_repetition_are_bounded() {
+fn nesting_and_alias_expansion_are_bounded() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
     assert!(read(nested(MAX_DEPTH).as_bytes()).is_ok());
-    let reason = read(nested(20_000).as_bytes()).expect_err("it is too deep");
+    let reason = read(nested(20_000).as_bytes()).expect_err("the nesting is too deep");
     assert_eq!(reason, "yaml: exceeded max depth of 100");
     let mut text = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for level in 1..10 {
         let alias = format!("*a{}", level - 1);
         text += &format!("a{level}: &a{level} [{}]\n", [alias.as_str(); 10].join(", "));
     }
-    let reason = read(text.as_bytes()).expect_err("it stands for ten thousand millions of values");
+    let reason = read(text.as_bytes()).expect_err("the aliases expand to ten billion values");
     assert_eq!(reason, "yaml: document contains excessive aliasing");
 }
 
-/// Puts etcd's text in place of ours where the two begin alike and etcd's goes on in Go's notation.
+/// Returns etcd's expected message if it and `reason` match a prefix pair in `GO_NOTATION`, and
+/// otherwise `reason`.
 fn shortened(reason: &str, expected: &str) -> String {
     let expected = expected.strip_prefix("  ! ").map(serde_json::from_str::<String>);
     let Some(Ok(expected)) = expected else { return reason.to_owned() };
@@ -140,9 +140,9 @@ fn json(node: &Node) -> String {
     }
 }
 
-/// Writes a JSON string as Go does.
+/// Encodes a JSON string with Go's escapes.
 fn go_string(text: &str) -> String {
-    let text = serde_json::to_string(text).expect("a text can be written");
+    let text = serde_json::to_string(text).expect("a string serializes to JSON");
     let escape = |c: char| match c {
         '<' | '>' | '&' | '\u{fffd}' | '\u{2028}' | '\u{2029}' => {
             format!("\\u{:04x}", u32::from(c))
