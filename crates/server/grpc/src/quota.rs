@@ -146,6 +146,8 @@ impl Quota {
         cost: i64,
         size: impl FnOnce() -> StoreSize,
     ) -> Result<(), Shortage> {
+        // Add the cost before checking, so that concurrent writers see each other. `Acquire` pairs
+        // with `release`: a write that is no longer pending is visible in the size below.
         let in_flight = self.pending.fetch_add(cost, Ordering::Acquire);
         let Some(limit) = self.limit.filter(|_| cost > 0) else { return Ok(()) };
         // Read the size after `pending`, so that a write that completes in between is counted twice

@@ -155,6 +155,8 @@ type State = Option<Arc<Mutex<Offer>>>;
 
 async fn next_batch(state: State) -> Option<(Batch, State)> {
     let offer = state?;
+    // Take the state while encoding, so that the watchdog cannot abort a transfer that is making
+    // progress. If the state is already gone, the watchdog has aborted the transfer.
     let Some(mut place) = lock(&offer).sending.take() else {
         let text = "etcdserver: snapshot aborted because the client stopped reading";
         return Some((vec![Err(Status::resource_exhausted(text))], None));

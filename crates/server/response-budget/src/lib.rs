@@ -162,6 +162,7 @@ impl ResponseBudget {
         let turn = tokio::time::timeout(WAIT_MAX, turn).await;
         let turn = turn.map_err(|_| Error::TooManyRequests)?.map_err(|_| Error::Stopped)?;
         let done = tokio::task::spawn_blocking(move || {
+            // Hold the slot on the worker thread, which keeps running if the RPC is canceled.
             let _turn = turn;
             work()
         });
@@ -189,6 +190,7 @@ impl ResponseBudget {
     /// Waits for `bytes` of budget. While waiting, aborts responses whose clients have stalled.
     pub async fn enter(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
         let units = self.units_of(bytes);
+        // Keep one acquire future across ticks, so that this read keeps its position in the queue.
         let mut entered = pin!(Arc::clone(&self.units).acquire_many_owned(units));
         let since = Instant::now();
         let mut look = tokio::time::interval_at(since + STALL_MAX, STALL_POLL);
@@ -270,7 +272,7 @@ impl Leaving {
         });
         let count = stalled.count();
         if count > 0 {
-            log::warn!("aborted large responses because their clients stopped reading", "answers" => count);
+            log::warn!("aborted large responses to stalled clients", "answers" => count);
         }
     }
 

@@ -1,7 +1,7 @@
-//! `etcd manual` and `etcd completion SHELL`: the manual page, and the scripts by which shells
-//! complete command lines. Both are made of the tables of settings and of subcommands.
+//! The `etcd manual` and `etcd completion SHELL` subcommands, which generate the man page and shell
+//! completion scripts from the tables of settings and subcommands.
 //!
-//! Not here: `--help` (the crate `quoin-config`), the form of pages and scripts (`quoin-cli`).
+//! See `quoin-config` for `--help`, and `quoin-cli` for the output formats.
 
 use std::process::ExitCode;
 
@@ -15,19 +15,19 @@ use quoin_config as config;
 const PROGRAM: &str = "etcd";
 const RELEASE: &str = concat!("quoin ", env!("CARGO_PKG_VERSION"));
 
-/// Flags that are no settings: they say where the settings are, or ask for something else.
+/// The flags that are not in the settings table.
 const OTHERS: [Flag; 3] = [
     Flag::text("config-file", "path of the configuration file"),
-    Flag::bool("version", "print the version and end"),
-    Flag::bool("help", "print all flags and end"),
+    Flag::bool("version", "print the version and exit"),
+    Flag::bool("help", "print all flags and exit"),
 ];
 
-/// Writes the manual page.
+/// Prints the man page.
 pub(crate) fn manual() -> ExitCode {
     exit(output::print(&page()))
 }
 
-/// Writes the script for the shell that the arguments name.
+/// Prints the completion script for the shell named in `arguments`.
 pub(crate) fn completion(arguments: &[Argument]) -> ExitCode {
     let script = match arguments {
         [shell] => completions(shell),
@@ -42,7 +42,7 @@ fn exit(done: Result<(), Exit>) -> ExitCode {
 }
 
 fn page() -> String {
-    let short = "a member of a replicated store of keys and values";
+    let short = "a member of a distributed key-value store";
     let mut page = Page::new(PROGRAM, RELEASE, short, "etcd [flags]");
     page.heading("DESCRIPTION");
     page.paragraphs(config::USAGE.trim_start_matches("Usage:"));
@@ -60,8 +60,9 @@ fn page() -> String {
     page.commands(&quoin_proxy::grpc::ROOT);
     page.heading("ENVIRONMENT");
     page.paragraphs(
-        "Each flag can be set by a variable instead: ETCD_ and its name in upper case with \
-         underscores, as ETCD_DATA_DIR. A flag and its variable together are an error.",
+        "Each flag can also be set by an environment variable: ETCD_ followed by the \
+         flag name in upper case with underscores, such as ETCD_DATA_DIR. Setting both a \
+         flag and its variable is an error.",
     );
     page.heading("SEE ALSO");
     page.paragraphs("etcdctl(1), etcdutl(1)");
@@ -74,7 +75,7 @@ fn completions(shell: &[u8]) -> Option<String> {
         new(setting.flag, setting.help)
     };
     let settings: Vec<Flag> = config::described().map(flag).chain(OTHERS).collect();
-    // Both programs begin with a row of their own for `etcd`, of which only the subcommand counts.
+    // Each proxy has its own root row for `etcd`. Keep only the subcommands of those rows.
     let mut below = completion::rows(&quoin_proxy::tcp::ROOT);
     below.extend(completion::rows(&quoin_proxy::grpc::ROOT));
     let (roots, below): (Vec<Row<'_>>, Vec<Row<'_>>) =
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_has_settings_and_subcommands() {
+    fn man_page_lists_settings_and_subcommands() {
         let page = page();
         for wanted in [
             "\n\\fB\\-\\-data\\-dir ''\\fR\n",
@@ -103,8 +104,8 @@ mod tests {
     }
 
     #[test]
-    fn settings_and_subcommands_are_completed() {
-        let script = completions(b"bash").expect("there is one for bash");
+    fn completion_covers_settings_and_subcommands() {
+        let script = completions(b"bash").expect("bash is supported");
         assert!(script.contains("'') words='gateway grpc-proxy --name "), "{script}");
         assert!(script.contains("' gateway start') words='--listen-addr "), "{script}");
         assert_eq!(completions(b"csh"), None);

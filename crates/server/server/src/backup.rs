@@ -1,6 +1,6 @@
-//! `--backup-to`: this member as the source of a continuous backup.
+//! Connects this member to the continuous backup configured by `--backup-to`.
 //!
-//! Not here: the backup itself (the crate `quoin-backup`).
+//! See `quoin-backup` for the backup itself.
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -14,17 +14,18 @@ use quoin_node::raft::{EntryId, Index, NodeId, Term};
 use quoin_node::wal::Metadata;
 use quoin_runtime::Member;
 
-/// After this time without a quorum, what the member has is backed up all the same.
+/// How long to wait for a read index. Without a quorum, the local state is backed up anyway.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A backup whose settings were checked, before there is a member.
+/// A validated backup configuration, prepared before the member starts.
 pub(crate) struct Prepared {
     repository: Repository,
     settings: Settings,
 }
 
 impl Prepared {
-    /// Returns none if backups are off.
+    /// Validates the backup settings and opens the repository. Returns `None` if backups are
+    /// disabled.
     pub(crate) fn new(config: &Config) -> Result<Option<Self>, Error> {
         if config.backup_to.is_empty() {
             return Ok(None);
@@ -57,12 +58,13 @@ struct OwnMember {
 }
 
 impl OwnMember {
-    /// Whether the view has every write that was acknowledged before this call.
+    /// Returns whether the view includes every write acknowledged before this call.
     fn is_current(&self) -> bool {
         let member = &self.member;
-        // Until a member has published its URLs, its log can equal that of another restore.
+        // Until a member has published its client URLs, its log can be identical to that of another
+        // restored cluster.
         let own = member.view().membership().member(member.id).map(|it| it.client_urls.len());
-        // Asking without a leader would only add to the count of failed reads.
+        // Without a leader, a read index request would only inflate the failed-reads metric.
         if own.unwrap_or(0) == 0 || member.leader() == 0 {
             return false;
         }

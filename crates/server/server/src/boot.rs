@@ -1,8 +1,8 @@
-//! From a configuration to a serving member, and down again.
+//! Starts a member from its configuration, runs it, and shuts it down.
 //!
-//! The order is etcd's: bind the sockets, recover the data-dir, start consensus and the peer
-//! transport, publish this member through the log, say "ready to serve client requests", serve.
-//! Down: drain the clients' requests, transfer leadership, stop the threads.
+//! Startup follows etcd's order: bind the sockets, recover the data directory, start consensus and
+//! the peer transport, publish this member through the log, log "ready to serve client requests",
+//! and serve. Shutdown drains client requests, transfers leadership, and stops the threads.
 
 mod bootstrap;
 mod client_port;
@@ -67,16 +67,18 @@ use crate::notify::ServiceManager;
 use crate::serve::Router;
 use quoin_api_v2::{self as v2, V2, Watchers};
 
-/// The value of `--metrics` that asks for how long handlers take. All others do not, as in etcd.
+/// The `--metrics` value that enables handler latency histograms. As in etcd, any other value
+/// disables them.
 const EXTENSIVE: &str = "extensive";
 
-/// The largest request that etcd recommends to allow.
+/// The largest `--max-request-bytes` that etcd recommends.
 const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;
 
-/// Runs a member until it is told to stop or is removed. Returns the signal that stopped it.
+/// Runs a member until it receives a shutdown signal or is removed from the cluster. Returns the
+/// signal, if any.
 ///
 /// # Errors
-/// If it cannot start. A failure later ends the process.
+/// Fails if the member cannot start. A failure after startup terminates the process.
 pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
     data_dir::identify(&config.data_dir).map_err(|data_dir::Unusable| BootError::Logged)?;
@@ -88,7 +90,8 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     let dir = DataDir::new(Path::new(&config.data_dir))
         .with_wal(&data_dir::follow_links(config.wal_path()));
     let has_log = wal::Wal::exists(fs.as_ref(), &dir.wal()).map_err(RecoverError::from)?;
-    // A member that is being rebuilt may have no log for a moment, and is no new one all the same.
+    // A member that is being rebuilt may briefly have no WAL, but it must not bootstrap as a new
+    // member.
     let rebuild = Rebuild::read(fs.as_ref(), &dir).map_err(RecoverError::from)?;
     let has_run = has_log || rebuild.is_some();
     if !config.discovery_srv.is_empty() {
@@ -98,8 +101,8 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     let (mut recovered, db) =
         recover_member(&config, has_run, &fs, &dir, &listeners.peer, &runtime)?;
     if backup.is_some() {
-        // Entries wait in these files while the backup store is down. With only one, every new
-        // file could cut the backup off.
+        // WAL segments buffer entries while the backup repository is unavailable. With only one
+        // retained segment, any rotation could leave a gap in the backup.
         recovered.wal.keep_segments(config.max_wals.max(2));
     }
     let dialer = &listeners.peer.tls.dialer;
@@ -108,7 +111,7 @@ pub fn run(mut config: Config) -> Result<Option<i32>, BootError> {
     runtime.block_on(running.serve(listeners))
 }
 
-/// Opens the audit log, if one is wanted. It is written until the result is dropped.
+/// Opens the audit log if one is configured. Dropping the result closes it.
 fn audit_log(config: &Config) -> Result<Option<AuditLog>, String> {
     let path = &config.audit_log;
     if path.is_empty() {
@@ -118,7 +121,7 @@ fn audit_log(config: &Config) -> Result<Option<AuditLog>, String> {
     opened.map(Some).map_err(|error| format!("cannot open --audit-log {path}: {error}"))
 }
 
-/// Reads how passwords and tokens are made, and the keys for that.
+/// Builds the authenticator from the token and bcrypt settings, and loads its signing keys.
 fn authenticator(config: &Config) -> Result<Authenticator, String> {
     Authenticator::new(quoin_auth::Settings {
         tokens: &config.auth_token,
@@ -151,7 +154,8 @@ fn recover_member(
         election_ticks: ticks,
         heartbeat_ticks: 1,
         lease_checkpoint_ticks: ticks_of(config, LEASE_CHECKPOINT),
-        // They are what we do; a gate that is named is obeyed.
+        // Lease checkpoints are on by default, unlike in etcd. An explicit feature gate overrides
+        // that.
         lease_checkpoints: config.feature_gates.named(Feature::LeaseCheckpoint).unwrap_or(true),
         tick_ms: u64::try_from(config.heartbeat().as_millis()).unwrap_or(u64::MAX),
         request_timeout_ticks: request_timeout_ticks(config),
@@ -178,7 +182,7 @@ fn recover_member(
         }
         other => other?,
     };
-    // A full disk must not keep the member from starting, and the next refresh tries again.
+    // A full disk must not prevent startup. The next refresh retries the update.
     if let Err(error) = db.recovered() {
         log::warn!("failed to update member/snap", "error" => error.to_string());
     }
@@ -188,10 +192,10 @@ fn recover_member(
     Ok((recovered, db))
 }
 
-/// Logs what recovery changed.
+/// Logs the imports, repairs and cleanups that recovery performed.
 fn log_recovery(recovered: &Recovered<Waiters>) {
     if let Some(imported) = &recovered.imported {
-        log::info!("imported the database that etcd left",
+        log::info!("imported the existing etcd database",
             "path" => imported.database.display().to_string(),
             "index" => imported.index, "revision" => imported.revision);
     }
@@ -203,16 +207,16 @@ fn log_recovery(recovered: &Recovered<Waiters>) {
     if let Some(id) = recovered.received.adopted {
         log::info!("Recovering from snapshot backend",
             "snapshot-index" => id.index, "snapshot-term" => id.term);
-        log::info!("finished the installation of a snapshot that a stop had cut off",
+        log::info!("finished installing a snapshot after an interrupted run",
             "snapshot-index" => id.index, "snapshot-term" => id.term);
     }
     for id in &recovered.received.discarded {
-        log::info!("removed a received snapshot that the log does not name",
+        log::info!("removed a received snapshot that the WAL does not reference",
             "snapshot-index" => id.index, "snapshot-term" => id.term);
     }
 }
 
-/// Says why this member does not begin.
+/// Logs a bootstrap failure and returns the error to report.
 fn not_begun(config: &Config, error: BootError) -> BootError {
     log::error!("bootstrap failed", "error" => error.to_string());
     if !matches!(error, BootError::Discovery(_)) {
@@ -226,7 +230,7 @@ fn not_begun(config: &Config, error: BootError) -> BootError {
     BootError::Logged
 }
 
-/// Says which settings are unwise, with etcd's texts.
+/// Warns about settings outside the recommended range, with etcd's messages.
 fn warn_of_settings(config: &Config) {
     if config.max_request_bytes > RECOMMENDED_REQUEST_BYTES {
         log::warn!("exceeded recommended request limit",
@@ -242,7 +246,7 @@ fn warn_of_settings(config: &Config) {
     }
 }
 
-/// Says who this member is, with etcd's texts.
+/// Logs the member and cluster IDs at startup, with etcd's messages.
 fn log_member(recovered: &Recovered<Waiters>, initialized: bool) {
     let member = format!("{:x}", recovered.metadata.node.0);
     let cluster = format!("{:x}", recovered.metadata.cluster);
@@ -258,7 +262,7 @@ fn log_member(recovered: &Recovered<Waiters>, initialized: bool) {
     }
 }
 
-/// Says what runs from now on.
+/// Logs etcd's "starting etcd server" line with the server and cluster versions.
 fn log_start(member: &Member) {
     let mut started = record!(
         Info, "starting etcd server",
@@ -275,9 +279,10 @@ fn log_start(member: &Member) {
     log::write(&started.with("cluster-version", version));
 }
 
-/// After this time an unconfirmed read round is replaced, as in etcd.
+/// How long to wait for a read index confirmation before retrying, as in etcd.
 const READ_RETRY: Duration = Duration::from_millis(500);
-/// The shortest time between two entries that say what is left of a lease (decision 7).
+/// The minimum interval between checkpoints of a lease's remaining TTL. Checkpoints keep a leader
+/// change from resetting the lease to its full TTL.
 const LEASE_CHECKPOINT: Duration = Duration::from_secs(10);
 
 fn new_member(
@@ -297,7 +302,7 @@ fn new_member(
     Member::new(metadata.node.0, metadata.cluster, limits, metrics, ids, inputs, view)
 }
 
-/// A member whose threads run.
+/// A member whose consensus and log threads are running.
 struct Running {
     config: Arc<Config>,
     auth: Arc<Authenticator>,
@@ -310,7 +315,7 @@ struct Running {
     inputs: SyncSender<Queued>,
     backup: Option<Shipper>,
     db: DbKeeper,
-    /// The commit index that recovery found.
+    /// The commit index recovered from the WAL.
     recovered_commit: u64,
     can_rebuild: bool,
 }
@@ -384,7 +389,7 @@ impl Running {
         })
     }
 
-    /// Serves other members until `stopped` says that it is over.
+    /// Spawns the tasks that serve peer connections until `stopped` becomes true.
     fn serve_peers(
         &self,
         listeners: PeerListeners,
@@ -399,7 +404,7 @@ impl Running {
         Ok(())
     }
 
-    /// Serves until a signal or until this member is removed.
+    /// Serves until a shutdown signal arrives or this member is removed, then shuts down.
     async fn serve(self, listeners: Listeners) -> Result<Option<i32>, BootError> {
         let (stop_peers, peers_stopped) = watch::channel(false);
         self.serve_peers(listeners.peer, &peers_stopped)?;
@@ -431,7 +436,7 @@ impl Running {
             Arc::clone(&services.room),
         ));
         let manager = ServiceManager::of_environment();
-        // It goes on while this member stops, which may take long too.
+        // The watchdog task is not aborted with the others, because shutdown can be slow too.
         tokio::spawn(manager.clone().give_signs_of_life(Arc::clone(&self.member)));
         let tracing = tracing(&self.config)?;
         let router = Router::new(services.clone(), exporter, v2, &self.config, tracing.clone());
@@ -459,13 +464,13 @@ impl Running {
         tasks.iter().for_each(JoinHandle::abort);
         self.stop(port.into_network(), metrics, &stop_peers).await;
         if let Some(tracing) = tracing {
-            // The connection to the collector is on this event loop.
+            // Block on another thread, because the collector connection runs on this event loop.
             tokio::task::spawn_blocking(move || tracing.shut_down()).await.ok();
         }
         Ok(stopped_by.map(|(kind, _)| kind.as_raw_value()))
     }
 
-    /// Starts what goes on beside requests, until it is aborted.
+    /// Spawns the background tasks, which run until they are aborted.
     fn start_tasks(
         &self,
         peer_versions: &Arc<PeerVersions>,
@@ -484,7 +489,7 @@ impl Running {
         Ok(tasks)
     }
 
-    /// What the handlers of clients need.
+    /// Builds the dependencies of the gRPC handlers.
     fn services(&self, quota: Arc<Quota>, stopped: watch::Receiver<bool>) -> Services {
         let (member, config) = (Arc::clone(&self.member), Arc::clone(&self.config));
         let transport = Arc::clone(&self.transport);
@@ -501,8 +506,8 @@ impl Running {
         Comparison { id, cluster_id, dialer, timeout }
     }
 
-    /// Starts what keeps the version of the cluster right, and what compares the data of its
-    /// members as far as that is wanted.
+    /// Spawns the cluster maintenance tasks: version and downgrade monitoring, learner promotion,
+    /// rebuilds, and the enabled consistency checks.
     fn watch_cluster(&self, peer_versions: &Arc<PeerVersions>) -> Vec<JoinHandle<()>> {
         let (member, config, comparison) = (&self.member, &self.config, self.comparison());
         let period = config.downgrade_check_time.std();
@@ -553,14 +558,14 @@ impl Running {
     }
 }
 
-/// Returns peer URLs of others. A member that is being rebuilt may have a list that is newer than
-/// the flags.
+/// Returns the peer URLs of other members. The list saved by a rebuild takes precedence, because it
+/// may be newer than the flags.
 fn contacts(config: &Config, rebuild: Option<Rebuild>) -> Vec<String> {
     let noted = rebuild.map(|rebuild| rebuild.contacts).filter(|contacts| !contacts.is_empty());
     noted.unwrap_or_else(|| join::contacts(config))
 }
 
-/// Begins to send spans of calls, if that is wanted.
+/// Starts exporting RPC spans if distributed tracing is enabled.
 fn tracing(config: &Config) -> Result<Option<Arc<Tracing>>, BootError> {
     if !config.enable_distributed_tracing {
         return Ok(None);
@@ -591,7 +596,7 @@ fn transport(
     options.dialer = dialer.clone();
     options.verifies_sender = config.peer_verify_sender;
     options.election_timeout = Duration::from_millis(config.election_timeout as u64);
-    // The transport starts its tasks on the runtime that it is made in.
+    // The transport spawns its tasks on the runtime that is current when it is created.
     let _guard = runtime.enter();
     let transport = Transport::new(options, Arc::clone(peers) as Arc<dyn peer::Inbound>);
     transport.map_err(|error| BootError::Bootstrap(error.to_string()))

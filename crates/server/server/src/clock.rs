@@ -1,4 +1,4 @@
-//! The wall clock, and the timeouts that follow from the heartbeat interval.
+//! The wall clock, and the timeouts derived from the heartbeat interval.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,14 +1,12 @@
-//! Automatic compaction: which revision to compact, and when.
+//! Schedules automatic compactions.
 //!
-//! Every member watches its own revision; only the leader proposes. A [`Schedule`] decides without
-//! a clock: each look tells it how much time has passed since the start.
+//! Every member samples its own revision, but only the leader proposes a compaction. A [`Schedule`]
+//! has no clock; the caller passes in the elapsed time.
 //!
-//! - *periodic* keeps what is younger than the retention. It samples the revision ten times in a
-//!   retention (or in an hour, if the retention is longer), and compacts to the oldest sample: for
-//!   the first time after one retention, then once every retention, but at least every hour.
-//! - *revision* keeps that many revisions, and looks every five minutes.
-//!
-//! Not here: what a compaction does.
+//! - *periodic* keeps the history that is newer than the retention period. Its interval is the
+//!   retention or one hour, whichever is shorter. It samples the revision ten times per interval
+//!   and compacts to the oldest sample: first after one full retention, then once per interval.
+//! - *revision* keeps a fixed number of revisions, and checks every five minutes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,14 +22,14 @@ use tokio::time::Instant;
 #[cfg(test)]
 mod tests;
 
-/// The longest time between two periodic compactions.
+/// The maximum interval between periodic compactions.
 const PERIODIC_MAX: Duration = Duration::from_secs(3600);
-/// Samples in one interval between two periodic compactions.
+/// The number of revision samples per compaction interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
-/// The time between two looks when revisions are counted.
+/// The interval between checks in revision mode.
 const REVISION_PAUSE: Duration = Duration::from_secs(300);
 
-/// Compacts as configured while this member leads. Never ends.
+/// Proposes compactions according to `mode` whenever this member is the leader. Never returns.
 pub(crate) async fn run(member: Arc<Member>, mode: AutoCompaction) {
     let Some(mut schedule) = Schedule::new(mode) else { return std::future::pending().await };
     let begin = Instant::now();
@@ -65,7 +63,7 @@ async fn compact(member: &Member, revision: i64) -> Result<(), Error> {
     member.propose(request).await?.result.map(drop)
 }
 
-/// When to compact to which revision.
+/// Decides when to compact, and to which revision.
 #[derive(Debug)]
 enum Schedule {
     Periodic(Periodic),
@@ -75,16 +73,16 @@ enum Schedule {
 #[derive(Debug)]
 struct Periodic {
     retention: Duration,
-    /// Revisions, oldest first, a [`Periodic::pause`] apart; the first is one retention old once
-    /// the window is full.
+    /// Revisions sampled every [`Periodic::pause`], oldest first. Once the window is full, the
+    /// first sample is one retention period old.
     samples: VecDeque<i64>,
     last: i64,
     last_at: Duration,
-    /// Whether the first retention has passed.
+    /// Whether the first retention period has elapsed.
     settled: bool,
 }
 
-/// What is said about a compaction.
+/// The log messages of one compaction mode.
 struct Texts {
     starting: &'static str,
     completed: &'static str,
@@ -121,7 +119,7 @@ impl Schedule {
         }
     }
 
-    /// Adds to a line what is kept.
+    /// Adds the retention setting to a log record.
     fn about(&self, record: Record) -> Record {
         match self {
             Self::Periodic(periodic) => record.with("compact-period", periodic.retention),
@@ -129,7 +127,7 @@ impl Schedule {
         }
     }
 
-    /// The time until the next look.
+    /// Returns the delay until the next check.
     fn pause(&self) -> Duration {
         match self {
             Self::Periodic(periodic) => periodic.pause(),
@@ -137,7 +135,7 @@ impl Schedule {
         }
     }
 
-    /// Takes note of the newest revision before a pause.
+    /// Records the current revision as a sample.
     fn sample(&mut self, revision: i64) {
         match self {
             Self::Periodic(periodic) => {
@@ -150,7 +148,7 @@ impl Schedule {
         }
     }
 
-    /// The revision to compact to, if it is time.
+    /// Returns the revision to compact to, if a compaction is due.
     fn due(&mut self, now: Duration, newest: i64) -> Option<i64> {
         match self {
             Self::Periodic(periodic) => periodic.due(now),
@@ -161,7 +159,7 @@ impl Schedule {
         }
     }
 
-    /// Takes note that a compaction has succeeded.
+    /// Records a successful compaction.
     fn compacted(&mut self, now: Duration, revision: i64) {
         match self {
             Self::Periodic(periodic) => (periodic.last, periodic.last_at) = (revision, now),
@@ -175,7 +173,7 @@ impl Periodic {
         self.retention.min(PERIODIC_MAX)
     }
 
-    /// Never zero, however short the retention.
+    /// Returns the sampling period, which is at least 1 ms even for a tiny retention.
     fn pause(&self) -> Duration {
         (self.interval() / SAMPLES_PER_INTERVAL).max(Duration::from_millis(1))
     }

@@ -1,7 +1,7 @@
-//! The configuration of this process: its arguments, environment and file, and what the machine and
-//! the network add to them.
+//! Loads the configuration from the arguments, environment and configuration file, and fills in the
+//! defaults that depend on the host and network.
 //!
-//! Not here: what the settings may be (the crate `quoin-config`).
+//! See `quoin-config` for the settings and their validation.
 
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -13,18 +13,17 @@ use quoin_config::{self as config, Config, Exit, Parsed, Url};
 use quoin_gocompat::{read_file, system_error};
 use quoin_log::{self as log, Format, Logger};
 
-/// The largest configuration file that is read. etcd's own sample has 4 KiB.
+/// The maximum size of a configuration file. etcd's sample file is 4 KiB.
 const MAX_FILE_BYTES: u64 = 16 << 20;
-/// How long a new member waits for peer names to resolve, and how often it tries. As in etcd.
+/// How long a new member waits for peer host names to resolve, and its retry interval, as in etcd.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Reads the configuration of this process, starts logging, and fills in what follows from the
-/// machine. Call it before the first thread.
+/// Loads the configuration, installs the logger, and fills in host-dependent defaults. Call this
+/// before spawning any thread.
 ///
 /// # Errors
-///
-/// Returns the exit code if the program should not start; everything has been said then.
+/// Returns the exit code if the program should not start. All output has been written by then.
 pub fn load() -> Result<Config, ExitCode> {
     let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let args: Vec<String> = std::env::args_os().map(text).collect();
@@ -33,7 +32,8 @@ pub fn load() -> Result<Config, ExitCode> {
 
     let parsed = Config::parse(&args, &env, read_bounded).map_err(|exit| report(&exit))?;
     let Parsed { mut config, log, notes } = parsed;
-    // Lines that come early are JSON, as in etcd; but the old log has none of those.
+    // As in etcd, lines logged before the logger is configured are JSON, except in the legacy
+    // capnslog format.
     let is_old = log.format == Format::Capnslog;
     if !is_old {
         notes.early.iter().for_each(|note| log::early().write(note));
@@ -51,9 +51,9 @@ pub fn load() -> Result<Config, ExitCode> {
     }
     let ignored = config.without_effect();
     if !ignored.is_empty() {
-        log::warn!("settings are accepted without effect", "settings" => ignored);
+        log::warn!("some settings are accepted but have no effect", "settings" => ignored);
     }
-    // What looks for this line at a start finds it also where there is never anything to do.
+    // quoin never needs to defragment, but scripts may look for this line at startup.
     let threshold = config.bootstrap_defrag_threshold_megabytes.saturating_mul(1 << 20);
     if threshold > 0 {
         log::info!("Skipping defragmentation", "bootstrap-defrag-threshold-bytes" => threshold);
@@ -65,9 +65,9 @@ fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     read_file(path, MAX_FILE_BYTES)
 }
 
-/// Says everything and returns the exit code.
+/// Writes the output and log records of an early exit, and returns its exit code.
 fn report(exit: &Exit) -> ExitCode {
-    // Nobody is left to tell if the standard streams are gone.
+    // Ignore write errors, because there is nowhere to report them.
     drop(io::stdout().write_all(exit.stdout.as_bytes()));
     drop(io::stderr().write_all(exit.stderr.as_bytes()));
     for note in &exit.notes.early {
@@ -79,7 +79,7 @@ fn report(exit: &Exit) -> ExitCode {
             let logger = logger.as_ref().unwrap_or(log::early());
             exit.notes.configured.iter().for_each(|note| logger.write(note));
         }
-        // Without its outputs the configuration is wrong before all else.
+        // Invalid log outputs take precedence over other configuration errors.
         Err(reason) => log::early().write(&config::failed(reason)),
     }
     ExitCode::from(exit.code)
@@ -103,11 +103,10 @@ pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> 
     }
 }
 
-/// Returns an address of a URL's host and port, as `address:port`. Like Go, it prefers IPv4.
+/// Resolves a URL's host and port to `address:port`. Like Go, it prefers IPv4.
 ///
 /// # Errors
-///
-/// Returns the reason if the system cannot resolve the name.
+/// Returns the resolver's error message if the lookup fails.
 pub(crate) fn resolve_host(url: &Url) -> Result<String, String> {
     let port = url.port().unwrap_or(0);
     let resolved = (url.host(), port).to_socket_addrs();
@@ -116,14 +115,13 @@ pub(crate) fn resolve_host(url: &Url) -> Result<String, String> {
     first.ok_or_else(|| format!("lookup {}: no such host", url.host()))
 }
 
-/// Returns the address this machine uses towards the rest of the world. Nothing is sent: the
-/// system is asked which address a packet would carry.
+/// Returns this machine's source address on the default route. Connecting a UDP socket selects the
+/// address without sending a packet.
 ///
 /// # Errors
-///
-/// Returns etcd's text if there is no way to the rest of the world.
+/// Returns etcd's error message if there is no default route.
 fn default_host() -> Result<String, String> {
-    // Addresses set aside for documentation: never local, so they take the default route.
+    // The remote addresses are reserved for documentation, so they always take the default route.
     let routes = [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")];
     for (local, remote) in routes {
         let socket = UdpSocket::bind(local).and_then(|socket| {

@@ -7,10 +7,10 @@ use quoin_store::View;
 
 use crate::clock::now_ms;
 
-/// The state of the file, for the metrics.
+/// The freshness of `member/snap/db`, as reported in the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct DbStatus {
-    /// The index in the file; `u64::MAX` unless it is a copy.
+    /// The applied index stored in the file, or `u64::MAX` if the file is not a copy of the store.
     pub(crate) index: AtomicU64,
     /// When the file was last known to be current, in milliseconds since the epoch.
     pub(crate) current_at_ms: AtomicU64,
@@ -18,7 +18,7 @@ pub(crate) struct DbStatus {
 }
 
 impl DbStatus {
-    /// Returns for how long the file has lacked changes of `view`.
+    /// Returns how long the file has been behind `view`, or zero if it is current.
     pub(crate) fn age(&self, view: &View) -> Duration {
         if self.index.load(Relaxed) == view.applied().0 {
             return Duration::ZERO;

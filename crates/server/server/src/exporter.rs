@@ -1,8 +1,6 @@
-//! The page of metrics: which family has which value. Families are grouped as their names are.
+//! Renders the `/metrics` page, with one submodule per group of metric names.
 //!
-//! What is counted is in the crate `quoin-metrics`; all else is read here when somebody asks.
-//!
-//! Not here: counting.
+//! Counters and histograms live in `quoin-metrics`. All other values are sampled at scrape time.
 
 use std::sync::{Arc, OnceLock};
 
@@ -26,7 +24,7 @@ mod own;
 mod server;
 mod store;
 
-/// Everything that the page is read from.
+/// The sources of all metrics.
 #[derive(Clone)]
 pub(crate) struct Exporter {
     pub(crate) member: Arc<Member>,
@@ -36,14 +34,13 @@ pub(crate) struct Exporter {
     pub(crate) room: Arc<ResponseBudget>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) serving: Arc<Serving>,
-    /// Whether `--host-whitelist` is held against requests.
+    /// Whether requests are checked against `--host-whitelist`.
     pub(crate) checks_host: bool,
     pub(crate) db: Arc<DbStatus>,
     pub(crate) backup: Option<Arc<quoin_backup::Metrics>>,
 }
 
-/// What the client port holds, as far as the page shows it. It is filled when the port begins to
-/// serve.
+/// Metric sources owned by the client port. They are registered when its router is built.
 #[derive(Default)]
 pub(crate) struct Serving {
     watch: OnceLock<Arc<Shard>>,
@@ -51,12 +48,12 @@ pub(crate) struct Serving {
 }
 
 impl Serving {
-    /// Shows the watch streams of all siblings of a shard.
+    /// Registers `shard`, so that the metrics cover the watch streams of all its siblings.
     pub(crate) fn show_watches(&self, shard: &Arc<Shard>) {
         self.watch.get_or_init(|| Arc::clone(shard));
     }
 
-    /// Shows what is held of requests that are not whole.
+    /// Registers the budget for partially received requests.
     pub(crate) fn show_unfinished(&self, unfinished: &Arc<Unfinished>) {
         self.unfinished.get_or_init(|| Arc::clone(unfinished));
     }
@@ -66,15 +63,15 @@ impl Serving {
     }
 }
 
-/// What several families are read from, so that they agree.
+/// State sampled once per scrape, so that related metrics are consistent.
 struct Moment {
     view: Arc<View>,
     watch: WatchStats,
 }
 
 impl Exporter {
-    /// Returns the page. It reads files of the system and takes a look at every watch stream, so it
-    /// is not for a thread that serves connections.
+    /// Renders the metrics page. This reads system files and visits every watch stream, so it must
+    /// not run on a network thread.
     pub(crate) fn page(&self) -> String {
         let http = &self.member.metrics.http;
         let _present = http.pages_now.enter();
@@ -114,12 +111,12 @@ impl Exporter {
     }
 }
 
-/// Returns how the page shows a yes or no.
+/// Converts a boolean to a gauge value.
 fn flag(value: bool) -> f64 {
     if value { 1.0 } else { 0.0 }
 }
 
-/// Returns how an ID is written in labels.
+/// Formats a member ID as a label value.
 fn id_text(id: u64) -> String {
     format!("{id:x}")
 }

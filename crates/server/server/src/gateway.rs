@@ -1,17 +1,18 @@
-//! The JSON gateway, `/v3/...`: a request becomes a call of gRPC and is answered as any other, then
-//! its answer becomes JSON.
+//! The JSON gateway at `/v3/...`: converts a JSON request to an in-process gRPC call, and converts
+//! the response back to JSON.
 //!
-//! What a member refuses over gRPC, counts or logs, it refuses, counts and logs here, because the
-//! call goes the same way. Who calls is known from the headers alone: the certificate of a client
-//! counts for nothing, as in etcd, where it is the gateway's own.
+//! The call takes the normal gRPC path, so the same checks, metrics and logging apply. The caller
+//! is identified by its headers only. As in etcd, where the gateway presents its own certificate,
+//! the client's certificate is ignored.
 //!
 //! Invariants:
-//! - A response begins with the first message or the failure of its call, so that its status is
-//!   right.
-//! - What the client does not take waits in the call, where it is bounded.
-//! - What waits for the place of its call counts as a request that is not whole.
+//! - The HTTP response starts only after the call's first message or error, so its status code is
+//!   correct.
+//! - Output that the client has not read stays in the gRPC call, where it is bounded.
+//! - A request that waits for a concurrency permit is charged to the budget for partially received
+//!   requests.
 //!
-//! Not here: which path is which call, and how messages look in JSON (the crate `gateway`).
+//! See the `gateway` crate for the mapping of paths to RPCs and the JSON encoding.
 
 mod requests;
 mod responses;
@@ -35,28 +36,28 @@ use tonic::{Code, Status};
 
 use self::requests::{Requests, only_request};
 
-/// What a header begins with that is for gRPC.
+/// The prefix of HTTP headers that are forwarded as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
-/// Headers that belong to the call itself, which no client may set.
+/// Transport headers of gRPC, which a client cannot set through metadata.
 const RESERVED: [&str; 3] = ["content-type", "te", "user-agent"];
-/// The time that the client gives the call.
+/// The header that carries the client's timeout.
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// The answer to a call.
+/// A boxed future that resolves to an HTTP response.
 pub(crate) type Answer = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-/// What answers calls of gRPC.
+/// The gRPC server that the gateway forwards its calls to.
 pub(crate) trait Calls: Send + Sync + 'static {
-    /// Answers a call.
+    /// Serves a gRPC request.
     fn call(self: &Arc<Self>, request: Request<Body>) -> Answer;
-    /// Returns how many bytes a message may have.
+    /// Returns the maximum size of a request message.
     fn message_bytes_max(&self) -> usize;
-    /// Returns the places of calls under way. etcd's gateway makes its calls on one connection of
-    /// gRPC, so that those beyond `--max-concurrent-streams` wait.
+    /// Returns the semaphore that limits concurrent gateway calls. etcd's gateway uses a single
+    /// gRPC connection, so calls beyond `--max-concurrent-streams` wait.
     fn places(&self) -> &Arc<Semaphore>;
 }
 
-/// Answers a request for a path that is decoded and clean.
+/// Serves a gateway request. `path` must already be decoded and normalized.
 pub(crate) async fn handle<B, C>(path: &[u8], request: Request<B>, calls: &Arc<C>) -> Response<Body>
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
@@ -78,8 +79,8 @@ where
     }
 }
 
-/// Waits for the place of a call, until its client gives up. What is left of its time is for the
-/// call.
+/// Waits for a concurrency permit until the request's deadline, then reduces the `grpc-timeout`
+/// header by the time spent waiting.
 async fn enter(
     places: &Arc<Semaphore>,
     headers: &mut HeaderMap,
@@ -88,20 +89,21 @@ async fn enter(
     if let Ok(place) = Arc::clone(places).try_acquire_owned() {
         return Ok(Some(place));
     }
-    // Any number of calls may wait, and the smallest takes memory, too.
+    // Charge the fixed overhead too, because any number of small requests may be waiting.
     held.as_mut().map_or(Ok(()), Charge::add_call)?;
     let (deadline, began) = (call::deadline(headers).unwrap_or_default(), Instant::now());
     let place = call::within(deadline, Arc::clone(places).acquire_owned()).await?;
     if let Some(left) = deadline.map(|deadline| deadline.saturating_sub(began.elapsed())) {
-        // Eight digits are the most that it may have: more than a day.
+        // The header allows at most eight digits, which is more than a day in milliseconds.
         let text = format!("{}m", left.as_nanos().div_ceil(1_000_000).min(99_999_999));
-        headers.insert(TIMEOUT, HeaderValue::try_from(text).expect("digits and a letter"));
+        headers.insert(TIMEOUT, HeaderValue::try_from(text).expect("digits and a unit are valid"));
     }
-    // The places are never closed.
+    // The semaphore is never closed, so this is always `Some`.
     Ok(place.ok())
 }
 
-/// Makes the call that a request asks for. What it holds is counted as long as the second lives.
+/// Converts a JSON request to a gRPC request. The returned charge keeps the request's bytes counted
+/// until it is dropped.
 async fn begin<B, C>(
     method: &'static Method,
     request: Request<B>,
@@ -141,7 +143,7 @@ where
     Ok((call, held))
 }
 
-/// Returns the headers of a call: what the client has marked for gRPC, and its token.
+/// Builds the gRPC headers from the client's `grpc-metadata-` headers, auth token and timeout.
 fn metadata(given: &HeaderMap) -> Result<HeaderMap, Status> {
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -167,7 +169,7 @@ fn metadata(given: &HeaderMap) -> Result<HeaderMap, Status> {
     Ok(headers)
 }
 
-/// Returns the response of a call that failed before anything of its answer was sent.
+/// Builds the JSON error response for a call that failed before any output was sent.
 fn refuse(status: &Status) -> Response<Body> {
     let mut response = json(status.code(), status_json(status.code().into(), status.message()));
     if status.code() == Code::Unauthenticated

@@ -1,8 +1,9 @@
-//! The plain endpoints of the client port: `/version`, `/health`, `/livez`, `/readyz`, `/metrics`
-//! and `/debug/vars`, and who may ask for them and for the other paths. The listeners of metrics
-//! have neither the first nor the last.
+//! Routes the non-gRPC requests of the client port, and applies the host and origin checks to them.
 //!
-//! Not here: gRPC, `/v2/...` (`v2`), `/v3/...` (`gateway`), the peers' endpoints.
+//! This module serves `/version`, `/health`, `/livez`, `/readyz`, `/metrics` and `/debug/vars`. The
+//! metrics listeners serve the same endpoints except `/version` and `/debug/vars`.
+//!
+//! See `v2` for `/v2/...` and `gateway` for `/v3/...`.
 
 pub(crate) mod checks;
 mod listen;
@@ -42,15 +43,14 @@ use crate::exporter::Exporter;
 use crate::gateway::{self, Calls};
 use quoin_api_v2::{self as v2, Usual, V2};
 
-/// What `/health` says.
+/// The JSON body of a `/health` response.
 #[derive(Serialize)]
 struct Health {
     health: String,
     reason: String,
 }
 
-/// Answers a request that is not gRPC, as etcd's router does: a path that is not clean is sent to
-/// the clean one.
+/// Serves a non-gRPC request. Like etcd's router, it redirects a path that is not normalized.
 pub(crate) async fn handle<B, C>(
     exporter: &Arc<Exporter>,
     services: &Services,
@@ -77,7 +77,7 @@ where
     }
     let method = request.method();
     let mut response = if *method == Method::OPTIONS {
-        // The question about the server as a whole is none about a page.
+        // `OPTIONS *` refers to the whole server, so it gets no CORS headers.
         if path == b"*" {
             return v2::options();
         }
@@ -87,7 +87,7 @@ where
     } else if *method != Method::CONNECT
         && let Some(location) = location(config, &path, request.uri().query())
     {
-        // The status of etcd 3.4, which the v2 API is held against, and of 3.7.
+        // v2 paths use etcd 3.4's redirect status, and all others use etcd 3.7's.
         let is_v2 = path.starts_with(b"/v2/");
         let status =
             if is_v2 { StatusCode::MOVED_PERMANENTLY } else { StatusCode::TEMPORARY_REDIRECT };
@@ -127,7 +127,7 @@ where
     response
 }
 
-/// Returns where a request should have gone.
+/// Returns the redirect target for a path that is not canonical.
 fn location(config: &Config, path: &[u8], query: Option<&str>) -> Option<String> {
     if path == b"/debug/pprof" && profiles::are_served(config) {
         return Some("/debug/pprof/".to_owned());
@@ -138,7 +138,7 @@ fn location(config: &Config, path: &[u8], query: Option<&str>) -> Option<String>
     v2::clean_location(path, query)
 }
 
-/// Returns the path as it is now where it begins as in etcd 3.3.
+/// Rewrites etcd 3.3's `/v3beta/` path prefix to `/v3/`.
 pub(crate) fn without_beta(path: Vec<u8>) -> Vec<u8> {
     match path.strip_prefix(b"/v3beta/") {
         Some(rest) => [b"/v3/", rest].concat(),
@@ -146,8 +146,8 @@ pub(crate) fn without_beta(path: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// Answers a request for a key of the v2 API if it is a usual one; see [`Usual`]. Nothing has been
-/// done if it is not.
+/// Serves a v2 key request on the fast path; see [`Usual`]. Returns `None`, with no side effects,
+/// if the request does not qualify.
 pub(crate) async fn answer_usual(
     v2: &V2,
     services: &Services,
@@ -170,7 +170,7 @@ pub(crate) async fn answer_usual(
     Some(answer)
 }
 
-/// Answers a request on a listener of metrics.
+/// Serves a request on a metrics listener.
 pub(crate) async fn handle_metrics<B>(
     exporter: Arc<Exporter>,
     request: Request<B>,
@@ -191,15 +191,15 @@ pub(crate) async fn handle_metrics<B>(
     }
 }
 
-/// Returns the name and the port that the client used for this member.
+/// Returns the host and port that the client addressed.
 fn authority<'a>(target: &'a Uri, headers: &'a HeaderMap) -> &'a str {
-    // A request of HTTP/2 has it in its target.
+    // HTTP/2 carries the authority in the URI instead of a `Host` header.
     let authority = target.authority().map(|authority| authority.as_str());
     let header = || headers.get(HOST).and_then(|host| host.to_str().ok());
     authority.or_else(header).unwrap_or_default()
 }
 
-/// The same without the port.
+/// Returns the host that the client addressed, without the port.
 fn host<'a>(target: &'a Uri, headers: &'a HeaderMap) -> &'a str {
     let whole = authority(target, headers);
     let Some((host, _)) = whole.rsplit_once(':') else { return whole };
@@ -209,12 +209,12 @@ fn host<'a>(target: &'a Uri, headers: &'a HeaderMap) -> &'a str {
     if host.contains([':', '[', ']']) { whole } else { host }
 }
 
-/// Answers with the words that HTTP has for a status.
+/// Builds an error response whose body is the status code's reason phrase.
 pub(crate) fn plain_error(status: StatusCode) -> Response<Full<Bytes>> {
     failure(status, &format!("{}\n", status.canonical_reason().unwrap_or_default()))
 }
 
-/// Refuses what a browser may have sent for a page of another site.
+/// Rejects a request that a browser may have sent on behalf of another site.
 fn refuse_foreign_page<B>(
     exporter: &Exporter,
     request: &Request<B>,
@@ -227,8 +227,8 @@ fn refuse_foreign_page<B>(
     refused.or_else(|| refuse_origin(&exporter.config, target, headers))
 }
 
-/// Refuses a request for another host: a page of a foreign site that has its name resolved to this
-/// member's address must not read from it.
+/// Rejects a request whose host is not in `--host-whitelist`. This prevents DNS rebinding, in which
+/// another site resolves its own name to this member's address.
 pub(crate) fn refuse_host(
     exporter: &Exporter,
     target: &Uri,
@@ -244,15 +244,16 @@ pub(crate) fn refuse_host(
     Some(failure(StatusCode::MISDIRECTED_REQUEST, &body))
 }
 
-/// Refuses a request from a page that `--cors` does not name. A browser posts a form and opens a
-/// WebSocket without asking first, so it is not enough to hide the response from the page.
+/// Rejects a request whose origin is not allowed by `--cors`. Browsers post forms and open
+/// WebSockets without a preflight request, so hiding the response is not enough.
 pub(crate) fn refuse_origin(
     config: &Config,
     target: &Uri,
     headers: &HeaderMap,
 ) -> Option<Response<Full<Bytes>>> {
     let origin = headers.get(ORIGIN)?.to_str().unwrap_or_default();
-    // Behind a proxy that changes the host, only the browser knows that the page is our own.
+    // Behind a proxy that rewrites the host, only `Sec-Fetch-Site` identifies a same-origin
+    // request.
     let is_own = origin.split_once("://").is_some_and(|(_, it)| it == authority(target, headers))
         || headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
     if is_own || config.cors.admits_all() || config.cors.0.contains(origin) {
@@ -262,8 +263,8 @@ pub(crate) fn refuse_origin(
     Some(failure(StatusCode::FORBIDDEN, &body))
 }
 
-/// Refuses a call of the JSON gateway from a client whose certificate has a name, while that name
-/// would count over gRPC: who sends it expects to be that user, and would be nobody.
+/// Rejects a gateway request with a client certificate that has a common name, while authentication
+/// is enabled. The client expects to act as that user, but the gateway would treat it as anonymous.
 pub(crate) fn refuse_name(
     exporter: &Exporter,
     caller: Option<&Caller>,
@@ -277,7 +278,7 @@ pub(crate) fn refuse_name(
     is_refused.then(|| failure(StatusCode::BAD_REQUEST, REFUSAL))
 }
 
-/// Whether a client takes a body that is compressed with gzip.
+/// Returns whether the client accepts a gzip-compressed response.
 fn takes_gzip(headers: &HeaderMap) -> bool {
     let values = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|coding| {
@@ -287,14 +288,14 @@ fn takes_gzip(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Pages of metrics that are made at once, in this process.
+/// The maximum number of metrics pages rendered concurrently in this process.
 const PAGES_AT_ONCE: usize = 2;
 
 static PAGES: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
 
-/// Any method gets the page, as in etcd.
+/// Serves the metrics page for any HTTP method, as etcd does.
 async fn metrics(exporter: Arc<Exporter>, takes_gzip: bool) -> Response<Full<Bytes>> {
-    // Each page takes a thread while it is made, and clients may ask for any number.
+    // Limit concurrency, because each scrape occupies a blocking thread.
     let turn = PAGES.acquire().await;
     let page = tokio::task::spawn_blocking(move || {
         let _turn = turn;
@@ -340,8 +341,8 @@ async fn health(member: &Member, method: &Method, query: &str) -> Response<Full<
     let reason = unhealthy(member, &parameters(query, "exclude"), serializable).await;
     let health = if reason.is_empty() { "true" } else { "false" }.to_owned();
     let body = serde_json::to_string(&Health { health, reason: reason.clone() })
-        .expect("two strings have a JSON form");
-    // etcd does not say that this is JSON.
+        .expect("strings always serialize");
+    // etcd sends this JSON as plain text.
     if reason.is_empty() {
         member.metrics.http.healthy.add(1);
         return text(StatusCode::OK, &body);
@@ -351,13 +352,13 @@ async fn health(member: &Member, method: &Method, query: &str) -> Response<Full<
     failure(StatusCode::SERVICE_UNAVAILABLE, &format!("{body}\n"))
 }
 
-/// Returns the values that a query gives a name.
+/// Returns all values of the query parameter `name`.
 fn parameters(query: &str, name: &str) -> Vec<String> {
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     pairs.filter(|(key, _)| *key == name).map(|(_, value)| value.to_owned()).collect()
 }
 
-/// Returns why this member is not healthy, or nothing.
+/// Returns the reason that this member is unhealthy, or an empty string if it is healthy.
 async fn unhealthy(member: &Member, excluded: &[String], serializable: bool) -> String {
     for alarm in member.view().alarms(AlarmType::None) {
         let (name, reason) = match alarm.alarm() {
@@ -385,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_says_whether_it_takes_gzip() {
+    fn accept_encoding_selects_gzip() {
         let takes = |value: &'static str| {
             takes_gzip(&HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(value))]))
         };
@@ -395,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_of_a_request_has_no_port() {
+    fn host_excludes_the_port() {
         let host_of = |value: &'static str| {
             let request = Request::get("/").header(HOST, value).body(()).expect("a request");
             host(request.uri(), request.headers()).to_owned()

@@ -1,13 +1,16 @@
-//! The etcd process: the way up and down, connections, HTTP, network threads.
+//! The `etcd` server process: startup, shutdown, client connections, HTTP and network threads.
 //!
-//! In reading order: [`configure`] (what the operator says), [`boot`] (the way up and down),
-//! [`signals`] and `notify` (what the operating system and a service manager say and are told),
-//! `tls`, `serve`, `gateway` and `http` (the client port), `compactor` (how much is kept),
-//! `exporter` (the page of metrics), `memory` (what the allocator keeps). [`subcommand`] runs no
-//! member, and `about` writes the manual page and completions.
+//! The modules, in reading order:
+//! - [`configure`] loads the configuration, and [`boot`] starts and stops the member.
+//! - [`signals`] handles Unix signals, and `notify` reports to systemd.
+//! - `tls`, `serve`, `gateway` and `http` implement the client port.
+//! - `compactor` schedules automatic compactions.
+//! - `exporter` renders the metrics page.
+//! - `memory` returns unused memory to the operating system.
+//! - [`subcommand`] dispatches the commands that do not run a member, and `about` generates the man
+//!   page and shell completions.
 //!
-//! Not here: what a call of gRPC does (the crate `quoin-grpc`), consensus and its threads,
-//! replicated state, peers, file formats.
+//! See `quoin-grpc` for the RPC handlers.
 
 mod about;
 mod backup;

@@ -1,4 +1,4 @@
-//! The program `etcd` as a file of its own.
+//! The standalone `etcd` binary.
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,23 +1,23 @@
-//! Gives memory that is no longer used back to the operating system.
+//! Makes the allocator return unused memory to the operating system.
 //!
-//! The allocator does so a second after it became free, but only when some thread returns a page
-//! of memory to it. A member that rests after much work returns none, and would keep what that
-//! work has needed for as long as it rests.
+//! The allocator purges memory one second after it is freed, but only checks when a thread frees a
+//! whole page. A member that goes idle after heavy load frees no pages, so it would keep its peak
+//! memory usage indefinitely.
 
 use std::hint::black_box;
 use std::time::Duration;
 
-/// The time between two reminders. The allocator waits as long before it gives a page back.
+/// The interval between purge triggers, equal to the allocator's purge delay.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// So much has a page of its own, which is returned at once.
+/// An allocation of this size gets its own page, which is freed along with it.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// Reminds the allocator. Never ends.
+/// Periodically allocates and frees a page to trigger the allocator's purge. Never returns.
 pub(crate) async fn give_back() {
     let mut reminders = tokio::time::interval(INTERVAL);
     loop {
         reminders.tick().await;
-        // Nothing is written into it, so it costs no memory.
+        // The buffer is never written, so it uses no physical memory.
         drop(black_box(Vec::<u8>::with_capacity(PAGE_BYTES)));
     }
 }

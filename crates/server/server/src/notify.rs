@@ -1,16 +1,15 @@
-//! What a service manager (systemd) is told: that this member serves, that it stops, and that it
-//! is alive.
+//! Sends systemd's readiness, stopping and watchdog notifications (`sd_notify`).
 //!
-//! The manager names a datagram socket in `NOTIFY_SOCKET`, by a path or, behind an `@`, by an
-//! abstract name. `WATCHDOG_USEC` is the time after which it takes a silent process for dead, and
-//! `WATCHDOG_PID` says which process it means.
+//! `NOTIFY_SOCKET` names a datagram socket, either by path or, with a leading `@`, in the abstract
+//! namespace. `WATCHDOG_USEC` is the watchdog timeout, and `WATCHDOG_PID` is the process to which
+//! it applies.
 //!
 //! Invariants:
-//! - Without a manager nothing is sent, and nothing fails.
-//! - A manager that does not read delays nothing for longer than [`SEND_TIMEOUT`].
-//! - A sign of life is sent only while the consensus thread keeps time.
+//! - Without a service manager, nothing is sent and nothing fails.
+//! - A manager that does not read blocks a notification for at most [`SEND_TIMEOUT`].
+//! - Watchdog pings are sent only while the consensus thread keeps ticking.
 //!
-//! Not here: when the member is ready, and what a unit file says (`contrib/systemd`).
+//! See `contrib/systemd` for the unit file.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -25,17 +24,17 @@ use quoin_log as log;
 use quoin_runtime::Member;
 use tokio::time::Instant;
 
-/// How long a notice may wait for the manager to read.
+/// How long sending a notification may block.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Signs of life within the time that the manager allows for one, as systemd asks.
+/// The number of pings per watchdog timeout, as systemd recommends.
 const SIGNS_PER_TIMEOUT: u32 = 2;
 
 const READY: &str = "READY=1";
 const STOPPING: &str = "STOPPING=1";
 const ALIVE: &str = "WATCHDOG=1";
 
-/// The service manager that started this process, or none.
+/// The notification socket and watchdog timeout of the service manager, if there is one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServiceManager {
     socket: Option<OsString>,
@@ -43,7 +42,7 @@ pub(crate) struct ServiceManager {
 }
 
 impl ServiceManager {
-    /// Returns what the environment of this process says.
+    /// Reads the service manager's settings from the environment.
     pub(crate) fn of_environment() -> Self {
         Self::new(|name| std::env::var_os(name), std::process::id())
     }
@@ -64,7 +63,7 @@ impl ServiceManager {
         }
     }
 
-    /// Says that this member serves clients.
+    /// Notifies the manager that this member is ready to serve clients.
     pub(crate) fn ready(&self) {
         log::info!("notifying init daemon");
         match self.send(READY) {
@@ -75,14 +74,14 @@ impl ServiceManager {
         }
     }
 
-    /// Says that this member is about to end.
+    /// Notifies the manager that this member is shutting down.
     pub(crate) fn stopping(&self) {
         if let Err(error) = self.send(STOPPING) {
-            log::warn!("failed to notify systemd of the end", "error" => error);
+            log::warn!("failed to notify systemd of the shutdown", "error" => error);
         }
     }
 
-    /// Gives signs of life if the manager asks for them, until the process ends.
+    /// Sends watchdog pings for as long as the process runs, if the watchdog is enabled.
     pub(crate) async fn give_signs_of_life(self, member: Arc<Member>) {
         let Some(allowed) = self.watchdog else { return };
         let mut signs = tokio::time::interval(allowed / SIGNS_PER_TIMEOUT);
@@ -95,19 +94,20 @@ impl ServiceManager {
             if ticks != last_ticks {
                 (last_ticks, last_progress) = (ticks, Instant::now());
             }
-            // A tick may be as long as the time between two signs.
+            // Allow a full timeout without progress, because a tick can be as long as the ping
+            // interval.
             if last_progress.elapsed() > allowed {
                 continue;
             }
             let sent = self.send(ALIVE);
             if let (Err(error), false) = (&sent, has_failed) {
-                log::warn!("failed to give systemd a sign of life", "error" => error.clone());
+                log::warn!("failed to ping the systemd watchdog", "error" => error.clone());
             }
             has_failed = sent.is_err();
         }
     }
 
-    /// Sends a notice; does nothing if nobody wants it. The reason of an error is in Go's words.
+    /// Sends a notification, or does nothing if there is no socket. Errors use Go's wording.
     fn send(&self, notice: &str) -> Result<(), String> {
         let Some(name) = &self.socket else { return Ok(()) };
         let sent = address(name).and_then(|address| {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_process_that_is_meant_gives_signs_of_life() {
+    fn watchdog_applies_only_to_the_named_process() {
         let watched = |variables: &[(&str, &str)]| {
             let socket = [("NOTIFY_SOCKET", "/run/notify")];
             manager(&[socket.as_slice(), variables].concat()).watchdog
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_manager_nothing_is_sent_and_nothing_fails() {
+    fn send_without_a_manager_is_a_no_op() {
         assert_eq!(manager(&[]).send(READY), Ok(()));
         assert_eq!(manager(&[("NOTIFY_SOCKET", "")]).send(READY), Ok(()));
         assert_eq!(

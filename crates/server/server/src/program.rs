@@ -1,4 +1,4 @@
-//! The program `etcd`: one member of a cluster, or a gateway to one.
+//! The entry point of `etcd`, which runs a cluster member or one of the subcommands.
 
 use std::fs;
 use std::path::Path;
@@ -10,13 +10,13 @@ use quoin_log as log;
 use crate::boot::{self, BootError};
 use crate::{configure, signals, subcommand};
 
-/// Runs the program with the arguments and the environment of this process.
+/// Runs `etcd` with this process's arguments and environment.
 pub fn main() -> ExitCode {
     process::exit_on_signals();
     process::raise_file_limit();
     restore_name();
     if let Err(error) = signals::take() {
-        log::warn!("some signals may end this process", "error" => error.to_string());
+        log::warn!("failed to install signal handlers", "error" => error.to_string());
     }
     if let Some(code) = subcommand::run() {
         return code;
@@ -34,7 +34,7 @@ pub fn main() -> ExitCode {
             let failure = match error {
                 BootError::Backup(_) => log::record!(Fatal, "invalid backup configuration"),
                 BootError::Tls(_) => log::record!(Fatal, "invalid TLS configuration"),
-                // etcd's message for every failed start, which alerts match on.
+                // etcd logs this message for every failed start, and alerts match on it.
                 _ => log::record!(Fatal, "discovery failed"),
             };
             let (error, dir) = (error.to_string(), data_dir);
@@ -44,8 +44,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Ends the process by the signal that stopped it, as etcd does; the first process of a container
-/// cannot die by a signal and exits instead.
+/// Terminates the process with the signal that triggered the shutdown, as etcd does. PID 1 in a
+/// container cannot be killed that way, so it exits normally.
 fn die_by(signal: i32) -> ExitCode {
     if std::process::id() != 1 {
         drop(signal_hook::low_level::emulate_default_handler(signal));
@@ -53,8 +53,8 @@ fn die_by(signal: i32) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// A member that restarts for a rebuild executes `/proc/self/exe`, and Linux then names the process
-/// `exe`. `pgrep` and monitors look for the original name.
+/// Restores the process name after a rebuild re-executes `/proc/self/exe`. Linux then names the
+/// process `exe`, but `pgrep` and monitors look for the original name.
 fn restore_name() {
     const NAME: &str = "/proc/self/comm";
     if fs::read(NAME).is_ok_and(|name| name == b"exe\n") {

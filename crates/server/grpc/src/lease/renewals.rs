@@ -1,7 +1,7 @@
 //! The `LeaseKeepAlive` stream. Renewals are pipelined, and responses are sent in request order.
 //!
-//! On the leader, a renewal completes in a consensus-thread callback, without a task of its own.
-//! Other members forward it to the leader.
+//! On the leader, a renewal completes in a callback, without a task of its own. Other members
+//! forward it to the leader.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -115,6 +115,8 @@ where
         }
         self.take_requests(context);
         let mut state = self.answers.lock();
+        // Only the front slot can be sent. The waker is stored under the same lock that `settle`
+        // takes, so no wakeup is lost.
         match state.waiting.front_mut().map(Option::take) {
             Some(Some(answer)) => {
                 state.waiting.pop_front();
@@ -140,6 +142,7 @@ impl Answers {
         let mut state = self.lock();
         let number = state.first + state.waiting.len() as u64;
         state.waiting.push_back(None);
+        // Unlock first, because a rejected renewal calls `settle` synchronously.
         drop(state);
         let member = &self.services.member;
         let refusal = self.authorize(id).err();

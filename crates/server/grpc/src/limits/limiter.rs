@@ -104,6 +104,8 @@ impl Limiter {
                 pause_end = Instant::now() + took.unwrap_or_default() * PAUSE_FACTOR;
                 measured_entry = entry;
             }
+            // Publish the start time, because changes made during the measurement may be missing
+            // from it.
             self.measured.send_replace(began);
         }
     }
@@ -127,7 +129,7 @@ impl Limiter {
         log::info!("loaded limits", "limits" => count);
         let ignored = usize::try_from(listed.count).unwrap_or(0).saturating_sub(count);
         if ignored > 0 {
-            log::warn!("ignored limits that are invalid or exceed the maximum count", "limits" => ignored);
+            log::warn!("ignored invalid or excess limits", "limits" => ignored);
         }
         self.table.store(Arc::new(table));
         *loaded = keys;

@@ -217,6 +217,7 @@ impl Shard {
             if streams.is_stopped {
                 return Err(Status::from(Error::Stopped));
             }
+            // Activate the notifier before loading the view, so that no later view is missed.
             self.notifier.set_active(true);
             let stream = streams.hub.open((*self.member.view()).clone());
             let id = StreamId { generation: streams.generation, stream };
@@ -295,6 +296,7 @@ impl Shard {
             return Poll::Ready(Ok(bytes));
         }
         stream.waker = Some(context.waker().clone());
+        // Queue the stream instead of waking it, so that unsynced streams take turns.
         if more && !stream.waits_to_catch_up {
             stream.waits_to_catch_up = true;
             catch_up_queue.push_back(id);
@@ -329,6 +331,8 @@ impl Shard {
         }
     }
 
+    /// Publishes the latest view to the hub, preceded by any pre-compaction views that it has not
+    /// seen.
     fn bring_view(&self, streams: &mut Streams) {
         streams.hub.set_term(self.member.term());
         // Load the view first: all pre-compaction views older than it are then already queued in

@@ -1,5 +1,5 @@
-//! Who this member is when it starts for the first time: one that founds a cluster, or one that
-//! joins it.
+//! Determines a member's identity on its first start, when it bootstraps a new cluster or joins an
+//! existing one.
 
 use std::io;
 
@@ -19,13 +19,14 @@ use super::listeners::PeerListeners;
 use super::{discovery, srv};
 use crate::configure::{resolve_host, retrying_resolver};
 
-/// Returns the initial cluster as the domain of `--discovery-srv` has it.
+/// Resolves the initial cluster from the DNS SRV records of the `--discovery-srv` domain.
 pub(super) fn cluster_of_domain(
     config: &Config,
     has_run: bool,
     runtime: &Runtime,
 ) -> Result<String, BootError> {
-    // The log knows the members, unless this one was stopped while it joined them.
+    // A restarted member has the membership in its log, unless it was stopped while joining an
+    // existing cluster.
     if has_run && config.initial_cluster_state == ClusterState::New {
         return Ok(String::new());
     }
@@ -39,9 +40,10 @@ pub(super) fn cluster_of_domain(
     }
 }
 
-/// Returns what a member without a log begins with. One that has a log needs nothing: whatever
-/// the flags say about the initial cluster, the log decides. Only if a crash cut the first start
-/// off before the log had begun, it still needs the founders.
+/// Returns the IDs and initial members of a member that has no log yet.
+///
+/// For an initialized member, the log takes precedence over the initial-cluster flags. The initial
+/// members are then needed only if the first start crashed before it wrote any entry.
 pub(super) fn bootstrap(
     config: &Config,
     initialized: bool,
@@ -54,7 +56,8 @@ pub(super) fn bootstrap(
         if config.asks_discovery() {
             log::warn!("discovery token is ignored since cluster already initialized; valid logs \
                         are found", "wal-dir" => config.wal_path().display().to_string());
-            // The founders are not known any more, and this member alone would be another cluster.
+            // The discovered members are unknown now, and bootstrapping alone would create a
+            // different cluster.
             founds = false;
         }
         let founders = config.initial_cluster().ok().filter(|_| founds).unwrap_or_default();
@@ -78,7 +81,7 @@ pub(super) fn bootstrap(
     let id = member_id(&texts(own), &config.initial_cluster_token, None);
     let others = members.iter().filter(|member| member.id != id);
     let urls: Vec<&String> = others.flat_map(|member| &member.peer_urls).collect();
-    // All are asked at once.
+    // Query all peers concurrently.
     let asked =
         join_all(urls.iter().map(|url| is_bootstrapped(&peer_listeners.tls.dialer, url, id)));
     if runtime.block_on(while_answering(peer_listeners, asked))?.contains(&true) {
@@ -96,14 +99,14 @@ pub(super) fn bootstrap(
     Ok(Bootstrap { metadata, members })
 }
 
-/// Returns the members that a discovery service has named.
+/// Validates the cluster returned by the discovery service and returns its members.
 fn discovered(config: &Config, id: u64, found: &InitialCluster) -> Result<Vec<Member>, BootError> {
     if found.has_duplicate() {
         let reason = format!("discovery cluster {found} has duplicate url");
         return Err(BootError::Bootstrap(reason));
     }
     let members = members(found, &config.initial_cluster_token);
-    // Members of one name are taken for one member with all their URLs.
+    // Members with the same name are merged into one with all their URLs, which changes the ID.
     if !members.iter().any(|member| member.id == id) {
         let name = &config.name;
         let reason = format!("discovery cluster {found} has another member with the name {name}");
@@ -125,8 +128,8 @@ fn members(founders: &InitialCluster, token: &str) -> Vec<Member> {
     founders.0.iter().map(member).collect()
 }
 
-/// Asks others something. Meanwhile those who ask this member get an answer, because members that
-/// start together would otherwise wait for each other.
+/// Awaits `question` while serving placeholder responses on the peer listeners. Otherwise members
+/// that start at the same time would wait for each other.
 pub(super) async fn while_answering<T>(
     peer_listeners: &PeerListeners,
     question: impl Future<Output = T>,
@@ -138,8 +141,8 @@ pub(super) async fn while_answering<T>(
     }
 }
 
-/// Returns true if the cluster behind a peer knows this member as one that has run before. Its
-/// data must have been lost then, and with it the votes that it gave.
+/// Returns whether the cluster at `peer_url` knows member `id` as one that has already run. If so,
+/// this member has lost its data, including its Raft votes, and must not bootstrap again.
 async fn is_bootstrapped(dialer: &Dialer, peer_url: &str, id: u64) -> bool {
     let Some(answer) = ask::get(dialer, peer_url, "/members").await else { return false };
     let listed = read_members(&answer.body).unwrap_or_default();

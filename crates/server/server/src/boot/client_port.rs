@@ -1,8 +1,8 @@
-//! When the client port opens, and when the member is ready.
+//! Decides when the client port opens and when the member is ready.
 //!
-//! A member is ready once it has published itself through Raft, which needs a quorum. Without a
-//! leader the port opens earlier, behind `serve::gate`, so that an operator can
-//! see why the member is not ready.
+//! A member is ready once it has published itself through Raft, which needs a quorum. If there is
+//! no leader, the port opens earlier, restricted by `serve::gate`, so that an operator can see why
+//! the member is not ready.
 
 use std::io;
 use std::time::Duration;
@@ -20,14 +20,14 @@ use crate::clock::request_timeout;
 use crate::serve::{Network, Router};
 use crate::tls::Listener;
 
-/// How long a starting member may lack a leader before its port opens. An ordinary restart finds
-/// the leader sooner, and clients keep using the other endpoints until it is ready.
+/// How long a starting member waits for a leader before it opens the client port anyway. A normal
+/// restart finds the leader sooner, so clients keep using other endpoints until it is ready.
 const EARLY_OPEN: Duration = Duration::from_millis(500);
-/// How often the member looks whether it has replayed its log.
+/// How often startup checks whether the log replay has finished.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
 const NETWORK_THREADS_MAX: usize = 16;
 
-/// The bound client sockets, and their threads once they are served.
+/// The bound client listeners and, once the port is open, the network threads that serve them.
 pub(super) struct ClientPort {
     unopened: Option<(Vec<Listener>, watch::Sender<bool>)>,
     router: Router,
@@ -44,7 +44,7 @@ impl ClientPort {
         self.network
     }
 
-    /// Starts accepting connections, unless that has been done.
+    /// Starts accepting connections. Does nothing if the port is already open.
     fn open(&mut self) -> io::Result<()> {
         if let Some((listeners, stop)) = self.unopened.take() {
             // One thread per processor: most of an RPC's cost is socket I/O, and fewer threads

@@ -1,9 +1,7 @@
-//! The data directory before a member opens it: is it one, is it private, can it be written?
+//! Validates the data directory before it is opened: its contents, permissions and writability.
 //!
-//! The texts are etcd's, and so is the order: what lies in the directory is looked at before a port
-//! is bound, and its permissions before the log is opened.
-//!
-//! Not here: what is in the files.
+//! The messages and their order match etcd's. The contents are checked before any port is bound,
+//! and the permissions before the WAL is opened.
 
 use std::fs;
 use std::io;
@@ -15,19 +13,19 @@ use quoin_log as log;
 use quoin_node::DataDir;
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx};
 
-/// The permissions of directories that hold data: their owner's alone.
+/// The mode of data directories: accessible only to their owner.
 const PRIVATE_DIR: u32 = 0o700;
 const PRIVATE_FILE: u32 = 0o600;
-/// The permissions among the bits of a mode.
+/// The mask of the permission bits in a file mode.
 const PERMISSIONS: u32 = 0o777;
-/// The directory of the proxy of etcd 2, which no etcd serves any more.
+/// The subdirectory used by etcd's v2 proxy, which is no longer supported.
 const PROXY: &str = "proxy";
 const MEMBER: &str = "member";
 
-/// The data directory cannot be one of a member. It has been said.
+/// The data directory cannot be used for a member. The reason has already been logged.
 pub(super) struct Unusable;
 
-/// Looks at what lies in the directory. One that is not there yet is as good as an empty one.
+/// Checks the top-level entries of the data directory. A missing directory counts as empty.
 pub(super) fn identify(dir: &str) -> Result<(), Unusable> {
     let names = match list(Path::new(dir)) {
         Ok(names) => names,
@@ -52,7 +50,7 @@ pub(super) fn identify(dir: &str) -> Result<(), Unusable> {
             log::fatal!("v2 http proxy has already been deprecated in 3.6", "dir-type" => PROXY);
             Err(Unusable)
         }
-        // Starting here would make an empty cluster where a restored one is expected.
+        // Starting now would create an empty cluster in place of the restored one.
         (false, false) if has(quoin_backup::RESTORE_SCRATCH) => {
             log::fatal!("the restore of this data directory did not finish; run it again",
                 "data-dir" => dir.to_owned());
@@ -62,8 +60,10 @@ pub(super) fn identify(dir: &str) -> Result<(), Unusable> {
     }
 }
 
-/// Follows symbolic links in the last component of a path, also if their target is missing.
-/// Recovery renames the log's directory, and must not move it to another disk by renaming a link.
+/// Resolves symbolic links in the last component of a path, even if their target is missing.
+///
+/// Recovery renames the WAL directory, and renaming a link instead would move the WAL to another
+/// disk.
 pub(super) fn follow_links(mut path: PathBuf) -> PathBuf {
     const LINKS_MAX: usize = 8;
     for _ in 0..LINKS_MAX {
@@ -75,7 +75,8 @@ pub(super) fn follow_links(mut path: PathBuf) -> PathBuf {
     path
 }
 
-/// Returns why the directories of a member cannot be renamed, which a rebuild does first.
+/// Returns the reason, if any, that the member's directories cannot be renamed. A rebuild starts by
+/// renaming them.
 pub(super) fn rebuild_obstacle(dir: &DataDir) -> Option<String> {
     [dir.wal(), dir.store(), dir.snap()].into_iter().find_map(|path| {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -92,7 +93,7 @@ pub(super) fn rebuild_obstacle(dir: &DataDir) -> Option<String> {
     })
 }
 
-/// Returns true if a file system is mounted at the directory, so that it cannot be renamed.
+/// Returns whether `dir` is a mount point, which cannot be renamed.
 fn is_mount_point(dir: &Path) -> bool {
     let found = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty());
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
@@ -100,7 +101,7 @@ fn is_mount_point(dir: &Path) -> bool {
         || device(dir) != device(&dir.join(".."))
 }
 
-/// Returns the names in a directory in order.
+/// Returns the sorted entry names of a directory.
 fn list(dir: &Path) -> io::Result<Vec<String>> {
     let name = |entry: io::Result<fs::DirEntry>| {
         entry.map(|entry| entry.file_name().to_string_lossy().into_owned())
@@ -110,10 +111,10 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Makes the directories that are missing, and warns of those that others may read.
+/// Creates the data and member directories if they are missing, and warns if they are not private.
 ///
 /// # Errors
-/// Returns the reason, in Go's words, if one of them cannot be written.
+/// Returns a Go-style error message if a directory is not writable.
 pub(super) fn prepare(data_dir: &Path) -> Result<(), String> {
     touch(data_dir).map_err(|reason| format!("cannot access data directory: {reason}"))?;
     let member_dir = data_dir.join(MEMBER);
@@ -149,7 +150,7 @@ fn touch(dir: &Path) -> Result<(), String> {
     fs::remove_file(&probe).map_err(|error| failed("remove", &probe, error))
 }
 
-/// Writes a mode as Go does.
+/// Formats a file mode like Go's `FileMode.String`.
 fn mode_text(mode: u32, is_dir: bool) -> String {
     const KINDS: [(u32, char); 3] = [(0o4000, 'u'), (0o2000, 'g'), (0o1000, 't')];
     let mut text = if is_dir { "d".to_owned() } else { String::new() };
@@ -169,7 +170,7 @@ mod tests {
     use super::mode_text;
 
     #[test]
-    fn modes_are_written_as_go_writes_them() {
+    fn modes_are_formatted_as_in_go() {
         assert_eq!(mode_text(0o40755, true), "drwxr-xr-x");
         assert_eq!(mode_text(0o42750, true), "dgrwxr-x---");
         assert_eq!(mode_text(0o41777, true), "dtrwxrwxrwx");

@@ -1,14 +1,15 @@
-//! Founding a cluster with the help of another one, the discovery service.
+//! Bootstraps a cluster through a v3 discovery service, which is another etcd cluster.
 //!
-//! The operator writes there how many members there will be: `_config/size` below a token. Each
-//! member registers below the same token, as `members/ID`, and waits until so many have. Keys,
-//! values and log lines are etcd's, so members of etcd can be among them.
+//! The operator writes the expected member count to `_config/size` under a token. Each member
+//! registers as `members/ID` under the same token and waits until that many have registered. Keys,
+//! values and log lines match etcd's, so etcd members can take part.
 //!
 //! Invariants:
-//! - All members find the same cluster: those who registered first. Whoever comes later is refused.
-//! - A service that does not answer is asked again after a pause, for as long as it takes.
+//! - All members agree on the cluster: it consists of the earliest registrations. Later members are
+//!   rejected.
+//! - Failed requests to the service are retried indefinitely, with backoff.
 //!
-//! Not here: the IDs of the members, which follow from what is found (`bootstrap`).
+//! `bootstrap` derives the member IDs from the result.
 
 use std::time::Duration;
 
@@ -19,11 +20,11 @@ use quoin_config::{Config, InitialCluster};
 use quoin_log::{self as log, Record, Value, record};
 use tokio::time::sleep;
 
-/// Where members of etcd register.
+/// The key prefix of all discovery tokens, as in etcd.
 const REGISTRY: &str = "_etcd/registry";
-/// The largest response of the service, in bytes. A member takes some hundred.
+/// The maximum size of a discovery response. One registration takes a few hundred bytes.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// How often the pause between attempts doubles: it grows from 2 s to more than 4 min.
+/// The maximum exponent of the retry backoff, which grows from 2 s to 256 s.
 const DOUBLINGS_MAX: u32 = 8;
 
 const BAD_SIZE: &str = "discovery: size key is bad";
@@ -31,12 +32,12 @@ const NO_SIZE: &str = "discovery: size key not found";
 const FULL: &str = "discovery: cluster is full";
 const INVALID_URL: &str = "discovery: invalid peer URL";
 
-/// Registers the member with this ID, and waits for the others. `own` is the cluster of this member
-/// alone.
+/// Registers member `id` and waits for the other members. `own` is an initial cluster that contains
+/// only this member.
 ///
 /// # Errors
-/// Returns etcd's text if the cluster has its members already, or if the service refuses this one
-/// or knows no such cluster.
+/// Returns etcd's error message if the cluster is already full, if the service rejects this member,
+/// or if the token is unknown.
 pub(super) async fn join(
     config: &Config,
     id: u64,
@@ -50,7 +51,7 @@ pub(super) async fn join(
     })
 }
 
-/// The service as one member uses it.
+/// One member's session with the discovery service.
 struct Discovery {
     client: Client,
     token: String,
@@ -58,15 +59,15 @@ struct Discovery {
     size_key: String,
     members_prefix: String,
     own_key: String,
-    /// How many requests have failed since the last one that did not.
+    /// The number of consecutive failed requests.
     failures: u32,
 }
 
-/// Why the registry is not known.
+/// An error from reading the registry.
 enum Unread {
-    /// It was read and makes no sense, for this reason.
+    /// The registry's content is invalid, for the given reason.
     Wrong(&'static str),
-    /// The service did not answer. That has been logged.
+    /// The request failed and can be retried. The error has already been logged.
     Unanswered,
 }
 
@@ -88,7 +89,7 @@ impl Discovery {
     }
 
     async fn join(&mut self, own: &str) -> Result<InitialCluster, String> {
-        // Before this member takes a place that is none.
+        // Check first, to avoid registering in a cluster that is already full.
         self.check().await?;
         self.register(own).await;
         let mut registry = self.check().await?;
@@ -105,7 +106,8 @@ impl Discovery {
         Ok(cluster)
     }
 
-    /// Reads the registry until it is known, and refuses it if it has no place for this member.
+    /// Reads the registry, retrying on request failures. Fails if the cluster is full without this
+    /// member.
     async fn check(&mut self) -> Result<Registry, String> {
         loop {
             match self.read().await {
@@ -146,13 +148,13 @@ impl Discovery {
         Ok(registry)
     }
 
-    /// Returns the keys of all members: the first one, and where they end.
+    /// Returns the key and range end that cover all registrations.
     fn members_range(&self) -> (Bytes, Bytes) {
         let prefix = self.members_prefix.as_bytes();
         (Bytes::copy_from_slice(prefix), prefix_end(prefix))
     }
 
-    /// Adds what stands under a key, and says what that was.
+    /// Adds a registration to `registry` and logs the result.
     fn add(&self, registry: &mut Registry, kv: &mvccpb::KeyValue) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         let member = Registered {
@@ -182,7 +184,8 @@ impl Discovery {
             "memberKey" => &self.own_key, "memberInfo" => own.to_owned()));
     }
 
-    /// Watches the registry until it is complete. The error is why it cannot be watched any more.
+    /// Watches the registry until enough members have registered. Fails if the watch is
+    /// interrupted.
     async fn wait_for_others(&self, registry: &mut Registry) -> Result<(), String> {
         let (key, range_end) = self.members_range();
         let start_revision = registry.revision + 1;
@@ -197,7 +200,7 @@ impl Discovery {
         self.say(record!(Info, "waiting for peers from discovery service",
             "clusterSize" => registry.size, "found-peers" => registry.members.len()));
         while !registry.is_complete() {
-            let update = watch.next().await.ok_or("the watch has ended")?;
+            let update = watch.next().await.ok_or("the watch was closed")?;
             for kv in update.response.events.iter().filter_map(|event| event.kv.as_ref()) {
                 self.add(registry, kv);
             }
@@ -210,7 +213,7 @@ impl Discovery {
         Ok(())
     }
 
-    /// Waits before the next attempt, longer each time.
+    /// Sleeps before the next attempt, with exponential backoff.
     async fn pause(&mut self, reason: &str) {
         self.failures = self.failures.saturating_add(1);
         let backoff = Duration::from_secs(1 << self.failures.min(DOUBLINGS_MAX));
@@ -219,7 +222,7 @@ impl Discovery {
         sleep(backoff).await;
     }
 
-    /// Writes a line that begins with what was asked whom.
+    /// Logs `record` with the discovery token and endpoints as its first fields.
     fn say(&self, mut record: Record) {
         let service = [
             ("discovery-token", Value::from(&self.token)),
@@ -230,21 +233,21 @@ impl Discovery {
     }
 }
 
-/// What stands below a token.
+/// The cluster size and registrations stored under one discovery token.
 struct Registry {
-    /// How many members found the cluster.
+    /// The expected number of initial members.
     size: usize,
-    /// In the order in which they have registered.
+    /// The registrations, oldest first.
     members: Vec<Registered>,
-    /// The revision of the service that was read.
+    /// The discovery service's revision at the time of the read.
     revision: i64,
 }
 
 struct Registered {
     key: String,
-    /// The cluster of this member alone, as `name=url`.
+    /// The member's part of the initial cluster, as `name=url`.
     cluster: String,
-    /// The revision at which it has registered.
+    /// The create revision of the registration key.
     created: i64,
 }
 
@@ -265,7 +268,7 @@ impl Registry {
         self.members.len() >= self.size
     }
 
-    /// Whether a member is among the founders, or can become one.
+    /// Returns whether the member with `key` is one of the initial members or can still become one.
     fn has_place_for(&self, key: &str) -> bool {
         let place = self.members.iter().position(|member| member.key == key);
         place.unwrap_or(self.members.len()) < self.size
@@ -277,13 +280,13 @@ impl Registry {
     }
 }
 
-/// Returns how many members there will be.
+/// Parses the expected cluster size, which must be positive.
 fn size_of(value: &[u8]) -> Option<usize> {
     let size = std::str::from_utf8(value).ok()?.parse::<i64>().ok()?;
     usize::try_from(size).ok().filter(|size| *size > 0)
 }
 
-/// Returns a key below a token. It is a path without empty parts, as Go puts paths together.
+/// Builds a key under `token`, normalized like Go's `path.Join`.
 fn key_of(token: &str, rest: &str) -> String {
     let mut parts = Vec::new();
     for part in [REGISTRY, token, rest].into_iter().flat_map(|path| path.split('/')) {
@@ -298,7 +301,7 @@ fn key_of(token: &str, rest: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// Returns how the service is reached.
+/// Builds the client options for the discovery service from the configuration.
 fn options(config: &Config) -> Options {
     let tls = Tls {
         cert_file: config.discovery_cert.clone(),
@@ -307,7 +310,7 @@ fn options(config: &Config) -> Options {
         server_name: String::new(),
         trusts_all: config.discovery_insecure_skip_tls_verify,
     };
-    // TLS is spoken if it is wanted, or if anything is said about it.
+    // Use TLS if insecure transport is disabled or any TLS option is set.
     let is_secure = !config.discovery_insecure_transport || tls != Tls::default();
     Options {
         endpoints: config.discovery_endpoints.iter().cloned().collect(),
@@ -322,7 +325,7 @@ fn options(config: &Config) -> Options {
     }
 }
 
-/// Returns a user with its password, which may stand behind the name.
+/// Builds the credentials. If `password` is empty, `user` may have the form `name:password`.
 fn credentials(user: &str, password: &str) -> Option<Credentials> {
     let (user, password) = match user.split_once(':') {
         Some(both) if password.is_empty() => both,
@@ -341,14 +344,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_those_of_etcd() {
+    fn keys_match_etcd() {
         assert_eq!(key_of("a", "_config/size"), "/_etcd/registry/a/_config/size");
         assert_eq!(key_of("/a//b/", "members"), "/_etcd/registry/a/b/members");
         assert_eq!(key_of("../a", "members"), "/_etcd/a/members");
     }
 
     #[test]
-    fn sizes_are_numbers_above_zero() {
+    fn size_must_be_a_positive_number() {
         assert_eq!(size_of(b"3"), Some(3));
         for wrong in ["", "0", "-1", "a", " 3", "99999999999999999999"] {
             assert_eq!(size_of(wrong.as_bytes()), None, "{wrong}");
@@ -356,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_register_first_found_the_cluster() {
+    fn earliest_registrations_form_the_cluster() {
         let mut registry = Registry { size: 2, members: Vec::new(), revision: 1 };
         let mut add = |key: &str, cluster: &str, created| {
             let (key, cluster) = (key.to_owned(), cluster.to_owned());
@@ -377,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_does_what_the_flags_say() {
+    fn client_options_follow_the_flags() {
         let given = Config {
             discovery_endpoints: BTreeSet::from(["a:1".to_owned()]),
             discovery_dial_timeout: GoDuration::from_secs(1),
@@ -395,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_may_stand_behind_the_name() {
+    fn password_may_follow_the_user_name() {
         let user = |user: &str, password: &str| {
             let (user, password) = (user.to_owned(), password.to_owned());
             Some(Credentials::Password { user, password })

@@ -1,10 +1,10 @@
-//! The first election after a start comes early: silence before the start counts.
+//! Speeds up the first election after startup (`--initial-election-tick-advance`).
 //!
-//! A member that starts waits as long for a leader as one that has just heard of one, although a
-//! cluster that starts has none. So once its peers are connected, and a leader could be heard, the
-//! clock of the election is put forward to shortly before its end.
+//! By default, a starting member waits a full election timeout, although a starting cluster has no
+//! leader. Once enough peers are connected for an existing leader's heartbeat to arrive, the
+//! election timer is advanced to just before its expiry.
 //!
-//! Not here: the election, and a member that is alone (`driver`), which campaigns at once.
+//! A single-member cluster does not need this, because it campaigns immediately.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +15,17 @@ use quoin_log as log;
 use quoin_peer::Transport;
 use quoin_runtime::{Input, Member};
 
-/// Peers that must be connected, or all if there are fewer. If one of them leads, it is heard.
+/// The number of peers that must be connected before the timer is advanced, or all peers if there
+/// are fewer.
 const PEERS_WANTED: usize = 2;
-/// How long peers may take to connect, as in etcd. Later there is nothing left to gain.
+/// How long to wait for peers to connect, as in etcd. After that, advancing the timer gains
+/// nothing.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(10);
-/// Ticks that are left for the heartbeat of a leader, as in etcd.
+/// The ticks left on the election timer, so that a leader's heartbeat can still arrive, as in etcd.
 const TICKS_LEFT: usize = 2;
 
-/// Puts the clock of the election forward when enough peers are connected.
+/// Advances the election timer once enough peers are connected.
 pub(super) async fn hasten(member: Arc<Member>, transport: Arc<Transport>, config: Arc<Config>) {
     let election_ticks = config.election_ticks();
     let peers = transport.peers().len();
@@ -54,11 +56,11 @@ pub(super) async fn hasten(member: Arc<Member>, transport: Arc<Transport>, confi
         "election-ticks" => election_ticks,
         "election-timeout" => duration(election_ticks * config.heartbeat_interval),
         "active-remote-members" => active);
-    // A full queue belongs to a member that has better things to do.
+    // This is only an optimization, so skip it if the input queue is full.
     member.input(Input::HastenElection(ticks)).ok();
 }
 
-/// Returns milliseconds as Go prints a duration.
+/// Formats milliseconds as a Go duration.
 fn duration(milliseconds: usize) -> String {
     GoDuration::from_millis(i64::try_from(milliseconds).unwrap_or(i64::MAX)).to_string()
 }

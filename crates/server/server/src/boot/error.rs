@@ -1,4 +1,4 @@
-//! What keeps a member from starting.
+//! Startup errors.
 
 use std::io;
 
@@ -6,26 +6,26 @@ use quoin_node::RecoverError;
 use quoin_node::etcd_db::EtcdDbError;
 use thiserror::Error;
 
-/// Why a member cannot start. The text is for the operator.
+/// An error that prevents a member from starting. Its message is meant for the operator.
 #[derive(Debug, Error)]
 pub enum BootError {
-    /// The initial cluster does not fit this member.
+    /// Bootstrapping failed, for example because the initial cluster does not match this member.
     #[error("{0}")]
     Bootstrap(String),
-    /// A discovery service did not let this member in.
+    /// The discovery service rejected this member.
     #[error("failed to join discovery cluster ({0})")]
     Discovery(String),
     /// A listener cannot be bound.
     #[error("listen {network} {address}: bind: {reason}")]
     Listen {
-        /// The kind of network.
+        /// The network type: `tcp` or `unix`.
         network: &'static str,
-        /// Where.
+        /// The address that could not be bound.
         address: String,
-        /// Why.
+        /// The operating system's error message.
         reason: String,
     },
-    /// The data-dir is damaged or in use.
+    /// The data directory is corrupt or in use.
     #[error(transparent)]
     Recover(#[from] RecoverError),
     /// Another process uses the data directory, or its database cannot be created.
@@ -34,13 +34,13 @@ pub enum BootError {
     /// A certificate, a key or another TLS setting is unusable.
     #[error("{0}")]
     Tls(String),
-    /// The settings of backups are wrong.
+    /// The backup configuration is invalid.
     #[error(transparent)]
     Backup(#[from] quoin_backup::Error),
-    /// It has been logged already, in words that say all.
+    /// The failure has already been logged in full.
     #[error("see the log")]
     Logged,
-    /// The operating system refuses a directory, a thread, a socket or a signal handler.
+    /// The operating system failed to create a directory, thread, socket or signal handler.
     #[error("{0}")]
     System(#[from] io::Error),
 }

@@ -1,7 +1,7 @@
-//! The thread that refreshes `member/snap/db`.
+//! The background thread that keeps `member/snap/db` up to date.
 //!
-//! `quoin_node::etcd_db` has the policy and writes the file. This module adds the clock, the free
-//! space, the pace and the log lines.
+//! `quoin_node::etcd_db` decides when to refresh the file and writes it. This module supplies the
+//! clock, free-space checks, throttling and logging.
 
 use std::io;
 use std::sync::Arc;
@@ -24,20 +24,21 @@ use quoin_vfs::FileSystem;
 use crate::clock::now_ms;
 use crate::db_status::DbStatus;
 
-/// The time between two checks of the file.
+/// How often the thread checks whether the file needs a refresh.
 const POLL: Duration = Duration::from_secs(1);
-/// The pace and the priority of a refresh, as for checkpoints: 96 MB/s.
+/// The write rate (96 MB/s) and thread priority of a refresh, the same as for checkpoints.
 const BYTES_PER_US: u64 = 96;
 const NICE: i32 = 10;
-/// A refresh at a stop is canceled this much before the limit, to remove its draft in time.
+/// The final refresh is canceled this long before the shutdown deadline, to leave time to delete
+/// its temporary file.
 const CLEANUP: Duration = Duration::from_millis(250);
-/// A failure that repeats at every poll is logged this often.
+/// The minimum interval between warnings about a persistent failure.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 
-/// The running thread.
+/// The handle of the thread that refreshes `member/snap/db`.
 pub(super) struct DbKeeper {
     pub(super) status: Arc<DbStatus>,
-    /// Dropping it stops the thread.
+    /// Dropping this sender stops the thread.
     running: Sender<()>,
     thread: JoinHandle<Worker>,
 }
@@ -70,7 +71,7 @@ impl DbKeeper {
             },
             Relaxed,
         );
-        // A marker cannot wait for the thread: the member is about to serve.
+        // Write a required marker synchronously, because the member is about to serve requests.
         if let Action::Mark(reason) = worker.policy.decide(0, &worker.observe().1) {
             worker.mark(reason);
         }
@@ -80,13 +81,14 @@ impl DbKeeper {
         Ok(Self { status, running, thread })
     }
 
-    /// Writes the final state, unless that takes too long. Call it after the log thread has exited.
+    /// Writes the final state to the file, within a time limit. Call this after the log thread has
+    /// exited.
     pub(super) fn stop(self) {
         let limit = Duration::from_millis(Policy::STOP_MS);
         let deadline = Instant::now() + limit - CLEANUP;
         drop(self.running);
-        // A new thread has the normal priority, and can be left behind while it measures a large
-        // state, which cannot be interrupted.
+        // Use a new thread: it runs at normal priority, and it can be abandoned while it measures a
+        // large state, which cannot be interrupted.
         let (sender, finished) = mpsc::channel();
         let finish = move || {
             let is_current = self.thread.join().is_ok_and(|worker| worker.finish(deadline));
@@ -115,9 +117,9 @@ struct Worker {
 impl Worker {
     fn run(mut self, checkpoint: View, stopped: &Receiver<()>) -> Self {
         let _abort = AbortOnPanic;
-        // The work is the same at any priority.
+        // Lowering the priority is best effort.
         rustix::process::setpriority_process(None, NICE).ok();
-        // Earlier releases wrote no snapshot file for their checkpoints.
+        // A data directory from an older release has no snapshot file for its checkpoint.
         let written = etcd_db::write_snap_file(self.fs.as_ref(), &self.dir, &checkpoint);
         self.report(written);
         drop(checkpoint);
@@ -129,7 +131,7 @@ impl Worker {
                 action => self.perform(action, &view, &facts, &mut wait),
             }
             self.guard(&view);
-            // A view keeps the store's obsolete files on disk.
+            // Drop the view before sleeping, because it keeps the store's obsolete files on disk.
             drop(view);
             if !wait(POLL) {
                 return self;
@@ -137,7 +139,7 @@ impl Worker {
         }
     }
 
-    /// Returns false if a stale database remains.
+    /// Runs the final refresh at shutdown. Returns false if the database file is left stale.
     fn finish(mut self, deadline: Instant) -> bool {
         let (view, facts) = self.observe();
         self.guard(&view);
@@ -147,7 +149,7 @@ impl Worker {
         facts.is_current() || facts.origin == Some(Origin::Marker)
     }
 
-    /// Reads the state of the member and of the file, and updates the status.
+    /// Samples the member's view and the file's state, and updates the shared status.
     fn observe(&self) -> (Arc<View>, Facts) {
         let (at_ms, view) = (now_ms(), self.member.view());
         let facts = Facts {
@@ -168,7 +170,8 @@ impl Worker {
         (view, facts)
     }
 
-    /// `wait` may sleep for the given time, and returns false to cancel a refresh.
+    /// Carries out `action`. `wait` may sleep for the given time, and returns false to cancel a
+    /// refresh.
     fn perform(
         &mut self,
         action: Action,
@@ -213,7 +216,7 @@ impl Worker {
                 match error {
                     EtcdDbError::NoSpace if was_marker => {}
                     EtcdDbError::NoSpace => self.mark(Reason::NoSpace),
-                    // The old database stays: it may hold the only intact copy of a record.
+                    // Keep the old database, because it may hold the only intact copy of a record.
                     error => self.report(Err(error)),
                 }
             }
@@ -253,7 +256,8 @@ impl Worker {
     }
 }
 
-/// If the free space is unknown, a failed write will show the lack of it.
+/// Returns the free disk space, or `u64::MAX` if it is unknown; a full disk then shows up as a
+/// failed write.
 fn available_bytes(dir: &DataDir) -> u64 {
     let space = rustix::fs::statvfs(dir.store()).ok().filter(|space| space.f_blocks > 0);
     space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize))

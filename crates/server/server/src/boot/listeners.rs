@@ -1,6 +1,6 @@
-//! The listeners that the settings ask for: for members, for clients and for metrics.
+//! Binds the configured peer, client and metrics listeners.
 //!
-//! Not here: how one socket is bound (`sockets`), and what is served on it.
+//! See `sockets` for binding a single socket.
 
 use std::io;
 
@@ -13,21 +13,21 @@ use super::error::BootError;
 use super::sockets::{self, Unbound, has_descriptors};
 use crate::tls::{self, Listener, PeerTls, Traffic};
 
-/// What etcd says of a secure URL for metrics when there is no certificate.
+/// etcd's error message for an HTTPS metrics URL without a certificate.
 const METRICS_WITHOUT_TLS: &str =
     "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url";
 
-/// The sockets of a member, bound before anything else is touched.
+/// All listeners of a member. They are bound before the data directory is opened.
 pub(super) struct Listeners {
     pub(super) client: Vec<Listener>,
     pub(super) peer: PeerListeners,
-    /// With the URL that was given for each.
+    /// The metrics listeners, each with its configured URL.
     pub(super) metrics: Vec<(String, Listener)>,
 }
 
-/// The sockets of other members.
+/// The sockets that accept peer connections.
 pub(super) struct PeerListeners {
-    /// Each with whether it speaks TLS.
+    /// Each socket, with whether it uses TLS.
     pub(super) sockets: Vec<(BoundSocket, bool)>,
     pub(super) tls: PeerTls,
 }
@@ -41,7 +41,7 @@ impl PeerListeners {
         Ok(Self { sockets, tls })
     }
 
-    /// Returns what accepts connections, on the event loop that asks.
+    /// Clones the sockets and registers the clones with the current tokio runtime.
     pub(super) fn open(&self) -> io::Result<Vec<peer::Listener>> {
         let open = |(socket, is_tls): &(BoundSocket, bool)| {
             let socket = socket.try_clone()?.attach()?;
@@ -80,7 +80,7 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
     Ok(Listeners { client, peer, metrics })
 }
 
-/// Returns the URLs to which clients connect, and what is answered there.
+/// Returns the two groups of client URLs, each with the traffic that it serves.
 pub(super) fn client_urls(config: &Config) -> [(&[Url], Traffic); 2] {
     let is_split = !config.listen_client_http_urls.is_empty();
     let traffic = if is_split { Traffic::Grpc } else { Traffic::All };
@@ -94,7 +94,7 @@ fn bind_one(url: &Url, shares_port: bool) -> Result<BoundSocket, BootError> {
     })
 }
 
-/// Binds the sockets of clients. Those of URLs that ask for it speak TLS.
+/// Binds the listeners for `urls`, with TLS for the URLs whose scheme requires it.
 fn listen(
     settings: Option<&Settings>,
     urls: &[Url],
@@ -109,7 +109,7 @@ fn listen(
         let (tls, takes_plain) = (tls.clone().filter(|_| has(true)), has(false));
         bind_one(url, shares_port).map(|socket| Listener { socket, tls, takes_plain, traffic })
     };
-    // One socket serves all URLs of an address, which may be plain and of TLS.
+    // URLs with the same address share one socket, which can then serve both plaintext and TLS.
     let is_first = |at: usize, url: &Url| !urls[..at].iter().any(|it| is_same(it, url));
     let first = urls.iter().enumerate().filter(|(at, url)| is_first(*at, url));
     first.map(|(_, url)| bind(url)).collect()

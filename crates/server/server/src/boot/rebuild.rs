@@ -1,6 +1,7 @@
-//! A member whose files are damaged: it is rebuilt from the others, if they can do without it.
+//! Decides at startup whether a member with corrupt files can be rebuilt from its peers, which
+//! requires that they have a quorum without it.
 //!
-//! Not here: what becomes of the files (`quoin_node::recover::rebuild`).
+//! See `quoin_node::recover::rebuild` for what happens to the files.
 
 use quoin_cluster::{join, rebuild::others_go_on};
 use quoin_config::{Config, texts};
@@ -28,7 +29,7 @@ pub(super) fn is_forced(config: &Config, fs: &dyn FileSystem, dir: &DataDir) -> 
     config.force_new_cluster && !is_ignored
 }
 
-/// Returns whether corruption can be repaired by a rebuild. Warns if not.
+/// Returns whether the directory layout allows an automatic rebuild, and warns if it does not.
 pub(super) fn is_possible(dir: &DataDir) -> bool {
     let obstacle = rebuild_obstacle(dir);
     if let Some(obstacle) = &obstacle {
@@ -37,7 +38,7 @@ pub(super) fn is_possible(dir: &DataDir) -> bool {
     obstacle.is_none()
 }
 
-/// Names the directories that wait for the operator's decision.
+/// Warns about replaced directories that were kept for the operator to inspect and delete.
 pub(super) fn log_kept(fs: &dyn FileSystem, dir: &DataDir) {
     for path in kept_directories(fs, dir) {
         log::warn!("kept replaced files that may hold another history; delete them when they are \
@@ -47,7 +48,7 @@ pub(super) fn log_kept(fs: &dyn FileSystem, dir: &DataDir) {
 
 /// Returns the error for corruption that the other members cannot repair, and logs the remedy.
 pub(super) fn unrepaired(config: &Config, damage: RecoverError) -> BootError {
-    // The error names its own remedy, and nothing is corrupt.
+    // A rollback is not corruption, and its error message has its own remedy.
     if matches!(damage, RecoverError::Mismatch(MismatchError::RolledBack { .. })) {
         return damage.into();
     }
@@ -56,11 +57,12 @@ pub(super) fn unrepaired(config: &Config, damage: RecoverError) -> BootError {
     damage.into()
 }
 
-/// Puts the damaged files aside, so that the next recovery begins with an empty log that the leader
-/// refills.
+/// Moves the corrupt files aside, so that the next recovery starts with an empty log and the leader
+/// replicates the data again.
 ///
 /// # Errors
-/// With the damage, if there are no others who could refill it, or if they need this member.
+/// Returns `damage` if no peers are known, if they have no quorum without this member, or if the
+/// files belong to another member or cannot be moved.
 pub(super) fn prepare(
     config: &Config,
     damage: RecoverError,
@@ -70,7 +72,8 @@ pub(super) fn prepare(
     runtime: &Runtime,
 ) -> Result<(), BootError> {
     let remains = Remains::read(fs, dir);
-    // The flags may name members that are gone, so they count only if nothing else is known.
+    // The flags may list removed members, so use them only if no membership can be read from the
+    // files.
     let contacts = if remains.members.is_empty() {
         join::contacts(config)
     } else {
@@ -82,19 +85,19 @@ pub(super) fn prepare(
         return Err(unrepaired(config, damage));
     };
     if is_another_member(&remains, &texts(&config.initial_advertise_peer_urls)) {
-        log::error!("this member is not rebuilt from the others",
-            "error" => "its log is of a member with other peer URLs");
+        log::error!("cannot rebuild this member from its peers",
+            "error" => "its WAL belongs to a member with different peer URLs");
         return Err(damage.into());
     }
     if let Some(obstacle) = rebuild_obstacle(dir) {
-        log::error!("this member is not rebuilt from the others", "error" => obstacle);
+        log::error!("cannot rebuild this member from its peers", "error" => obstacle);
         return Err(damage.into());
     }
-    log::error!("the files of this member are damaged", "error" => damage.to_string(),
+    log::error!("this member's data files are corrupt", "error" => damage.to_string(),
         "local-member-id" => format!("{:x}", metadata.node.0));
     let asked = others_go_on(&peer_listeners.tls.dialer, &contacts, &metadata);
     if let Err(reason) = runtime.block_on(while_answering(peer_listeners, asked))? {
-        log::error!("this member is not rebuilt from the others", "error" => reason);
+        log::error!("cannot rebuild this member from its peers", "error" => reason);
         return Err(unrepaired(config, damage));
     }
     if damage.is_divergence() {
@@ -102,14 +105,15 @@ pub(super) fn prepare(
     }
     let begun = Rebuild { metadata, term: remains.term, contacts }.begin(fs, dir);
     begun.map_err(RecoverError::from)?;
-    log::warn!("put the damaged files aside; the leader sends everything again",
+    log::warn!("moved the corrupt files aside; rebuilding from the leader",
         "local-member-id" => format!("{:x}", metadata.node.0));
     Ok(())
 }
 
-/// Returns true if the advertised peer URLs belong to another member than the files do. A rebuild
-/// would then run under an ID that is in use. URLs of no member prove nothing: the flag is needed
-/// only for the first start.
+/// Returns whether the advertised peer URLs belong to a different member than the data files do. A
+/// rebuild would then run under an ID that is in use.
+///
+/// URLs that match no member are inconclusive, because the flag is needed only on the first start.
 fn is_another_member(remains: &Remains, advertised: &[String]) -> bool {
     let own = remains.metadata.map(|metadata| metadata.node.0);
     let mut members = remains.members.iter();
@@ -124,7 +128,7 @@ mod tests {
     use super::{Remains, is_another_member};
 
     #[test]
-    fn a_log_that_was_copied_from_another_member_is_not_rebuilt() {
+    fn wal_copied_from_another_member_is_not_rebuilt() {
         let urls = |id: u64| vec![format!("http://h{id}:1")];
         let metadata = Some(Metadata { node: NodeId(1), cluster: 7 });
         let members = [1, 2].map(|id| (id, urls(id))).into();

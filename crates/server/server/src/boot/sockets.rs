@@ -1,22 +1,22 @@
-//! The sockets on which a member listens.
+//! Binds listening sockets and checks the file descriptor limit.
 
 use quoin_config::Url;
 use quoin_gocompat::system_error;
 use quoin_log as log;
 use quoin_tls::BoundSocket;
 
-/// File descriptors that are not for clients, as in etcd.
+/// The number of file descriptors reserved for files and peers, as in etcd.
 const RESERVED_DESCRIPTORS: u64 = 150;
 
-/// Why a URL is not listened on.
+/// An error from binding the socket of a URL.
 pub(super) struct Unbound {
     pub(super) network: &'static str,
     pub(super) address: String,
     pub(super) reason: String,
 }
 
-/// Returns whether clients would get file descriptors beside files and members. If not, it has been
-/// logged.
+/// Returns whether the file descriptor limit leaves any descriptors for clients. Logs a fatal error
+/// if not.
 pub(super) fn has_descriptors() -> bool {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     match limit {
@@ -29,7 +29,7 @@ pub(super) fn has_descriptors() -> bool {
     }
 }
 
-/// Binds the socket of a URL. A port can be shared with other processes that want that, too.
+/// Binds the socket for a URL. `shares_port` sets `SO_REUSEPORT` on a TCP socket.
 pub(super) fn bind(url: &Url, shares_port: bool) -> Result<BoundSocket, Unbound> {
     let address = url.address();
     let (network, socket) = match url.is_unix() {

@@ -1,26 +1,27 @@
-//! The founders of a cluster as the DNS records of a domain name them.
+//! Discovers the initial cluster from DNS SRV records.
 //!
-//! A domain lists its members as the service `etcd-server-ssl` if they speak TLS with each other,
-//! and as `etcd-server` otherwise. A record has a host and a port. The one to which this member's
-//! own peer URLs lead gets its name, and the others are counted: their names follow later.
+//! A domain lists its members under the service `etcd-server-ssl` if peers use TLS, and under
+//! `etcd-server` otherwise. The record that resolves to one of this member's peer URLs gets this
+//! member's name. The other members are numbered until they publish their names.
 //!
-//! Not here: the records themselves (the crate `quoin-client`).
+//! See `quoin-client` for the DNS lookup.
 
 use quoin_client::{Target, look_up_service};
 use quoin_config::{Config, Url, texts};
 use quoin_gocompat::quote;
 use quoin_log::{self as log, record};
 
-/// The services, each with the scheme of its URLs and the line that says what was found.
+/// The SRV services to query, each with its URL scheme and log message.
 const SERVICES: [(&str, &str, &str); 2] = [
     ("etcd-server-ssl", "https", "get cluster for etcd-server-ssl SRV"),
     ("etcd-server", "http", "get cluster for etcd-server SRV"),
 ];
 
-/// Returns what `--initial-cluster` would say. `resolve` turns the host of a URL into an address.
+/// Returns the discovered cluster in the format of `--initial-cluster`. `resolve` maps a URL to its
+/// socket address.
 ///
 /// # Errors
-/// Returns etcd's text if the domain names no members, or not this one.
+/// Returns etcd's error message if the records list no members or do not include this one.
 pub(super) async fn initial_cluster(
     config: &Config,
     mut resolve: impl FnMut(&Url) -> Result<String, String>,
@@ -69,12 +70,12 @@ pub(super) async fn initial_cluster(
     Ok(members.join(","))
 }
 
-/// Several clusters of a domain differ by what stands behind the name of the service.
+/// Appends the `--discovery-srv-name` suffix, which distinguishes clusters in one domain.
 fn service_name(service: &str, suffix: &str) -> String {
     if suffix.is_empty() { service.to_owned() } else { format!("{service}-{suffix}") }
 }
 
-/// Returns the members at these places, each as `name=url`.
+/// Converts SRV targets to `name=url` entries.
 fn members_at(
     config: &Config,
     targets: &[Target],
@@ -86,7 +87,7 @@ fn members_at(
     let own = own?;
     let (mut members, mut unnamed, mut failure) = (Vec::new(), 0, None);
     for target in targets {
-        // The host is complete with a dot behind it, which no URL has.
+        // SRV targets are fully qualified with a trailing dot, which URLs omit.
         let host = target.host.trim_end_matches('.');
         let url = Url::parse(&format!("{scheme}://{host}:{}", target.port));
         let address = url.and_then(|url| resolve(&url).map(|address| (url, address)));
@@ -122,7 +123,7 @@ fn members_at(
 mod tests {
     use super::*;
 
-    /// Hosts have the address that stands behind their first letter.
+    /// A fake resolver that maps the host `hN` to the address `N`.
     fn resolve(url: &Url) -> Result<String, String> {
         match url.host().strip_prefix('h') {
             Some(address) => Ok(format!("{address}:{}", url.port_text())),
@@ -146,13 +147,13 @@ mod tests {
     }
 
     #[test]
-    fn the_service_may_have_a_suffix() {
+    fn service_name_may_have_a_suffix() {
         assert_eq!(service_name("etcd-server", ""), "etcd-server");
         assert_eq!(service_name("etcd-server", "b"), "etcd-server-b");
     }
 
     #[test]
-    fn a_member_finds_its_name_by_its_address() {
+    fn member_is_identified_by_its_address() {
         let members = ["0=http://h7:2380", "a=http://h1:2380", "1=http://h8:2380"];
         check("http", &["h7.", "h1.", "h8."], Ok(&members));
         check("http", &["h7.", "x."], Ok(&members[..1]));

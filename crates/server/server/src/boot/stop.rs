@@ -1,4 +1,4 @@
-//! Graceful shutdown. No request that the member has accepted fails because of it.
+//! Graceful shutdown, ordered so that it does not fail requests that the member has accepted.
 
 use std::time::{Duration, Instant};
 
@@ -12,13 +12,15 @@ use super::Running;
 use crate::http::Listening;
 use crate::serve::Network;
 
-/// How often a stopping leader looks for its successor.
+/// How often a stopping leader checks whether a new leader has been elected.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);
-/// For how many heartbeat intervals it then relays proposals to the successor.
+/// The number of heartbeat intervals for which the old leader keeps forwarding proposals to the new
+/// one.
 const RELAY_HEARTBEATS: u32 = 2;
 
 impl Running {
-    /// Stops in the order that loses nothing: clients, leadership, threads, peers, database.
+    /// Shuts down in an order that loses no request: drains clients, transfers leadership, stops
+    /// the threads and the peer transport, and writes the final database file.
     pub(super) async fn stop(
         self,
         network: Option<Network>,
@@ -41,7 +43,7 @@ impl Running {
             if let Some(metrics) = metrics {
                 metrics.stop();
             }
-            // Last, so that it has every write and delays no client.
+            // Stop the backup last, so that it includes every write and delays no client.
             if let Some(backup) = backup {
                 backup.stop();
             }
@@ -56,7 +58,8 @@ impl Running {
         log::write(&closed);
     }
 
-    /// Moves leadership to the voter that has been connected longest, if this member leads.
+    /// If this member is the leader, transfers leadership to the voter that has been connected the
+    /// longest.
     async fn hand_over(&self) {
         let id = format!("{:x}", self.member.id);
         if !self.member.is_leader() {

@@ -4,10 +4,10 @@ use super::*;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Runs a schedule for some looks, with ten new revisions between two of them, and returns the
-/// minute and the revision of each compaction.
+/// Runs a schedule for `looks` checks, adding ten revisions before each. Returns the minute and
+/// revision of each compaction.
 fn run(mode: AutoCompaction, looks: u32) -> Vec<(u64, i64)> {
-    let mut schedule = Schedule::new(mode).expect("there is something to do");
+    let mut schedule = Schedule::new(mode).expect("compaction is enabled");
     let (mut now, mut revision, mut compactions) = (Duration::ZERO, 1, vec![]);
     for _ in 0..looks {
         schedule.sample(revision);
@@ -22,26 +22,26 @@ fn run(mode: AutoCompaction, looks: u32) -> Vec<(u64, i64)> {
 }
 
 #[test]
-fn nothing_to_do_without_a_retention() {
+fn disabled_mode_has_no_schedule() {
     assert!(Schedule::new(AutoCompaction::Off).is_none());
 }
 
 #[test]
-fn a_short_retention_sets_the_interval() {
-    // Samples every minute: the oldest is the one of ten minutes before.
+fn short_retention_is_the_interval() {
+    // The revision is sampled every minute, so the oldest sample is ten minutes old.
     let found = run(AutoCompaction::Periodic(10 * MINUTE), 35);
     assert_eq!(found, [(10, 1), (20, 91), (30, 191)]);
 }
 
 #[test]
-fn a_long_retention_compacts_every_hour() {
-    // Samples every six minutes, none compacted before three hours have passed.
+fn long_retention_compacts_hourly() {
+    // The revision is sampled every six minutes, and nothing is compacted for three hours.
     let found = run(AutoCompaction::Periodic(180 * MINUTE), 52);
     assert_eq!(found, [(180, 1), (240, 91), (300, 191)]);
 }
 
 #[test]
-fn an_idle_store_is_compacted_once() {
+fn idle_store_is_compacted_once() {
     let mut schedule = Schedule::new(AutoCompaction::Periodic(10 * MINUTE)).unwrap();
     let mut compactions = 0;
     for look in 1..100 {
@@ -56,7 +56,7 @@ fn an_idle_store_is_compacted_once() {
 }
 
 #[test]
-fn a_failed_compaction_is_tried_again_at_the_next_look() {
+fn failed_compaction_is_retried_at_the_next_check() {
     let mut schedule = Schedule::new(AutoCompaction::Periodic(10 * MINUTE)).unwrap();
     schedule.sample(5);
     assert_eq!(schedule.due(9 * MINUTE, 5), None);
@@ -65,14 +65,14 @@ fn a_failed_compaction_is_tried_again_at_the_next_look() {
 }
 
 #[test]
-fn revisions_are_counted_from_the_newest() {
+fn revision_mode_keeps_the_latest_revisions() {
     let found = run(AutoCompaction::Revisions(25), 4);
     assert_eq!(found, [(15, 6), (20, 16)]);
     assert!(run(AutoCompaction::Revisions(1000), 10).is_empty());
 }
 
 #[test]
-fn a_tiny_retention_does_not_spin() {
+fn tiny_retention_does_not_busy_loop() {
     let schedule = Schedule::new(AutoCompaction::Periodic(Duration::from_nanos(3))).unwrap();
     assert_eq!(schedule.pause(), Duration::from_millis(1));
 }

@@ -1,4 +1,4 @@
-//! `etcd_disk_*` and `etcd_snap_*`: the log, and what is written beside it.
+//! The `etcd_disk_*` and `etcd_snap_*` metrics: the WAL, checkpoints and snapshots.
 
 use std::sync::atomic::Ordering;
 
@@ -10,39 +10,39 @@ impl Exporter {
     pub(super) fn write_disk(&self, page: &mut Page) {
         let disk = &self.member.metrics.disk;
         for (name, histogram, help) in [
-            ("etcd_disk_wal_fsync_duration_seconds", &disk.log_sync, "Time of a sync of the log."),
+            ("etcd_disk_wal_fsync_duration_seconds", &disk.log_sync, "The latency of WAL syncs."),
             (
                 "etcd_disk_wal_write_duration_seconds",
                 &disk.log_write,
-                "Time to write a batch to the log, without the sync.",
+                "The latency of writing a batch to the WAL, excluding the sync.",
             ),
             (
                 "etcd_disk_backend_commit_duration_seconds",
                 &disk.commit,
-                "Time to write a block of a checkpoint or a segment, without pauses.",
+                "The latency of writing one checkpoint or segment block, excluding throttling.",
             ),
             (
                 "etcd_disk_backend_snapshot_duration_seconds",
                 &disk.backup,
-                "Time to send the database to a client or a peer.",
+                "The duration of sending a database snapshot to a client or peer.",
             ),
             (
                 "etcd_disk_backend_defrag_duration_seconds",
                 &disk.defragment,
-                "Time to answer a request to defragment, which asks for nothing here.",
+                "The latency of defragment requests, which are no-ops in quoin.",
             ),
             (
                 "etcd_snap_db_save_total_duration_seconds",
                 &disk.received_save,
-                "Time to save and verify a database that a leader sent.",
+                "The duration of saving and verifying a snapshot received from the leader.",
             ),
         ] {
             page.histogram(name, histogram, help);
         }
-        let help = "Bytes of records that were written to the log.";
+        let help = "The total number of record bytes written to the WAL.";
         let bytes = disk.log_bytes.load(Ordering::Relaxed) as f64;
         page.gauge("etcd_disk_wal_write_bytes_total", bytes, help);
-        let help = "Requests to defragment that are being answered.";
+        let help = "The number of defragment requests in flight.";
         page.gauge("etcd_disk_defrag_inflight", disk.defragmenting.load() as f64, help);
     }
 }

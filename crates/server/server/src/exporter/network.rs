@@ -1,4 +1,4 @@
-//! `etcd_network_*` of peers. What concerns clients is counted with the gRPC methods.
+//! The peer metrics of `etcd_network_*`. Client traffic is recorded with the gRPC metrics.
 
 use quoin_metrics::{Kind, Page};
 use quoin_peer::PeerReport;
@@ -8,7 +8,7 @@ use super::{Exporter, Moment, flag, id_text};
 impl Exporter {
     pub(super) fn write_network(&self, page: &mut Page, moment: &Moment) {
         let local = id_text(self.member.id);
-        let help = "Members that are known, this one among them.";
+        let help = "The known cluster members, including this one.";
         let mut family = page.family(Kind::Gauge, "etcd_network_known_peers", help);
         for member in moment.view.membership().members() {
             let remote = id_text(member.id);
@@ -18,13 +18,13 @@ impl Exporter {
         if reports.is_empty() {
             return;
         }
-        let help = "Whether the peer can be reached.";
+        let help = "Whether the peer is reachable.";
         let mut family = page.family(Kind::Gauge, "etcd_network_active_peers", help);
         for report in &reports {
             let labels = [("Local", local.as_str()), ("Remote", &id_text(report.id))];
             family.sample(&labels, flag(report.active_since.is_some()));
         }
-        let help = "How often the peer became unreachable.";
+        let help = "The total number of disconnections from the peer.";
         let name = "etcd_network_disconnected_peers_total";
         let mut family = page.family(Kind::Counter, name, help);
         for report in &reports {
@@ -37,7 +37,7 @@ impl Exporter {
     }
 }
 
-/// A counter of a link: name, label, help, and where its value is.
+/// A per-peer counter: its name, label, help text and getter.
 type Traffic = (&'static str, &'static str, &'static str, fn(&PeerReport) -> u64);
 
 fn write_traffic(page: &mut Page, reports: &[PeerReport]) {
@@ -49,13 +49,13 @@ fn write_traffic(page: &mut Page, reports: &[PeerReport]) {
         (
             "etcd_network_peer_sent_failures_total",
             "To",
-            "Messages that could not be sent to the peer.",
+            "The total number of messages that could not be sent to the peer.",
             |it| it.sent_failures,
         ),
         (
             "etcd_network_peer_received_failures_total",
             "From",
-            "Messages of the peer that could not be taken.",
+            "The total number of failures to receive a message from the peer.",
             |it| it.received_failures,
         ),
     ];

@@ -1,4 +1,4 @@
-//! `quoin_*`: bounds and how close they are, and what runs in the background.
+//! The `quoin_*` metrics: resource limits and their usage, and background work.
 
 use std::sync::atomic::Ordering;
 
@@ -15,11 +15,15 @@ impl Exporter {
             .sample(&[("revision", version::GIT_SHA), ("version", version::QUOIN_VERSION)], 1.0);
         self.write_quota(page, moment);
         let audit = quoin_audit::counts();
-        page.counter("quoin_audit_records_total", audit.records, "Records for the audit log.");
-        let help = "Records that are missing from the audit log.";
+        page.counter(
+            "quoin_audit_records_total",
+            audit.records,
+            "The total number of audit records.",
+        );
+        let help = "The total number of audit records that were lost.";
         page.counter("quoin_audit_records_lost_total", audit.lost, help);
         self.write_disk_space(page);
-        let help = "Seconds for which member/snap/db has lacked changes; 0 if it is current.";
+        let help = "Seconds for which member/snap/db has been stale; 0 if it is current.";
         page.gauge("quoin_snap_db_age_seconds", self.db.age(&moment.view).as_secs_f64(), help);
         let help = "Whether member/snap/db is a marker instead of a database.";
         page.gauge("quoin_snap_db_is_marker", flag(self.db.is_marker()), help);
@@ -30,7 +34,7 @@ impl Exporter {
     }
 
     fn write_quota(&self, page: &mut Page, moment: &Moment) {
-        let help = "Whether the store takes this part of its quota, in percent.";
+        let help = "Whether the database size has reached this percentage of the quota.";
         let mut family = page.family(Kind::Gauge, "quoin_quota_warning", help);
         for (percent, reached) in self.quota.warnings(moment.view.size()) {
             family.sample(&[("percent", &percent.to_string())], flag(reached));
@@ -38,7 +42,7 @@ impl Exporter {
     }
 
     fn write_disk_space(&self, page: &mut Page) {
-        let help = "Bytes that are left on the file system of this directory.";
+        let help = "The free bytes on the file system of this directory.";
         let mut family = page.family(Kind::Gauge, "quoin_disk_available_bytes", help);
         let config = &self.config;
         for (dir, path) in [("data", config.data_dir.clone().into()), ("wal", config.wal_path())] {
@@ -50,53 +54,53 @@ impl Exporter {
 
     fn write_bounds(&self, page: &mut Page) {
         let consensus = &self.member.metrics.consensus;
-        let help = "Writes that wait for their turn because of overload.";
+        let help = "The number of writes queued because of overload.";
         page.gauge("quoin_writes_queued", consensus.writes_queued.load() as f64, help);
-        let help = "Bytes of the writes that wait for their turn.";
+        let help = "The size of the writes queued because of overload.";
         page.gauge("quoin_writes_queued_bytes", consensus.writes_queued_bytes.load() as f64, help);
-        let help = "Writes that were refused because too many waited, or for too long.";
+        let help = "The total number of writes rejected because the queue was full or timed out.";
         page.counter("quoin_writes_shed_total", consensus.writes_shed.load(), help);
         let waiting = self.member.waiting();
         for (name, value, help) in [
             (
                 "quoin_requests_waiting",
                 waiting.requests,
-                "Requests of clients that wait for the consensus thread.",
+                "The number of client requests waiting for the consensus thread.",
             ),
             (
                 "quoin_requests_waiting_max",
                 waiting.requests_max,
-                "Requests that may wait before others are refused.",
+                "The number of waiting requests above which new ones are rejected.",
             ),
             (
                 "quoin_requests_waiting_bytes",
                 waiting.bytes,
-                "Bytes of the requests that wait for the consensus thread.",
+                "The size of the client requests waiting for the consensus thread.",
             ),
             (
                 "quoin_requests_waiting_max_bytes",
                 waiting.bytes_max,
-                "Bytes of requests that may wait before others are refused.",
+                "The size of waiting requests above which new ones are rejected.",
             ),
             (
                 "quoin_peer_messages_waiting_bytes",
                 waiting.peers_bytes,
-                "Bytes of messages of peers that wait for the consensus thread.",
+                "The size of the peer messages waiting for the consensus thread.",
             ),
             (
                 "quoin_peer_messages_waiting_max_bytes",
                 waiting.peers_bytes_max,
-                "Bytes of messages of peers that may wait before others are dropped.",
+                "The size of waiting peer messages above which new ones are dropped.",
             ),
             (
                 "quoin_large_answers_bytes",
                 self.room.used_bytes(),
-                "Bytes of large answers that clients have not taken yet.",
+                "The bytes reserved by large responses that have not been sent yet.",
             ),
             (
                 "quoin_large_answers_max_bytes",
                 self.room.max_bytes(),
-                "Bytes of large answers under way before others must wait.",
+                "The memory budget for large responses, above which new reads wait.",
             ),
         ] {
             page.gauge(name, value as f64, help);
@@ -111,32 +115,32 @@ impl Exporter {
             (
                 "quoin_client_connections",
                 client_port.connections.load(Ordering::Relaxed),
-                "Connections of clients.",
+                "The number of open client connections.",
             ),
             (
                 "quoin_client_connections_max",
                 client_port.connections_max.load(Ordering::Relaxed),
-                "Connections of clients beyond which others are refused.",
+                "The maximum number of client connections.",
             ),
             (
                 "quoin_client_calls",
                 client_port.calls.load(Ordering::Relaxed),
-                "Calls of clients under way, streams and others.",
+                "The number of client RPCs in flight, including streams.",
             ),
             (
                 "quoin_client_calls_max",
                 client_port.calls_max.load(Ordering::Relaxed),
-                "Calls of clients beyond which others are refused.",
+                "The maximum number of client RPCs in flight.",
             ),
             (
                 "quoin_unfinished_requests_bytes",
                 unfinished.map_or(0, |it| it.bytes() as u64),
-                "Bytes of requests of which the rest has not arrived.",
+                "The bytes held by partially received requests.",
             ),
             (
                 "quoin_unfinished_requests_max_bytes",
                 unfinished.map_or(0, |it| it.max_bytes() as u64),
-                "Bytes of unfinished requests beyond which others are refused.",
+                "The memory budget for partially received requests.",
             ),
         ] {
             page.gauge(name, value as f64, help);
@@ -145,22 +149,22 @@ impl Exporter {
             (
                 "quoin_client_connections_refused_total",
                 client_port.connections_refused.load(),
-                "Connections of clients that were refused because too many were open.",
+                "The total number of client connections rejected at the connection limit.",
             ),
             (
                 "quoin_client_calls_refused_total",
                 client_port.calls_refused.load(),
-                "Calls of clients that were refused because too many were under way.",
+                "The total number of client RPCs rejected at the in-flight limit.",
             ),
             (
                 "quoin_client_too_many_pings_total",
                 client_port.too_many_pings.load(),
-                "Connections that were ended because their clients pinged too often.",
+                "The total number of connections closed because the client pinged too often.",
             ),
             (
                 "quoin_unfinished_requests_refused_total",
                 unfinished.map_or(0, |it| it.refused()),
-                "Requests that were refused because too much of others was not finished.",
+                "The total number of requests rejected by the partial-request budget.",
             ),
         ] {
             page.counter(name, value, help);
@@ -174,17 +178,17 @@ impl Exporter {
             (
                 "quoin_watch_queued_bytes",
                 moment.watch.queued_bytes,
-                "Bytes of events that wait for clients to read them.",
+                "The size of the watch events queued for clients.",
             ),
             (
                 "quoin_watch_queued_max_bytes",
                 max.hub_bytes.saturating_mul(shards),
-                "Bytes of events that may wait before watchers fall behind.",
+                "The size of queued watch events above which watchers become unsynced.",
             ),
             (
                 "quoin_watchers_max",
                 max.watchers.saturating_mul(shards),
-                "Watchers that all network threads together can have.",
+                "The maximum number of watchers across all network threads.",
             ),
         ] {
             page.gauge(name, value as f64, help);
@@ -199,40 +203,40 @@ impl Exporter {
             (
                 "quoin_cached_values_bytes",
                 moment.view.cached_bytes() as u64,
-                "Bytes of stored records that are in memory although they are in files.",
+                "The size of the on-disk records that are cached in memory.",
             ),
             (
                 "quoin_cached_values_max_bytes",
                 self.config.memory_budget_bytes as u64,
-                "The memory budget of such records.",
+                "The memory budget for cached records.",
             ),
             (
                 "quoin_unwritten_values_bytes",
                 metrics.unwritten_bytes.load(Ordering::Relaxed),
-                "Bytes of stored records that are in no segment file yet, and so in memory.",
+                "The size of the records in memory that are not in a segment file yet.",
             ),
             (
                 "quoin_unwritten_values_max_bytes",
                 metrics.unwritten_max_bytes.load(Ordering::Relaxed),
-                "Bytes of such records beyond which writes wait for a checkpoint.",
+                "The size of unwritten records above which writes wait for a checkpoint.",
             ),
             (
                 "quoin_segment_files",
                 metrics.segment_files.load(Ordering::Relaxed),
-                "Segment files that the newest checkpoint names.",
+                "The number of segment files referenced by the latest checkpoint.",
             ),
-            ("quoin_segment_live_bytes", live, "Bytes of needed records in segment files."),
+            ("quoin_segment_live_bytes", live, "The size of the live records in segments."),
             (
                 "quoin_segment_dead_bytes",
                 bytes.saturating_sub(live),
-                "All other bytes of segment files, which rewriting them can give back.",
+                "The bytes in segment files that a rewrite can reclaim.",
             ),
         ] {
             page.gauge(name, value as f64, help);
         }
-        let help = "Turns of consensus in which writes waited for a checkpoint.";
+        let help = "The total number of consensus turns in which writes waited for a checkpoint.";
         page.counter("quoin_held_turns_total", metrics.held_turns.load(), help);
-        let help = "Bytes that checkpoints and rewrites of segments have written.";
+        let help = "The total number of bytes written by checkpoints and segment rewrites.";
         page.counter("quoin_background_written_bytes_total", disk.background_bytes.load(), help);
     }
 }

@@ -1,5 +1,5 @@
-//! `etcd_server_*`: the member, its consensus, its requests; `etcd_cluster_version`; the endpoint
-//! itself.
+//! The `etcd_server_*` metrics (identity, consensus, requests and health), `etcd_cluster_version`,
+//! and the metrics of the `/metrics` handler itself.
 
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_config::version;
@@ -8,7 +8,7 @@ use quoin_store::RequestKind;
 
 use super::{Exporter, Moment, flag, id_text};
 
-/// The names of success in labels.
+/// The values of the `success` label, indexed by a boolean.
 const SUCCESS: [&str; 2] = ["false", "true"];
 /// The alarms that a member can raise.
 const ALARMS: [AlarmType; 2] = [AlarmType::Nospace, AlarmType::Corrupt];
@@ -20,10 +20,10 @@ impl Exporter {
         self.write_requests(page);
         self.write_apply(page);
         self.member.metrics.clients.write(page);
-        let help = "The quota in bytes; less than zero means none.";
+        let help = "The backend quota in bytes; negative if it is disabled.";
         page.gauge("etcd_server_quota_backend_bytes", self.config.quota_bytes() as f64, help);
         let auth_revision = moment.view.auth().revision() as f64;
-        let help = "The revision of users and roles.";
+        let help = "The current auth revision.";
         page.gauge("etcd_debugging_auth_revision", auth_revision, help);
         self.write_alarms(page, moment);
     }
@@ -33,16 +33,16 @@ impl Exporter {
             page.family(Kind::Gauge, name, help).sample(&[(label, value)], 1.0);
         };
         let version = version::ETCD_VERSION;
-        let help = "The etcd version that this member speaks.";
+        let help = "The etcd version that this member implements.";
         labelled("etcd_server_version", help, "server_version", version);
-        let help = "The release of Go that this program was built with, of which there is none.";
+        let help = "A placeholder for the Go version; quoin is not built with Go.";
         labelled("etcd_server_go_version", help, "server_go_version", version::GO_VERSION);
         let help = "The ID of this member.";
         labelled("etcd_server_id", help, "server_id", &id_text(self.member.id));
         let cluster = moment.view.membership().version();
         if let Some(cluster) = cluster {
             let text = format!("{}.{}", cluster.major, cluster.minor);
-            let help = "The version that all members speak.";
+            let help = "The cluster version, which all members support.";
             labelled("etcd_cluster_version", help, "cluster_version", &text);
         }
     }
@@ -50,64 +50,65 @@ impl Exporter {
     fn write_consensus(&self, page: &mut Page) {
         let (member, metrics) = (&self.member, &self.member.metrics.consensus);
         let has_leader = flag(member.leader() != 0);
-        page.gauge("etcd_server_has_leader", has_leader, "Whether this member knows a leader.");
+        page.gauge("etcd_server_has_leader", has_leader, "Whether this member has a leader.");
         let leads = flag(member.is_leader());
-        page.gauge("etcd_server_is_leader", leads, "Whether this member leads.");
+        page.gauge("etcd_server_is_leader", leads, "Whether this member is the leader.");
         let learns = flag(member.is_learner());
-        page.gauge("etcd_server_is_learner", learns, "Whether this member only learns.");
+        page.gauge("etcd_server_is_learner", learns, "Whether this member is a learner.");
         let (committed, applied) = member.indexes();
-        let help = "The index of the last entry that is known to be committed.";
+        let help = "The index of the last entry known to be committed.";
         page.gauge("etcd_server_proposals_committed_total", committed as f64, help);
-        let help = "The index of the last entry that was applied.";
+        let help = "The index of the last applied entry.";
         page.gauge("etcd_server_proposals_applied_total", applied as f64, help);
-        let help = "Proposals that wait to be applied.";
+        let help = "The number of proposals waiting to be applied.";
         let pending = metrics.proposals_pending.load() as f64;
         page.gauge("etcd_server_proposals_pending", pending, help);
-        let help = "States of a leader that are being installed.";
+        let help = "The number of snapshots from the leader that are being installed.";
         let installing = metrics.snapshots_applied_now.load() as f64;
         page.gauge("etcd_server_snapshot_apply_in_progress_total", installing, help);
         for (name, counter, help) in [
             (
                 "etcd_server_leader_changes_seen_total",
                 &metrics.leader_changes,
-                "Leaders that this member has seen elected.",
+                "The total number of leader changes seen by this member.",
             ),
             (
                 "etcd_server_heartbeat_send_failures_total",
                 &metrics.heartbeat_failures,
-                "Heartbeats that this leader sent late, because it was overloaded.",
+                "The total number of heartbeats sent late because this leader was overloaded.",
             ),
             (
                 "etcd_server_proposals_failed_total",
                 &metrics.proposals_failed,
-                "Proposals that nobody was told the outcome of.",
+                "The total number of proposals whose outcome was not reported to the client.",
             ),
             (
                 "etcd_server_learner_promote_successes",
                 &metrics.learners_promoted,
-                "Learners that became voters while this member led.",
+                "The total number of learners promoted while this member was the leader.",
             ),
             (
                 "etcd_server_slow_apply_total",
                 &metrics.slow_applies,
-                "Batches of entries, and reads, that took longer than the warning duration.",
+                "The total number of apply batches and reads that exceeded the warning duration.",
             ),
             (
                 "etcd_server_slow_read_indexes_total",
                 &metrics.slow_reads,
-                "Rounds of reads that were confirmed too late.",
+                "The total number of read index requests that were confirmed late or timed out.",
             ),
             (
                 "etcd_server_read_indexes_failed_total",
                 &metrics.failed_reads,
-                "Rounds of reads that were lost with their leader.",
+                "The total number of read index requests lost to a leader change.",
             ),
         ] {
             page.counter(name, counter.load(), help);
         }
         let failed = metrics.promotions_failed();
         if !failed.is_empty() {
-            let help = "Attempts to make learners voters that failed while this member led.";
+            let help =
+                "The total number of failed learner promotions while this member was the leader.";
             let name = "etcd_server_learner_promote_failures";
             let mut family = page.family(Kind::Counter, name, help);
             for (reason, count) in failed {
@@ -118,7 +119,7 @@ impl Exporter {
 
     fn write_requests(&self, page: &mut Page) {
         let metrics = &self.member.metrics.requests;
-        let help = "Time from a request to its answer.";
+        let help = "The latency of requests, by type and outcome.";
         let name = "etcd_server_request_duration_seconds";
         let mut family = page.family(Kind::Histogram, name, help);
         let proposed = RequestKind::ALL.into_iter().zip(&metrics.proposed);
@@ -129,13 +130,13 @@ impl Exporter {
                 family.histogram_if_any(&[("success", success), ("type", kind)], histogram);
             }
         }
-        let help = "Time to find what a range asks for.";
+        let help = "The latency of executing a range in the store.";
         let name = "etcd_server_range_duration_seconds";
         let mut family = page.family(Kind::Histogram, name, help);
         for (success, histogram) in SUCCESS.into_iter().zip(&metrics.range_alone) {
             family.histogram_if_any(&[("success", success)], histogram);
         }
-        let help = "Streams of clients that broke.";
+        let help = "The total number of client stream failures.";
         let name = "etcd_network_server_stream_failures_total";
         let mut family = page.family(Kind::Counter, name, help);
         for (api, counter) in [
@@ -147,7 +148,7 @@ impl Exporter {
     }
 
     fn write_apply(&self, page: &mut Page) {
-        let help = "Time to apply an entry: its share of the batch that it was applied with.";
+        let help = "The latency of applying an entry, as its share of its batch.";
         let name = "etcd_server_apply_duration_seconds";
         let mut family = page.family(Kind::Histogram, name, help);
         for (kind, both) in RequestKind::ALL.into_iter().zip(&self.member.metrics.consensus.apply) {
@@ -160,7 +161,7 @@ impl Exporter {
 
     fn write_alarms(&self, page: &mut Page, moment: &Moment) {
         let raised = moment.view.alarms(AlarmType::None);
-        let help = "Alarms that are raised, by member and kind.";
+        let help = "Whether an alarm is active, by member and type.";
         let mut family = page.family(Kind::Gauge, "etcd_debugging_server_alarms", help);
         for member in moment.view.membership().members() {
             for kind in ALARMS {
@@ -176,19 +177,19 @@ impl Exporter {
 
     pub(super) fn write_http(&self, page: &mut Page) {
         let http = &self.member.metrics.http;
-        let help = "Questions for the health of this member that it answered well.";
+        let help = "The total number of successful /health checks.";
         page.counter("etcd_server_health_success", http.healthy.load(), help);
-        let help = "Questions for the health of this member that it answered otherwise.";
+        let help = "The total number of failed /health checks.";
         page.counter("etcd_server_health_failures", http.unhealthy.load(), help);
         let checks = http.checks();
-        // A gauge that was never set would read as a check that failed.
+        // Omit checks that have never run, because a gauge of 0 would look like a failure.
         if !checks.is_empty() {
-            let help = "Whether each check of the health went well when it was last made.";
+            let help = "Whether each health check passed on its last run.";
             let mut family = page.family(Kind::Gauge, "etcd_server_healthcheck", help);
             for ((question, name), checked) in &checks {
                 family.sample(&[("name", *name), ("type", *question)], flag(checked.is_well));
             }
-            let help = "Checks of the health, by how they went.";
+            let help = "The total number of health checks, by result.";
             let mut family = page.family(Kind::Counter, "etcd_server_healthchecks_total", help);
             for ((question, name), checked) in &checks {
                 for (status, count) in [("error", checked.failed), ("success", checked.succeeded)] {
@@ -199,16 +200,16 @@ impl Exporter {
                 }
             }
         }
-        let help = "Pages like this one that are being written.";
+        let help = "The number of scrapes in flight.";
         let now = http.pages_now.load() as f64;
         page.gauge("promhttp_metric_handler_requests_in_flight", now, help);
         let name = "promhttp_metric_handler_requests_total";
-        let mut family = page.family(Kind::Counter, name, "Pages like this one, by HTTP status.");
+        let mut family = page.family(Kind::Counter, name, "Total scrapes by HTTP status code.");
         family.sample(&[("code", "200")], http.pages.load() as f64);
     }
 }
 
-/// The name of a kind of request in labels, which is etcd's.
+/// Returns etcd's label value for a request type.
 fn name_of(kind: RequestKind) -> &'static str {
     match kind {
         RequestKind::ClusterVersionSet => "ClusterVersionSet",

@@ -1,4 +1,4 @@
-//! The body of a request, as the messages of a call.
+//! Converts a JSON request body to gRPC messages.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use quoin_grpc::unfinished::{Charge, OnConnection, RestTime};
 use quoin_json_gateway::{Method, Refused, RequestReader};
 use tonic::Status;
 
-/// How much longer JSON may be than the message that it says: values take four bytes for three, and
-/// there may be blanks.
+/// How many times larger than the message size limit a JSON request may be, to allow for base64 and
+/// whitespace.
 const INFLATION_MAX: usize = 2;
 
-/// Reads the request of a call that has one. What follows it is passed over, and nothing at all is
-/// an empty message, as in etcd.
+/// Reads the single request of a unary or server-streaming call. As in etcd, trailing data is
+/// ignored and an empty body is an empty message.
 pub(super) async fn only_request<B>(
     method: &'static Method,
     mut body: B,
@@ -46,14 +46,14 @@ where
     Ok(request.map_or_else(|| Bytes::from_static(&[0; 5]), Bytes::from))
 }
 
-/// The requests of a stream.
+/// A body adapter that converts a stream of JSON requests to gRPC messages.
 #[derive(Debug)]
 pub(super) struct Requests<B> {
-    /// None when it has ended.
+    /// `None` once the body has finished or failed.
     body: Option<B>,
     reader: RequestReader,
     message_bytes_max: usize,
-    /// Where a request that has not come as a whole is counted.
+    /// Charges a partially received request to the connection's budget.
     charge: Option<Charge>,
     rest_time: RestTime,
 }
@@ -74,7 +74,7 @@ impl<B> Requests<B> {
         }
     }
 
-    /// Returns the next request, or why there is none.
+    /// Polls for the next request, encoded as a gRPC message.
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Vec<u8>, Status>>>
     where
         B: HttpBody<Data = Bytes> + Unpin,
@@ -112,7 +112,7 @@ impl<B> Requests<B> {
         }
     }
 
-    /// Counts what waits for the rest of its request.
+    /// Updates the charge to the bytes currently buffered, and enforces the size limit.
     fn count_held(&mut self) -> Result<(), Status> {
         let held = self.reader.held_bytes();
         if let Some(charge) = &mut self.charge {

@@ -1,4 +1,4 @@
-//! The answer of a call, as JSON.
+//! Converts a gRPC response to a JSON response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -15,16 +15,16 @@ use tonic::{Code, Status};
 
 use super::{json, refuse};
 
-/// Bytes of JSON that are collected before a response begins: one that is shorter has its length in
-/// front, and the status of a call that fails in the middle.
+/// The amount of JSON buffered before a unary response starts. A response that fits is sent with a
+/// `Content-Length`, and with the correct HTTP status if the call fails midway.
 const WHOLE_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a message of a stream that are collected before they leave: more than an event takes
-/// that has the largest value of the default settings, and the same before it.
+/// The amount of JSON buffered so that a stream message is sent as one chunk. It fits a watch event
+/// with a value and a previous value of the default maximum size.
 const STREAMED_BYTES_MAX: usize = 5 << 20;
-/// What gRPC says of its content, as etcd passes it on.
+/// The header in which etcd's gateway forwards the gRPC content type.
 const CONTENT: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
-/// Converts the answer to a call, which has its place until that has left.
+/// Converts a gRPC response to JSON. The permit is held until the response has been sent.
 pub(super) async fn convert(
     method: &Method,
     response: Response<Body>,
@@ -45,7 +45,7 @@ pub(super) async fn convert(
         is_over: false,
         _place: place,
     };
-    // A stream may be silent for long behind its first message.
+    // Do not buffer a stream, because it may be idle for a long time after its first message.
     let bytes_max = if is_stream { 0 } else { WHOLE_BYTES_MAX };
     let mut begun = Vec::new();
     while !rest.is_over && begun.len() <= bytes_max {
@@ -74,7 +74,7 @@ pub(super) async fn convert(
     converted
 }
 
-/// Returns the response of a stream that failed before its first message.
+/// Builds the error response for a stream that failed before its first message.
 fn refuse_stream(status: &Status) -> Response<Body> {
     json(status.code(), end_of_stream(status))
 }
@@ -83,13 +83,13 @@ fn end_of_stream(status: &Status) -> String {
     stream_error_json(status.code().into(), status.message())
 }
 
-/// What is left of an answer.
+/// A body adapter that converts the rest of a gRPC response to JSON.
 struct Responses {
     body: Body,
     writer: ResponseWriter,
-    /// A message of a stream that is not whole yet.
+    /// The JSON of an incomplete stream message.
     begun: Vec<u8>,
-    /// What is written and may leave.
+    /// JSON that is ready to send.
     ready: Bytes,
     is_stream: bool,
     is_over: bool,
@@ -97,14 +97,14 @@ struct Responses {
 }
 
 impl Responses {
-    /// Writes what the next part of the answer says, if it says anything.
+    /// Reads the next gRPC frame and appends its JSON, if any, to `out`.
     async fn next(&mut self, out: &mut Vec<u8>) -> Result<(), Status> {
         let frame = self.body.frame().await;
         self.write(frame, out)
     }
 
-    /// Keeps what is written until it may leave: at once, but for the beginning of a message of a
-    /// stream.
+    /// Queues converted JSON for sending. An incomplete stream message is held back until it is
+    /// complete or too large.
     fn keep(&mut self, written: Vec<u8>) {
         let may_leave = !self.is_stream
             || self.is_over
@@ -117,14 +117,15 @@ impl Responses {
         }
     }
 
-    /// Returns what leaves next: of a stream one message, because clients (etcd3gw is one) take
-    /// each chunk for a message. etcd sends them so.
+    /// Returns the next chunk to send. A stream gets one message per chunk, as in etcd, because
+    /// some clients (such as etcd3gw) parse each chunk as a message.
     fn take_ready(&mut self) -> Bytes {
         let line = if self.is_stream { memchr::memchr(b'\n', &self.ready) } else { None };
         self.ready.split_to(line.map_or(self.ready.len(), |end| end + 1))
     }
 
-    /// Writes a part of the answer, and notes its end. Returns how the call has failed.
+    /// Appends the JSON for one gRPC frame to `out`, or records the end of the body. Returns the
+    /// call's error status if it failed.
     fn write(
         &mut self,
         frame: Option<Result<Frame<Bytes>, Status>>,
@@ -170,7 +171,7 @@ impl HttpBody for Responses {
             if let Err(status) = this.write(frame, &mut out) {
                 this.is_over = true;
                 if !this.is_stream {
-                    // The client learns from the missing end that something is missing.
+                    // The status was already sent, so abort the body to show that it is truncated.
                     return Poll::Ready(Some(Err(status)));
                 }
                 out.extend_from_slice(end_of_stream(&status).as_bytes());

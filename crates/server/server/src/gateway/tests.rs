@@ -1,4 +1,4 @@
-//! The gateway before calls that answer what a test says.
+//! Tests of the gateway against a mock gRPC server.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::*;
 
 const LIMIT: usize = 100;
 
-/// Answers with these parts, and keeps what was asked.
+/// A mock gRPC server that returns fixed frames and records the request.
 struct Canned {
     places: Arc<Semaphore>,
     parts: Mutex<Vec<Result<Frame<Bytes>, Status>>>,
@@ -34,8 +34,8 @@ impl Calls for Canned {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let body = body.collect().await.map(|body| body.to_bytes());
-            *this.asked.lock().expect("no test panics here") = Some((head, body));
-            let parts = std::mem::take(&mut *this.parts.lock().expect("no test panics here"));
+            *this.asked.lock().expect("the lock is not poisoned") = Some((head, body));
+            let parts = std::mem::take(&mut *this.parts.lock().expect("the lock is not poisoned"));
             Response::new(Body::new(StreamBody::new(tokio_stream::iter(parts))))
         })
     }
@@ -50,13 +50,13 @@ impl Calls for Canned {
 }
 
 fn message(message: &impl prost::Message) -> Result<Frame<Bytes>, Status> {
-    let length = u32::try_from(message.encoded_len()).expect("it is short").to_be_bytes();
+    let length = u32::try_from(message.encoded_len()).expect("the length fits").to_be_bytes();
     Ok(Frame::data([&[0], &length[..], &message.encode_to_vec()].concat().into()))
 }
 
 fn end(status: &Status) -> Result<Frame<Bytes>, Status> {
     let mut trailers = HeaderMap::new();
-    status.add_header(&mut trailers).expect("it is text");
+    status.add_header(&mut trailers).expect("the status is valid header text");
     Ok(Frame::trailers(trailers))
 }
 
@@ -75,7 +75,7 @@ async fn answer(calls: &Arc<Canned>, request: Request<Full<Bytes>>) -> (u16, Str
 }
 
 #[tokio::test]
-async fn a_request_becomes_a_call() {
+async fn json_request_becomes_a_grpc_call() {
     let range = RangeResponse { count: 5, ..RangeResponse::default() };
     let calls = Canned::new(vec![message(&range), end(&Status::ok(""))]);
     let mut request = post("/v3/kv/range", "{\"key\":\"YQ==\"} and more");
@@ -90,12 +90,12 @@ async fn a_request_becomes_a_call() {
         request.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     assert_eq!(answer(&calls, request).await, (200, "{\"count\":\"5\"}".to_owned()));
-    let (head, body) = calls.asked.lock().expect("no panic").take().expect("a call was made");
+    let (head, body) = calls.asked.lock().expect("not poisoned").take().expect("a call was made");
     assert_eq!(head.uri, "/etcdserverpb.KV/Range");
     let headers = head
         .headers
         .iter()
-        .map(|(name, value)| format!("{name}: {}", value.to_str().expect("they are text")));
+        .map(|(name, value)| format!("{name}: {}", value.to_str().expect("headers are text")));
     let mut headers: Vec<_> = headers.collect();
     headers.sort();
     let expected = [
@@ -105,12 +105,12 @@ async fn a_request_becomes_a_call() {
         "hasleader: true",
     ];
     assert_eq!(headers, expected);
-    let asked = RangeRequest::decode(body.expect("it is whole").slice(5..)).expect("a request");
+    let asked = RangeRequest::decode(body.expect("a complete body").slice(5..)).expect("a request");
     assert_eq!(asked, RangeRequest { key: "a".into(), ..RangeRequest::default() });
 }
 
 #[tokio::test]
-async fn a_call_that_fails_has_its_status_until_something_was_sent() {
+async fn error_sets_the_http_status_until_output_is_sent() {
     let denied = || end(&Status::permission_denied("no"));
     let calls = Canned::new(vec![denied()]);
     let refused = answer(&calls, post("/v3/kv/range", "")).await;
@@ -127,29 +127,29 @@ async fn a_call_that_fails_has_its_status_until_something_was_sent() {
     let cut = format!("{line}{line}{{\"error\":{{\"code\":7,\"message\":\"no\"}}}}\n");
     assert_eq!(answer(&calls, post(path, "")).await, (200, cut));
 
-    // What cannot be sent as a whole must not look as if it were.
+    // A truncated response must not look complete.
     let large = RangeResponse { kvs: vec![Default::default(); 30_000], ..Default::default() };
     let calls = Canned::new(vec![message(&large), Err(Status::resource_exhausted("stalled"))]);
     let (status, text) = answer(&calls, post("/v3/kv/range", "")).await;
     assert!(status == 200 && text.contains("stalled"), "{status} {text}");
 }
 
-/// etcd3gw, which reads a watch chunk by chunk, waited for ever behind the first large value: its
-/// event came in two chunks, neither of which was JSON.
+/// etcd3gw parses a watch chunk by chunk. It hangs if a large event is split into two chunks,
+/// because neither is valid JSON.
 #[tokio::test]
-async fn each_message_of_a_stream_leaves_as_one_part() {
+async fn each_stream_message_is_one_chunk() {
     let value = vec![b'v'; 10_000];
     let kv = KeyValue { key: "k".into(), value: value.into(), ..KeyValue::default() };
     let events = vec![Event { kv: Some(kv), ..Event::default() }];
     let event = WatchResponse { events, ..WatchResponse::default() };
     let created = WatchResponse { created: true, ..WatchResponse::default() };
     let bytes = |response: &WatchResponse| {
-        let frame = message(response).expect("it is a message");
-        frame.into_data().expect("it is no trailer")
+        let frame = message(response).expect("a valid message");
+        frame.into_data().expect("a data frame")
     };
     let sent = [bytes(&created), bytes(&event), bytes(&created), bytes(&event)].concat();
     let first_bytes = bytes(&created).len();
-    // In one piece, then cut inside the value, then cut inside the length.
+    // Send the input unsplit, then split inside the value, then split inside the length prefix.
     for cut in [sent.len(), first_bytes + 5_000, first_bytes + 2] {
         let (begin, rest) = sent.split_at(cut);
         let parts = [begin, rest].map(|part| Ok(Frame::data(Bytes::copy_from_slice(part))));
@@ -158,7 +158,7 @@ async fn each_message_of_a_stream_leaves_as_one_part() {
         let mut body = handle(b"/v3/watch", request, &calls).await.into_body();
         let mut lines = Vec::new();
         while let Some(part) = body.frame().await {
-            let part = part.expect("no call fails").into_data().expect("it is text");
+            let part = part.expect("the call succeeds").into_data().expect("a data frame");
             assert_eq!(part.iter().position(|&byte| byte == b'\n'), Some(part.len() - 1));
             lines.push(part.len());
         }
@@ -167,7 +167,7 @@ async fn each_message_of_a_stream_leaves_as_one_part() {
 }
 
 #[tokio::test]
-async fn requests_are_bounded_and_refused_by_name() {
+async fn invalid_and_oversized_requests_are_rejected() {
     for (path, json, status, text) in [
         ("/v3/kv/range", "{".to_owned(), 400, "{\"code\":3,\"message\":\"unexpected EOF\"}"),
         ("/v3/kv/nothing", "{}".to_owned(), 404, "{\"code\":5,\"message\":\"Not Found\"}"),
@@ -180,25 +180,25 @@ async fn requests_are_bounded_and_refused_by_name() {
     ] {
         let calls = Canned::new(Vec::new());
         assert_eq!(answer(&calls, post(path, &json)).await, (status, text.to_owned()));
-        assert!(calls.asked.lock().expect("no panic").is_none());
+        assert!(calls.asked.lock().expect("not poisoned").is_none());
     }
-    // The requests of a stream are read when its call is under way.
+    // A stream's requests are read only after its call has started.
     for (json, reason) in [
         ("{\"ID\":5}{\"ID\":[]}".to_owned(), "invalid value for int64 field ID: ["),
         (format!("[{}", " ".repeat(2 * LIMIT)), "larger than max (201 vs. 100)"),
     ] {
         let calls = Canned::new(Vec::new());
         answer(&calls, post("/v3/lease/keepalive", &json)).await;
-        let (_, body) = calls.asked.lock().expect("no panic").take().expect("a call was made");
-        let refused = body.expect_err("it cannot be read");
+        let (_, body) = calls.asked.lock().expect("not poisoned").take().expect("a call was made");
+        let refused = body.expect_err("the body is invalid");
         assert!(refused.message().contains(reason), "{refused:?}");
     }
 }
 
-/// Requests that waited for the place of their call were counted by nobody: 10,000 connections with
-/// one of 1 MB each took 10 GB.
+/// Requests that wait for a permit must be charged. Otherwise 10,000 connections with one 1 MB
+/// request each would hold 10 GB.
 #[tokio::test(start_paused = true)]
-async fn a_request_is_counted_until_its_call_has_a_place() {
+async fn request_is_charged_while_it_waits_for_a_permit() {
     let calls = Canned::new(vec![message(&RangeResponse::default()), end(&Status::ok(""))]);
     let all = Arc::new(Unfinished::new(LIMIT));
     let json = format!("{{\"key\":\"{}\"}}", "YWFh".repeat(10));
@@ -206,14 +206,14 @@ async fn a_request_is_counted_until_its_call_has_a_place() {
     request.extensions_mut().insert(all.connection());
     request.headers_mut().insert(TIMEOUT, HeaderValue::from_static("5S"));
 
-    let taken = Arc::clone(calls.places()).acquire_owned().await.expect("it is open");
+    let taken = Arc::clone(calls.places()).acquire_owned().await.expect("the semaphore is open");
     let began = Instant::now();
     let late = tokio::spawn({
         let (calls, request) = (Arc::clone(&calls), request.clone());
         async move { answer(&calls, request).await }
     });
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(all.bytes() > json.len(), "{} bytes are counted", all.bytes());
+    assert!(all.bytes() > json.len(), "{} bytes are charged", all.bytes());
     let text = "{\"code\":4,\"message\":\"context deadline exceeded\"}";
     assert_eq!(late.await.expect("no panic"), (504, text.to_owned()));
     assert_eq!((began.elapsed().as_secs(), all.bytes()), (5, 0));

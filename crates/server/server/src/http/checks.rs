@@ -1,7 +1,9 @@
-//! `/livez` and `/readyz`: a member that lives answers reads from its own data, one that is ready
-//! has a quorum, sound data and a vote. Each check also has a path of its own.
+//! The `/livez` and `/readyz` probes.
 //!
-//! Not here: `/health`, the older question, which looks at alarms and answers in JSON.
+//! A member is live if it can serve a serializable read. It is ready if it also has a quorum, has
+//! no corruption alarm, and is a voter. Each check is also available under its own subpath.
+//!
+//! See the parent module for the older `/health` endpoint.
 
 use bytes::Bytes;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -14,7 +16,7 @@ use quoin_runtime::Member;
 use super::parameters;
 use super::responses::{failure, method_not_allowed, text};
 
-/// What is asked of a member.
+/// One health check of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
     DataCorruption,
@@ -23,7 +25,7 @@ pub(crate) enum Check {
     NonLearner,
 }
 
-/// A question: the checks that it is made of, in the order of its answer.
+/// A health endpoint, which runs a list of checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Question {
     Livez,
@@ -31,10 +33,10 @@ pub(crate) enum Question {
 }
 
 impl Question {
-    /// Every question.
+    /// All probes.
     pub(crate) const ALL: [Self; 2] = [Self::Livez, Self::Readyz];
 
-    /// Returns the name in paths and labels.
+    /// Returns the probe's name in URL paths and metric labels.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Livez => "livez",
@@ -42,7 +44,7 @@ impl Question {
         }
     }
 
-    /// Returns its checks.
+    /// Returns the probe's checks, in the order in which they are reported.
     pub(crate) fn checks(self) -> &'static [Check] {
         match self {
             Self::Livez => &[Check::SerializableRead],
@@ -57,7 +59,7 @@ impl Question {
 }
 
 impl Check {
-    /// Returns the name in paths, answers and labels.
+    /// Returns the check's name in URL paths, responses and metric labels.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
@@ -67,7 +69,7 @@ impl Check {
         }
     }
 
-    /// Returns why the check fails, if it does.
+    /// Runs the check, and returns the reason if it fails.
     async fn run(self, member: &Member) -> Result<(), String> {
         match self {
             Self::DataCorruption => {
@@ -82,7 +84,7 @@ impl Check {
     }
 }
 
-/// Reads a key from this member's own data, if there is one.
+/// Performs a serializable read of at most one key.
 pub(super) fn own_read(member: &Member) -> Result<(), String> {
     let key = Bytes::from_static(b"\0");
     let range = RangeRequest {
@@ -95,7 +97,7 @@ pub(super) fn own_read(member: &Member) -> Result<(), String> {
     member.view().range(&range).map(drop).map_err(|error| error.to_string())
 }
 
-/// Answers a path of a question or of one of its checks; nothing for any other path.
+/// Serves a probe or one of its checks. Returns `None` for any other path.
 pub(super) async fn handle<B>(
     member: &Member,
     request: &Request<B>,
@@ -124,7 +126,8 @@ pub(super) async fn handle<B>(
     Some(answer(member, question, &checks, path, query).await)
 }
 
-/// Leaves out what the client does not want to know. A check of another release is no error.
+/// Removes the checks named in `excluded`. An unknown name only logs a warning, because it may
+/// belong to another release.
 fn leave_out(checks: &mut Vec<Check>, mut excluded: Vec<String>) {
     checks.retain(|check| !excluded.iter().any(|name| name == check.name()));
     let names = Question::Readyz.checks().iter().map(|check| check.name());

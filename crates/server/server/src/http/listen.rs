@@ -1,5 +1,6 @@
-//! The listeners of `--listen-metrics-urls`: `/metrics` and `/health` over HTTP/1, on a thread of
-//! their own, so that they answer while clients keep the others busy.
+//! Serves `/metrics` and the health endpoints on `--listen-metrics-urls`, over HTTP/1.
+//!
+//! A dedicated thread keeps them responsive while the network threads are busy with clients.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,14 +19,14 @@ use super::handle_metrics;
 use crate::exporter::Exporter;
 use crate::tls::{self, Listener};
 
-/// Connections at once; one more is closed at once.
+/// The maximum number of connections per listener. Further connections are closed immediately.
 const CONNECTIONS_MAX: usize = 128;
-/// How long a request head may take, and a connection may idle.
+/// The timeout for reading a request's headers, which also limits how long a connection may idle.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause after a failed accept, for instance because no file descriptor is left.
+/// The delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The thread that serves the listeners.
+/// The handle of the thread that serves the metrics listeners.
 #[derive(Debug)]
 pub(crate) struct Listening {
     thread: JoinHandle<()>,
@@ -33,7 +34,8 @@ pub(crate) struct Listening {
 }
 
 impl Listening {
-    /// Serves the listeners, each with the URL that was given for it.
+    /// Starts serving the listeners, each paired with its configured URL. Returns `None` if there
+    /// are none.
     pub(crate) fn start(
         listeners: Vec<(String, Listener)>,
         exporter: &Exporter,
@@ -49,7 +51,7 @@ impl Listening {
         Ok(Some(Self { thread, stop }))
     }
 
-    /// Ends all connections.
+    /// Closes all connections and joins the thread.
     pub(crate) fn stop(self) {
         self.stop.send_replace(true);
         if self.thread.join().is_err() {
@@ -74,7 +76,7 @@ async fn serve_all(
             }
         });
     }
-    // What is under way ends with the runtime.
+    // Returning drops the runtime, which cancels any requests in flight.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
@@ -100,7 +102,7 @@ async fn serve(listener: Listener, exporter: Arc<Exporter>) -> io::Result<()> {
                         .timer(TokioTimer::new())
                         .header_read_timeout(HEADER_READ_TIMEOUT)
                         .serve_connection(TokioIo::new(stream), service);
-                    // A client that goes away is no news.
+                    // Client disconnects are not worth logging.
                     connection.await.ok();
                 });
             }

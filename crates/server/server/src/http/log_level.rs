@@ -1,5 +1,6 @@
-//! `PUT /config/local/log`: changes the log level of this member until it restarts. The request is
-//! that of etcd 3.4, where anybody may send it; here it takes root while authentication is on.
+//! `PUT /config/local/log`: changes this member's log level until it restarts.
+//!
+//! The request format is etcd 3.4's. Unlike etcd, quoin requires root if authentication is enabled.
 
 use bytes::Bytes;
 use http::header::{ALLOW, HeaderValue};
@@ -53,17 +54,18 @@ where
     }
     let body = Limited::new(body, BODY_BYTES_MAX).collect().await.ok();
     let Some(level) = body.and_then(|body| level_of(&body.to_bytes())) else {
-        let usage = "the body must be {\"Level\":\"debug\"}, or with info, warn or error\n";
+        let usage =
+            "the body must be {\"Level\":\"debug\"}, with a level of debug, info, warn or error\n";
         return failure(StatusCode::BAD_REQUEST, usage);
     };
-    // Before the change, which may hide this line.
+    // Log first, because the new level may suppress this line.
     log::warn!("changing the log level", "log-level" => level.name(),
         "remote" => caller.remote.map(|remote| remote.to_string()).unwrap_or_default());
     log::logger().set_level(level);
     text(StatusCode::NO_CONTENT, "")
 }
 
-/// Takes the names of `--log-level`, and those of etcd 3.4.
+/// Parses the level in a request body. Accepts the names of `--log-level` and those of etcd 3.4.
 fn level_of(body: &[u8]) -> Option<Level> {
     let Change { level } = serde_json::from_slice(body).ok()?;
     match level.to_ascii_lowercase().as_str() {

@@ -1,4 +1,4 @@
-//! The pages below `/debug/pprof/`, with `--enable-pprof` or `--log-level=debug`, as in etcd.
+//! The `/debug/pprof/` endpoints, enabled by `--enable-pprof` or `--log-level=debug`, as in etcd.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -8,19 +8,20 @@ use quoin_config::Config;
 use quoin_telemetry::profile::Page;
 use tokio::sync::Semaphore;
 
-/// Where the pages are.
+/// The path prefix of the profiling endpoints.
 pub(super) const PREFIX: &[u8] = b"/debug/pprof/";
-/// Pages that are made at once. One of them may wait for half a minute for its samples.
+/// The maximum number of concurrent profile requests. Each may block a thread for 30 seconds while
+/// it collects samples.
 const PAGES_AT_ONCE: usize = 4;
 
 static PAGES: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
 
-/// Whether the pages are there.
+/// Returns whether the profiling endpoints are enabled.
 pub(super) fn are_served(config: &Config) -> bool {
     config.enable_pprof || config.log_level.eq_ignore_ascii_case("debug")
 }
 
-/// Answers with the page of this name.
+/// Serves the profiling endpoint `name`.
 pub(super) async fn handle(name: String, query: String) -> Response<Full<Bytes>> {
     let Ok(place) = PAGES.try_acquire() else {
         return refused(StatusCode::TOO_MANY_REQUESTS);

@@ -1,4 +1,4 @@
-//! The forms of responses that all plain endpoints share.
+//! Response builders shared by the plain HTTP endpoints.
 
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -20,7 +20,7 @@ pub(super) fn text(status: StatusCode, body: &str) -> Response<Full<Bytes>> {
     response
 }
 
-/// Answers with an error, which browsers must not take for a page.
+/// Builds a plain-text error response, with `nosniff` so that browsers do not render it as HTML.
 pub(super) fn failure(status: StatusCode, body: &str) -> Response<Full<Bytes>> {
     let mut response = text(status, body);
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

@@ -1,4 +1,4 @@
-//! Gives the v2 API the users, quota and limits of the gRPC services.
+//! Applies the authentication, quota and limits of the gRPC services to the v2 API.
 
 use http::request::Parts;
 use quoin_api::error::Error;

@@ -1,4 +1,4 @@
-//! `/debug/vars`: what Go's programs publish about themselves, as far as it means something here.
+//! `/debug/vars`: the subset of Go's expvar output that applies to quoin.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::responses::{method_not_allowed, text};
 
-/// Answers with one JSON object.
+/// Serves the variables as one JSON object.
 pub(super) fn handle(member: &Member, method: &Method) -> Response<Full<Bytes>> {
     if method != Method::GET {
         return method_not_allowed();
