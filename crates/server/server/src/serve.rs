@@ -1,13 +1,13 @@
-//! The client port: HTTP/1 and HTTP/2 on one socket, gRPC and the plain endpoints behind it.
+//! The client port, which serves gRPC and plain HTTP over HTTP/1 and HTTP/2 on the same socket.
 //!
-//! Each network thread has one event loop and owns its connections. One of them accepts and deals
-//! the sockets out in turn.
+//! Each network thread runs one event loop and owns its connections. A separate thread accepts
+//! connections and distributes them round-robin.
 //!
 //! Invariants:
-//! - A connection lives and ends on one thread.
-//! - Streams per connection and bytes per request are bounded by the configuration; connections,
-//!   the calls of all of them, and bytes of requests that are not whole, are bounded in `places`
-//!   and `grpc::unfinished`.
+//! - A connection stays on one thread for its whole lifetime.
+//! - The configuration bounds the streams per connection and the bytes per request. `places` bounds
+//!   the number of connections and RPCs, and `grpc::unfinished` bounds the bytes of partially
+//!   received requests.
 
 mod connection;
 mod gate;
@@ -38,13 +38,13 @@ pub(crate) use router::Router;
 use crate::exporter::Exporter;
 use crate::tls::{Listener, Traffic};
 
-/// Connections that may wait to be dealt out to a thread.
+/// The capacity of each network thread's queue of accepted connections.
 const DEALT_MAX: usize = 1024;
-/// The pause after a failed accept, which doubles from the first to the last.
+/// The initial and maximum backoff after a failed accept.
 const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(5);
 const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The threads of the client port.
+/// The threads that serve the client port.
 #[derive(Debug)]
 pub(crate) struct Network {
     threads: Vec<thread::JoinHandle<()>>,
@@ -52,8 +52,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Serves `router` on the listeners with this many threads, until `stop` is told that it is
-    /// true.
+    /// Starts `threads` network threads and an accept thread, which serve `router` on the listeners
+    /// until `stop` is set to true.
     pub(crate) fn start(
         listeners: Vec<Listener>,
         router: &Router,
@@ -79,7 +79,7 @@ impl Network {
     pub(crate) fn stop(self) {
         self.stop.send_replace(true);
         for handle in self.threads {
-            // A panic of one has already ended the process.
+            // A panic on one of these threads aborts the process, so the join cannot fail.
             handle.join().expect("a network thread does not unwind");
         }
     }
@@ -95,13 +95,13 @@ where
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let name = format!("network-{number}");
     thread::Builder::new().name(name).spawn(move || {
-        // Connections that wait for this thread, or are dealt out by it, would wait for ever.
+        // Abort on panic, because the connections assigned to this thread would otherwise hang.
         let _abort = AbortOnPanic;
         runtime.block_on(body());
     })
 }
 
-/// Accepts on all listeners until the stop, and deals the sockets out in turn.
+/// Accepts connections on all listeners until shutdown, and distributes them round-robin.
 async fn accept_all(
     listeners: Vec<Listener>,
     queues: Vec<mpsc::Sender<Dealt>>,
@@ -141,18 +141,18 @@ async fn accept(
         match accepted {
             Ok(stream) => {
                 pause = ACCEPT_PAUSE_MIN;
-                // Dropping the socket ends the connection: the client learns at once that it must
-                // go elsewhere, which it would not in the queue of the listener.
+                // At the limit, accept and close the connection so that the client fails over
+                // immediately. In the listen backlog it would just wait.
                 let Some(place) = places.take(stream.as_fd().as_raw_fd()) else { continue };
                 turn = (turn + 1) % queues.len();
-                // The threads end after the accept loops, so the queue is open.
+                // The send fails only during shutdown, and dropping the connection is then correct.
                 let (stream, tls) = (stream.detach()?, tls.clone());
                 let dealt = Dealt { stream, tls, takes_plain, traffic, place };
                 drop(queues[turn].send(dealt).await);
             }
             Err(error) if is_transient(&error) => {
                 log::warn!("failed to accept a client connection", "error" => error.to_string());
-                // Out of file descriptors: connections must end before more can begin.
+                // Probably out of file descriptors. Back off until some connections have closed.
                 tokio::time::sleep(pause).await;
                 pause = ACCEPT_PAUSE_MAX.min(pause * 2);
             }
@@ -161,25 +161,27 @@ async fn accept(
     }
 }
 
-/// Returns true for errors of one connection, or of a moment, that do not end the listener.
+/// Returns whether an accept error is temporary or affects only one connection, so that the
+/// listener remains usable.
 fn is_transient(error: &io::Error) -> bool {
     !matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::NotConnected)
 }
 
-/// A connection that is dealt out to a thread.
+/// An accepted connection on its way to a network thread.
 struct Dealt {
     stream: DetachedSocket,
-    /// What makes its handshake, if it begins with one.
+    /// The TLS acceptor, if the listener serves TLS.
     tls: Option<Arc<Acceptor>>,
-    /// Whether it may also begin without one.
+    /// Whether the listener also accepts plaintext connections.
     takes_plain: bool,
     traffic: Traffic,
     place: Place,
 }
 
-/// Returns the router for the clients of a listener. Those that come over TLS may name any host, as
-/// in etcd: a page of a foreign site cannot reach this member by the name of that site, which no
-/// certificate here has.
+/// Returns the router for one kind of connection.
+///
+/// As in etcd, TLS connections skip the host check. DNS rebinding cannot work over TLS, because
+/// this member's certificate does not contain the attacker's host name.
 fn router_of(router: &Router, is_tls: bool, traffic: Traffic) -> Router {
     let checks_host = router.exporter.checks_host && !is_tls;
     let exporter = Exporter { checks_host, ..Exporter::clone(&router.exporter) };
@@ -191,7 +193,8 @@ fn router_of(router: &Router, is_tls: bool, traffic: Traffic) -> Router {
     Router { exporter: Arc::new(exporter), traffic, keep_alive, ..router.clone() }
 }
 
-/// Serves the connections dealt to this thread until the stop, and a little longer.
+/// Runs a network thread: serves its assigned connections until shutdown, then waits for them to
+/// drain.
 async fn serve_dealt(
     mut dealt: mpsc::Receiver<Dealt>,
     router: Router,
@@ -201,6 +204,8 @@ async fn serve_dealt(
     let mut connections = tokio::task::JoinSet::new();
     let mut stop = stopped.clone();
     vital::spawn(Arc::clone(&router.services.watch).run(stopped.clone()));
+    // Install the queue before serving any request, so that completion callbacks run on this thread
+    // instead of the consensus thread.
     vital::spawn(ResponseQueue::of_this_thread().run());
     loop {
         let next = tokio::select! {

@@ -1,11 +1,10 @@
-//! Signals that must not end the process, and one that must end it with a code of its own.
+//! Matches etcd's handling of Unix signals: most are ignored, and SIGQUIT exits with code 2.
 //!
-//! etcd is a Go program, and the runtime of Go stands signals that end any other program: a
-//! supervisor, a log rotation or a terminal may send them. The tables are what etcd 3.7.1 was seen
-//! to do on Linux.
+//! The Go runtime ignores many signals that would terminate other programs, and a supervisor, log
+//! rotation or terminal may send them. The tables below were observed on etcd 3.7.1 on Linux.
 //!
-//! Not here: the end by SIGTERM and SIGINT (`boot`), which takes its time; SIGHUP, which ends etcd
-//! as it ends every program; the signals of faults.
+//! `boot` handles graceful shutdown on SIGTERM and SIGINT. SIGHUP and fault signals keep their
+//! default action.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -17,26 +16,26 @@ use signal_hook::consts::{
 };
 use signal_hook::flag;
 
-/// SIGPWR, which is not in the list of the library.
+/// SIGPWR, which `signal_hook` does not define.
 const SIGPWR: i32 = 30;
 
-/// The signals that change nothing.
+/// The standard signals that are ignored.
 const SURVIVED: [i32; 10] =
     [SIGALRM, SIGIO, SIGPIPE, SIGPROF, SIGPWR, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ];
 
-/// The real-time signals that change nothing. The first of them (34) ends Go's programs, and those
-/// before it belong to the C library.
+/// The real-time signals that are ignored. Signal 34 terminates Go programs, and the lower ones
+/// belong to the C library.
 const SURVIVED_REAL_TIME: RangeInclusive<i32> = 35..=64;
 
-/// The exit code of a Go program that SIGQUIT ends.
+/// The exit code of a Go program after SIGQUIT.
 const QUIT_CODE: i32 = 2;
 
-/// Takes the signals. Call it before the first thread.
+/// Installs the signal handlers. Call this before spawning any thread.
 ///
 /// # Errors
-/// If the operating system refuses a handler.
+/// Fails if the operating system rejects a handler.
 pub fn take() -> io::Result<()> {
-    // A handler and not the disposition to ignore, which child processes would inherit.
+    // Use a no-op handler instead of `SIG_IGN`, which child processes would inherit.
     let unread = Arc::new(AtomicBool::new(false));
     for signal in SURVIVED.into_iter().chain(SURVIVED_REAL_TIME) {
         flag::register(signal, Arc::clone(&unread))?;

@@ -1,8 +1,8 @@
-//! What `etcd` does beside running a member: its first argument names it, and the flags and
-//! variables of a member do not count then.
+//! Dispatches the `etcd` subcommands, selected by the first argument. They ignore a member's flags
+//! and environment variables.
 //!
-//! Not here: the gateway (the crate `quoin-proxy`) and the proxy (`quoin-grpc-proxy`); what is
-//! written about the program (`about`).
+//! See `quoin-proxy` for `gateway`, `quoin-grpc-proxy` for `grpc-proxy`, and `about` for the
+//! others.
 
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use crate::about;
 use crate::notify::ServiceManager;
 
-/// Runs the subcommand that this process was started for, if there is one. Call it before the first
-/// thread.
+/// Runs the subcommand named by the first argument, or returns `None` if there is none. Call this
+/// before spawning any thread.
 pub fn run() -> Option<ExitCode> {
     let arguments: Vec<Vec<u8>> = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
     let on_ready = || ServiceManager::of_environment().ready();

@@ -1,7 +1,7 @@
-//! TLS of the client port: what the configuration asks for, and the beginning of a connection.
-//! Between members: `peers`.
+//! Builds the client port's TLS settings from the configuration, and performs the handshake of new
+//! connections.
 //!
-//! Not here: files, certificates, handshakes (the crate `quoin-tls`).
+//! See `peers` for TLS between members, and `quoin-tls` for certificates and the handshake itself.
 
 mod peers;
 
@@ -17,21 +17,21 @@ use quoin_tls::{
 
 pub(crate) use peers::{PeerTls, peers};
 
-/// Where a certificate that this process made lies, below the data directory. As in etcd.
+/// The directory of the `--auto-tls` certificate, relative to the data directory, as in etcd.
 const SELF_SIGNED: &str = "fixtures/client";
 
-/// A socket to which clients connect.
+/// A bound socket that accepts client connections.
 #[derive(Debug)]
 pub(crate) struct Listener {
     pub(crate) socket: BoundSocket,
-    /// What makes the handshakes, if it speaks TLS.
+    /// The TLS acceptor, if this listener serves TLS.
     pub(crate) tls: Option<Arc<Acceptor>>,
-    /// Whether plain connections are served, too, where it speaks TLS.
+    /// Whether a TLS listener also accepts plaintext connections.
     pub(crate) takes_plain: bool,
     pub(crate) traffic: Traffic,
 }
 
-/// What is answered on a listener.
+/// The kinds of requests that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Traffic {
     All,
@@ -40,7 +40,7 @@ pub(crate) enum Traffic {
 }
 
 impl Traffic {
-    /// Returns its name in the log.
+    /// Returns the name used in etcd's log lines.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::All => "grpc+http",
@@ -50,10 +50,10 @@ impl Traffic {
     }
 }
 
-/// Returns how clients are served over TLS; none without a certificate.
+/// Returns the TLS settings for clients, or `None` if no certificate is configured.
 ///
 /// # Errors
-/// Returns etcd's text if the settings cannot be used.
+/// Returns etcd's error message if the settings are invalid.
 pub(crate) fn settings(config: &Config) -> Result<Option<Settings>, String> {
     let cipher_suites = CipherSuites::parse(&config.cipher_suites)?;
     let pair = pair(config)?;
@@ -86,10 +86,10 @@ pub(crate) fn settings(config: &Config) -> Result<Option<Settings>, String> {
     Ok(Some(settings))
 }
 
-/// Returns what makes the handshakes of listeners, if one of their URLs asks for any.
+/// Builds a TLS acceptor if any of `urls` uses TLS.
 ///
 /// # Errors
-/// Returns etcd's text if a file cannot be used.
+/// Returns etcd's error message if a certificate or key file cannot be loaded.
 pub(crate) fn acceptor(
     settings: Option<&Settings>,
     urls: &[Url],
@@ -100,7 +100,7 @@ pub(crate) fn acceptor(
     settings.map(|settings| Acceptor::new(settings).map(Arc::new)).transpose()
 }
 
-/// Returns the certificate that clients see, which this process makes where it is told to.
+/// Returns the certificate and key presented to clients, generating them if `--auto-tls` applies.
 fn pair(config: &Config) -> Result<Pair, String> {
     let given = Pair { cert_file: config.cert_file.clone(), key_file: config.key_file.clone() };
     if !config.auto_tls {
@@ -117,8 +117,8 @@ fn pair(config: &Config) -> Result<Pair, String> {
     made.map_err(|error| format!("failed to get client self-signed certs: {error}"))
 }
 
-/// Refuses a URL that asks for TLS without a certificate, and says which settings a plain one does
-/// not use.
+/// Rejects a TLS URL that has no certificate, and warns about TLS settings that a plaintext URL
+/// ignores.
 fn check(url: &Url, has_pair: bool, client_cert_auth: bool) -> Result<(), String> {
     if url.is_tls() && !has_pair {
         return Err(format!(
@@ -137,7 +137,7 @@ fn check(url: &Url, has_pair: bool, client_cert_auth: bool) -> Result<(), String
     Ok(())
 }
 
-/// The configuration was checked: the range is not empty.
+/// Returns the allowed TLS versions. The configured range has already been validated as non-empty.
 fn versions(config: &Config) -> Versions {
     match (config.tls_min_version.as_str(), config.tls_max_version.as_str()) {
         ("TLS1.3", _) => Versions::Tls13,
@@ -146,7 +146,7 @@ fn versions(config: &Config) -> Versions {
     }
 }
 
-/// Writes the settings as etcd does.
+/// Formats the settings for the `tls-info` log field, as etcd does.
 fn describe(settings: &Settings, client: &Pair) -> String {
     format!(
         "cert = {}, key = {}, client-cert={}, client-key={}, trusted-ca = {}, client-cert-auth = \
@@ -161,8 +161,7 @@ fn describe(settings: &Settings, client: &Pair) -> String {
     )
 }
 
-/// Returns a connection that is ready for the first request. None if its handshake fails, which is
-/// logged.
+/// Performs the TLS handshake if `tls` is set. Logs the error and returns `None` if it fails.
 pub(crate) async fn open(socket: Socket, tls: Option<&Acceptor>) -> Option<Stream> {
     let Some(tls) = tls else { return Some(Stream::Plain(socket)) };
     let rejected = match tls.accept(socket).await {

@@ -1,16 +1,17 @@
-//! Threads and tasks that others wait for, so that a panic in one of them ends the process.
+//! Aborts the process when a critical thread or task panics.
 //!
-//! The runtime catches the panic of a task and goes on without it: answers that it would have
-//! delivered never come, connections that it serves say nothing for ever, and nobody knows. A
-//! member that ends is started again, and its clients go elsewhere meanwhile.
+//! By default, tokio catches a task's panic and keeps running, so the responses and connections
+//! that depend on the task hang silently. Aborting is safer: the member is restarted, and its
+//! clients fail over in the meantime.
 //!
-//! Not here: tasks of one connection or one request, whose client sees it break.
+//! Tasks that serve a single connection or request do not need this, because their client sees the
+//! failure.
 
 use std::thread;
 
 use tokio::task::JoinHandle;
 
-/// Aborts the process when dropped while its thread unwinds.
+/// A guard that aborts the process if it is dropped during a panic.
 #[derive(Debug)]
 pub struct AbortOnPanic;
 
@@ -22,7 +23,7 @@ impl Drop for AbortOnPanic {
     }
 }
 
-/// Spawns a task whose panic ends the process. It may be aborted.
+/// Spawns a task that aborts the process if it panics. Canceling the task is safe.
 pub fn spawn<F>(task: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -31,7 +32,7 @@ where
     tokio::spawn(guarded(task))
 }
 
-/// A task whose panic ends the process, for those who spawn it in their own way.
+/// Wraps a future so that its panic aborts the process, for callers that spawn it themselves.
 pub async fn guarded<F: Future>(task: F) -> F::Output {
     let _abort = AbortOnPanic;
     task.await
@@ -47,24 +48,24 @@ mod tests {
     const CHILD: &str = "QUOIN_TEST_VITAL_CHILD";
     const SIGABRT: i32 = 6;
 
-    /// The task that delivers the answers of a network thread could panic, and the process went on:
-    /// no client of that thread was answered again. Here a process plays that, and must end.
+    /// If the task that delivers a network thread's responses panicked, all clients of that thread
+    /// would hang. The test re-runs itself in a child process, which must abort.
     #[test]
-    fn a_panic_in_a_vital_task_ends_the_process() {
+    fn panic_in_a_critical_task_aborts_the_process() {
         if std::env::var_os(CHILD).is_some() {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             runtime.block_on(async {
                 let aborted = spawn(std::future::pending::<()>());
                 aborted.abort();
-                assert!(aborted.await.is_err(), "to abort one is no panic");
+                assert!(aborted.await.is_err(), "cancellation is not a panic");
                 spawn(async { panic!("an invariant broke") }).await.ok();
             });
             return;
         }
-        let own = std::env::current_exe().expect("a test is a program");
+        let own = std::env::current_exe().expect("the test binary has a path");
         let mut child = Command::new(own);
-        child.args(["--exact", "tests::a_panic_in_a_vital_task_ends_the_process"]);
-        let output = child.env(CHILD, "1").output().expect("the program runs");
+        child.args(["--exact", "tests::panic_in_a_critical_task_aborts_the_process"]);
+        let output = child.env(CHILD, "1").output().expect("the test binary runs");
         assert_eq!(output.status.signal(), Some(SIGABRT), "{output:?}");
     }
 }

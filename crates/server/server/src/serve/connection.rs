@@ -1,4 +1,4 @@
-//! One connection from its first byte to its last.
+//! The lifecycle of a client connection: TLS handshake, protocol detection, serving and draining.
 
 use std::io;
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use super::{http1, http2};
 use crate::clock::request_timeout;
 use crate::tls::{self, Traffic};
 
-/// How long a stopping member waits for reads, streams and clients that do not read.
+/// How long shutdown waits for reads, streams and stalled clients.
 const STOP_GRACE: Duration = Duration::from_secs(1);
-/// How often it looks whether writes are still in flight after that.
+/// How often shutdown checks for in-flight writes after the grace period.
 const DRAIN_POLL: Duration = Duration::from_millis(50);
-/// How long a client may take until its protocol is known.
+/// How long a client may take to send the bytes that identify its protocol.
 const OPENING_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The first byte of a handshake of TLS, with which no other protocol begins.
+/// The first byte of a TLS handshake record. No HTTP request starts with it.
 pub(super) const HANDSHAKE: u8 = 22;
 
 pub(super) type Stopped = watch::Receiver<bool>;
 
-/// Makes the handshake of a connection, and serves it as [`serve`] does. One that begins without a
-/// handshake is for `plain`, if that is there.
+/// Performs the TLS handshake and then calls [`serve`]. If `plain` is set, a connection that does
+/// not start with a handshake is served as plaintext by that router.
 pub(super) async fn serve_over_tls(
     socket: Socket,
     acceptor: Arc<Acceptor>,
@@ -51,10 +51,10 @@ pub(super) async fn serve_over_tls(
             Ok(Ok(1..)) => {
                 return Box::pin(serve(Stream::Plain(socket), place, plain, stopped)).await;
             }
-            Ok(Ok(0) | Err(_)) | Err(_) => return ended("the client has not said anything"),
+            Ok(Ok(0) | Err(_)) | Err(_) => return ended("the client sent no data"),
         }
     }
-    // What a handshake needs is given back when it is over.
+    // Box the handshake so that its state is freed as soon as it completes.
     let handshake = Box::pin(tls::open(socket, Some(&acceptor)));
     let stream = tokio::select! {
         stream = handshake => stream,
@@ -65,7 +65,7 @@ pub(super) async fn serve_over_tls(
     }
 }
 
-/// Waits for the first byte of a connection, and leaves it there. Returns 0 at the end.
+/// Waits for the first byte of a connection without consuming it. Returns 0 at EOF.
 async fn peek(socket: &Socket, first: &mut [u8; 1]) -> io::Result<usize> {
     match socket {
         Socket::Tcp(stream) => stream.peek(first).await,
@@ -77,8 +77,7 @@ async fn peek(socket: &Socket, first: &mut [u8; 1]) -> io::Result<usize> {
     }
 }
 
-/// Serves a connection until it ends, or until the stop and a little longer. Then its place is
-/// free.
+/// Serves a connection until it closes or is drained at shutdown, then releases its permit.
 pub(super) async fn serve(
     stream: Stream,
     _place: Place,
@@ -89,13 +88,13 @@ pub(super) async fn serve(
         begun = tokio::time::timeout(OPENING_TIME_MAX, Opened::begin(stream)) => begun,
         _ = stopped.changed() => return,
     };
-    let Ok(begun) = begun else { return ended("the client has not said anything") };
+    let Ok(begun) = begun else { return ended("the client sent no data") };
     match begun {
-        // As in etcd, where a gRPC server finds that this is not its protocol.
+        // Close the connection, as etcd's gRPC-only server does for another protocol.
         Ok(Some((_, Protocol::Http1))) if router.traffic == Traffic::Grpc => {
-            ended("HTTP/1 has URLs of its own");
+            ended("HTTP/1 is not served on a gRPC-only listener");
         }
-        // What is kept for a protocol is made only once it is known.
+        // Box each protocol's state so that it is allocated only once the protocol is known.
         Ok(Some((opened, Protocol::Http1))) => Box::pin(serve_http1(opened, router, stopped)).await,
         Ok(Some((opened, Protocol::Http2))) => Box::pin(serve_http2(opened, router, stopped)).await,
         Ok(None) => {}
@@ -104,7 +103,7 @@ pub(super) async fn serve(
 }
 
 fn ended(error: &str) {
-    log::debug!("a client connection ended", "error" => error.to_owned());
+    log::debug!("client connection closed", "error" => error.to_owned());
 }
 
 async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: Stopped) {
@@ -126,10 +125,10 @@ async fn serve_http2(opened: Opened, router: Arc<Router>, mut stopped: Stopped) 
             connection.shut_down();
             let end = tokio::select! {
                 end = connection.run() => end,
-                () = drained(&router) => return log::debug!("cut off a client connection"),
+                () = drained(&router) => return log::debug!("force-closed a connection"),
             };
-            // Closing with unread requests resets the connection, and the client may then miss the
-            // GOAWAY that makes them safe to retry.
+            // Closing a socket with unread data resets the connection. The client could then miss
+            // the GOAWAY frame that makes its pending requests safe to retry.
             connection.linger().await;
             end
         }
@@ -143,7 +142,7 @@ async fn serve_http1(opened: Opened, router: Arc<Router>, mut stopped: Stopped) 
     let served = http1::Connection::new(opened, Arc::clone(&router)).run(stopped.clone());
     let end = tokio::select! {
         end = served => end,
-        () = past_stop(&mut stopped, &router) => return log::debug!("cut off a client connection"),
+        () = past_stop(&mut stopped, &router) => return log::debug!("force-closed a connection"),
     };
     if let Err(error) = end {
         ended(&error.to_string());
@@ -156,14 +155,16 @@ async fn past_stop(stopped: &mut Stopped, router: &Router) {
 }
 
 /// Completes when a stopping member may close its connections: after the grace period, once no
-/// write waits for consensus. Clients retry reads and streams elsewhere, but cannot retry a write.
+/// write is waiting for consensus or the request timeout has passed.
+///
+/// Clients can retry reads and streams on another member, but they cannot safely retry a write.
 async fn drained(router: &Router) {
     let limit = Instant::now() + request_timeout(&router.config);
     tokio::time::sleep(STOP_GRACE).await;
     let is_idle = || router.member.metrics.consensus.proposals_pending.load() <= 0;
     while Instant::now() < limit {
         let was_idle = is_idle();
-        // Leaves time to send the last responses.
+        // Require two idle checks in a row, to leave time to send the last responses.
         tokio::time::sleep(DRAIN_POLL).await;
         if was_idle && is_idle() {
             return;

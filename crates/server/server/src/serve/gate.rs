@@ -1,8 +1,8 @@
-//! Holds requests back until the member is ready.
+//! Delays client requests until the member is ready.
 //!
-//! etcd accepts no connection before it has joined a quorum. A quoin member without a leader
-//! accepts them, but serves only its own status: its data may be stale or corrupt until the startup
-//! checks have run. gRPC clients that wait for the server's greeting do not get it yet.
+//! etcd accepts no connections before it has joined a quorum. A quoin member without a leader
+//! accepts them but serves only its own status, because its data may be stale or corrupt until the
+//! startup checks have run. It also withholds the HTTP/2 SETTINGS frame that gRPC clients wait for.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 /// The HTTP paths that report a member's status without reading keys.
 const STATUS_PATHS: [&str; 4] = ["/health", "/metrics", "/v3/maintenance/status", "/version"];
 
-/// Opens once, when the member is ready.
+/// A one-shot latch that opens when the member is ready.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     is_open: AtomicBool,
@@ -30,7 +30,7 @@ impl Gate {
     }
 
     pub(super) async fn wait(&self) {
-        // Created before the check, so that no notification is missed.
+        // Create the future before checking the flag, so that no notification is missed.
         let opened = self.opened.notified();
         if !self.is_open() {
             opened.await;

@@ -1,13 +1,11 @@
-//! One connection of HTTP/1: requests one after the other, each answered before the next is read.
+//! Serves one HTTP/1 connection. Each response is completed before the next request is parsed.
 //!
 //! Invariants:
-//! - Nothing is read that is not asked for: a body arrives as fast as the handler takes it.
-//! - A connection that waits, for a request or for a change that a client wants to see, holds no
-//!   buffer.
-//! - What cannot be told apart from the next request ends the connection.
+//! - A request body is read only as fast as its handler consumes it.
+//! - A connection holds no buffers while it is idle or waiting for a watch event.
+//! - The connection is closed whenever the start of the next request cannot be determined.
 //!
-//! Not here: what a request means (`Router`), how heads and bodies look
-//! (`quoin_http_codec::http1`).
+//! See `Router` for dispatch, and `quoin_http_codec::http1` for parsing and framing.
 
 mod key_answer;
 mod request;
@@ -40,52 +38,51 @@ use super::opened::{Opened, with_read};
 use super::router::Router;
 use crate::http as endpoints;
 
-/// How long the rest of a head may take to arrive.
+/// How long a request head may take to arrive, from its first byte.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
-/// Bytes that a client may send while it waits for a response. Beyond, nothing is read until it has
-/// it.
+/// The maximum amount of pipelined input buffered while a response is pending. Reading then pauses
+/// until the response has been sent.
 const KEPT_BYTES_MAX: usize = 16 << 10;
-/// Bytes of output that are collected before they are written, and of a part that is not copied
-/// there.
+/// The output buffer is flushed at this size. Larger body chunks are written without being copied.
 const OUTPUT_BYTES: usize = 32 << 10;
-/// Bytes of a body that are read although nobody wants them, so that the connection can go on. As
+/// The maximum amount of unread request body that is discarded to keep the connection reusable, as
 /// in Go.
 const UNWANTED_BYTES_MAX: usize = 256 << 10;
-/// How long that may take.
+/// The time limit for discarding an unread request body.
 const UNWANTED_TIME_MAX: Duration = Duration::from_millis(50);
-/// CR and LF bytes that are skipped after a POST, because old clients append them. As in Go.
+/// The number of CR and LF bytes skipped after a POST, because old clients append them, as in Go.
 const STRAY_LINE_ENDS_MAX: usize = 4;
 
-/// A connection between two requests.
+/// The state of an HTTP/1 connection that persists across requests.
 pub(super) struct Connection {
     socket: Opened,
     router: Arc<Router>,
-    /// What has arrived and was not used.
+    /// Received bytes that have not been consumed yet.
     input: Vec<u8>,
-    /// What has not left.
+    /// Response bytes that have not been written yet.
     output: Vec<u8>,
     caller: Caller,
-    /// What the requests of this connection hold while they are not whole.
+    /// This connection's budget for partially received requests.
     on_connection: Arc<OnConnection>,
 }
 
-/// What came of a request.
+/// The result of handling a request.
 enum Handled {
-    /// A response, and whether the whole request was read.
+    /// A response, and whether the request body was read completely.
     Response(Response<Body>, bool),
-    /// A key of the v2 API, of a request that was read.
+    /// A v2 key response from the fast path. The request body was read completely.
     Key(KeyAnswer),
 }
 
 impl Connection {
-    /// A connection whose client begins to speak HTTP/1.
+    /// Wraps a socket on which HTTP/1 was detected.
     pub(super) fn new(socket: Opened, router: Arc<Router>) -> Self {
         let on_connection = router.unfinished.connection();
         let caller = socket.caller(router.config.client_cert_auth);
         Self { socket, router, input: Vec::new(), output: Vec::new(), caller, on_connection }
     }
 
-    /// Serves requests until a side ends the connection, or until the stop between two requests.
+    /// Serves requests until either side closes the connection, or until shutdown finds it idle.
     pub(super) async fn run(mut self, mut stopped: Stopped) -> io::Result<()> {
         let mut skippable = 0;
         loop {
@@ -107,7 +104,8 @@ impl Connection {
         }
     }
 
-    /// Reads the head of the next request; none if the client wants nothing more.
+    /// Reads the next request head. Returns `None` if the connection should be closed without a
+    /// response.
     async fn next_head(
         &mut self,
         stopped: &mut Stopped,
@@ -121,7 +119,8 @@ impl Connection {
             let stray = first.take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
             self.input.drain(..stray);
             skippable -= stray;
-            // A TLS client would wait for a response, and the server for the end of a head.
+            // Reject a TLS handshake at once. Otherwise the client would wait for a ServerHello
+            // while the server waits for the end of the head.
             if self.input.first() == Some(&HANDSHAKE) {
                 return Ok(Some(Err(http1::MALFORMED)));
             }
@@ -134,13 +133,14 @@ impl Connection {
                 self.input.drain(..length);
                 return Ok(Some(RequestHead::parse(&head)));
             }
-            // Heads without an end on many connections are bounded together.
+            // Charge incomplete heads to the shared budget, so that many connections cannot exhaust
+            // memory.
             if charge.add(self.input.len() - searched).is_err() {
                 return Ok(None);
             }
             searched = self.input.len();
             let count = if searched == 0 {
-                // An idle connection holds nothing but its socket.
+                // Free the buffers, so that an idle connection holds only its socket.
                 self.input = Vec::new();
                 self.output = Vec::new();
                 tokio::select! {
@@ -161,7 +161,7 @@ impl Connection {
         }
     }
 
-    /// Answers a request. Returns whether another one may follow.
+    /// Serves one request. Returns whether the connection can be reused.
     async fn serve_request(&mut self, head: RequestHead) -> io::Result<bool> {
         let (method, version, keeps_alive) = (head.method.clone(), head.version, head.keeps_alive);
         if head.expectation == Expectation::Unknown {
@@ -207,8 +207,8 @@ impl Connection {
             expectation,
             keeps_alive,
         } = head;
-        // A client that expects to be asked for its body is asked when somebody wants it, even if
-        // the body is there already.
+        // With `Expect: 100-continue`, send the interim response when the handler first reads the
+        // body, even if the body has already arrived.
         let is_asked_for = expectation == Expectation::Continue && !decoder.is_end();
         let mut first = Vec::new();
         let decoded = decoder.decode(&self.input, &mut first);
@@ -237,7 +237,8 @@ impl Connection {
             let arriving = Arriving::new(decoder, first, decoded.err(), is_asked_for);
             (RequestBody::arriving(&arriving), Some(arriving))
         };
-        // A lock may be waited for as long as the client likes.
+        // Cancel a gateway call if its client disconnects, because a call such as Lock can block
+        // indefinitely.
         let ends_with_client = target.path().starts_with("/v3");
         let mut request = Request::new(body);
         *request.method_mut() = method;
@@ -245,11 +246,14 @@ impl Connection {
         *request.version_mut() = version;
         *request.headers_mut() = headers;
         request.extensions_mut().insert(self.caller.clone());
-        // A call of the gateway may wait for its place although its request is whole.
+        // A gateway call needs the budget even for a complete body, because it may wait for a
+        // permit.
         if !is_whole || ends_with_client {
             request.extensions_mut().insert(Arc::clone(&self.on_connection));
         }
         let mut answer = self.router.answer(request);
+        // The handler and the socket share this task. Poll the handler first, and read from the
+        // socket only when the handler is waiting for its body or a disconnect must be detected.
         let response = poll_fn(|context| {
             loop {
                 if let Poll::Ready(response) = answer.as_mut().poll(context) {
@@ -271,7 +275,7 @@ impl Connection {
         Ok(Handled::Response(response, is_read))
     }
 
-    /// Reads more of a body.
+    /// Reads more of a request body for the handler, sending `100 Continue` first if needed.
     fn poll_body(
         &mut self,
         context: &mut Context<'_>,
@@ -290,8 +294,8 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads what the handler left of a body. Returns false if that is too much, or takes too long,
-    /// or if the client still waits to be asked for it.
+    /// Discards the part of the body that the handler did not read. Returns false if the rest is
+    /// too large or too slow, or if the client is still waiting for `100 Continue`.
     async fn drain(&mut self, arriving: &Arriving) -> io::Result<bool> {
         let mut left = UNWANTED_BYTES_MAX;
         let drained = poll_fn(|context| {
@@ -312,7 +316,7 @@ impl Connection {
         tokio::time::timeout(UNWANTED_TIME_MAX, drained).await.unwrap_or(Ok(false))
     }
 
-    /// Writes a response. Returns whether another request may follow.
+    /// Writes a response. Returns whether the connection can be reused.
     async fn respond(
         &mut self,
         response: Response<Body>,
@@ -320,7 +324,7 @@ impl Connection {
         version: http::Version,
         keeps_alive: bool,
     ) -> io::Result<bool> {
-        /// Bytes of a usual head.
+        /// The size of a typical response head.
         const HEAD_BYTES: usize = 512;
         let (head, mut body) = response.into_parts();
         let has_body = !(head.status.is_informational()
@@ -354,8 +358,8 @@ impl Connection {
         Ok(keeps_alive)
     }
 
-    /// Returns the next part of a response. What was written before leaves while it is waited for,
-    /// and a client that goes away ends the waiting.
+    /// Polls for the next chunk of a response body. While the body is pending, flushes the output
+    /// and fails if the client disconnects.
     fn poll_part(
         &mut self,
         context: &mut Context<'_>,
@@ -365,10 +369,11 @@ impl Connection {
             match Pin::new(&mut *body).poll_frame(context) {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => return Poll::Ready(Ok(Some(data))),
-                    // Fields behind a body are for gRPC.
+                    // Drop trailers, which only gRPC uses.
                     Err(_) => continue,
                 },
-                // The client learns from the missing end that something is missing.
+                // Close the connection without finishing the body, so that the client sees the
+                // truncation.
                 Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(io::Error::other(error))),
                 Poll::Ready(None) => return Poll::Ready(Ok(None)),
                 Poll::Pending => {}
@@ -379,7 +384,7 @@ impl Connection {
         }
     }
 
-    /// Waits until the client goes away. What it sends meanwhile is kept.
+    /// Resolves to an error when the client disconnects. Buffers any input that arrives meanwhile.
     fn poll_gone<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         while self.input.len() < KEPT_BYTES_MAX {
             if ready!(self.poll_read(context))? == 0 {
@@ -411,7 +416,7 @@ impl Connection {
         if self.output.len() < OUTPUT_BYTES { Ok(()) } else { self.flush().await }
     }
 
-    /// Reads what is there. Returns how many bytes that is, none at the end.
+    /// Appends the available input to the buffer. Returns the number of bytes read, or 0 at EOF.
     async fn read(&mut self) -> io::Result<usize> {
         poll_fn(|context| self.poll_read(context)).await
     }
@@ -434,12 +439,12 @@ impl Connection {
             }
             self.output.drain(..count);
         }
-        // Over TLS, what was written may wait for the socket.
+        // The TLS layer may still hold buffered data.
         Pin::new(&mut self.socket).poll_flush(context)
     }
 }
 
-/// Gives the time as the field `Date` has it. It is written once a second for each thread.
+/// Calls `write` with the current `Date` header value, which each thread formats once per second.
 fn with_date(write: impl FnOnce(&str)) {
     thread_local! {
         static DATE: RefCell<(u64, String)> = RefCell::default();

@@ -1,21 +1,19 @@
-//! One connection of HTTP/2: a socket, the rules of the protocol (`quoin_http_codec`), and the
-//! calls that are under way.
+//! Drives one HTTP/2 connection: its socket, its protocol state (`quoin_http_codec`) and its
+//! in-flight RPCs.
 //!
-//! One task serves the connection. In a turn it reads once, lets every call go on that can, and
-//! writes once: what many calls answer leaves together.
+//! A single task serves the connection. In each turn it reads once, polls the RPCs that were woken,
+//! and writes once, so that many responses share one write.
 //!
 //! Invariants:
-//! - Nothing is read while the output is full, so a client that does not read sends nothing either.
-//! - The body of an answer is asked for its next part only when that part would leave.
-//! - A call of which the client wants nothing more is dropped.
-//! - A call beyond the places for all calls is refused before anything of it is looked at, in the
-//!   way that lets a client try it again, here or elsewhere, whatever it does.
+//! - Nothing is read while the output buffer is full, so a client that does not read cannot send.
+//! - A response body is polled for its next chunk only when that chunk can be sent.
+//! - An RPC is dropped when its client resets the stream.
+//! - An RPC over the process-wide limit is rejected with `REFUSED_STREAM` before it is processed,
+//!   so the client can safely retry even a write.
 //! - An RPC never expires before the client's deadline.
 //!
-//! In reading order: `keys` (calls on keys, which take no task), `call` (all others), `debug` (what
-//! heads say).
-//!
-//! Not here: what a request means (`Router`), how frames look.
+//! In reading order: `keys` (the KV fast path), `call` (all other RPCs, and the shared state),
+//! `debug` (header logging).
 
 mod call;
 mod debug;
@@ -50,24 +48,24 @@ use super::places::{UNTAKEN_MAX, Untaken};
 use super::router::Router;
 use crate::gateway::Answer;
 
-/// Bytes that a client may send on one stream before it must wait for the server.
+/// The flow-control receive window of each stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// The same for a whole connection.
+/// The flow-control receive window of the whole connection.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// Bytes of headers in one request.
+/// The maximum size of a request's headers.
 const HEADER_LIST_BYTES: usize = 64 << 10;
-/// Bytes of output that wait for the socket before calls wait for them.
+/// The size of the output buffer, above which RPCs wait before producing more output.
 const OUTPUT_BYTES: usize = 256 << 10;
 /// How long the rest of a preface, a frame or a header block may take to arrive.
 const REST_TIME_MAX_MS: u64 = 30_000;
-/// Bytes that a stream takes by itself while its answer waits.
+/// The memory overhead of a stream whose response is queued.
 const STREAM_BYTES: usize = 1 << 10;
-/// How long a response that is not gRPC waits for the end of its request.
+/// How long a non-gRPC response is delayed until its request body finishes.
 const REQUEST_END_WAIT: Duration = Duration::from_millis(250);
-/// Turns that a connection has before the others of its thread.
+/// The maximum number of turns before a connection yields to the others on its thread.
 const TURNS_MAX: usize = 8;
 
-/// Why a connection ended.
+/// An error that closes an HTTP/2 connection.
 #[derive(Debug, Error)]
 pub(super) enum Ended {
     #[error(transparent)]
@@ -76,61 +74,60 @@ pub(super) enum Ended {
     Protocol(#[from] ConnectionError),
 }
 
-/// A connection and its calls.
+/// An HTTP/2 connection and its in-flight RPCs.
 pub(super) struct Http2Connection {
     socket: Opened,
     shared: Arc<Shared>,
     router: Arc<Router>,
     calls: FuturesUnordered<Running>,
-    /// What has arrived and is not handled: the beginning of a frame, or whole ones that wait until
-    /// answers have left.
+    /// Unprocessed input: a partial frame, or complete frames that wait for the output to drain.
     left: Vec<u8>,
     has_whole_frames: bool,
-    /// Bytes that were read since a frame last brought something for a call.
+    /// The bytes read since a frame last produced an event for an RPC. Used to throttle floods.
     idle_bytes: usize,
-    /// Nothing is read until it ends.
+    /// The throttling delay. Nothing is read until it elapses.
     pause: Option<Pin<Box<Sleep>>>,
-    /// What the heads of calls on keys say.
+    /// The cache of parsed KV request headers.
     heads: KnownHeads,
-    /// A call on keys whose message has not arrived.
+    /// A KV fast-path RPC whose headers have arrived but whose body is incomplete.
     begun: Option<Begun>,
-    /// Rings when the connection may have something to do although nothing arrives. It is moved
-    /// only when it rings, because the time that it waits for moves with everything that arrives.
+    /// The timer for keepalives, timeouts and RPC deadlines. It is postponed only when it fires,
+    /// because the keepalive deadline moves with every frame received.
     alarm: Pin<Box<Sleep>>,
     alarm_ms: u64,
-    /// What the client has asked for and not taken.
+    /// This connection's share of the budget for unsent responses.
     untaken: Untaken,
-    /// What the requests of this connection hold while they are not whole.
+    /// This connection's budget for partially received requests.
     on_connection: Arc<OnConnection>,
     began: Instant,
-    /// Whether the output is held back; see [`Self::hold_greeting`].
+    /// Whether output is being withheld; see [`Self::hold_greeting`].
     is_muted: bool,
 }
 
-/// A call on keys whose request has not ended.
+/// A KV fast-path RPC that is waiting for the end of its request.
 struct Begun {
     place: Place,
     head: Arc<Head>,
     keys: KeysHead,
-    /// The body so far, if that is one whole message: some clients send the end in a frame of its
-    /// own.
+    /// The body received so far, if it is one complete message. Some clients send `END_STREAM` in a
+    /// separate frame.
     body: Vec<u8>,
 }
 
-/// What came of one attempt to read.
+/// The outcome of one attempt to read from the socket.
 enum Read {
-    /// Something arrived.
+    /// Some input was processed.
     Some,
-    /// As much arrived as is read at once.
+    /// The read filled the buffer, so more input is probably waiting.
     Full,
-    /// Nothing is there, or nothing may be read now.
+    /// No input is available, or reading is paused.
     Nothing,
-    /// The client has closed the connection.
+    /// The client closed the connection.
     End,
 }
 
 impl Http2Connection {
-    /// A driver for a connection whose client begins to speak HTTP/2.
+    /// Wraps a socket on which HTTP/2 was detected.
     pub(super) fn new(socket: Opened, router: Arc<Router>) -> Self {
         let limits = Limits {
             streams_max: router.streams_max,
@@ -168,7 +165,7 @@ impl Http2Connection {
         }
     }
 
-    /// Serves the connection until it ends.
+    /// Serves the connection until it closes.
     pub(super) async fn run(&mut self) -> Result<(), Ended> {
         let served = poll_fn(|context| self.poll(context)).await;
         if let Err(Ended::Protocol(error)) = &served {
@@ -182,8 +179,9 @@ impl Http2Connection {
 
     /// Serves the connection, but sends nothing until the member is ready or a request arrives.
     ///
-    /// gRPC clients use a connection only after the server's SETTINGS frame. Without it they keep
-    /// to the other endpoints, as with an etcd that does not accept yet.
+    /// gRPC clients use a connection only after receiving the server's SETTINGS frame. Until then
+    /// they keep using other endpoints, as they do with an etcd that is not accepting connections
+    /// yet.
     pub(super) async fn hold_greeting(&mut self) -> Result<(), Ended> {
         let router = Arc::clone(&self.router);
         self.is_muted = true;
@@ -194,28 +192,32 @@ impl Http2Connection {
         self.run().await
     }
 
-    /// Takes no more calls; those under way go on.
+    /// Starts a graceful shutdown: new RPCs are refused, and in-flight RPCs continue.
     pub(super) fn shut_down(&mut self) {
         self.is_muted = false;
         self.shared.lock().connection.shut_down();
     }
 
-    /// Says why the connection ends, and waits a little until the client has seen it.
+    /// Flushes the remaining output, including the GOAWAY frame, and briefly waits for the client
+    /// to close its side.
     pub(super) async fn linger(&mut self) {
         let written = poll_fn(|context| {
             self.poll_write(context)?;
             let is_all = self.shared.lock().connection.output().is_empty();
             if is_all { Poll::Ready(io::Result::Ok(())) } else { Poll::Pending }
         });
-        // The connection has ended whether or not the client waits for it.
+        // Best effort: the connection closes whether or not the client reads the output.
         if let Ok(Ok(())) = tokio::time::timeout(LINGER, written).await {
             self.socket.end().await.ok();
         }
     }
 
+    /// Polls the connection. Between `begin_turn` and `end_turn`, RPCs do not wake this task,
+    /// because it flushes the output and takes over new RPCs before it sleeps.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Ended>> {
         self.shared.begin_turn(context);
-        // Others may have left so much that this client may have little of what it asks for now.
+        // Refresh the limit first: other connections may have used up the shared budget since the
+        // last poll.
         self.count_untaken();
         let polled = self.poll_turns(context);
         self.shared.end_turn();
@@ -223,23 +225,27 @@ impl Http2Connection {
         polled
     }
 
-    /// Counts the answers that the client has not taken beside those of all connections.
+    /// Reports this connection's unsent response bytes to the shared budget, and applies the
+    /// resulting limit.
     fn count_untaken(&mut self) {
         let connection = &mut self.shared.lock().connection;
-        // A call is over when its answer is made. What is left of it is a stream.
+        // An RPC completes once its response is queued, but its stream uses memory until that is
+        // sent.
         let streams = connection.open_streams().saturating_sub(self.calls.len());
         let untaken = connection.waiting_bytes() + streams * STREAM_BYTES;
         connection.set_waiting_max(self.untaken.count(untaken));
     }
 
+    /// Runs read, poll and write turns until the connection is idle, closes, or has to yield.
     fn poll_turns(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Ended>> {
         for _ in 0..TURNS_MAX {
             let read = self.poll_read(context)?;
             if matches!(read, Read::End) {
                 return Poll::Ready(Ok(()));
             }
+            // Take these after reading, because the read may have moved RPCs off the fast path.
             self.calls.extend(self.shared.take_joining());
-            // Each call that was woken goes on as far as it can.
+            // Poll the woken RPCs until all of them are pending.
             while let Poll::Ready(Some(())) = self.calls.poll_next_unpin(context) {}
             let wrote = self.poll_write(context)?;
             let (is_over, has_output) = {
@@ -247,14 +253,15 @@ impl Http2Connection {
                 (state.connection.is_over(), !state.connection.output().is_empty())
             };
             if is_over && !has_output {
-                // What is encrypted and had no room in the socket would be lost.
+                // Flush before closing, because the TLS layer may still hold buffered data.
                 return Pin::new(&mut self.socket).poll_flush(context).map_err(Ended::Socket);
             }
-            // What left made room, for which calls were woken; what arrived was all handled.
+            // Sleep only after a turn with no I/O: a write can wake RPCs, and a read can be
+            // followed by more.
             if !wrote && matches!(read, Read::Nothing) {
                 return self.poll_alarm(context);
             }
-            // Thousands of frames may have been in it, and more are waiting.
+            // Yield after a full read, which may have held thousands of frames.
             if matches!(read, Read::Full) {
                 break;
             }
@@ -262,14 +269,15 @@ impl Http2Connection {
         yield_to_sockets(context)
     }
 
-    /// Does what is due, and lets the alarm ring when something else is.
+    /// Handles expired timeouts and deadlines, and arms the timer for the next one.
     fn poll_alarm(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Ended>> {
         let mut state = self.shared.lock();
         let due = |state: &call::State| {
             state.connection.deadline_ms().into_iter().chain(state.deadline_ms()).min()
         };
         let Some(due_ms) = due(&state) else { return Poll::Pending };
-        // One that rings too early is moved then; one that would ring too late, now.
+        // Reset the timer now only if it would fire too late. If it fires too early, the loop below
+        // rearms it.
         if due_ms < self.alarm_ms || self.alarm_ms == 0 {
             self.alarm_ms = due_ms;
             self.alarm.as_mut().reset(at(self.began, due_ms));
@@ -282,13 +290,15 @@ impl Http2Connection {
             self.alarm_ms = due_ms;
             self.alarm.as_mut().reset(at(self.began, due_ms));
             if !state.connection.output().is_empty() {
-                // The question for a sign of life leaves in another turn.
+                // Schedule another turn to write the new output, such as a keepalive ping.
                 context.waker().wake_by_ref();
             }
         }
         Poll::Pending
     }
 
+    /// Reads from the socket once and processes the frames, unless backpressure or throttling
+    /// prevents it.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Result<Read, Ended> {
         if self.shared.lock().connection.is_output_full() {
             return Ok(Read::Nothing);
@@ -298,7 +308,8 @@ impl Http2Connection {
             self.left = self.take(&input)?.to_vec();
             return Ok(Read::Some);
         }
-        // Window updates have no allowance, because no number of them is wrong.
+        // Throttle input that produces no events. The codec cannot limit window updates, because
+        // any number of them is valid.
         if self.idle_bytes >= READ_BYTES {
             let pause = self.pause.get_or_insert_with(|| Box::pin(tokio::time::sleep(READ_PAUSE)));
             if pause.as_mut().poll(context).is_pending() {
@@ -325,8 +336,8 @@ impl Http2Connection {
         })
     }
 
-    /// Handles whole frames in `input`, all of them unless answers fill the output; returns what is
-    /// left.
+    /// Processes the complete frames in `input`, stopping early if the output fills up. Returns the
+    /// unprocessed rest.
     fn take<'a>(&mut self, input: &'a [u8]) -> Result<&'a [u8], ConnectionError> {
         let now_ms = now_ms(self.began);
         let mut rest = input;
@@ -346,7 +357,10 @@ impl Http2Connection {
                         state.connection.reset(stream, Code::RefusedStream);
                         continue;
                     }
+                    // Unlock before starting an RPC: its handler and its `Place` take the lock.
                     drop(state);
+                    // Only one fast-path RPC can be pending, so move the previous one to the slow
+                    // path.
                     self.begin_waiting();
                     self.begin_call(stream, head, is_end);
                 }
@@ -365,12 +379,12 @@ impl Http2Connection {
                 }
             }
         }
-        // Its message comes in another part.
+        // The rest of a pending KV request will come in a later read, so move it to the slow path.
         self.begin_waiting();
         Ok(rest)
     }
 
-    /// Begins a call whose head has arrived.
+    /// Starts an RPC whose headers have arrived, on the KV fast path if it qualifies.
     fn begin_call(&mut self, stream: u32, head: Arc<Head>, is_end: bool) {
         if *debug::SHOWS_HEADS {
             debug::show(&head);
@@ -384,17 +398,18 @@ impl Http2Connection {
         }
     }
 
-    /// Takes the next part of the call on keys that has begun.
+    /// Handles a DATA frame of the pending KV fast-path RPC.
     fn take_body(&mut self, bytes: &[u8], is_end: bool, now_ms: u64) {
         let Some(mut begun) = self.begun.take() else { return };
         let stream = begun.place.stream;
         let has_body = !begun.body.is_empty();
         let body = if has_body { &begun.body[..] } else { bytes };
-        // Behind a whole message nothing but the end may come.
+        // After a complete message, only an empty frame keeps the RPC on the fast path.
         let message = only_message(body, self.router.message_bytes);
         match message.filter(|_| !has_body || bytes.is_empty()) {
             Some(message) if is_end => {
-                let count = u32::try_from(body.len()).expect("a frame's content fits");
+                let count = u32::try_from(body.len()).expect("a frame's length fits in u32");
+                // The message is consumed here, so return its bytes to the flow-control window.
                 self.shared.lock().connection.release(stream, count);
                 let due_ms = begun.keys.deadline.map(|timeout| due_ms(now_ms, timeout));
                 let place = begun.place.until(due_ms, begun.keys.deadline_error());
@@ -414,7 +429,8 @@ impl Http2Connection {
         }
     }
 
-    /// Begins a call on keys as any other: its message has not come as a whole behind its head.
+    /// Moves the pending KV RPC, if any, to the slow path, because its complete message did not
+    /// directly follow its headers.
     fn begin_waiting(&mut self) {
         if let Some(Begun { place, head, body, .. }) = self.begun.take() {
             let stream = place.stream;
@@ -423,6 +439,7 @@ impl Http2Connection {
         }
     }
 
+    /// Starts an RPC on the slow path, as a future polled by this connection's task.
     fn begin_usual(&mut self, mut place: Place, head: &Head, is_end: bool) {
         if let Some(lifetime) = quoin_grpc::call::lifetime(head.path.path(), &head.headers) {
             place.cut_off_at(due_ms(now_ms(self.began), lifetime));
@@ -444,7 +461,7 @@ impl Http2Connection {
         self.calls.push(Running::new(place, answer));
     }
 
-    /// Writes what can be written. Returns whether something was.
+    /// Writes as much output as the socket accepts. Returns whether any bytes were written.
     fn poll_write(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
         let mut wrote = false;
         let mut state = self.shared.lock();
@@ -477,10 +494,10 @@ impl Drop for Http2Connection {
     }
 }
 
-/// Holds a complete response back until the request has ended, for a short time.
+/// Delays a fixed-length response, for a short time, until the request body has finished.
 ///
-/// An earlier response is followed by `RST_STREAM`, which RFC 9113 allows. curl 7.88 then reports a
-/// stream error and drops the response.
+/// A response that completes earlier is followed by `RST_STREAM`. RFC 9113 allows this, but curl
+/// 7.88 then reports a stream error and drops the response.
 async fn after_request(answer: Answer, mut request: Arrives) -> Response<Body> {
     let response = answer.await;
     if response.body().size_hint().exact().is_some() {
@@ -494,8 +511,8 @@ fn now_ms(began: Instant) -> u64 {
     millis(began.elapsed())
 }
 
-/// Returns when an RPC expires. `now_ms` is truncated, so both terms are rounded up: the client's
-/// deadline must have passed by then.
+/// Returns the time at which an RPC expires. Both terms are rounded up (`now_ms` was truncated), so
+/// the client's deadline has always passed by then.
 fn due_ms(now_ms: u64, timeout: Duration) -> u64 {
     let timeout_ms = u64::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
     now_ms.saturating_add(1).saturating_add(timeout_ms)
@@ -506,7 +523,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 fn at(began: Instant, at_ms: u64) -> Instant {
-    // Beyond some decades, later is the same.
+    // Cap the offset at about 35 years to avoid overflowing `Instant`.
     began + Duration::from_millis(at_ms.min(1 << 40))
 }
 
@@ -514,9 +531,9 @@ fn at(began: Instant, at_ms: u64) -> Instant {
 mod tests {
     use super::*;
 
-    /// With both terms rounded down, an RPC expired up to 2 ms early, and clientv3 retried it.
+    /// Rounding down would expire an RPC up to 2 ms early, and clientv3 would then retry it.
     #[test]
-    fn an_rpc_never_expires_before_its_deadline() {
+    fn rpc_never_expires_before_its_deadline() {
         for arrival_us in [0, 1, 999, 1000, 7999] {
             for timeout_us in [0, 1, 999, 1000, 20_990] {
                 let due_us = 1000 * due_ms(arrival_us / 1000, Duration::from_micros(timeout_us));

@@ -1,7 +1,7 @@
-//! The beginning of a connection: which protocol its client speaks.
+//! Detects a connection's HTTP version, and reads its input through a per-thread buffer.
 //!
-//! An idle connection costs little more than its socket, because nothing is made for a protocol
-//! before the first bytes are there.
+//! No protocol state is allocated before the first bytes arrive, so an idle connection costs little
+//! more than its socket.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -15,33 +15,33 @@ use quoin_grpc::Caller;
 use quoin_tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-/// How a connection of HTTP/2 begins. No method of HTTP/1 does.
+/// The start of the HTTP/2 connection preface. No HTTP/1 method starts this way.
 const HTTP2_OPENING: &[u8] = b"PRI ";
 
-/// Bytes that are read at once, by all connections of a thread in turn.
+/// The size of the read buffer that all connections of a thread share.
 pub(super) const READ_BYTES: usize = 64 << 10;
-/// How long a client whose connection ended may take to see why.
+/// How long a closing connection waits for the client to read the final output.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
-/// The pause after a read that brought nothing of use. A client that floods then waits for its
-/// socket, instead of keeping a core busy.
+/// The delay after reading input that did no useful work. A flooding client is then throttled by
+/// TCP backpressure instead of occupying a core.
 pub(super) const READ_PAUSE: Duration = Duration::from_millis(2);
 
 thread_local! {
-    /// Where the connections of this thread read. What cannot be used yet is kept by the
-    /// connection, so an idle one has no buffer of its own.
+    /// The read buffer shared by this thread's connections. A connection copies out only the bytes
+    /// that it cannot process yet, so an idle connection has no buffer of its own.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
-/// A connection of which some bytes were read already.
+/// A connection whose first bytes have been read to detect its protocol.
 #[derive(Debug)]
 pub(super) struct Opened {
     stream: Stream,
-    /// What was read to learn the protocol, and is to be read again.
+    /// The bytes consumed by protocol detection, which the first read returns again.
     read: [u8; HTTP2_OPENING.len()],
     read_length: usize,
 }
 
-/// The protocol of a connection.
+/// The HTTP version of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Http1,
@@ -49,7 +49,7 @@ pub(super) enum Protocol {
 }
 
 impl Opened {
-    /// Reads until the protocol is known. Nothing if the client goes away before.
+    /// Reads until the protocol is known. Returns `None` if the client disconnects first.
     pub(super) async fn begin(mut stream: Stream) -> io::Result<Option<(Self, Protocol)>> {
         let mut opening = [0; HTTP2_OPENING.len()];
         let mut length = 0;
@@ -70,16 +70,18 @@ impl Opened {
         }
     }
 
-    /// Returns who calls. With `names_users` the name in the certificate of the client is that of a
-    /// user, if it showed one.
+    /// Returns the connection's caller. If `names_users` is set, the common name of the client
+    /// certificate identifies the user.
     pub(super) fn caller(&self, names_users: bool) -> Caller {
         let name = names_users.then(|| self.stream.client_name()).flatten();
         let remote = self.stream.peer_addr().ok();
         Caller { remote, common_name: name.map(Arc::from), ..Caller::default() }
     }
 
-    /// Reads what is there. Returns how many bytes that is, none at the end; [`with_read`] has them
-    /// until the next connection of this thread reads.
+    /// Reads into the thread's shared buffer. Returns the number of bytes read, or 0 at EOF.
+    ///
+    /// Access the bytes with [`with_read`] before yielding, because the next read on this thread
+    /// overwrites them.
     pub(super) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         SCRATCH.with_borrow_mut(|scratch| {
             if self.read_length > 0 {
@@ -93,8 +95,8 @@ impl Opened {
         })
     }
 
-    /// Says that nothing more comes, and waits a little until the client has seen it. A socket that
-    /// is closed while something is unread discards what was not sent yet.
+    /// Shuts down the write side and briefly discards input until the client closes too. Closing a
+    /// socket with unread input would discard its unsent output.
     pub(super) async fn end(&mut self) -> io::Result<()> {
         let drained = async {
             poll_fn(|context| Pin::new(&mut self.stream).poll_shutdown(context)).await?;
@@ -103,19 +105,19 @@ impl Opened {
             }
             Ok(())
         };
-        // The connection has ended whether or not the client waits for it. Boxed, or each idle
-        // connection would have room for the timers.
+        // A timeout is not an error, because the connection closes anyway. Box the future so that
+        // idle connections do not carry its timers.
         Box::pin(tokio::time::timeout(LINGER, drained)).await.unwrap_or(Ok(()))
     }
 }
 
-/// Gives the bytes that a connection has just read.
+/// Calls `take` with the first `length` bytes of the thread's shared read buffer.
 pub(super) fn with_read<T>(length: usize, take: impl FnOnce(&[u8]) -> T) -> T {
     SCRATCH.with_borrow(|scratch| take(&scratch[..length]))
 }
 
-/// Returns the protocol that a handshake agreed on. As in etcd, a client that begins with another
-/// one breaks the rules of the first.
+/// Returns the protocol negotiated by ALPN. As in etcd, a client that then uses another protocol
+/// gets a protocol error.
 fn agreed(stream: &Stream) -> Option<Protocol> {
     let name = stream.agreed_protocol()?;
     Some(if name == b"h2" { Protocol::Http2 } else { Protocol::Http1 })
@@ -162,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn methods_of_http1_are_told_from_http2() {
+    fn http1_methods_are_distinguished_from_http2() {
         assert_eq!(protocol(b""), None);
         assert_eq!(protocol(b"P"), None);
         assert_eq!(protocol(b"PRI"), None);

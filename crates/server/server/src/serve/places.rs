@@ -1,11 +1,10 @@
-//! How many clients may be connected, how many calls they may have under way, and how much of the
-//! answers they may leave untaken.
+//! Process-wide limits on client connections, in-flight RPCs and unsent response bytes.
 //!
 //! Invariants:
-//! - A connection has a place from when it is accepted until it has ended.
-//! - File descriptors are left for files and peers, as in etcd.
-//! - A call has a place from its beginning until it is over. A client that opens more and more
-//!   calls takes no place that others need for their first ones.
+//! - A connection holds a permit from when it is accepted until it closes.
+//! - Some file descriptors are reserved for files and peers, as in etcd.
+//! - An RPC holds a slot until it completes. Some slots are reserved for connections with few RPCs,
+//!   so that one client cannot starve the others.
 
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,64 +16,66 @@ use quoin_metrics::Metrics;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Connections of clients at once, if there are as many file descriptors.
+/// The maximum number of client connections, if the file descriptor limit allows that many.
 const CONNECTIONS_MAX: usize = 1 << 16;
-/// File descriptors that are left for everything else.
+/// The number of file descriptors reserved for uses other than clients and segments.
 const RESERVED_FILES: usize = 150;
-/// The store keeps its segments open. One descriptor is reserved for so many bytes of the quota.
+/// One file descriptor is reserved per this many bytes of quota, because the store keeps its
+/// segments open.
 const BYTES_PER_FILE: u64 = 32 << 20;
-/// Descriptors that stay free even if the store holds more than were reserved for it.
+/// The number of descriptors kept free even if the store uses more than its reserved share.
 const SPARE_FILES: usize = 32;
-/// Calls under way on all connections together. Most of them wait: a stream of watches takes 3 kB
-/// then, and one that renews leases up to 14 kB.
+/// The maximum number of in-flight RPCs across all connections. Most are idle streams: a watch
+/// stream takes 3 kB, and a lease keepalive stream up to 14 kB.
 const CALLS_MAX: u64 = 1 << 17;
-/// Places among them that only connections with few calls may take.
+/// The number of RPC slots reserved for connections with at most `FEW_CALLS` RPCs.
 const CALLS_RESERVED: u64 = CALLS_MAX / 4;
-/// How many calls are few.
+/// A connection with up to this many RPCs may use the reserved slots.
 const FEW_CALLS: usize = 100;
-/// Bytes of answers that the client of one connection may ask for and not take. One that reads
-/// 1,000 values of 250 kB at once keeps below it.
+/// The maximum unsent response bytes per connection. It allows for 1,000 concurrent reads of 250 kB
+/// values.
 pub(super) const UNTAKEN_MAX: usize = 256 << 20;
-/// The same for all connections. If there are more, each may have only few.
+/// The budget for unsent response bytes across all connections. Once it is used up, each connection
+/// is limited to `FEW_UNTAKEN`.
 const ALL_UNTAKEN_MAX: usize = 2 * UNTAKEN_MAX;
-/// How many bytes are few.
+/// The unsent response bytes that a connection is always allowed.
 const FEW_UNTAKEN: usize = 1 << 20;
-/// The time between two log lines about connections, or calls, that were refused.
+/// The minimum interval between warnings about rejected connections or RPCs.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// The places for connections.
+/// Limits the number of client connections.
 #[derive(Clone, Debug)]
 pub(super) struct Places {
     free: Arc<Semaphore>,
-    /// The limit of open files.
+    /// The process's file descriptor limit.
     files: usize,
     metrics: Arc<Metrics>,
     refusals: Arc<Refusals>,
 }
 
-/// The places for calls.
+/// Limits the in-flight RPCs and unsent response bytes across all connections.
 #[derive(Debug)]
 pub(super) struct CallPlaces {
     max: u64,
     reserved: u64,
     metrics: Arc<Metrics>,
     refusals: Refusals,
-    /// Bytes of answers that no client has taken yet.
+    /// The total unsent response bytes of all connections.
     untaken: AtomicUsize,
 }
 
-/// The answers that the client of one connection has not taken.
+/// One connection's share of the budget for unsent response bytes, released on drop.
 #[derive(Debug)]
 pub(super) struct Untaken {
     places: Arc<CallPlaces>,
     bytes: usize,
 }
 
-/// When a refusal was last logged.
+/// Rate-limits warnings about rejections by storing the time of the last one.
 #[derive(Debug, Default)]
 struct Refusals(Mutex<Option<Instant>>);
 
-/// The place of one connection, which is free again when this is dropped.
+/// One connection's permit, released on drop.
 #[derive(Debug)]
 pub(super) struct Place {
     _permit: OwnedSemaphorePermit,
@@ -82,7 +83,7 @@ pub(super) struct Place {
 }
 
 impl Places {
-    /// As many places as the limit of file descriptors allows.
+    /// Derives the connection limit from the file descriptor limit and the storage quota.
     pub(super) fn new(metrics: &Arc<Metrics>, quota_bytes: i64) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
         let files = files.unwrap_or(usize::MAX);
@@ -96,7 +97,8 @@ impl Places {
         Self { free, files: usize::MAX, metrics, refusals: Arc::default() }
     }
 
-    /// Takes a place for the connection with this descriptor, if one is free.
+    /// Acquires a permit for the connection with this file descriptor, or returns `None` at the
+    /// limit.
     pub(super) fn take(&self, descriptor: RawFd) -> Option<Place> {
         let client_port = &self.metrics.client_port;
         // The kernel assigns the lowest free descriptor, so all lower ones are in use.
@@ -109,7 +111,7 @@ impl Places {
             None => {
                 client_port.connections_refused.add(1);
                 if self.refusals.is_log_due() {
-                    log::warn!("refused client connections: too many are open",
+                    log::warn!("rejected client connections: too many are open",
                         "max-connections" => client_port.connections_max.load(Ordering::Relaxed));
                 }
                 None
@@ -118,8 +120,8 @@ impl Places {
     }
 }
 
-/// Returns how many descriptors remain for clients. The store's share is at most a quarter, because
-/// a quota may be far above the data, or off.
+/// Returns the number of file descriptors available to clients. The store's share is capped at a
+/// quarter, because the quota may be disabled or far above the actual data size.
 fn connections_max(files: usize, quota_bytes: i64) -> usize {
     let shared = files.saturating_sub(RESERVED_FILES);
     let segments = u64::try_from(quota_bytes).map_or(u64::MAX, |bytes| bytes / BYTES_PER_FILE);
@@ -138,24 +140,26 @@ impl CallPlaces {
         Self { max, reserved, metrics, refusals, untaken: AtomicUsize::new(0) }
     }
 
-    /// Takes a place for a call, if one is free for a connection that has so many calls. It is
-    /// given back with [`CallPlaces::leave`].
+    /// Acquires a slot for an RPC on a connection that has `on_connection` open streams. Returns
+    /// false at the limit. Release the slot with [`CallPlaces::leave`].
     pub(super) fn enter(&self, on_connection: usize) -> bool {
         let client_port = &self.metrics.client_port;
         let reserved = if on_connection <= FEW_CALLS { 0 } else { self.reserved };
+        // The metric doubles as the counter. Increment first and undo on failure, so that
+        // concurrent threads cannot exceed the limit.
         if client_port.calls.fetch_add(1, Ordering::Relaxed) < self.max - reserved {
             return true;
         }
         self.leave();
         client_port.calls_refused.add(1);
         if self.refusals.is_log_due() {
-            log::warn!("refused calls of clients: too many are under way",
+            log::warn!("rejected client RPCs: too many are in flight",
                 "max-calls" => self.max, "calls-on-connection" => on_connection);
         }
         false
     }
 
-    /// Gives a place back.
+    /// Releases an RPC slot.
     pub(super) fn leave(&self) {
         self.metrics.client_port.calls.fetch_sub(1, Ordering::Relaxed);
     }
@@ -166,15 +170,15 @@ impl Untaken {
         Self { places: Arc::clone(places), bytes: 0 }
     }
 
-    /// Says how many bytes there are now. Returns how many there may be.
+    /// Updates this connection's unsent byte count, and returns its current limit.
     pub(super) fn count(&mut self, bytes: usize) -> usize {
         let all = &self.places.untaken;
         if bytes != self.bytes {
-            // The sum wraps around when there are fewer, as it must.
+            // Wrapping arithmetic turns a decrease into a subtraction.
             all.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
             self.bytes = bytes;
         }
-        // What others have left is not this client's to take.
+        // This connection may use the part of the budget that the others have not used.
         let others = all.load(Ordering::Relaxed).saturating_sub(bytes);
         ALL_UNTAKEN_MAX.saturating_sub(others).clamp(FEW_UNTAKEN, UNTAKEN_MAX)
     }
@@ -187,7 +191,7 @@ impl Drop for Untaken {
 }
 
 impl Refusals {
-    /// Whether the present refusal is to be logged: there may be thousands in a second.
+    /// Returns whether to log this rejection. There can be thousands per second.
     fn is_log_due(&self) -> bool {
         let now = Instant::now();
         let mut logged_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -219,41 +223,41 @@ mod tests {
         assert!(places.take(991).is_some() && places.take(992).is_none());
     }
 
-    /// Clients could open connections until no file descriptor was left, and nothing counted them.
+    /// Clients must not be able to exhaust the process's file descriptors.
     #[test]
-    fn one_connection_too_many_is_refused_and_counted() {
+    fn connection_over_the_limit_is_rejected_and_counted() {
         let metrics = Arc::new(Metrics::new(false));
         let places = Places::with(2, &metrics);
-        let first = places.take(3).expect("a free place");
-        let second = places.take(3).expect("a free place");
+        let first = places.take(3).expect("a free permit");
+        let second = places.take(3).expect("a free permit");
         assert!(places.take(3).is_none() && places.take(3).is_none());
         assert_eq!(metrics.client_port.connections_refused.load(), 2);
         assert_eq!(metrics.client_port.connections.load(Ordering::Relaxed), 2);
         drop(first);
-        let third = places.take(3).expect("the place of one that ended");
+        let third = places.take(3).expect("the released permit");
         drop((second, third));
         assert_eq!(metrics.client_port.connections.load(Ordering::Relaxed), 0);
     }
 
-    /// Every connection could have calls under way up to its own bound, and nothing bounded all of
-    /// them: two clients that opened streams without end took gigabytes.
+    /// A per-connection limit is not enough: two clients that keep opening streams could use
+    /// gigabytes.
     #[test]
-    fn a_client_with_very_many_calls_leaves_places_for_others() {
+    fn busy_client_leaves_slots_for_others() {
         let metrics = Arc::new(Metrics::new(false));
         let places = CallPlaces::with(1000, 250, &metrics);
         let taken = (1..=2000).filter(|on_connection| places.enter(*on_connection)).count();
         assert_eq!(taken, 750);
         let taken = (1..=2000).filter(|_| places.enter(1)).count();
-        assert_eq!(taken, 250, "the reserved places are for those who have few");
+        assert_eq!(taken, 250, "connections with few RPCs get the reserved slots");
         assert_eq!(metrics.client_port.calls_refused.load(), 1250 + 1750);
         (0..1000).for_each(|_| places.leave());
         assert_eq!(metrics.client_port.calls.load(Ordering::Relaxed), 0);
         assert!(places.enter(FEW_CALLS + 1));
     }
 
-    /// A client could leave a quarter of a gigabyte untaken on each of its connections.
+    /// Without a shared budget, a client could leave 256 MiB unread on each of its connections.
     #[test]
-    fn clients_that_take_nothing_share_one_bound() {
+    fn unsent_responses_share_one_budget() {
         let places = Arc::new(CallPlaces::new(&Arc::new(Metrics::new(false))));
         let [mut first, mut second, mut third] = [(); 3].map(|()| Untaken::new(&places));
         assert_eq!(first.count(UNTAKEN_MAX), UNTAKEN_MAX);

@@ -1,6 +1,5 @@
-//! What answers a request of the client port, whichever protocol carried it.
-//!
-//! Not here: connections, what a request means.
+//! Dispatches the requests of the client port to gRPC or plain HTTP handlers, for both HTTP
+//! versions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,15 +30,15 @@ use crate::gateway::{Answer, Calls};
 use crate::http as endpoints;
 use crate::tls::Traffic;
 
-/// Bytes that a message may have beyond the largest request, as in etcd.
+/// How far a gRPC message may exceed the maximum request size, as in etcd.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Calls under way on one connection, if the configuration allows more.
+/// The upper bound on `--max-concurrent-streams`.
 const STREAMS_MAX: u32 = 1 << 17;
 
-/// How far apart a client's pings must be if that is not configured, as in etcd's gRPC library.
+/// The default minimum interval between client pings, as in grpc-go.
 const PING_TIME_MIN_DEFAULT: Duration = Duration::from_secs(5 * 60);
 
-/// Everything that answers on the client port.
+/// The handlers, limits and settings used to serve a client connection.
 #[derive(Clone)]
 pub(crate) struct Router {
     pub(super) services: Arc<Services>,
@@ -53,9 +52,9 @@ pub(crate) struct Router {
     pub(super) unfinished: Arc<Unfinished>,
     pub(super) call_places: Arc<CallPlaces>,
     pub(super) traffic: Traffic,
-    /// The calls of the JSON gateway.
+    /// Limits the number of concurrent JSON gateway calls.
     pub(super) gateway_places: Arc<Semaphore>,
-    /// Makes spans of calls, if that is wanted.
+    /// Creates RPC spans; `None` if distributed tracing is disabled.
     pub(super) tracing: Option<Arc<Tracing>>,
     pub(super) gate: Arc<Gate>,
 }
@@ -106,7 +105,7 @@ impl Router {
         !self.is_ready() && (self.member.leader() != 0 || !gate::is_status(request.uri().path()))
     }
 
-    /// Returns a router for one thread, which has watch streams of its own.
+    /// Returns a router for one network thread, with its own watch shard.
     pub(super) fn for_thread(&self) -> Self {
         let watch = self.services.watch.add_sibling(&self.config);
         let services = Arc::new(Services { watch, ..Services::clone(&self.services) });
@@ -115,7 +114,7 @@ impl Router {
 }
 
 impl Router {
-    /// Answers a request of any protocol.
+    /// Dispatches a gRPC or plain HTTP request.
     pub(super) fn answer<B>(self: &Arc<Self>, request: Request<B>) -> Answer
     where
         B: HttpBody<Data = Bytes> + Send + Sync + Unpin + 'static,
@@ -127,7 +126,8 @@ impl Router {
         if self.must_wait(&request) {
             let router = Arc::clone(self);
             return Box::pin(async move {
-                // Nothing else bounds the wait, and the client of an old write may be long gone.
+                // Bound the wait, so that a write does not run long after its client has
+                // disconnected.
                 let is_probe = request.uri().path().starts_with("/readyz");
                 let limit = if is_probe { Duration::ZERO } else { request_timeout(&router.config) };
                 match tokio::time::timeout(limit, router.gate.wait()).await {
@@ -142,7 +142,7 @@ impl Router {
             let refused = refuse_type(request.headers());
             return Box::pin(async move { refused });
         }
-        // Each thread has a router of its own, so that no count is shared.
+        // Each thread has its own router, so this reference count is not contended.
         let router = Arc::clone(self);
         Box::pin(async move {
             endpoints::handle(&router.exporter, &router.services, &router.v2, &router, request)
@@ -150,7 +150,7 @@ impl Router {
         })
     }
 
-    /// Answers a call of gRPC, within a span if it is recorded.
+    /// Serves a gRPC request once the member is ready, inside a span if the request is sampled.
     fn answer_call<B>(self: &Arc<Self>, request: Request<B>) -> Answer
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
@@ -174,7 +174,7 @@ impl Router {
     }
 }
 
-/// Refuses what is no gRPC where nothing else is spoken.
+/// Builds the response that rejects a non-gRPC request on a gRPC-only listener.
 fn refuse_type(headers: &HeaderMap) -> Response<Body> {
     let given = headers.get(CONTENT_TYPE).map_or(&[][..], |value| value.as_bytes());
     let text = format!("invalid gRPC request content-type {}", quote(given));
@@ -197,7 +197,7 @@ impl Calls for Router {
     }
 }
 
-/// The times of etcd's settings. A zero turns the question off.
+/// Converts the `--grpc-keepalive-*` settings. A zero interval or timeout disables server pings.
 fn times(config: &Config) -> KeepAliveTimes {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let interval = config.grpc_keepalive_interval.std();

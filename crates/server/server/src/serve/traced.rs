@@ -1,9 +1,9 @@
-//! Spans of calls, where `--enable-distributed-tracing` asks for them.
+//! Creates the spans of an RPC when `--enable-distributed-tracing` is set.
 //!
-//! The body of a recorded call is looked through as it passes: a message begins the span of its
-//! request. The spans end with the response.
+//! The request body of a sampled RPC is inspected as it is read, and each message starts a request
+//! span. All spans finish with the response.
 //!
-//! Not here: what is said of a request, and where spans go (`quoin_telemetry::trace`).
+//! See `quoin_telemetry::trace` for span attributes and export.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,23 +17,24 @@ use quoin_telemetry::trace::{CallSpan, RequestSpan, Tracing};
 use tonic::Status;
 use tonic::body::Body;
 
-/// The headers, or trailers, with the code of a call's end and its text.
+/// The headers or trailers that carry an RPC's status code and message.
 const CODE: &str = "grpc-status";
 const MESSAGE: &str = "grpc-message";
-/// Requests of one stream that have spans. Those of watches are open until it ends.
+/// The maximum number of request spans per stream. A watch's spans stay open until its stream
+/// closes.
 const REQUESTS_MAX: usize = 128;
 
-/// The spans of a call.
+/// The open spans of one RPC.
 #[derive(Debug)]
 pub(super) struct Spans {
     call: Option<CallSpan>,
     requests: Vec<RequestSpan>,
 }
 
-/// The spans, and who else looks at them.
+/// An RPC's spans, shared between its request body and its response body.
 pub(super) type Shared = Arc<Mutex<Spans>>;
 
-/// Begins the span of a call; none if it is not recorded.
+/// Starts the span of an RPC, or returns `None` if the RPC is not sampled.
 pub(super) fn begin<B>(tracing: &Tracing, request: &Request<B>) -> Option<Shared> {
     let call = tracing.call(request.uri().path(), request.headers())?;
     Some(Arc::new(Mutex::new(Spans { call: Some(call), requests: Vec::new() })))
@@ -43,7 +44,7 @@ fn with<T>(spans: &Shared, work: impl FnOnce(&mut Spans) -> T) -> T {
     work(&mut spans.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// Ends all spans with what the head or the trailers of a response say.
+/// Finishes all spans with the gRPC status in `headers`.
 fn end(spans: &Shared, headers: &HeaderMap) {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let code = text(CODE).and_then(|code| code.parse().ok()).unwrap_or(0);
@@ -56,14 +57,14 @@ fn end(spans: &Shared, headers: &HeaderMap) {
     }
 }
 
-/// A request whose messages begin spans.
+/// Wraps a request so that each of its messages starts a span.
 pub(super) fn of_request<B>(request: Request<B>, spans: &Shared) -> Request<Read<B>> {
     let path = request.uri().path().to_owned();
     let spans = Arc::clone(spans);
     request.map(|body| Read { body, path, spans, pending: BytesMut::new() })
 }
 
-/// A response that ends them.
+/// Wraps a response so that its status finishes the spans.
 pub(super) fn of_response(response: Response<Body>, spans: Shared) -> Response<Body> {
     if response.headers().contains_key(CODE) {
         end(&spans, response.headers());
@@ -72,12 +73,12 @@ pub(super) fn of_response(response: Response<Body>, spans: Shared) -> Response<B
     response.map(|body| Body::new(Written { body, spans }))
 }
 
-/// The body of a request.
+/// A request body adapter that starts a span for each message.
 pub(super) struct Read<B> {
     body: B,
     path: String,
     spans: Shared,
-    /// The beginning of a message whose rest has not come.
+    /// The buffered start of an incomplete message.
     pending: BytesMut,
 }
 
@@ -123,7 +124,7 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for Read<B> {
     }
 }
 
-/// The body of a response.
+/// A response body adapter that finishes the spans when the trailers are sent.
 struct Written {
     body: Body,
     spans: Shared,

@@ -1,7 +1,6 @@
-//! TLS between members: what the configuration asks for, as the one who listens and as the one who
-//! connects.
+//! Builds the TLS settings for accepting and dialing peer connections.
 //!
-//! Both sides show a certificate and check the other's, by the same authorities and names.
+//! Both sides present a certificate, and verify the other's against the same CAs and allowed names.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,20 +12,20 @@ use quoin_tls::{Acceptor, CipherSuites, Connector, Pair, Protocols, Settings, se
 
 use super::{describe, versions};
 
-/// Where a certificate that this process made lies, below the data directory. As in etcd.
+/// The directory of the `--peer-auto-tls` certificate, relative to the data directory, as in etcd.
 const SELF_SIGNED: &str = "fixtures/peer";
 
-/// How members are connected to, and who makes the handshakes of those that connect.
+/// The dialer for outgoing peer connections and the TLS acceptor for incoming ones.
 pub(crate) struct PeerTls {
     pub(crate) dialer: Dialer,
-    /// None if no peer URL asks for TLS.
+    /// `None` if no peer URL uses TLS.
     pub(crate) acceptor: Option<Arc<Acceptor>>,
 }
 
-/// Reads the files that the configuration names.
+/// Loads the configured peer certificates and builds the dialer and acceptor.
 ///
 /// # Errors
-/// Returns etcd's text if the settings cannot be used.
+/// Returns etcd's error message if the settings are invalid.
 pub(crate) fn peers(config: &Config) -> Result<PeerTls, String> {
     let cipher_suites = CipherSuites::parse(&config.cipher_suites)?;
     let (pair, is_self_signed) = pair(config)?;
@@ -65,7 +64,7 @@ pub(crate) fn peers(config: &Config) -> Result<PeerTls, String> {
     Ok(PeerTls { dialer: Dialer::new(connector, local_address(config)), acceptor })
 }
 
-/// Returns the certificate that members see, and whether this process has made it.
+/// Returns the certificate and key presented to peers, and whether they are self-signed.
 fn pair(config: &Config) -> Result<(Pair, bool), String> {
     let cert_file = config.peer_cert_file.clone();
     let given = Pair { cert_file, key_file: config.peer_key_file.clone() };
@@ -76,13 +75,11 @@ fn pair(config: &Config) -> Result<(Pair, bool), String> {
         log::warn!("ignoring peer auto TLS since certs given");
         return Ok((given, false));
     }
-    // Nobody signed the certificates of the others either, so they would all be refused.
+    // The peers' certificates are self-signed too, so CA verification would reject all of them.
     if !config.peer_trusted_ca_file.is_empty() {
-        return Err(
-            "members that make their own certificates (--peer-auto-tls) cannot be checked \
-                    by --peer-trusted-ca-file"
-                .to_owned(),
-        );
+        return Err("self-signed peer certificates (--peer-auto-tls) cannot be checked by \
+             --peer-trusted-ca-file"
+            .to_owned());
     }
     let hosts: Vec<&str> = config.listen_peer_urls.iter().map(Url::host).collect();
     let dir = Path::new(&config.data_dir).join(SELF_SIGNED);
@@ -91,7 +88,7 @@ fn pair(config: &Config) -> Result<(Pair, bool), String> {
     Ok((made, true))
 }
 
-/// Returns the certificate that this member shows where it connects.
+/// Returns the client certificate and key that this member presents when it dials a peer.
 fn client_pair(config: &Config, pair: &Pair) -> Result<Pair, String> {
     let (cert, key) = (&config.peer_client_cert_file, &config.peer_client_key_file);
     match (cert.is_empty(), key.is_empty()) {
@@ -104,8 +101,8 @@ fn client_pair(config: &Config, pair: &Pair) -> Result<Pair, String> {
     }
 }
 
-/// Refuses a URL that asks for TLS without a certificate, and says which settings a plain one does
-/// not use.
+/// Rejects a TLS URL that has no certificate, and warns about TLS settings that a plaintext URL
+/// ignores.
 fn check(url: &Url, has_pair: bool, client_cert_auth: bool) -> Result<(), String> {
     if url.is_tls() && !has_pair {
         return Err(format!(
@@ -124,7 +121,8 @@ fn check(url: &Url, has_pair: bool, client_cert_auth: bool) -> Result<(), String
     Ok(())
 }
 
-/// Returns the address from which members are connected to; none if the system chooses it.
+/// Returns the local address to bind outgoing peer connections to, or `None` to let the system
+/// choose.
 fn local_address(config: &Config) -> Option<std::net::IpAddr> {
     if !config.feature_gates.enabled(Feature::SetMemberLocalAddr) {
         return None;

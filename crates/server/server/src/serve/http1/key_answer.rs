@@ -1,18 +1,18 @@
-//! The response with a key of the v2 API, written at once.
+//! Writes a v2 key response directly, without building a header map.
 //!
-//! Invariant: the bytes are those that the general way writes
+//! Invariant: the output is identical to that of the general path
 //! (`quoin_http_codec::http1::ResponseHead`).
 
 use std::io::Write as _;
 
 use quoin_api_v2::KeyAnswer;
 
-/// What every origin is told.
+/// The CORS headers sent when all origins are allowed.
 const ORIGINS: &str = "Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE\r\n\
                        Access-Control-Allow-Origin: *\r\n\
                        Access-Control-Allow-Headers: accept, content-type, authorization\r\n";
 
-/// Appends the response; `date` is the time as its field has it.
+/// Appends the response to `out`. `date` is the value of the `Date` header.
 pub(super) fn write(answer: &KeyAnswer, cluster_id: u64, date: &str, out: &mut Vec<u8>) {
     let KeyAnswer { status, etcd_index, raft_index, raft_term, body } = answer;
     let reason = status.canonical_reason().unwrap_or_default();
@@ -28,7 +28,7 @@ pub(super) fn write(answer: &KeyAnswer, cluster_id: u64, date: &str, out: &mut V
     } else {
         write!(out, "Transfer-Encoding: chunked\r\n\r\n{length:x}\r\n")
     };
-    head.and(body_head).expect("a vector takes everything");
+    head.and(body_head).expect("writing to a Vec cannot fail");
     out.extend_from_slice(body);
     if !answer.is_counted() {
         out.extend_from_slice(b"\r\n0\r\n\r\n");

@@ -1,5 +1,5 @@
-//! The body of a request of HTTP/1, between the connection that reads it and the handler that takes
-//! it.
+//! An HTTP/1 request body, shared between the connection that reads it and the handler that
+//! consumes it.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,30 +9,30 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use quoin_http_codec::http1::{BodyDecoder, BodyError};
 
-/// A client that ends a connection in the middle of a body.
+/// The error for a connection that closes in the middle of a body.
 const CUT_OFF: BodyError = BodyError("unexpected EOF");
 
-/// The body as the handler sees it.
+/// The handler's side of a request body.
 #[derive(Debug)]
 pub(super) struct RequestBody {
-    /// All of it, if it came with the head.
+    /// The complete body, if it arrived together with the head.
     whole: Bytes,
     rest: Option<Arriving>,
 }
 
-/// A body that is still arriving.
+/// The connection's side of a request body that is still arriving.
 #[derive(Clone, Debug)]
 pub(super) struct Arriving(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
     decoder: BodyDecoder,
-    /// What has arrived and was not taken.
+    /// Decoded bytes that the handler has not consumed yet.
     ready: Vec<u8>,
     error: Option<BodyError>,
-    /// The client sends nothing before it is asked.
+    /// Whether the client is waiting for `100 Continue` before it sends the body.
     waits_for_continue: bool,
-    /// The handler, while it waits for more.
+    /// The handler's waker, while it waits for more data.
     reader: Option<Waker>,
 }
 
@@ -85,7 +85,7 @@ impl HttpBody for RequestBody {
 }
 
 impl Arriving {
-    /// A body of which `ready` came with the head.
+    /// Creates a body whose first bytes, `ready`, arrived together with the head.
     pub(super) fn new(
         decoder: BodyDecoder,
         ready: Vec<u8>,
@@ -96,22 +96,23 @@ impl Arriving {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Whether the handler waits for more.
+    /// Returns whether the handler is waiting for more data.
     pub(super) fn is_wanted(&self) -> bool {
         self.lock().reader.is_some()
     }
 
-    /// Whether the client must be asked for the body now, which happens once.
+    /// Returns whether `100 Continue` must be sent now. Returns true at most once.
     pub(super) fn take_continue(&self) -> bool {
         std::mem::take(&mut self.lock().waits_for_continue)
     }
 
-    /// Whether the client has not been asked for the body.
+    /// Returns whether the client is still waiting for `100 Continue`.
     pub(super) fn waits_for_continue(&self) -> bool {
         self.lock().waits_for_continue
     }
 
-    /// Wakes the handler if there is something for it already.
+    /// Wakes the handler if data, an error or the end of the body is available. Returns whether one
+    /// is.
     pub(super) fn wake_if_ready(&self) -> bool {
         let mut state = self.lock();
         let is_ready = !state.ready.is_empty() || state.error.is_some() || state.decoder.is_end();
@@ -121,7 +122,7 @@ impl Arriving {
         is_ready
     }
 
-    /// Takes what has arrived. Returns how much of it belongs to this body.
+    /// Decodes `input` and wakes the handler. Returns the number of bytes that belong to this body.
     pub(super) fn arrive(&self, input: &[u8], is_end: bool) -> usize {
         let mut state = self.lock();
         let State { decoder, ready, error, .. } = &mut *state;
@@ -141,23 +142,23 @@ impl Arriving {
         used
     }
 
-    /// Throws away what was not taken, and returns how much that is.
+    /// Discards the buffered bytes and returns their number.
     pub(super) fn discard(&self) -> usize {
         std::mem::take(&mut self.lock().ready).len()
     }
 
-    /// Whether nothing more comes.
+    /// Returns whether the body has finished or failed.
     pub(super) fn is_over(&self) -> bool {
         let state = self.lock();
         state.decoder.is_end() || state.error.is_some()
     }
 
-    /// Whether all of it has arrived, so that the next request can be told from it.
+    /// Returns whether the body arrived completely, so that the start of the next request is known.
     pub(super) fn is_whole(&self) -> bool {
         self.lock().decoder.is_end()
     }
 
-    /// A body is whole or not whatever its last user did.
+    /// Locks the state. Poisoning is ignored, because a panic cannot leave the state inconsistent.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,13 +1,14 @@
-//! The JSON gateway as a WebSocket, for browsers, which cannot write a request while they read its
-//! response: each message of the client is a part of the request, and each line of the response is
-//! a message.
+//! Serves the JSON gateway over a WebSocket, for browsers, which cannot stream a request while they
+//! read its response. Each client message is a chunk of the request body, and each response line is
+//! sent as one message.
 //!
 //! Invariants:
-//! - A client that sends faster than its call reads has to wait, and so has a call whose client
-//!   does not read.
-//! - What has arrived of a message is counted until its call has taken it (`arriving`).
+//! - Backpressure applies in both directions: a client cannot send faster than its RPC reads, and
+//!   an RPC cannot send faster than its client reads.
+//! - A message's bytes are charged to the connection's budget until the RPC consumes them
+//!   (`arriving`).
 //!
-//! Not here: frames (`tungstenite`), what a request means (`gateway`).
+//! `tungstenite` handles the framing.
 
 mod arriving;
 
@@ -47,18 +48,18 @@ use crate::gateway::Answer;
 use crate::http::{plain_error, refuse_host, refuse_name, refuse_origin, without_beta};
 use crate::serve::opened::{Opened, with_read};
 
-/// Bytes that are read at once. Each connection keeps room for them.
+/// The size of each connection's read buffer.
 const READ_BYTES: usize = 16 << 10;
-/// Parts of a request that wait until its call reads them.
+/// The number of received messages that may be queued for the RPC.
 const PARTS_MAX: usize = 16;
-/// The longest line of a response. A longer one needs HTTP, where it is sent as it is read.
+/// The maximum length of a response line. Longer responses need plain HTTP, which streams them.
 const LINE_BYTES_MAX: usize = 64 << 20;
-/// What the key of a client is hashed with, by RFC 6455.
+/// The GUID that RFC 6455 appends to the client's key to compute `Sec-WebSocket-Accept`.
 const ACCEPTED_BY: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// The name under which the token of a client comes, among the protocols that it offers.
+/// The subprotocol name that precedes the auth token in `Sec-WebSocket-Protocol`.
 const BEARER: &str = "Bearer";
 
-/// Whether a client wants to go on with a WebSocket.
+/// Returns whether the headers request a WebSocket upgrade.
 fn is_asked_for(headers: &HeaderMap) -> bool {
     let has = |name: &HeaderName, token: &str| {
         let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
@@ -67,7 +68,7 @@ fn is_asked_for(headers: &HeaderMap) -> bool {
     has(&CONNECTION, "upgrade") && has(&UPGRADE, "websocket")
 }
 
-/// Returns what a client must read to know that it is understood, or why it is not.
+/// Validates an upgrade request and returns the `Sec-WebSocket-Accept` value.
 fn accept(method: &HttpMethod, headers: &HeaderMap) -> Result<String, StatusCode> {
     if *method != HttpMethod::GET {
         return Err(StatusCode::METHOD_NOT_ALLOWED);
@@ -82,7 +83,8 @@ fn accept(method: &HttpMethod, headers: &HeaderMap) -> Result<String, StatusCode
     Ok(BASE64_STANDARD.encode(hash))
 }
 
-/// Returns the token of a client, which a browser can only send as a protocol or as a cookie.
+/// Builds an `Authorization` value from the client's token, which a browser can send only as a
+/// subprotocol or a cookie.
 fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let mut cookies = text(COOKIE).into_iter().flat_map(|cookies| cookies.split(';'));
@@ -93,15 +95,15 @@ fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 impl Connection {
-    /// Whether a request of the gateway is to go on as a WebSocket.
+    /// Returns whether a request is a WebSocket upgrade for the gateway.
     pub(super) fn is_for_websocket(&self, head: &RequestHead) -> bool {
         let path = head.target.path();
         let is_call = path.starts_with("/v3/") || path.starts_with("/v3beta/");
         is_call && self.router.config.enable_grpc_gateway && is_asked_for(&head.headers)
     }
 
-    /// Serves a request as a WebSocket until a side ends it. Returns false, as no other request can
-    /// follow.
+    /// Upgrades the connection and serves the WebSocket until either side closes it. Returns false,
+    /// because the connection cannot be reused.
     pub(super) async fn serve_websocket(&mut self, head: RequestHead) -> io::Result<bool> {
         let exporter = &self.router.exporter;
         let refused = refuse_host(exporter, &head.target, &head.headers)
@@ -142,12 +144,12 @@ impl Connection {
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
         let method = Method::at(&without_beta(head.target.path().as_bytes().to_vec()));
         let has_more = method.is_some_and(|method| method.streaming() == Streaming::Bidi);
-        // A client that goes away, or breaks the rules, ends its call.
+        // A disconnect or protocol error drops the response future, which cancels the RPC.
         relay(socket, parts, has_more, Lines::new(answer)).await?;
         Ok(false)
     }
 
-    /// Makes the request whose body comes in messages.
+    /// Builds the gateway request whose body consists of the received messages.
     fn websocket_request(
         &self,
         head: &RequestHead,
@@ -165,16 +167,17 @@ impl Connection {
         let token = authorization(&head.headers).map(|token| (AUTHORIZATION, token));
         request.headers_mut().extend(kept.chain(token));
         request.extensions_mut().insert(self.caller.clone());
-        // What is not whole counts as on any other connection.
+        // Charge partial requests to the connection's budget, as for plain HTTP.
         request.extensions_mut().insert(Arc::clone(&self.on_connection));
         request
     }
 }
 
-/// A part of a request, and how it is counted until the call takes it.
+/// A chunk of the request body, with the charge that it holds until the RPC consumes it.
 type Part = (Bytes, Charge);
 
-/// Carries messages both ways until a side ends. Where a call has one request, nothing follows it.
+/// Relays messages in both directions until either side closes. Unless `has_more` is set, the
+/// request body is closed after the first message.
 async fn relay(
     mut socket: WebSocketStream<Arriving<Raw<'_>>>,
     parts: mpsc::Sender<Part>,
@@ -188,7 +191,7 @@ async fn relay(
             parts = None;
         }
         let next = async {
-            // Nothing is read that the call has no room for.
+            // Reserve queue space before reading, so that a slow RPC applies backpressure.
             let room = match &parts {
                 Some(parts) => parts.reserve().await.ok(),
                 None => None,
@@ -207,7 +210,8 @@ async fn relay(
                     }
                     is_asked = true;
                 }
-                // The answer leaves before more is read, or a client that takes none fills memory.
+                // Flush the pong before reading on. Otherwise a client that never reads could fill
+                // memory.
                 Some((Message::Ping(_), _)) => socket.flush().await.map_err(io::Error::other)?,
                 Some((Message::Pong(_) | Message::Frame(_), _)) => {}
                 Some((Message::Close(_), _)) | None => return Ok(()),
@@ -216,14 +220,14 @@ async fn relay(
     }
 }
 
-/// The lines of a response.
+/// Splits a gateway response into lines.
 struct Lines {
-    /// None when it has come.
+    /// The pending response; `None` once it has resolved.
     answer: Option<Answer>,
-    /// None when it has ended, or has not come.
+    /// The response body; `None` before the response resolves and after the body finishes.
     body: Option<Body>,
     text: BytesMut,
-    /// Bytes of the text that have no end of a line.
+    /// The length of the prefix of `text` that is known to contain no newline.
     searched: usize,
 }
 
@@ -232,7 +236,7 @@ impl Lines {
         Self { answer: Some(answer), body: None, text: BytesMut::new(), searched: 0 }
     }
 
-    /// Returns the next line, without its end; nothing behind the last.
+    /// Polls for the next line, without its newline. Returns `None` after the last line.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Utf8Bytes>>> {
         loop {
             if let Some(answer) = &mut self.answer {
@@ -247,7 +251,7 @@ impl Lines {
             }
             self.searched = self.text.len();
             if self.searched > LINE_BYTES_MAX {
-                let text = "a line is too long for a message";
+                let text = "a response line exceeds the WebSocket message limit";
                 return Poll::Ready(Err(io::Error::new(ErrorKind::InvalidData, text)));
             }
             let Some(body) = &mut self.body else {
@@ -271,10 +275,10 @@ fn message(line: BytesMut) -> io::Result<Utf8Bytes> {
     Utf8Bytes::try_from(line.freeze()).map_err(io::Error::other)
 }
 
-/// The bytes of a connection behind its last request of HTTP.
+/// The byte stream of a connection after the HTTP upgrade.
 struct Raw<'a> {
     socket: &'a mut Opened,
-    /// What was read and not taken.
+    /// Bytes that were read from the socket but not consumed yet.
     input: &'a mut Vec<u8>,
 }
 

@@ -1,4 +1,11 @@
-//! One call of a connection: its request as it arrives, its answer as it leaves.
+//! The state shared between an HTTP/2 connection and its RPCs, and the future that drives one RPC.
+//!
+//! Two kinds of code touch the shared state: the connection's task, which also polls every
+//! `Running` RPC, and the completion callbacks of the KV fast path, which run outside that task. A
+//! callback writes directly to the output buffer and then wakes the task to flush it.
+//!
+//! The lock is not reentrant. Release it before dropping a `Place` or a `Running`, because their
+//! destructors take it, and before calling a handler or polling a body.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -21,7 +28,7 @@ use tonic::{Code as GrpcCode, Status};
 use crate::gateway::Answer;
 use crate::serve::router::Router;
 
-/// What stands around every answer that is one message.
+/// The headers and trailers of every successful unary response.
 pub(super) static SUCCESS: LazyLock<Envelope> = LazyLock::new(|| {
     let content_type = HeaderValue::from_static("application/grpc");
     let status = HeaderName::from_static("grpc-status");
@@ -32,7 +39,7 @@ pub(super) static SUCCESS: LazyLock<Envelope> = LazyLock::new(|| {
     }
 });
 
-/// What the task of a connection and its calls share. It is never held while either waits.
+/// The state shared by a connection's task and its RPCs. The lock is never held across a wait.
 pub(in crate::serve) struct Shared {
     state: Mutex<State>,
     pub(super) router: Arc<Router>,
@@ -42,35 +49,39 @@ pub(in crate::serve) struct Shared {
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) connection: Connection,
-    /// The requests of all calls under way, but for those that take no task.
+    /// The request state of each in-flight RPC by stream ID, except RPCs on the KV fast path.
     pub(super) arriving: BTreeMap<u32, Arriving>,
-    /// Calls whose next part waits for room.
+    /// The wakers of the RPCs that are waiting for send capacity, by stream ID.
     waiting: BTreeMap<u32, Waker>,
-    /// The errors with which fast-path RPCs expire, by deadline and stream.
+    /// The error with which each fast-path RPC expires, keyed by deadline and stream ID.
     deadlines: BTreeMap<(u64, u32), Error>,
-    /// When other RPCs are reset because their deadline has long passed, and their streams.
+    /// The time at which each slow-path RPC is reset for overrunning its deadline, with its stream
+    /// ID.
     cutoffs: BTreeSet<(u64, u32)>,
-    /// Calls that have to wait and that the task has not taken over yet.
+    /// RPCs that have left the fast path and that the connection's task has not started polling
+    /// yet.
     joining: Vec<Running>,
-    /// The task of the connection, while it sleeps.
+    /// The waker of the connection's task.
     task: Option<Waker>,
-    /// The task runs, and writes what is there before it sleeps.
+    /// Whether the connection's task is being polled. It then flushes the output without being
+    /// woken.
     is_in_turn: bool,
-    /// The connection has ended.
+    /// Whether the connection has closed.
     is_over: bool,
 }
 
-/// A request of which something may still arrive, or be taken.
+/// The buffered request body and cancellation state of one RPC.
 #[derive(Debug)]
 pub(super) struct Arriving {
-    /// What has arrived and was not taken, in one piece: a client may send single bytes.
+    /// Received bytes that the handler has not consumed. They are kept in one buffer, because a
+    /// client may send one byte per frame.
     bytes: Vec<u8>,
     is_end: bool,
-    /// The client has given up, or was given up.
+    /// Whether the stream was reset by the client or has expired.
     is_gone: bool,
-    /// Who waits for the next part.
+    /// The waker of the code that is waiting for more of the body.
     reader: Option<Waker>,
-    /// The call, when it waits for anything.
+    /// The waker of the RPC's future, used to cancel it.
     call: Option<Waker>,
 }
 
@@ -94,6 +105,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Registers the task's waker and suppresses wakeups while the task is being polled.
     pub(super) fn begin_turn(&self, context: &mut Context<'_>) {
         let mut state = self.lock();
         state.is_in_turn = true;
@@ -103,28 +115,29 @@ impl Shared {
         }
     }
 
+    /// Re-enables wakeups. The caller must already have tried to flush the output.
     pub(super) fn end_turn(&self) {
         self.lock().is_in_turn = false;
     }
 
-    /// Takes the calls that have to wait.
+    /// Takes the RPCs that have left the fast path, for the connection's task to poll.
     pub(super) fn take_joining(&self) -> Vec<Running> {
         std::mem::take(&mut self.lock().joining)
     }
 
-    /// Ends what is left when the connection has ended.
+    /// Marks the connection as closed, and drops the RPCs that its task has not taken.
     pub(super) fn end(&self) {
         let mut state = self.lock();
         state.is_over = true;
         let joining = std::mem::take(&mut state.joining);
-        // A call that is dropped wants the state.
+        // Unlock first, because dropping an RPC takes the lock.
         drop(state);
         drop(joining);
     }
 }
 
 impl State {
-    /// A part of a request has arrived.
+    /// Appends received bytes to a stream's request body and wakes its reader.
     pub(super) fn arrived(&mut self, stream: u32, bytes: &[u8], is_end: bool) {
         let Some(arriving) = self.arriving.get_mut(&stream) else { return };
         arriving.bytes.extend_from_slice(bytes);
@@ -134,7 +147,7 @@ impl State {
         }
     }
 
-    /// Nobody wants the answer of a call any more.
+    /// Marks a stream's RPC as canceled and wakes it, so that it is dropped.
     pub(super) fn gone(&mut self, stream: u32) {
         let Some(arriving) = self.arriving.get_mut(&stream) else { return };
         arriving.is_gone = true;
@@ -142,7 +155,7 @@ impl State {
         reader.into_iter().chain(call).for_each(Waker::wake);
     }
 
-    /// Something has left, so that there may be room.
+    /// Wakes the RPCs whose streams have regained send capacity after a write.
     pub(super) fn wake_waiting(&mut self) {
         while let Some(stream) = self.connection.next_with_room() {
             if let Some(call) = self.waiting.remove(&stream) {
@@ -151,7 +164,7 @@ impl State {
         }
     }
 
-    /// Lets the task write what was put into the output beside its turn, and take over calls.
+    /// Wakes the connection's task if output or RPCs were queued from outside that task.
     pub(super) fn wake_task(&mut self) {
         let has_work = !self.connection.output().is_empty() || !self.joining.is_empty();
         if !self.is_in_turn
@@ -162,18 +175,21 @@ impl State {
         }
     }
 
-    /// When the next client wants no answer any more.
+    /// Returns the earliest deadline or cutoff of any RPC.
     pub(super) fn deadline_ms(&self) -> Option<u64> {
         let firsts = self.deadlines.keys().next().into_iter().chain(self.cutoffs.first());
         firsts.map(|(due_ms, _)| *due_ms).min()
     }
 
-    /// Answers the calls whose time is up.
+    /// Fails the fast-path RPCs whose deadline has passed, and resets the streams past their
+    /// cutoff.
     pub(super) fn expire(&mut self, now_ms: u64) {
         while let Some((&(due_ms, stream), &error)) = self.deadlines.first_key_value()
             && due_ms <= now_ms
         {
             self.deadlines.pop_first();
+            // This does not cancel a pending callback. The callback runs later, finds the stream
+            // closed, and only records the outcome.
             if self.connection.is_awaited(stream) {
                 let exceeded = Status::from(error);
                 self.connection.send_head(stream, 200, exceeded.into_http::<()>().headers(), true);
@@ -185,7 +201,7 @@ impl State {
         {
             self.cutoffs.pop_first();
             if self.arriving.get(&stream).is_some_and(|it| !it.is_gone) {
-                // Not CANCEL, after which clientv3 may retry a write.
+                // Do not use `CANCEL`, because clientv3 may retry a write after it.
                 self.connection.reset(stream, Code::Internal);
                 self.gone(stream);
             }
@@ -199,7 +215,7 @@ impl Arriving {
     }
 }
 
-/// Makes the request of a call.
+/// Builds an HTTP request from a stream's headers and body.
 pub(super) fn request(body: Arrives, head: &Head) -> Request<Arrives> {
     let mut request = Request::new(body);
     *request.method_mut() = head.method.clone();
@@ -209,7 +225,7 @@ pub(super) fn request(body: Arrives, head: &Head) -> Request<Arrives> {
     request
 }
 
-/// The body of a request.
+/// The body of an HTTP/2 request, read from the connection's shared state.
 pub(in crate::serve) struct Arrives {
     shared: Arc<Shared>,
     stream: u32,
@@ -235,8 +251,9 @@ impl HttpBody for Arrives {
         };
         if !arriving.bytes.is_empty() {
             let bytes = Bytes::from(std::mem::take(&mut arriving.bytes));
-            // What is taken here makes room for more of the same request.
-            let count = u32::try_from(bytes.len()).expect("a window has that many bytes");
+            // Return the consumed bytes to the flow-control window, so that the client can send
+            // more.
+            let count = u32::try_from(bytes.len()).expect("the flow-control window fits in u32");
             state.connection.release(self.stream, count);
             state.wake_task();
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
@@ -268,25 +285,26 @@ fn note(place: &mut Option<Waker>, context: &Context<'_>) {
     }
 }
 
-/// The place of a call among all calls. It is free again when this is dropped.
+/// An RPC's slot in the process-wide RPC limit, and its handle to its stream. Dropping it frees the
+/// slot and removes the RPC's deadlines.
 pub(super) struct Place {
     pub(super) shared: Arc<Shared>,
     pub(super) stream: u32,
-    /// When the client wants no answer any more, if the connection looks after that.
+    /// The RPC's deadline, if the connection enforces it (fast path only).
     due_ms: Option<u64>,
     cutoff_ms: Option<u64>,
 }
 
-/// A step of a call on keys.
+/// A deferred step of the KV pipeline.
 pub(super) type Step = Box<dyn FnOnce(&Arc<Services>) -> Next + Send>;
 
 impl Place {
-    /// The place of a call that has entered it.
+    /// Takes ownership of a slot that the caller has already acquired with `CallPlaces::enter`.
     pub(super) fn new(shared: &Arc<Shared>, stream: u32) -> Self {
         Self { shared: Arc::clone(shared), stream, due_ms: None, cutoff_ms: None }
     }
 
-    /// The same, for an RPC that fails with `error` at `due_ms`.
+    /// Registers a deadline, at which the connection fails the RPC with `error`.
     pub(super) fn until(mut self, due_ms: Option<u64>, error: Error) -> Self {
         self.due_ms = due_ms;
         if let Some(due_ms) = due_ms {
@@ -301,17 +319,17 @@ impl Place {
         self.shared.lock().cutoffs.insert((cutoff_ms, self.stream));
     }
 
-    /// Whether the client still waits for an answer.
+    /// Returns whether the stream is still open and waiting for its response.
     pub(super) fn is_awaited(&self) -> bool {
         self.shared.lock().connection.is_awaited(self.stream)
     }
 
-    /// Whether an answer would leave at once.
+    /// Returns whether the output buffer has capacity for a response.
     pub(super) fn has_room(&self) -> bool {
         !self.shared.lock().connection.is_output_full()
     }
 
-    /// Sends a refusal. Returns the code with which the call has ended.
+    /// Sends a trailers-only error response. Returns the status code to record in the metrics.
     pub(super) fn refuse(&self, status: Status) -> GrpcCode {
         let code = status.code();
         let refusal = status.into_http::<()>();
@@ -325,8 +343,10 @@ impl Place {
         code
     }
 
-    /// Returns why nobody waits for the answer any more.
+    /// Returns the status code of an RPC whose stream is already closed: `DeadlineExceeded` if the
+    /// connection expired it, and `Cancelled` otherwise.
     pub(super) fn given_up(&self) -> GrpcCode {
+        // Only `expire` removes the deadline of a live RPC, so a missing entry means that it fired.
         let is_due = |due_ms| !self.shared.lock().deadlines.contains_key(&(due_ms, self.stream));
         if self.due_ms.is_some_and(is_due) {
             GrpcCode::DeadlineExceeded
@@ -335,16 +355,18 @@ impl Place {
         }
     }
 
-    /// Gives the call a task, which takes this step when there is room for an answer.
+    /// Moves a fast-path RPC to the connection's task, which runs `step` once the stream has send
+    /// capacity.
     pub(super) fn wait(self, step: Step, rpc: Call) {
         let (shared, stream) = (Arc::clone(&self.shared), self.stream);
         let running = Running { place: self, phase: Phase::Step(Some((step, rpc))) };
         let mut state = shared.lock();
-        // Nothing would ever wake a call whose stream has ended.
+        // Drop the RPC if its stream is already closed, because nothing would ever wake it.
         if state.is_over || !state.connection.is_awaited(stream) {
             drop(state);
             return drop(running);
         }
+        // The body is already consumed, but this entry lets a reset cancel the RPC.
         state.arriving.insert(stream, Arriving::new(true));
         state.joining.push(running);
         state.wake_task();
@@ -369,18 +391,18 @@ impl Drop for Place {
     }
 }
 
-/// A call that is being answered and has to wait.
+/// The future of a slow-path RPC, polled by the connection's task.
 pub(super) struct Running {
     place: Place,
     phase: Phase,
 }
 
 enum Phase {
-    /// None once it was taken.
+    /// A KV step that waits for send capacity; `None` once it has been taken.
     Step(Option<(Step, Call)>),
     Answering(Answer),
     Sending {
-        /// The head, until it leaves with what comes first.
+        /// The response headers, until they are sent together with the first frame.
         head: Option<Box<response::Parts>>,
         body: Body,
     },
@@ -397,22 +419,26 @@ impl Running {
         Self { place, phase: Phase::Answering(answer) }
     }
 
-    /// Waits until the next part of the answer would leave at once.
+    /// Waits until the stream has send capacity.
     fn poll_room(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = self.place.shared.lock();
         if state.connection.has_room(self.place.stream) {
             return Poll::Ready(());
         }
+        // The failed check made the codec track this stream, and `wake_waiting` wakes it after a
+        // write.
         state.waiting.insert(self.place.stream, context.waker().clone());
         Poll::Pending
     }
 
-    /// Begins to send the answer. Returns true if its head is all of it.
+    /// Starts sending a response. Returns true if the response has no body and is therefore
+    /// complete.
     fn begin(&mut self, response: Response<Body>) -> bool {
         let (head, body) = response.into_parts();
         let is_end = body.is_end_stream();
-        // A head of gRPC says nothing that a client waits for, so it leaves with the first message,
-        // as from etcd. Whoever reads by HTTP learns from the head that the answer begins.
+        // Like etcd, delay gRPC headers until the first message, because clients do not wait for
+        // them. Send other headers now, because they tell an HTTP client that the response has
+        // started.
         let waits = !is_end && head.headers.get(CONTENT_TYPE) == SUCCESS.head.get(CONTENT_TYPE);
         let head = Some(Box::new(head));
         let head = if waits { head } else { self.send_head(head, None, is_end) };
@@ -420,7 +446,8 @@ impl Running {
         is_end
     }
 
-    /// Sends a head that was not sent yet, with the fields behind the body if there is none.
+    /// Sends the headers if they are still pending, merged with `trailers` for a response without a
+    /// body. Always returns `None`.
     fn send_head(
         &self,
         head: Option<Box<response::Parts>>,
@@ -435,9 +462,11 @@ impl Running {
         None
     }
 
-    /// Goes on as far as possible; ready when the call is over.
+    /// Advances the RPC through its phases. Resolves once the whole response is queued.
     fn poll_on(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
+            // Backpressure applies to building and sending output. A running handler is always
+            // polled, so that it makes progress while the client is not reading.
             if !matches!(self.phase, Phase::Answering(_)) {
                 ready!(self.poll_room(context));
             }
@@ -465,7 +494,7 @@ impl Running {
         }
     }
 
-    /// Sends a part of the answer. Returns true if it was the last.
+    /// Queues one body frame, or the end of the stream. Returns true if the response is complete.
     fn send(&mut self, part: Option<Result<Frame<Bytes>, Status>>, is_end: bool) -> bool {
         let head = match &mut self.phase {
             Phase::Sending { head, .. } => head.take(),
@@ -473,7 +502,7 @@ impl Running {
         };
         let part = part.map(|part| part.map(Frame::into_data));
         match part {
-            // Nothing was sent: the head is the whole answer.
+            // No data was sent, so this becomes a trailers-only response.
             Some(Ok(Err(frame))) if head.is_some() => {
                 self.send_head(head, frame.into_trailers().ok(), true);
                 return true;
@@ -516,7 +545,7 @@ impl Future for Running {
         if self.poll_on(context).is_ready() {
             return Poll::Ready(());
         }
-        // A client that gives up wakes the call, whatever that waits for.
+        // Register for cancellation, so that a reset wakes the RPC whatever it is waiting for.
         let mut state = self.place.shared.lock();
         if let Some(arriving) = state.arriving.get_mut(&stream) {
             note(&mut arriving.call, context);
@@ -533,7 +562,7 @@ impl Drop for Running {
     }
 }
 
-/// The code that a body names with which its stream is to be reset.
+/// Returns the HTTP/2 error code with which to reset a stream whose body failed with `status`.
 fn code_of(status: &Status) -> Code {
     let source = std::error::Error::source(status);
     let reset = source.and_then(|source| source.downcast_ref::<h2::Error>());

@@ -1,7 +1,6 @@
-//! The heads of calls, written out for those who look for a fault in a client.
+//! Logs request headers to stderr, for debugging clients.
 //!
-//! etcd's libraries write them if `GODEBUG` has `http2debug=2`. Whoever knows that finds the same
-//! lines here.
+//! Go's HTTP/2 library writes the same lines in etcd when `GODEBUG` contains `http2debug=2`.
 
 use std::io::{self, Write as _};
 use std::sync::LazyLock;
@@ -10,13 +9,13 @@ use http::header::HOST;
 use quoin_gocompat::quote;
 use quoin_http_codec::Head;
 
-/// Whether heads are written. Read once: nobody pays for it otherwise.
+/// Whether header logging is enabled. The environment is read only once.
 pub(super) static SHOWS_HEADS: LazyLock<bool> = LazyLock::new(|| {
     let settings = std::env::var("GODEBUG").unwrap_or_default();
     settings.split(',').any(|setting| setting == "http2debug=2")
 });
 
-/// Writes the fields of a head.
+/// Writes a request's header fields to stderr.
 pub(super) fn show(head: &Head) {
     let method = (":method", head.method.as_str().as_bytes());
     let path = (":path", head.path.as_str().as_bytes());
@@ -29,6 +28,6 @@ pub(super) fn show(head: &Head) {
         let (name, value) = (quote(name), quote(value));
         text += &format!("http2: decoded hpack field header field {name} = {value}\n");
     }
-    // Whoever closed the output does not want to read it.
+    // Ignore the error if stderr is closed.
     drop(io::stderr().write_all(text.as_bytes()));
 }

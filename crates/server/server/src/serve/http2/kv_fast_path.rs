@@ -1,10 +1,13 @@
-//! Calls on keys, which take no task: each step is taken where what it waited for comes in.
+//! The KV fast path: Range, Put, DeleteRange and Txn, driven by callbacks with no task per RPC.
+//!
+//! The first step runs in the connection's task. Later steps run in completion callbacks, which the
+//! consensus thread queues back to this network thread. An RPC that has to wait for anything else
+//! moves to the connection's task as a `Running` future.
 //!
 //! Invariants:
-//! - Such a call is answered as any other would be (`grpc::call`). One that is not usual, because
-//!   it is compressed or comes in parts, goes that way.
-//! - Nothing is looked up for a client that does not read: a step that makes an answer waits until
-//!   there is room for it.
+//! - The response is the same as on the slow path (`grpc::call`), which serves any request that is
+//!   compressed or split across frames.
+//! - No response is built for a client that does not read: such a step waits for output capacity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +28,11 @@ use super::call::{Place, SUCCESS, Step};
 use crate::serve::router::Router;
 use crate::tls::Traffic;
 
-/// Heads of calls that are remembered on a connection.
+/// The number of parsed header blocks cached per connection.
 const KNOWN_HEADS: usize = 16;
 
-/// What the head of a usual call on keys says. A client sends the same few again and again.
+/// The parsed headers of a fast-path request. They are cached, because a client repeats the same
+/// few header blocks.
 #[derive(Clone, Debug)]
 pub(super) struct KeysHead {
     rpc: Rpc,
@@ -36,16 +40,16 @@ pub(super) struct KeysHead {
     version: Arc<Version>,
     preflight: Preflight,
     caller: Caller,
-    /// The time after which the RPC expires.
+    /// The server-side timeout of the RPC.
     pub(super) deadline: Option<Duration>,
 }
 
-/// The heads that a connection has seen.
+/// A per-connection cache of parsed header blocks, keyed by pointer identity.
 #[derive(Debug, Default)]
 pub(super) struct KnownHeads(Vec<(Arc<Head>, Option<KeysHead>)>);
 
 impl KnownHeads {
-    /// Returns what a head says, if it is that of a usual call on keys.
+    /// Returns the parsed headers, or `None` if the request does not qualify for the fast path.
     pub(super) fn read(
         &mut self,
         head: &Arc<Head>,
@@ -56,7 +60,8 @@ impl KnownHeads {
             return known.clone();
         }
         let read = KeysHead::read(head, router, caller);
-        // One that nobody else remembers will not come again as the same.
+        // Cache only header blocks that the HPACK decoder also caches. Any other pointer never
+        // recurs.
         if Arc::strong_count(head) > 1 {
             if self.0.len() == KNOWN_HEADS {
                 self.0.remove(0);
@@ -90,18 +95,20 @@ impl KeysHead {
         })
     }
 
-    /// Whether such a call may be begun now. If not, it is refused in the general way.
+    /// Returns whether the member can serve this RPC now. If not, the slow path delays or rejects
+    /// it.
     pub(super) fn is_admitted(&self, router: &Router) -> bool {
         router.is_ready() && self.preflight.check(&router.member).is_ok()
     }
 
-    /// The error with which the RPC fails at its deadline.
+    /// Returns the error with which the RPC fails at its deadline.
     pub(super) fn deadline_error(&self) -> Error {
         call::deadline_error(self.rpc.must_not_repeat())
     }
 }
 
-/// Returns the message of a body that is whole, usual and not too long.
+/// Returns the message in `body` if that is exactly one uncompressed message of at most `bytes_max`
+/// bytes.
 pub(super) fn only_message(body: &[u8], bytes_max: usize) -> Option<&[u8]> {
     let is_plain = body.first() == Some(&0);
     let is_whole = message_bytes(body) == Some(body.len());
@@ -109,7 +116,7 @@ pub(super) fn only_message(body: &[u8], bytes_max: usize) -> Option<&[u8]> {
     (is_plain && is_whole && message.len() <= bytes_max).then_some(message)
 }
 
-/// A call that is under way.
+/// An RPC in flight on the KV fast path.
 #[derive(Debug)]
 pub(super) struct KeysCall {
     place: Place,
@@ -117,7 +124,7 @@ pub(super) struct KeysCall {
 }
 
 impl KeysCall {
-    /// Begins a call with its message.
+    /// Decodes `message` and starts the KV pipeline.
     pub(super) fn begin(place: Place, head: &KeysHead, message: &[u8]) {
         let router = Arc::clone(&place.shared.router);
         head.version.count(false);
@@ -129,10 +136,12 @@ impl KeysCall {
         Self { place, counted }.go_on(next);
     }
 
-    /// Does what the call needs next.
+    /// Performs the action that the pipeline requested, registering a callback if it must wait.
     fn go_on(self, next: Next) {
         match next {
             Next::Submit(submission) => {
+        // The connection's lock must not be held here: if the node rejects the request, the
+        // callback runs synchronously and takes that lock.
                 let shared = Arc::clone(&self.place.shared);
                 submission.submit(&shared.router.member, self);
             }
@@ -141,7 +150,7 @@ impl KeysCall {
         }
     }
 
-    /// Becomes a call like others: it has to wait.
+    /// Leaves the fast path: hands the RPC and its next step to the connection's task.
     fn wait(self, step: Step) {
         let Self { place, counted } = self;
         let counted = Call::of_whole(&place.shared.router.member.metrics, counted);
@@ -159,18 +168,19 @@ impl KeysCall {
         }
     }
 
-    /// Sends an answer.
+    /// Encodes a small response directly into the connection's output buffer.
     fn send(self, answer: &Answer) {
         let Self { place, counted } = self;
         let rpcs = &place.shared.router.member.metrics.rpcs;
         let length = answer.encoded_len();
         let mut state = place.shared.lock();
+        // The stream may have been reset or expired while the RPC waited for consensus.
         if !state.connection.is_awaited(place.stream) {
             drop(state);
             return rpcs.fail(counted, place.given_up() as usize);
         }
         state.connection.send_whole(place.stream, &SUCCESS, PREFIX_BYTES + length, |out| {
-            write_prefix(length, out).expect("what is answered at once is short");
+            write_prefix(length, out).expect("a small response fits the length prefix");
             answer.write(out);
         });
         state.wake_task();

@@ -1,10 +1,10 @@
-//! What has arrived of the next message of a WebSocket: how many bytes may wait for the rest, and
-//! how long.
+//! Bounds the size and age of a partially received WebSocket message.
 //!
-//! The library keeps the frames of a message until the last is there, without a word about it. So
-//! bytes are counted on their way to it, and taken out again with each message that it returns.
+//! The WebSocket library buffers the frames of an incomplete message without exposing their size.
+//! Bytes are therefore charged as the library reads them, and the charge moves to each message that
+//! it returns.
 //!
-//! Not here: the bounds (`quoin_grpc::unfinished`).
+//! See `quoin_grpc::unfinished` for the limits.
 
 use std::io;
 use std::pin::Pin;
@@ -17,10 +17,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
-/// Bytes of a control frame of a client beside what it carries: its length and its mask.
+/// The overhead of a client's control frame: a two-byte header and a four-byte mask.
 const CONTROL_BYTES: usize = 6;
 
-/// A connection whose bytes are counted until the message that they belong to is whole.
+/// A stream adapter that charges the bytes read until their message is complete.
 pub(super) struct Arriving<S> {
     stream: S,
     charge: Charge,
@@ -33,7 +33,7 @@ impl<S> Arriving<S> {
     }
 }
 
-/// Returns the next message and how its bytes are counted; none behind the last.
+/// Returns the next message with the charge for its bytes, or `None` at the end of the stream.
 pub(super) async fn next_message<S>(
     socket: &mut WebSocketStream<Arriving<S>>,
 ) -> io::Result<Option<(Message, Charge)>>
@@ -43,9 +43,11 @@ where
     let Some(message) = socket.next().await else { return Ok(None) };
     let message = message.map_err(io::Error::other)?;
     let bytes = match &message {
-        // What follows it may be here already. It is less than the library reads at once.
+        // Take the whole charge. It may include the start of the next message, but at most one read
+        // buffer of it.
         Message::Text(_) | Message::Binary(_) => usize::MAX,
-        // They come between the frames of a message, of which they must not hide the age.
+        // Take only this frame's bytes, so that interleaved pings do not reset the timeout of an
+        // incomplete message.
         Message::Ping(content) | Message::Pong(content) => CONTROL_BYTES + content.len(),
         Message::Close(_) | Message::Frame(_) => 0,
     };
@@ -69,7 +71,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Arriving<S> {
             let added = this.charge.add(buffer.filled().len() - before);
             return Poll::Ready(read.and(added.map_err(io::Error::other)));
         }
-        // A client between two messages may be silent for as long as it likes.
+        // A client may idle between messages indefinitely.
         if this.charge.is_empty() {
             return Poll::Pending;
         }
@@ -110,9 +112,9 @@ mod tests {
     const TEXT: u8 = 0x81;
     const PING: u8 = 0x89;
 
-    /// A frame of a client whose mask changes nothing.
+    /// Builds a client frame with an all-zero mask.
     fn frame(kind: u8, content: &[u8]) -> Vec<u8> {
-        let length = u8::try_from(content.len()).expect("it is short");
+        let length = u8::try_from(content.len()).expect("the length fits");
         [&[kind, 0x80 | length, 0, 0, 0, 0], content].concat()
     }
 
@@ -124,12 +126,13 @@ mod tests {
         (client, WebSocketStream::from_raw_socket(server, Role::Server, None).await)
     }
 
-    /// A client sent all but the end of a message of 4 MB on each connection, and kept them open.
+    /// A client must not be able to pin memory by sending all but the end of a 4 MB message on each
+    /// connection.
     #[tokio::test(start_paused = true)]
-    async fn a_message_is_counted_until_it_is_taken_and_must_end_in_time() {
+    async fn partial_message_is_charged_and_times_out() {
         let all = Arc::new(Unfinished::new(1 << 20));
         let (mut client, mut server) = connect(&all).await;
-        client.write_all(&frame(TEXT, b"whole")).await.expect("there is room");
+        client.write_all(&frame(TEXT, b"whole")).await.expect("the pipe has capacity");
         let (message, charge) = next_message(&mut server).await.expect("no error").expect("one");
         assert_eq!((message, all.bytes()), (Message::text("whole"), 11));
         drop(charge);
@@ -137,7 +140,7 @@ mod tests {
 
         let began = Instant::now();
         let unfinished = frame(TEXT & 0x7f, &[b'a'; 100]);
-        client.write_all(&unfinished).await.expect("there is room");
+        client.write_all(&unfinished).await.expect("the pipe has capacity");
         let pings = tokio::spawn(async move {
             while client.write_all(&frame(PING, b"alive")).await.is_ok() {
                 sleep(Duration::from_secs(10)).await;
@@ -150,7 +153,7 @@ mod tests {
             }
             assert_eq!(all.bytes(), unfinished.len());
         };
-        assert!(late.to_string().contains("was not finished in time"), "{late}");
+        assert!(late.to_string().contains("timed out waiting for the rest"), "{late}");
         assert_eq!(began.elapsed().as_secs(), 120);
         drop(server);
         pings.await.expect("no panic");
@@ -158,11 +161,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_only_shows_that_it_is_there_may_stay() {
+    async fn client_that_only_pings_stays_connected() {
         let all = Arc::new(Unfinished::new(1 << 20));
         let (mut client, mut server) = connect(&all).await;
         for _ in 0..100 {
-            client.write_all(&frame(PING, b"alive")).await.expect("there is room");
+            client.write_all(&frame(PING, b"alive")).await.expect("the pipe has capacity");
             let message = next_message(&mut server).await.expect("no error");
             assert!(matches!(message, Some((Message::Ping(_), _))));
             let silent = tokio::time::timeout(Duration::from_secs(60), next_message(&mut server));
