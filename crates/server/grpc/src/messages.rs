@@ -39,7 +39,7 @@ pub(crate) struct Messages<B> {
     charge: Option<Charge>,
     rest_time: RestTime,
     /// Whether the RPC takes a single request. If so, nothing is yielded and the request counts as
-    /// incomplete until the body ends, even if the message is complete or has not started.
+    /// incomplete until the end of the body, even if the message is complete or has not started.
     is_unary: bool,
     has_ended: bool,
 }
@@ -130,8 +130,8 @@ impl<B> Messages<B> {
         Ok(())
     }
 
-    /// Advances the parser over `data`. Returns the offset at which the last complete message ends,
-    /// or 0 if no message ends in `data`.
+    /// Advances the parser over `data`. Returns the end offset of the last message that it
+    /// completes, or 0 if it completes none.
     fn measure(&mut self, data: &[u8]) -> Result<usize, Status> {
         let (mut at, mut whole) = (0, 0);
         while at < data.len() {
@@ -181,7 +181,7 @@ impl<B> Messages<B> {
         })
     }
 
-    /// Returns an error if the body ended without any data or in the middle of a message.
+    /// Returns an error if the finished body was empty or stopped in the middle of a message.
     fn at_end(&self) -> Result<(), Status> {
         if self.is_empty {
             return Err(Status::unknown("EOF"));

@@ -57,13 +57,13 @@ async fn incomplete_message_is_not_yielded() {
 }
 
 /// Incomplete messages need a shared budget and a timeout. The same applies to a unary RPC whose
-/// client sends the whole message but never ends the stream.
+/// client sends the whole message but never closes the stream.
 #[tokio::test(start_paused = true)]
 async fn incomplete_requests_are_charged_and_time_out() {
     let all = Arc::new(Unfinished::new(LIMIT));
     let part = message(LIMIT)[..100].to_vec();
-    // A stream is charged for its incomplete message, a unary RPC for all bytes until the body
-    // ends.
+    // A stream is charged for its incomplete message, a unary RPC for all bytes until end of
+    // stream.
     for (is_unary, body, held) in [
         (true, part.clone(), 100),
         (true, message(95), 100),
