@@ -1,5 +1,5 @@
-//! The second half of a turn: committed entries go through the store, and whoever waited is
-//! answered.
+//! The apply phase of a turn: applies committed entries to the store and completes waiting
+//! requests.
 
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{ConfChangeKind, Entry, EntryKind, Term};
@@ -10,15 +10,15 @@ use crate::node::Node;
 use crate::{Answer, Clients, Event, Fatal, Turn, wire};
 
 impl<C: Clients> Node<C> {
-    /// Applies committed entries in order and answers who waited for them.
+    /// Applies committed entries in order, then completes the writes and reads that waited for
+    /// them.
     pub(crate) fn apply_turn(&mut self, committed: Vec<Entry>, turn: &mut Turn<C>) {
         let moved = !committed.is_empty();
-        // Where the answers are moved to a larger list again and again, that takes longer than to
-        // make them.
+        // Reserve up front: repeated reallocation costs more than building the results.
         turn.answers.reserve(committed.len().min(self.writes.waiting()));
         for entry in committed {
             if let Err(reason) = self.apply(&entry, turn) {
-                // The state stays where it is, and the process ends.
+                // Apply nothing further. The member stops.
                 turn.fatal = Some(Fatal::Apply(reason));
                 return;
             }
@@ -27,16 +27,16 @@ impl<C: Clients> Node<C> {
         }
         let applied = self.applied();
         if moved {
-            // Taken once for all entries of the turn: readers and watchers are woken once, too.
+            // Collect changes once per turn, so that readers and watchers are woken only once.
             turn.passed.extend(self.store.take_pre_compaction_views());
             let V2Changes { replaced, notices } = self.store.take_v2_changes();
             turn.v2.replaced = replaced.or(turn.v2.replaced.take());
             turn.v2.notices.extend(notices);
             turn.events.extend(self.store.take_auth_changes().into_iter().map(Event::Auth));
-            // Garbage that the entries made is collected at the pace at which it is made.
+            // Collect garbage at the rate at which applying entries creates it.
             let backlog_factor = self.backlog().factor();
             self.upkeep.slice(&mut self.store, backlog_factor);
-            // After the store, because Raft may forget what is applied.
+            // Update Raft after the store, because Raft may discard applied entries.
             self.raft.set_applied(applied);
             turn.view = Some(self.store.view());
             let forgotten = self.retention.forget(&self.raft, applied);
@@ -46,7 +46,8 @@ impl<C: Clients> Node<C> {
             self.upkeep.idle_slice(&mut self.store, backlog_factor);
         }
         self.check_checkpoint(turn);
-        // An applied entry may have moved leadership, and only a leader may answer for leases.
+        // An applied entry may have changed the leader, and only the leader may serve lease
+        // requests.
         self.check_leadership();
         for reader in self.reads.take_ready(applied) {
             match reader {
@@ -60,7 +61,7 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Applies one entry. An error is the reason why this member must stop.
+    /// Applies one entry. An error is fatal, and the member must stop.
     fn apply(&mut self, entry: &Entry, turn: &mut Turn<C>) -> Result<(), String> {
         assert_eq!(entry.index, self.applied().next(), "entries are applied in order, each once");
         self.checkpoints.applied(entry.data.len());
@@ -69,13 +70,16 @@ impl<C: Clients> Node<C> {
             EntryKind::ConfChange => EntryData::ConfChange(&entry.data),
             EntryKind::ConfChangeV2 => {
                 let index = entry.index;
-                return Err(format!("entry {index} is a joint change, which no etcd proposes"));
+                return Err(format!(
+                    "entry {index} is a joint configuration change, which etcd never proposes"
+                ));
             }
         };
         let previous = Term(self.store.applied().1);
         let before = (entry.kind == EntryKind::ConfChange).then(|| self.store.view().conf());
         let version = self.store.membership().version();
-        // Where nobody waits, nothing is kept for a reply: a replay would keep it for every entry.
+        // Retain response data only for awaited requests. Otherwise replay would retain it for
+        // every entry.
         let is_awaited = |id| self.writes.is_awaited(id);
         let applied = self.store.apply_for(entry.index.0, entry.term.0, data, is_awaited);
         let mut applied = applied.map_err(|fatal| fatal.to_string())?;
@@ -87,8 +91,8 @@ impl<C: Clients> Node<C> {
         }
         turn.events.extend(self.store.take_compaction().map(Event::Compacted));
         turn.events.extend(self.store.take_state_point().map(Event::StateHashed));
-        // Also one that was refused: Raft counts changes that are under way, and must hear the end
-        // of each.
+        // Pass rejected changes to Raft too: it tracks pending changes and must see each one
+        // complete.
         if let Some(change) = applied.conf_change.take() {
             self.apply_conf_change(&change, turn);
             // Admitting a deferred learner can evict other members, and Raft must drop them too.
@@ -112,7 +116,7 @@ impl<C: Clients> Node<C> {
         self.raft.apply_conf_change(change);
         turn.events.push(Event::Members);
         let removed = change.kind == ConfChangeKind::Remove;
-        // A removed member does not know that it is one, and would go on asking for votes.
+        // A removed member may not know of its removal and would keep requesting votes.
         if removed {
             self.senders.forget(change.node);
         }
@@ -121,15 +125,15 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Returns true if etcd could replay the log after a stop. Otherwise the next turns write a
-    /// checkpoint that covers the v2 requests and downgrades in it.
+    /// Returns true if etcd could replay the log after shutdown. Otherwise the following turns
+    /// write a checkpoint that covers the v2 requests and downgrades in the log.
     pub fn prepare_stop(&mut self) -> bool {
         self.checkpoints.prepare_stop()
     }
 
     fn check_checkpoint(&mut self, turn: &mut Turn<C>) {
-        // A checkpoint of a state that the log does not name yet must not be durable before it
-        // does.
+        // A checkpoint based on an installed snapshot must not become durable before the WAL
+        // records that snapshot.
         if self.received_snapshots.is_installing() || !self.checkpoints.begin_if_due(&self.store) {
             return;
         }

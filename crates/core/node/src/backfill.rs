@@ -1,14 +1,16 @@
-//! Backfill: entries that a follower lacks are read back from the log's segments into memory.
+//! Reads entries from the WAL back into memory for a lagging follower.
 //!
-//! Memory keeps a few thousand applied entries, which a busy cluster writes in less than a second.
-//! Without backfill, each restart of a follower would cost the transfer of the whole state.
+//! Only a few thousand applied entries stay in memory, and a busy cluster writes that many in under
+//! a second. Without backfill, every follower restart would require a full snapshot.
 //!
-//! Raft asks for a snapshot as always. While the entries are read that request is put off, and Raft
-//! repeats it with each heartbeat. Then it finds the entries, or it asks again and gets its way.
+//! Raft requests a snapshot as usual. The node defers that request while it reads the entries, and
+//! Raft repeats it on every heartbeat. Afterward, Raft either finds the entries in memory or
+//! requests the snapshot again, and this time the node sends it.
 //!
 //! Invariants:
-//! - One span is read at a time.
-//! - No entry is read twice for one follower, so one that is not helped by it is sent the state.
+//! - At most one span of entries is being read at a time.
+//! - No entry is read twice for the same follower, so a follower that backfill does not help
+//!   receives a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -18,28 +20,29 @@ use quoin_wal::Span;
 use crate::node::Node;
 use crate::{Clients, Event, Turn};
 
-/// What is and was read for followers.
+/// Tracks the WAL reads made for lagging followers.
 #[derive(Debug, Default)]
 pub(crate) struct Backfill {
     is_reading: bool,
-    /// The end of the last span that was asked for on behalf of each follower.
+    /// The last index of the most recent span requested for each follower.
     tried: BTreeMap<NodeId, Index>,
 }
 
 impl<C: Clients> Node<C> {
-    /// Takes the entries that [`Event::Backfill`] asked for, or the news that they are not there.
+    /// Delivers the entries requested by [`Event::Backfill`], or `None` if they could not be read.
     pub fn backfilled(&mut self, entries: Option<Vec<Entry>>) {
         self.backfill.is_reading = false;
         let Some(entries) = entries else { return };
-        // Of the first one, which the follower has, Raft keeps the term only.
+        // The follower already has the first entry, so Raft keeps only its term.
         let sizes: Vec<usize> = entries.iter().skip(1).map(|entry| entry.data.len()).collect();
-        // Memory may have given up more entries meanwhile, and a log has no gaps.
+        // This fails if the in-memory log was compacted further in the meantime, leaving a gap.
         if self.raft.prepend(entries) {
             self.retention.prepended(&sizes);
         }
     }
 
-    /// Returns true if the snapshot that Raft wants to send is put off, because the log may do.
+    /// Tries to serve follower `to` from the WAL instead of sending a snapshot. Returns true if the
+    /// snapshot was deferred.
     pub(crate) fn try_backfill(&mut self, to: NodeId, turn: &mut Turn<C>) -> bool {
         let Some(span) = self.missing_span(to) else { return false };
         if !self.backfill.is_reading {
@@ -56,12 +59,13 @@ impl<C: Clients> Node<C> {
         true
     }
 
-    /// The entries from a follower's last one up to those in memory, if they are worth reading.
+    /// Returns the span from the follower's last entry to the start of the in-memory log, or `None`
+    /// if a snapshot is required or cheaper.
     fn missing_span(&self, follower: NodeId) -> Option<Span> {
-        // A member without a log needs the state in any case: that of a restored cluster does not
-        // follow from its entries.
+        // A follower with an empty log always needs a snapshot, because the state of a restored
+        // cluster cannot be derived from its entries.
         let first = self.raft.stalled_at(follower).filter(|index| *index > Index::ZERO)?;
-        // A state that fits into the cache is sent sooner than a segment is searched.
+        // Sending a store that fits in the memory budget is faster than scanning a WAL segment.
         let state_bytes = self.store.view().size();
         let max_bytes = state_bytes.min(self.retention.backfill_bytes());
         let span = Span { first, last: self.raft.last_compacted(), max_bytes };

@@ -1,23 +1,23 @@
-//! A queue of requests that are found by their IDs.
+//! A queue of values, sorted by request ID.
 //!
-//! IDs grow with time, and requests end nearly in the order in which they came. So they stand in a
-//! row by their IDs, and the one that is looked for is mostly the first. A map would allocate, and
-//! search, for each.
+//! Request IDs increase over time and requests complete roughly in arrival order, so most lookups
+//! hit the front of the queue. A map would allocate and search for every request.
 //!
 //! Invariants:
-//! - IDs ascend.
-//! - The first place is taken.
+//! - IDs are in ascending order.
+//! - The first slot is occupied.
 
 use std::collections::VecDeque;
 
-/// Places of requests that are gone, beyond as many as there are requests.
+/// Number of vacant slots allowed in addition to one per stored value. Exceeding it compacts the
+/// queue.
 const VACANT_MAX: usize = 1024;
 
-/// Values by request ID, the oldest first.
+/// Values by request ID, oldest first.
 #[derive(Debug)]
 pub(crate) struct ById<T> {
     places: VecDeque<(u64, Option<T>)>,
-    /// How many places are taken.
+    /// Number of occupied slots.
     len: usize,
 }
 
@@ -30,13 +30,13 @@ impl<T> ById<T> {
         self.len
     }
 
-    /// Adds a value. Returns the one that had the ID before, if any.
+    /// Inserts a value and returns the previous value for `id`, if any.
     pub(crate) fn insert(&mut self, id: u64, value: T) -> Option<T> {
         let is_newest = self.places.back().is_none_or(|(last, _)| *last < id);
         let at = if is_newest { Err(self.places.len()) } else { self.find(id) };
         let old = match at {
             Ok(at) => self.places[at].1.replace(value),
-            // Several threads make IDs, so one may come a little later than the next.
+            // Several threads generate IDs, so IDs can arrive slightly out of order.
             Err(at) => {
                 self.places.insert(at, (id, Some(value)));
                 None
@@ -50,7 +50,6 @@ impl<T> ById<T> {
         self.find(id).is_ok_and(|at| self.places[at].1.is_some())
     }
 
-    /// Takes out the value with an ID.
     pub(crate) fn remove(&mut self, id: u64) -> Option<T> {
         let at = self.find(id).ok()?;
         let value = self.places[at].1.take()?;
@@ -58,7 +57,7 @@ impl<T> ById<T> {
         while self.places.front().is_some_and(|(_, value)| value.is_none()) {
             self.places.pop_front();
         }
-        // A request that never ends would otherwise keep the places of all that came after it.
+        // Otherwise a request that never completes would pin the slots of all later requests.
         if self.places.len() > 2 * self.len + VACANT_MAX {
             self.places.retain(|(_, value)| value.is_some());
             self.places.shrink_to(VACANT_MAX);
@@ -66,23 +65,22 @@ impl<T> ById<T> {
         Some(value)
     }
 
-    /// The oldest ID and its value.
+    /// Returns the oldest ID and its value.
     pub(crate) fn first(&self) -> Option<(u64, &T)> {
         let (id, value) = self.places.front()?;
         value.as_ref().map(|value| (*id, value))
     }
 
-    /// The values, the oldest first.
+    /// Iterates over the values, oldest first.
     pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
         self.places.iter().filter_map(|(_, value)| value.as_ref())
     }
 
-    /// Takes out all values, the oldest first.
+    /// Removes and returns all values, oldest first.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = T> + use<T> {
         std::mem::replace(self, Self::new()).places.into_iter().filter_map(|(_, value)| value)
     }
 
-    /// Forgets all values.
     pub(crate) fn clear(&mut self) {
         self.places.clear();
         self.places.shrink_to(VACANT_MAX);
@@ -103,7 +101,8 @@ mod tests {
 
     use super::*;
 
-    /// Each step adds an ID near the newest one, or takes one out that is some way behind it.
+    /// Each step inserts or removes an ID close to the newest ID, in both the queue and a
+    /// `BTreeMap`.
     #[test]
     fn behaves_like_a_map() {
         let (mut queue, mut map) = (ById::new(), BTreeMap::new());
@@ -127,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_never_ends_keeps_no_room_for_others() {
+    fn stuck_request_does_not_pin_vacant_slots() {
         let mut queue = ById::new();
         queue.insert(1, ());
         for id in 2..100_000 {

@@ -1,15 +1,17 @@
-//! When a checkpoint is due, and when writes must wait for one.
+//! Decides when to write a checkpoint and when to apply backpressure to proposals.
 //!
-//! There are three reasons: the log has grown long or expensive to replay; records that are
-//! in no file fill the memory; or files are mostly dead, and a checkpoint rewrites them. The first
-//! two cost an index of the whole store each time, so what they save must have grown in
-//! proportion to it. The third one also strikes in a store that is idle, and after a snapshot was
-//! received: the checkpoint removes the files of the state that is no longer used.
+//! There are three main triggers:
+//! - The log has become long or expensive to replay.
+//! - Unflushed records (those not yet in a segment file) use too much memory.
+//! - The segment files hold many dead bytes, which a checkpoint reclaims by rewriting them.
 //!
-//! Records that are in no file are in memory. Where clients write faster than checkpoints can,
-//! proposals wait from [`BACKLOG_MULTIPLE`] times the bytes on that make a checkpoint due. They
-//! wait only while a checkpoint or the work after it is under way, which ends by itself, so nothing
-//! waits for ever.
+//! Every checkpoint writes an index of the whole store, so the first two thresholds scale with the
+//! size of that index. The third trigger also fires on an idle store, and after a received
+//! snapshot, where the checkpoint removes the files of the replaced state.
+//!
+//! If clients write faster than checkpoints can flush, proposals are held back once the unflushed
+//! bytes exceed [`BACKLOG_MULTIPLE`] times the checkpoint threshold. They are held only while a
+//! checkpoint or its follow-up work is in progress, so they never wait indefinitely.
 
 use quoin_raft::{Index, SnapshotMeta};
 use quoin_store::Store;
@@ -19,69 +21,71 @@ use crate::Options;
 #[cfg(test)]
 mod tests;
 
-/// Bytes of records in no file that are no reason for a checkpoint, however small the budget is.
+/// Lower bound on the unflushed bytes that trigger a checkpoint, regardless of the memory budget.
 const UNFLUSHED_MIN: usize = 8 << 20;
-/// Replay work, beyond one unit per entry, that makes a checkpoint due: that of changing as many
-/// keys. A large store also waits for one unit per [`INDEX_BYTES_PER_WORK`] bytes of its index.
+/// Replay work that triggers a checkpoint, in changed keys beyond one per entry. For a large store,
+/// the threshold rises to one unit per [`INDEX_BYTES_PER_WORK`] bytes of its index.
 const REPLAY_WORK_MIN: u64 = 250_000;
 const INDEX_BYTES_PER_WORK: u64 = 16;
-/// How often the bytes that make a checkpoint due may be in no file before proposals wait: 128 MiB
-/// with the memory budget of 32 MiB, or four times the index of a large store.
+/// Proposals are held back when the unflushed bytes exceed this multiple of the checkpoint
+/// threshold. That is 128 MiB with a 32 MiB memory budget, or four times the index size of a large
+/// store.
 const BACKLOG_MULTIPLE: usize = 8;
-/// Ticks of rest after a checkpoint with an index of more than [`REST_INDEX_BYTES`]. Under a high
-/// load one would follow the other, and each writes the whole index again.
+/// Cooldown after a checkpoint whose index exceeds [`REST_INDEX_BYTES`]. Without it, heavy load
+/// would cause back-to-back checkpoints that each rewrite the whole index.
 const REST_TICKS: u64 = 10;
 const REST_INDEX_BYTES: u64 = 64 << 10;
-/// The rest ends early when this many times the bytes that make a checkpoint due are in no file,
-/// which leaves the next one time before proposals wait.
+/// The cooldown is cut short when the unflushed bytes reach this multiple of the checkpoint
+/// threshold. This leaves time for the next checkpoint before proposals are held back.
 const REST_MULTIPLE: usize = 3;
-/// Bytes that rewriting must give back at least, also as a part of all bytes of files.
+/// Segment files are rewritten only if that frees at least this many bytes, and at least `1 /
+/// DEAD_PART` of their total size.
 const DEAD_MIN: u64 = 1 << 20;
 const DEAD_PART: u64 = 16;
-/// Ticks between the end of one checkpoint and the next for the sake of files.
+/// Minimum delay between a checkpoint and the next checkpoint that only reclaims disk space.
 const REWRITE_TICKS: u64 = 20;
-/// Ticks until a checkpoint that could not be written is tried again for the sake of memory or
-/// files.
+/// Delay after a failed checkpoint before memory pressure or dead bytes can trigger another.
 const RETRY_TICKS: u64 = 100;
 
-/// The time of the next checkpoint.
+/// Schedules checkpoints.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
     snapshot_count: u64,
     unflushed_max: usize,
-    /// The state of the checkpoint that was begun last, or that the member began with.
+    /// Log index of the most recently started checkpoint, or of the state loaded at startup.
     last_index: Index,
-    /// The index of the last one that the log knows.
+    /// Log index of the newest checkpoint passed to the WAL for recording.
     logged: Index,
-    /// Bytes of the last index.
+    /// Size of the key index that the last checkpoint wrote.
     last_bytes: u64,
-    /// Bytes of entries since.
+    /// Bytes of entries applied since the last checkpoint started.
     log_bytes: u64,
-    /// [`Store::replay_work`] when the last one began.
+    /// Value of [`Store::replay_work`] when the last checkpoint started.
     last_work: u64,
     under_way: bool,
-    /// When one may begin for the sake of memory, and of files.
+    /// Earliest ticks at which memory pressure (this field) and reclaimable files (the next field)
+    /// may trigger a checkpoint.
     memory_not_before: u64,
     files_not_before: u64,
     rest_until: u64,
     now: u64,
-    /// Whether rewriting files is worth it.
+    /// Whether the segment files hold enough dead bytes to justify a rewrite.
     rewrites: bool,
     /// Whether a received snapshot left unused files, and whether the checkpoint in progress will
     /// remove them.
     has_unused_files: bool,
     removes_unused_files: bool,
-    /// The last entry that etcd must not replay.
+    /// Index of the last entry that etcd must not replay: a v2 request or a downgrade.
     last_unreplayable: Index,
     is_stopping: bool,
     /// The last entry that lowered the cluster version.
     last_downgrade: Index,
-    /// A checkpoint that the log shall name with the next turn.
+    /// A finished checkpoint that the next turn records in the WAL.
     to_log: Option<SnapshotMeta>,
 }
 
 impl Checkpoints {
-    /// For a member that begins with the state after an entry.
+    /// Creates the scheduler for a member whose initial state is at `last_index`.
     pub(crate) fn new(last_index: Index, options: &Options) -> Self {
         Self {
             snapshot_count: options.snapshot_count,
@@ -106,7 +110,7 @@ impl Checkpoints {
         }
     }
 
-    /// Takes note of an entry that was applied.
+    /// Records that an entry of `bytes` bytes was applied.
     pub(crate) fn applied(&mut self, bytes: usize) {
         self.log_bytes += bytes as u64;
     }
@@ -116,49 +120,55 @@ impl Checkpoints {
         self.last_unreplayable = index;
     }
 
-    /// Makes a checkpoint due at once, because the cluster version was lowered. The older etcd
+    /// Makes a checkpoint due immediately, because the cluster version was lowered. An older etcd
     /// panics if it replays the entry that set the higher version.
     pub(crate) fn applied_downgrade(&mut self, index: Index) {
         (self.last_downgrade, self.last_unreplayable) = (index, index);
     }
 
-    /// Makes a checkpoint due if there is a v2 request after the last one. etcd replays the log
-    /// from its last snapshot record, and since 3.6 panics at such a request. Returns true once
-    /// that record is on its way to the log, or is not needed.
+    /// Makes a checkpoint due if a v2 request or downgrade was applied after the last checkpoint.
+    ///
+    /// etcd replays the log from its last snapshot record and, since 3.6, panics on a v2 request.
+    /// Returns true once the snapshot record has been handed to the WAL, or if none is needed.
     pub(crate) fn prepare_stop(&mut self) -> bool {
         self.is_stopping = true;
         self.last_unreplayable <= self.logged && self.to_log.is_none()
     }
 
-    /// Takes note that a state of the leader was installed, which the log knows.
+    /// Records that a snapshot from the leader was installed at `index`. The installation writes
+    /// its own WAL record.
     pub(crate) fn installed(&mut self, index: Index) {
         (self.last_index, self.logged, self.last_work) = (index, index, 0);
     }
 
-    /// Schedules a checkpoint after a received snapshot was installed or refused. The delay lets
-    /// the log thread adopt or discard it first.
+    /// Schedules a checkpoint after a received snapshot was installed or rejected. The delay lets
+    /// the log thread adopt or discard the snapshot's files first.
     pub(crate) fn snapshot_decided(&mut self) {
         self.has_unused_files = true;
         self.files_not_before = self.now.saturating_add(REWRITE_TICKS);
     }
 
-    /// Looks at the files. While the store is being tidied, they are about to change.
+    /// Advances the clock and reevaluates whether the segment files are worth rewriting. No rewrite
+    /// is scheduled while `tidying`, because garbage collection is still changing the dead byte
+    /// count.
     pub(crate) fn tick(&mut self, now: u64, store: &Store, tidying: bool) {
         self.now = now;
-        // A small store is rewritten for a megabyte, a large one only for a part that matters:
-        // rewriting costs what is alive.
+        // The cost of a rewrite is proportional to the live bytes, so a large store waits until a
+        // significant fraction is dead.
         let (all, dead) = store.file_bytes();
         self.rewrites = !tidying && dead >= DEAD_MIN.max(all / DEAD_PART);
     }
 
-    /// Takes note that a checkpoint was written with an index of so many bytes, or was not.
+    /// Records that a checkpoint finished. `index_bytes` is the size of its key index, or `None` if
+    /// the write failed.
     pub(crate) fn ended(&mut self, now: u64, index_bytes: Option<u64>) {
         self.under_way = false;
         self.has_unused_files |= self.removes_unused_files && index_bytes.is_none();
         if index_bytes.is_some_and(|bytes| bytes > REST_INDEX_BYTES) {
             self.rest_until = now.saturating_add(REST_TICKS);
         }
-        // Beyond that rest memory does not wait after a success: it is filled meanwhile.
+        // After a success, memory pressure waits only for the cooldown, because memory keeps
+        // filling.
         let (memory_pause, files_pause) =
             if index_bytes.is_some() { (0, REWRITE_TICKS) } else { (RETRY_TICKS, RETRY_TICKS) };
         self.memory_not_before = now.saturating_add(memory_pause);
@@ -167,7 +177,8 @@ impl Checkpoints {
         self.rewrites = false;
     }
 
-    /// Lets the log know that there is a checkpoint, unless it knows of this one or a later one.
+    /// Queues a snapshot record for the WAL, unless this checkpoint or a later one is already
+    /// recorded.
     pub(crate) fn announce(&mut self, meta: SnapshotMeta) {
         if meta.index > self.logged {
             self.logged = meta.index;
@@ -175,17 +186,17 @@ impl Checkpoints {
         }
     }
 
-    /// Takes the checkpoint that the log does not know of.
+    /// Takes the checkpoint that is waiting to be recorded in the WAL.
     pub(crate) fn take_for_log(&mut self) -> Option<SnapshotMeta> {
         self.to_log.take()
     }
 
-    /// Returns true if a checkpoint is to be written now, and takes note of that.
+    /// Returns true if a checkpoint should start now, and marks it as in progress.
     pub(crate) fn begin_if_due(&mut self, store: &Store) -> bool {
         let applied = Index(store.applied().0);
         let entries = applied.0.saturating_sub(self.last_index.0);
-        // Each checkpoint writes an index of the whole store. In a store with many keys and few
-        // changes, one per so many entries would write far more than the changes themselves.
+        // Each checkpoint writes an index of the whole store. With many keys and few changes, a
+        // trigger based on the entry count alone would write far more bytes than the changes.
         let long_log = entries >= self.snapshot_count && self.log_bytes >= self.last_bytes / 2;
         let work = store.replay_work().saturating_sub(self.last_work).saturating_sub(entries);
         let is_expensive = work >= REPLAY_WORK_MIN.max(self.last_bytes / INDEX_BYTES_PER_WORK);
@@ -198,8 +209,8 @@ impl Checkpoints {
             || (self.now >= self.memory_not_before && is_full)
             || (self.now >= self.files_not_before && frees_files);
         let rests = self.now < self.rest_until && self.backlog(store).factor() < REST_MULTIPLE;
-        // Until the last checkpoint is taken over, the store does not know what is in files
-        // already.
+        // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
+        // which records are already on disk.
         if !due || rests || self.under_way || store.is_placing() {
             return false;
         }
@@ -211,13 +222,13 @@ impl Checkpoints {
         true
     }
 
-    /// Bytes of records in no file that make a checkpoint due.
+    /// Returns the number of unflushed bytes that triggers a checkpoint.
     fn due_bytes(&self) -> usize {
         let in_proportion = usize::try_from(self.last_bytes / 2).unwrap_or(usize::MAX);
         self.unflushed_max.max(in_proportion)
     }
 
-    /// What waits to be put into files.
+    /// Returns the unflushed bytes and the thresholds that apply to them.
     pub(crate) fn backlog(&self, store: &Store) -> Backlog {
         let (bytes, due_bytes) = (store.unflushed_bytes(), self.due_bytes());
         let max_bytes = due_bytes.saturating_mul(BACKLOG_MULTIPLE);
@@ -226,27 +237,27 @@ impl Checkpoints {
     }
 }
 
-/// The records that wait to be put into files, and are in memory until then.
+/// The records that are held in memory until a checkpoint flushes them to segment files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// Bytes of the records.
+    /// Total size of the unflushed records.
     pub bytes: usize,
-    /// Bytes that make a checkpoint due.
+    /// Size that triggers a checkpoint.
     pub due_bytes: usize,
-    /// Bytes beyond which proposals wait.
+    /// Size above which proposals are held back.
     pub max_bytes: usize,
-    /// Whether a checkpoint or the work after it is under way.
+    /// Whether a checkpoint or its follow-up work is in progress.
     pub is_being_worked_off: bool,
 }
 
 impl Backlog {
-    /// Whether proposals wait.
+    /// Returns true if proposals must wait for the backlog to shrink.
     pub(crate) fn holds_back(self) -> bool {
         self.is_being_worked_off && self.bytes > self.max_bytes
     }
 
-    /// How often the bytes that make a checkpoint due are there: by so much the background must go
-    /// faster.
+    /// Returns the backlog as a multiple of the checkpoint threshold. Background work speeds up by
+    /// this factor.
     #[must_use]
     pub fn factor(self) -> usize {
         self.bytes / self.due_bytes.max(1)

@@ -1,5 +1,5 @@
-//! The first half of a turn: what waits goes to Raft, and what Raft has ready goes to the log, to
-//! peers and to the second half.
+//! The consensus phase of a turn: passes pending requests to Raft, and routes Raft's `Ready` to the
+//! WAL, the peers and the apply phase.
 
 use quoin_raft::{Body, Entry, Message, NodeId, ProgressState, Ready, Snapshot, SnapshotMeta};
 use quoin_store::{Checkpoint, ConfState};
@@ -9,12 +9,12 @@ use crate::received_snapshots::received_id;
 use crate::{Clients, Event, Failure, Turn};
 
 impl<C: Clients> Node<C> {
-    /// Hands waiting proposals and reads to Raft.
+    /// Passes pending proposals and reads to Raft.
     pub(crate) fn hand_over(&mut self) {
         let leader = self.raft.leader();
         let can_propose = self.leadership.takes_proposals(leader, self.options.id);
-        // Records that are in no file are in memory, and clients can write faster than checkpoints
-        // can.
+        // Backpressure: unflushed records stay in memory, and clients can write faster than
+        // checkpoints flush.
         let is_held = self.writes.has_proposals() && self.backlog().holds_back();
         self.counts.held_turns += u64::from(is_held);
         if self.writes.has_proposals() && can_propose && !is_held {
@@ -23,7 +23,8 @@ impl<C: Clients> Node<C> {
         let raft = &mut self.raft;
         self.forwarded.offer(self.now, |batch| can_propose && raft.propose(batch.to_vec()).is_ok());
         self.propose_for_leases();
-        // After the lessor, which may have asked for a confirmation that the same round can give.
+        // Start the read round after the lease proposals, so that it can also confirm leadership
+        // for the lessor.
         let retry_at = self.now + self.options.read_retry_ticks;
         let retried = self.reads.retry_rounds(self.now, retry_at);
         let started = self.reads.start_round(retry_at);
@@ -33,12 +34,11 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Takes what Raft has ready. Returns the entries to apply.
+    /// Moves Raft's `Ready` into `turn` and returns the committed entries to apply.
     pub(crate) fn consensus_turn(&mut self, turn: &mut Turn<C>) -> Vec<Entry> {
         let ready = self.raft.ready();
         self.note_leader(turn);
-        // The log may begin after a checkpoint once it names it, and gives up its older segments
-        // then.
+        // Once the WAL records a checkpoint, the segments before it can be released.
         turn.log.snapshot = self.checkpoints.take_for_log();
         turn.log.release = turn.log.snapshot.as_ref().map(|meta| meta.index);
         turn.log.must_sync = turn.log.snapshot.is_some();
@@ -47,7 +47,7 @@ impl<C: Clients> Node<C> {
             return Vec::new();
         };
         turn.idle = false;
-        // Asked before parts of it are taken out.
+        // Evaluate this before taking the snapshot out of `ready`.
         let writes = ready.needs_write();
         if let Some(snapshot) = ready.snapshot.take() {
             self.install(snapshot, ready.number, turn);
@@ -58,12 +58,12 @@ impl<C: Clients> Node<C> {
         turn.log.hard_state = hard_state;
         turn.log.entries = entries;
         turn.log.must_sync |= must_sync;
-        // Votes and acknowledgements go with the work: they are promises about bytes on disk.
+        // Votes and acknowledgments assert that data is on disk, so they wait for the sync.
         turn.log.messages = ready.messages_after_sync;
         for message in ready.messages {
             self.send(message, turn);
         }
-        // A confirmation that no round waits for is one that came too late.
+        // A confirmation that matches no round arrived after that round was retried or timed out.
         for read in ready.read_states {
             let known = self.reads.confirm(&read.context, read.index);
             self.counts.slow_reads += u64::from(!known);
@@ -71,7 +71,7 @@ impl<C: Clients> Node<C> {
         committed
     }
 
-    /// Has the received snapshots removed that consensus did not install.
+    /// Schedules the deletion of received snapshots that Raft did not install.
     fn discard_refused(&mut self, turn: &mut Turn<C>) {
         turn.log.discard.extend(self.received_snapshots.refuse_rest());
         if turn.log.adopt.is_some() || !turn.log.discard.is_empty() {
@@ -79,7 +79,8 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Tells the outside of another leader, and the reads that the one before can confirm no more.
+    /// Emits an event if the leader changed, and fails the reads that the previous leader had not
+    /// confirmed.
     fn note_leader(&mut self, turn: &mut Turn<C>) {
         let leader = self.raft.leader();
         if !self.leadership.update(leader, self.now) {
@@ -87,7 +88,7 @@ impl<C: Clients> Node<C> {
         }
         turn.events.push(Event::Leader(leader));
         if leader.is_none() {
-            // The next one may come before the deadline of any read.
+            // Keep the reads pending: a new leader may be elected before their deadlines.
             return;
         }
         let lost = self.reads.take_unconfirmed();
@@ -97,16 +98,17 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// A snapshot message takes the state as of now, which is never older than what Raft asked for.
-    /// Its data are the v2 store and in it the members, which etcd before 3.8 wants to read, and
-    /// etcd 3.5 believes.
+    /// Queues a message for sending.
+    ///
+    /// A snapshot message is filled in with the current state, which is never older than the state
+    /// Raft requested. Its `data` is the v2 store, including the membership: etcd before 3.8
+    /// expects it, and etcd 3.5 treats it as authoritative.
     fn send(&mut self, message: Message, turn: &mut Turn<C>) {
         let Body::Snapshot(_) = &message.body else {
             turn.messages.push(message);
             return;
         };
-        // Another message of the same turn may have shown that the receiver has what it needs. The
-        // whole state would be on its way for nothing.
+        // A later message in this turn may have shown that the follower no longer needs a snapshot.
         let progress = self.raft.status().progress;
         if progress.get(&message.to).is_none_or(|peer| peer.state != ProgressState::Snapshot) {
             return;
@@ -128,12 +130,16 @@ impl<C: Clients> Node<C> {
         self.store.checkpoint(ConfState { voters, learners })
     }
 
-    /// Replaces the state with the one that came from the leader.
+    /// Replaces the store with a snapshot received from the leader.
     fn install(&mut self, snapshot: Snapshot, work: u64, turn: &mut Turn<C>) {
         let meta = snapshot.meta;
         let store = self.received_snapshots.install(meta.id(), work);
-        assert_eq!(meta.index.0, store.applied().0, "the state stands at its snapshot's index");
-        // The state says who the members are, so nobody needs to be confirmed.
+        assert_eq!(
+            meta.index.0,
+            store.applied().0,
+            "the received store is at the snapshot's index"
+        );
+        // The snapshot carries the current membership, which supersedes the confirmed senders.
         self.senders.clear();
         self.store = store;
         self.store.set_memory_budget(self.options.memory_budget);

@@ -1,8 +1,8 @@
-//! Where the files of a member are.
+//! Paths within a member's data directory.
 
 use std::path::{Path, PathBuf};
 
-/// The files of one member.
+/// The directories that hold one member's files.
 #[derive(Clone, Debug)]
 pub struct DataDir {
     wal: PathBuf,
@@ -11,33 +11,33 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Returns the files below a data-dir.
+    /// Returns the default layout under the data directory `root`.
     #[must_use]
     pub fn new(root: &Path) -> Self {
         let member = root.join("member");
         Self { wal: member.join("wal"), store: member.join("store"), snap: member.join("snap") }
     }
 
-    /// Moves the log to a directory of its own.
+    /// Uses `wal` as the WAL directory instead of the default.
     #[must_use]
     pub fn with_wal(self, wal: &Path) -> Self {
-        // Without a trailing slash, so that a suffix names a sibling and not a child.
+        // Strip any trailing slash, so that appending a suffix names a sibling and not a child.
         Self { wal: wal.components().collect(), ..self }
     }
 
-    /// The log.
+    /// Returns the WAL directory.
     #[must_use]
     pub fn wal(&self) -> PathBuf {
         self.wal.clone()
     }
 
-    /// The checkpoints.
+    /// Returns the directory of checkpoints and their segment files.
     #[must_use]
     pub fn store(&self) -> PathBuf {
         self.store.clone()
     }
 
-    /// The database and the snapshots of an etcd.
+    /// Returns the directory of the etcd database and `.snap` files.
     #[must_use]
     pub fn snap(&self) -> PathBuf {
         self.snap.clone()

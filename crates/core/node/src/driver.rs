@@ -1,17 +1,15 @@
-//! The driver: hands inputs to a node and carries out its turns, in the order that safety rests on.
+//! Feeds inputs to a node and executes its turns in the order that safety requires.
 //!
-//! An [`Environment`] does what a turn asks for. The consensus thread of the server is one, with a
-//! clock and a queue; the simulator is another one, with a seed. Both run this code, so the order
-//! that is simulated is the order that is shipped.
+//! An [`Environment`] performs the I/O that a turn requests. The server's consensus thread and the
+//! simulator both implement it and both run this driver, so the simulator tests the same ordering
+//! that runs in production. The caller decides when to run a turn and how many to run.
 //!
 //! Invariants:
-//! - What a turn says before it is durable promises nothing about the log. Votes and
-//!   acknowledgements are in the work for the log, which says them after its sync.
-//! - A view is published before a client is answered from it, and after what led to it is on its
-//!   way to those who watch.
-//! - Where a member cannot go on, nothing more is said or shown.
-//!
-//! Not here: when a turn is due, and how many are run at once.
+//! - Messages sent before the WAL sync make no claim about the log. Votes and acknowledgments
+//!   travel with the log work and are sent after its sync.
+//! - A view is published after the changes that led to it are queued for watchers, and before any
+//!   client receives a response based on it.
+//! - After a fatal error, the member sends and publishes nothing more.
 
 use bytes::Bytes;
 use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
@@ -21,161 +19,165 @@ use crate::{
     Answer, Clients, Counts, Event, Fatal, LeaseCall, LogWork, Node, Status, Turn, Urgency,
 };
 
-/// What a member reacts to.
+/// An input to a node.
 #[derive(Debug)]
 pub enum Input<C: Clients> {
-    /// Time has moved on by one tick.
+    /// The logical clock advanced by one tick.
     Tick,
-    /// An encoded request to replicate, under its request ID.
+    /// A client request to replicate.
     Propose {
-        /// The request ID, which is also in `data`.
+        /// The request ID, which is also encoded in `data`.
         id: u64,
-        /// The request as it will stand in the log.
+        /// The encoded request, which becomes the entry payload.
         data: Bytes,
-        /// Whether it may take the places that are kept.
+        /// Whether the request may use the capacity reserved for urgent writes.
         urgency: Urgency,
-        /// Who waits until it is applied.
+        /// The waiter to complete when the entry is applied.
         waiter: C::Write,
     },
-    /// An encoded change of members to replicate, under its request ID; see
-    /// [`Node::change_members`].
+    /// A membership change to replicate. See [`Node::change_members`].
     ChangeMembers {
-        /// The request ID, which is also in `data`.
+        /// The request ID, which is also encoded in `data`.
         id: u64,
-        /// The change as it will stand in the log.
+        /// The encoded change, which becomes the entry payload.
         data: Bytes,
-        /// The learner that it promotes, if it promotes one.
+        /// The learner being promoted, if the change is a promotion.
         promotes: Option<NodeId>,
-        /// Who waits until it is applied.
+        /// The waiter to complete when the entry is applied.
         waiter: C::Write,
     },
     /// A linearizable read to confirm.
     Read(C::Read),
-    /// A question about a lease.
+    /// A lease renewal or TTL query.
     Lease(LeaseCall, C::Lease),
-    /// A question for all leases.
+    /// A request to list all leases.
     ListLeases(C::LeaseList),
     /// A message from a peer.
     Message(Message),
-    /// The state that a leader sent, with the message that announced it; see
+    /// A snapshot message from the leader, with the store loaded from its data. See
     /// [`Node::step_snapshot`].
     Snapshot(Message, Box<Store>),
-    /// A member lists this sender.
+    /// Another member confirmed that this previously unknown sender belongs to the cluster.
     SenderConfirmed(NodeId),
-    /// Messages to this peer are being lost.
+    /// The transport cannot deliver messages to this peer.
     Unreachable(NodeId),
-    /// Sending a snapshot to this peer has ended, well or not.
+    /// A snapshot transfer to this peer finished. The flag is true on success.
     SnapshotSent(NodeId, bool),
-    /// Entries were read back from the log, or not.
+    /// The entries read from the WAL for a lagging follower, or `None` if the read failed.
     Backfilled(Option<Vec<Entry>>),
-    /// A checkpoint was written, or not.
+    /// The checkpoint that was written, or `None` if the write failed.
     Checkpointed(Option<Box<(SnapshotMeta, Written)>>),
-    /// Leadership shall move to this member.
+    /// Transfer leadership to this member.
     TransferLeader(NodeId),
-    /// The first election shall come as if so many ticks had passed.
+    /// Advance the election timer by this many ticks, so that the first election starts sooner.
     HastenElection(u32),
-    /// This member shall campaign now.
+    /// Start an election immediately.
     Campaign,
 }
 
-/// What is new to readers with one turn.
+/// The state that one turn publishes to readers and watchers.
 #[derive(Debug)]
 pub struct Published {
-    /// The states right before compactions, the oldest first, for those who follow all changes.
+    /// The views from just before each compaction in this turn, oldest first. Watchers need them to
+    /// see every change.
     pub passed: Vec<View>,
-    /// The newest state.
+    /// The newest view.
     pub view: View,
-    /// Whether the members in it may be others than before.
+    /// Whether the cluster membership may have changed.
     pub members_changed: bool,
 }
 
-/// The world around one node. None of the calls waits for a disk, a peer or a client.
+/// The I/O that the driver performs on behalf of a node.
+///
+/// No method may block on a disk, a peer or a client. Returning `Err` stops the member in the
+/// middle of a turn.
 pub trait Environment {
-    /// Who waits for answers.
+    /// The waiter types that identify pending client requests.
     type Clients: Clients;
-    /// Why a member stops in the middle of a turn. One that ends its process has no value for it.
+    /// The reason the member stopped in the middle of a turn. An environment that exits the process
+    /// instead can use an uninhabited type.
     type End;
 
     /// Returns the node.
     fn node(&mut self) -> &mut Node<Self::Clients>;
 
-    /// Returns the highest number of log work that is durable.
+    /// Returns the sequence number of the latest log work that is durable.
     fn durable(&mut self) -> u64;
 
-    /// Returns true if messages to this peer have a way.
+    /// Returns true if the transport can currently deliver messages to `peer`.
     fn is_reachable(&mut self, peer: NodeId) -> bool;
 
-    /// A turn is about to be run.
+    /// Called before the node computes a turn.
     ///
     /// # Errors
-    /// If the member stops here; so for all calls.
+    /// Returns an error to stop the member.
     fn begin_turn(&mut self) -> Result<(), Self::End>;
 
-    /// A turn was run and is about to be carried out.
+    /// Called after the node computes a turn and before the driver executes it.
     fn end_turn(&mut self, counts: Counts, events: &[Event]);
 
-    /// Tells an operator what consensus did. Nothing depends on it.
+    /// Logs Raft events for the operator. Correctness does not depend on this.
     fn note(&mut self, notices: &[Notice]);
 
     /// Sends messages to peers.
     ///
     /// # Errors
-    /// As above.
+    /// Returns an error to stop the member.
     fn send(&mut self, messages: Vec<Message>) -> Result<(), Self::End>;
 
-    /// Hands work to the log, which does it in this order; see [`LogWork`].
+    /// Submits work to the WAL, which must process it in submission order. See [`LogWork`].
     ///
     /// # Errors
-    /// As above.
+    /// Returns an error to stop the member.
     fn write_log(&mut self, work: LogWork) -> Result<(), Self::End>;
 
-    /// Tells those who watch the store of the v2 API what changed in it.
+    /// Delivers changes in the v2 store to v2 watchers.
     ///
     /// # Errors
-    /// As above.
+    /// Returns an error to stop the member.
     fn publish_v2(&mut self, changes: V2Changes) -> Result<(), Self::End>;
 
-    /// Shows a new state to readers and watchers.
+    /// Publishes a new view to readers and watchers.
     ///
     /// # Errors
-    /// As above.
+    /// Returns an error to stop the member.
     fn publish(&mut self, published: Published) -> Result<(), Self::End>;
 
-    /// Shows what the node knows of its cluster.
+    /// Publishes the node's Raft status.
     fn publish_status(&mut self, status: Status);
 
-    /// Reacts to an event, for example by work in the background.
+    /// Handles an event, for example by starting background work.
     ///
     /// # Errors
-    /// As above.
+    /// Returns an error to stop the member.
     fn handle(&mut self, event: Event) -> Result<(), Self::End>;
 
-    /// Gives clients their answers.
+    /// Delivers results to waiting clients.
     ///
     /// # Errors
-    /// As above.
+    /// Returns an error to stop the member.
     fn answer(&mut self, answers: Vec<Answer<Self::Clients>>) -> Result<(), Self::End>;
 
-    /// Asks the members about a sender that consensus does not know. If one lists it, the answer is
-    /// [`Input::SenderConfirmed`].
+    /// Asks the known members whether the unknown `sender` belongs to the cluster. If a member
+    /// lists it, the environment must deliver [`Input::SenderConfirmed`].
     fn ask_about(&mut self, sender: NodeId);
 
-    /// A message was refused, which the member survives.
+    /// Reports a nonfatal error for a peer message that the node rejected.
     fn refused(&mut self, error: StepError);
 
-    /// Ends this member, which must say nothing more.
+    /// Stops the member after a fatal error. The member must send nothing afterward.
     fn fail(&mut self, fatal: Fatal) -> Self::End;
 }
 
-/// Hands an input to the node. What comes of it is in the next turn.
+/// Passes an input to the node. Its effects appear in the next turn.
 ///
 /// # Errors
-/// If the member stops here.
+/// Returns an error if the input reveals a fatal inconsistency and the member must stop.
 pub fn react<E: Environment>(environment: &mut E, input: Input<E::Clients>) -> Result<(), E::End> {
     match take(environment.node(), input) {
         Ok(()) => {}
         Err(StepError::UnknownSender(sender)) => environment.ask_about(sender),
-        // Whatever this member said from now on could contradict what it has promised.
+        // Any further message could contradict this member's earlier votes or acknowledgments.
         Err(error) if error.is_fatal() => return Err(environment.fail(Fatal::Log(error))),
         Err(error) => environment.refused(error),
     }
@@ -206,26 +208,25 @@ fn take<C: Clients>(node: &mut Node<C>, input: Input<C>) -> Result<(), StepError
     Ok(())
 }
 
-/// Runs one turn and carries it out. Returns true if nothing moved: no further turn is needed until
-/// there is new input.
+/// Runs one turn and executes its effects. Returns true if the node is idle, in which case no
+/// further turn is needed until new input arrives.
 ///
 /// # Errors
-/// If the member stops here.
+/// Returns an error if the member stops during the turn.
 pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::End> {
-    // What became durable meanwhile counts from this turn on: the own copy of an entry, the own
-    // vote.
+    // Report finished syncs first, so that this turn counts the member's own entries and vote.
     let durable = environment.durable();
     environment.node().persisted(durable);
     let leader = environment.node().raft().leader();
     let is_other = !leader.is_none() && leader != environment.node().options().id;
     if is_other {
-        // A proposal that is sent to a dead leader is lost until its deadline, so it waits here
-        // instead.
+        // A proposal forwarded to a dead leader is lost and its client waits for the timeout, so
+        // the node holds proposals while the leader is unreachable.
         let is_reachable = environment.is_reachable(leader);
         environment.node().set_leader_reachable(is_reachable);
     }
     environment.begin_turn()?;
-    // Nothing has left this member until the turn is carried out.
+    // Computing the turn has no external effects. They all happen in `carry_out`.
     let mut turn = environment.node().turn();
     environment.end_turn(std::mem::take(&mut turn.counts), &turn.events);
     let idle = turn.idle;
@@ -235,27 +236,26 @@ pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::End> {
 
 fn carry_out<E: Environment>(environment: &mut E, turn: Turn<E::Clients>) -> Result<(), E::End> {
     environment.note(&turn.notices);
-    // First, because followers write entries to their disks while this member writes them to its
-    // own.
+    // Send first, so that followers write the entries in parallel with this member's WAL write.
     if !turn.messages.is_empty() {
         environment.send(turn.messages)?;
     }
     if !turn.log.is_empty() {
         environment.write_log(turn.log)?;
     }
-    // Before the view, because who knows the view may not miss what led to it.
+    // Publish v2 changes before the view, so that a client that sees the view cannot miss them.
     environment.publish_v2(turn.v2)?;
     if let Some(view) = turn.view {
         let members_changed = turn.events.iter().any(|event| matches!(event, Event::Members));
         environment.publish(Published { passed: turn.passed, view, members_changed })?;
     }
     environment.publish_status(turn.status);
-    // Before the answers, because who is answered may look for what the events set going.
+    // Handle events before responding, because a client may immediately check for their effects.
     for event in turn.events {
         environment.handle(event)?;
     }
-    // Answers of entries before the one that failed are held back too: their clients ask another
-    // member.
+    // A fatal error also suppresses the responses for earlier entries of this turn. Those clients
+    // retry on another member.
     if let Some(fatal) = turn.fatal {
         return Err(environment.fail(fatal));
     }

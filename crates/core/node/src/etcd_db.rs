@@ -1,14 +1,14 @@
 //! Keeps `member/snap/db` a valid etcd database, and holds its lock.
 //!
-//! The member never reads this copy of its state. Installers take its absence for "no data",
-//! scripts copy it as a backup, and etcd starts from it after a rollback.
+//! The member never reads this copy of its state. It exists because installers treat a missing file
+//! as "no data", scripts copy it as a backup, and etcd starts from it after a rollback.
 //!
 //! Invariants:
-//! - The file is a complete database or a marker, which etcd and all restore tools reject.
+//! - The file is either a complete database or a marker, which etcd and all restore tools reject.
 //! - The database is never ahead of the durable log. It may be behind: etcd then replays the log,
 //!   or refuses to start if the log records a later snapshot.
-//! - A new file is locked before it gets the name, so etcd, which waits for that lock, never runs
-//!   concurrently with the member.
+//! - A new file is locked before it is renamed into place, so etcd, which waits for that lock,
+//!   never runs concurrently with the member.
 //!
 //! [`Policy`] decides when to write. The caller provides the thread, the clock and the free space.
 
@@ -33,9 +33,10 @@ pub use policy::{Action, Facts, Policy, Reason, has_space, should_release};
 pub use quoin_bbolt::{Origin, Stamp};
 pub use snap_files::{guard_version, write_snap_file};
 
-/// Unfinished files have names with this prefix, which etcd removes too.
+/// Name prefix of temporary files. etcd also removes files with this prefix.
 const DRAFT: &str = "db.tmp";
-/// Bytes between two syncs of a draft. A sync of the log may have to wait for that many.
+/// Bytes written between syncs of the temporary file. This bounds the data that a WAL sync can
+/// queue behind.
 const STEP_BYTES: u64 = 2 << 20;
 
 /// The locked `member/snap/db` of a member.
@@ -43,14 +44,14 @@ const STEP_BYTES: u64 = 2 << 20;
 pub struct EtcdDb {
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
-    /// None while the file does not exist.
+    /// The file lock, or `None` while the file does not exist.
     lock: Option<Box<dyn Lock>>,
 }
 
 /// The progress of a refresh.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
-    /// Bytes that are durable.
+    /// Bytes written and synced so far.
     pub written: u64,
     /// The size of the complete file.
     pub total: u64,
@@ -62,19 +63,20 @@ pub enum EtcdDbError {
     /// Another process holds the lock.
     #[error("{path:?} is in use by another process; stop the etcd or quoin that uses it")]
     InUse {
-        /// The database.
+        /// The path of the database.
         path: PathBuf,
     },
-    /// Another process has the log, or the log cannot be listed.
+    /// Another process holds the WAL lock, or the WAL directory cannot be listed.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The state cannot be read.
+    /// The store could not be exported.
     #[error(transparent)]
     Export(#[from] ExportError),
-    /// The disk is full, or would be too close to it.
+    /// The disk is full, or the write would leave too little free space.
     #[error("not enough free disk space")]
     NoSpace,
-    /// The caller stopped the refresh, or the log does not record the state yet.
+    /// The caller canceled the refresh, or the view comes from a snapshot that the WAL does not
+    /// record yet.
     #[error("the refresh was canceled")]
     Canceled,
     /// The file system failed.
@@ -88,11 +90,12 @@ pub enum EtcdDbError {
 }
 
 impl EtcdDb {
-    /// Locks the data directory. Call it before recovery, and [`Self::recovered`] afterwards.
-    /// A new member gets an empty database; no other directory is changed.
+    /// Locks the data directory. Call this before recovery, and [`Self::recovered`] after it.
+    ///
+    /// Writes an empty database for a new member. An existing data directory is not modified.
     ///
     /// # Errors
-    /// If another process uses the directory, or the file system fails.
+    /// Fails if another process uses the directory, or on an I/O error.
     pub fn lock(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, EtcdDbError> {
         let mut db = Self { fs: Arc::clone(fs), dir: dir.clone(), lock: None };
         let has_log = Wal::lock(fs.as_ref(), &dir.wal())?.is_some();
@@ -110,10 +113,11 @@ impl EtcdDb {
         Ok(db)
     }
 
-    /// Removes the drafts of an earlier process, and writes a marker if the file is missing.
+    /// Removes temporary files left by a previous process, or writes a marker if the database is
+    /// missing.
     ///
     /// # Errors
-    /// If the file system fails.
+    /// Fails on an I/O error.
     pub fn recovered(&mut self) -> Result<(), EtcdDbError> {
         let snap = self.dir.snap();
         if !self.exists(&self.path())? {
@@ -145,7 +149,8 @@ impl EtcdDb {
         self.dir.snap().join("db")
     }
 
-    /// Returns the writer of the file, or None if it is missing or unreadable.
+    /// Returns what kind of file is in place (a quoin copy, a marker or another database), or
+    /// `None` if it is missing or unreadable.
     #[must_use]
     pub fn origin(&self) -> Option<Origin> {
         Origin::read(self.fs.as_ref(), &self.path()).ok()
@@ -157,11 +162,13 @@ impl EtcdDb {
         self.fs.open(&self.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
     }
 
-    /// Replaces the file atomically with the database of `view`, and returns its size. `proceed`
-    /// runs before each step, and may wait or fail.
+    /// Atomically replaces the file with a database built from `view`, and returns its size.
+    ///
+    /// `proceed` is called before each step. It can block to throttle the write, or fail to cancel
+    /// it.
     ///
     /// # Errors
-    /// As `proceed`, or if the state or the disk fails. The draft is removed then.
+    /// Fails if `proceed`, the export or the write fails. The temporary file is then removed.
     pub fn refresh(
         &mut self,
         view: &View,
@@ -169,8 +176,8 @@ impl EtcdDb {
         proceed: &mut dyn FnMut(Progress) -> Result<(), EtcdDbError>,
     ) -> Result<u64, EtcdDbError> {
         let (index, term) = view.applied();
-        // A snapshot from the leader is published before the log records it, and keeps its
-        // provisional name until then.
+        // A snapshot from the leader is published before the WAL records it, and keeps its
+        // provisional name until then. Writing it now would put the database ahead of the log.
         let received = ReceivedId::list(self.fs.as_ref(), &self.dir.store()).unwrap_or_default();
         if received.iter().any(|id| (id.index, id.term) == (index, term)) {
             return Err(EtcdDbError::Canceled);
@@ -186,7 +193,8 @@ impl EtcdDb {
     /// Replaces the file with a marker.
     ///
     /// # Errors
-    /// If the file system fails. On a full disk, a missing file is still created, as zeros.
+    /// Fails on an I/O error. If the disk is full and the file is missing, a zero-filled file is
+    /// still created.
     pub fn mark(&mut self, reason: Reason) -> Result<(), EtcdDbError> {
         let marker = Origin::marker(reason.text());
         match self.replace(|file, path| file.write_at(&marker, 0).map_err(failed(path))) {
@@ -194,12 +202,13 @@ impl EtcdDb {
             other => return other,
         }
         if !self.exists(&self.path())? {
-            // Installers need the name. A sparse file takes no block, and bbolt rejects its zeros.
+            // Installers need the file to exist. A sparse file uses no blocks, and bbolt rejects
+            // its zeros.
             self.replace(|file, path| file.set_len(marker.len() as u64).map_err(failed(path)))?;
             return Err(EtcdDbError::NoSpace);
         }
-        // Overwriting needs no free block. The meta pages go first, so a crash leaves no database
-        // that looks valid but is truncated.
+        // Overwriting in place needs no free blocks. Overwrite the meta pages before truncating, so
+        // a crash cannot leave a truncated database that looks valid.
         let overwrite = || {
             let file = self.fs.open(&self.path(), OpenMode::ReadWrite)?;
             file.write_at(&marker, 0)?;
@@ -219,8 +228,8 @@ impl EtcdDb {
         let lock = publish(fs, &snap.join(DRAFT), &self.path(), fill)?;
         let old = self.lock.replace(lock);
         fs.sync_dir(&snap).map_err(failed(&snap))?;
-        // A waiting etcd has the old file open and gets its lock next. This comes after the sync,
-        // because until then a crash can bring the old file back.
+        // A waiting etcd has the old file open and acquires its lock next, so invalidate that file.
+        // This must follow the sync, because until then a crash can restore the old file.
         let invalidated = old.map(|old| old.invalidate_if_unlinked(&Origin::marker("Replaced.")));
         invalidated.unwrap_or(Ok(())).map_err(failed(&snap))
     }
@@ -230,10 +239,10 @@ impl EtcdDb {
     }
 }
 
-/// Locks a data directory that a tool is about to fill.
+/// Locks a new data directory that a tool is about to populate.
 ///
 /// # Errors
-/// If another process uses or has filled the directory, or the file system fails.
+/// Fails if another process uses or has already populated the directory, or on an I/O error.
 pub fn lock_new(fs: &dyn FileSystem, dir: &DataDir) -> Result<Box<dyn Lock>, EtcdDbError> {
     let path = dir.snap().join("db");
     create_snap_dir(fs, dir)?;
@@ -242,10 +251,11 @@ pub fn lock_new(fs: &dyn FileSystem, dir: &DataDir) -> Result<Box<dyn Lock>, Etc
     if is_empty.map_err(failed(&path))? { Ok(lock) } else { Err(EtcdDbError::InUse { path }) }
 }
 
-/// Writes the database and the snapshot file of `view`, under the lock of [`lock_new`].
+/// Writes the database and the `.snap` file for `view`. The caller must hold the lock from
+/// [`lock_new`].
 ///
 /// # Errors
-/// If the state or the disk fails.
+/// Fails if the export or the write fails.
 pub fn write_new(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -261,7 +271,7 @@ pub fn write_new(
     fs.sync_dir(&snap).map_err(failed(&snap))
 }
 
-/// The v2 keys go along, so that restoring a copy of the file keeps them.
+/// Exports `view` including its v2 keys, so that restoring a copy of the file preserves them.
 fn export_of(view: &View) -> Result<DbExport, ExportError> {
     DbExport::with_v2(view.clone(), &view.conf())
 }
@@ -287,7 +297,8 @@ fn write_database(
     file.write_at(&stamp.encode(), Stamp::OFFSET).map_err(failed(path))
 }
 
-/// Writes a locked draft, syncs it and renames it. The caller syncs the directory.
+/// Locks, writes and syncs the temporary file `draft`, then renames it to `path`. The caller must
+/// sync the directory.
 fn publish(
     fs: &dyn FileSystem,
     draft: &Path,
@@ -301,7 +312,7 @@ fn publish(
         file.sync_all().map_err(failed(draft))?;
         fs.rename(draft, path).map_err(failed(path))
     };
-    // If the removal fails too, the next start removes the draft.
+    // If the removal also fails, the next startup removes the temporary file.
     write().inspect_err(|_| drop(fs.remove(draft)))?;
     Ok(lock)
 }

@@ -1,16 +1,17 @@
-//! From a data-dir of ours to one that etcd starts on, as the same member of the same cluster.
+//! Exports a quoin data directory as an etcd data directory for the same member and cluster.
 //!
 //! ```text
-//! <target>/member/snap/db                    the state after the last committed entry
-//! <target>/member/snap/<term>-<index>.snap   the members at that entry, for etcd before 3.6
-//! <target>/member/wal/                       a new log: that entry as a snapshot, then what the
-//!                                            old log has behind it, the term and the vote
+//! <target>/member/snap/db                    the state at the last committed entry
+//! <target>/member/snap/<term>-<index>.snap   the membership at that entry, for etcd before 3.6
+//! <target>/member/wal/                       a new WAL: a snapshot record for that entry, all
+//!                                            later entries, and the term and vote
 //! ```
 //!
 //! Invariants:
-//! - The member forgets nothing that it has promised: its vote, and entries that it acknowledged
-//!   although it did not know them to be committed.
-//! - Our own data-dir is only read. The new one gets its name when it is complete and durable.
+//! - The member keeps its vote and every entry that it acknowledged, including entries not known to
+//!   be committed.
+//! - The source directory is only read. The target is renamed into place once it is complete and
+//!   durable.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,85 +29,87 @@ use crate::recover::{RecoverError, data_of, newest_state};
 #[cfg(test)]
 mod tests;
 
-/// A data-dir for etcd that was written.
+/// Summary of a completed export.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exported {
-    /// Which member of which cluster it is.
+    /// The member and cluster IDs.
     pub metadata: Metadata,
     /// Index of the last entry in the database.
     pub index: u64,
-    /// Term of that entry.
+    /// Term of the last entry in the database.
     pub term: u64,
     /// The newest revision in the database.
     pub revision: i64,
-    /// How many entries the log has behind the database.
+    /// Number of WAL entries after the database's last entry.
     pub entries: usize,
-    /// The cluster version that etcd will find.
+    /// The cluster version in the exported data.
     pub version: Option<ClusterVersion>,
-    /// Whether there is something of clients in the v2 store, with which no etcd since 3.6 starts.
+    /// Whether the v2 store holds client data. etcd 3.6 and later refuse to start if it does.
     pub is_v2_used: bool,
 }
 
-/// Why no data-dir for etcd was written. What was begun of it stays under its unfinished name.
+/// An error from exporting a data directory. Any partial output remains in `member.unfinished`.
 #[derive(Debug, Error)]
 pub enum ExportDirError {
-    /// Our own data-dir cannot be read.
+    /// The source data directory cannot be read.
     #[error(transparent)]
     Source(#[from] RecoverError),
-    /// A log cannot be read or written.
+    /// The source WAL cannot be read, or the target WAL cannot be written.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// An entry of the log cannot be applied.
+    /// A log entry cannot be applied.
     #[error(transparent)]
     Entry(#[from] Fatal),
     /// The database cannot be written.
     #[error(transparent)]
     Database(#[from] ExportError),
-    /// The file system refused an operation.
+    /// A file system operation failed.
     #[error("cannot {action} {path:?}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the file system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A member runs on the data-dir.
+    /// A member is running on the source data directory.
     #[error("{path:?} is in use by another process; stop the member first")]
     InUse {
-        /// The log.
+        /// The WAL directory.
         path: PathBuf,
     },
-    /// The member has nothing to write.
+    /// The member has not applied any entries, so there is nothing to export.
     #[error("the member in {path:?} has not applied any entry yet")]
     Empty {
-        /// The log.
+        /// The WAL directory.
         path: PathBuf,
     },
-    /// There is something in the way.
-    #[error("there is a {path:?} already")]
+    /// The target already contains a member directory, complete or partial.
+    #[error("{path:?} already exists")]
     Exists {
         /// The file or directory.
         path: PathBuf,
     },
-    /// The log ends with entries that the older etcd does not understand.
+    /// The WAL has uncommitted entries that the target etcd version does not understand.
     #[error(
-        "{entries} entries at the end of the log are newer than an etcd of that version and not \
-         known to be committed; start the member again, wait until it serves, and stop it"
+        "{entries} entries at the end of the log are not supported by that etcd version \
+         and are not known to be committed; restart the member, wait until it serves \
+         requests, and stop it"
     )]
     Unsettled {
-        /// How many there are.
+        /// The number of unsupported entries.
         entries: usize,
     },
 }
 
-/// Writes a data-dir for etcd at `target` from that of a member that is stopped. If a version is
-/// given and the cluster is at a later one, etcd will find the cluster at the given one: all
-/// members must be exported alike then.
+/// Exports the data directory of a stopped member to `target`, in etcd's format.
+///
+/// If `version` is lower than the cluster version, the exported cluster version is lowered to it.
+/// All members must then be exported with the same `version`.
 ///
 /// # Errors
-/// As the type says.
+/// See `ExportDirError`.
 pub fn export(
     fs: &Arc<dyn FileSystem>,
     source: &DataDir,
@@ -115,7 +118,7 @@ pub fn export(
 ) -> Result<Exported, ExportDirError> {
     let _lock = lock(fs.as_ref(), &source.wal())?;
     let (member, draft) = (target.join("member"), target.join("member.unfinished"));
-    // A copy over another copy could mix the files of two states.
+    // Writing over an earlier export could mix the files of two states.
     for path in [&member, &draft] {
         if fs.exists(path).map_err(io_error("look for", path))? {
             return Err(ExportDirError::Exists { path: path.clone() });
@@ -124,12 +127,11 @@ pub fn export(
     let state = State::read(fs, source, version)?;
     let State { metadata, checkpoint, meta, hard_state, entries, revision, version, is_v2_used } =
         state;
-    // Everything is written below another name, and that is changed last: an etcd finds all or
-    // nothing.
+    // Write under a temporary name and rename last, so etcd finds a complete directory or none.
     let snap = draft.join("snap");
     fs.create_dir_all(&snap).map_err(io_error("create", &snap))?;
     let database = snap.join("db");
-    // Excludes a second export to this target, and a member that starts there before the last sync.
+    // Blocks a concurrent export to this target, and a member starting there before the final sync.
     let _target_lock = fs.lock(&database).map_err(io_error("lock", &database))?;
     write_database(fs.as_ref(), &database, &checkpoint)?;
     let snap_file = checkpoint.snap_file();
@@ -137,7 +139,7 @@ pub fn export(
     write_file(fs.as_ref(), &snap.join(name), [Ok(snap_file.encode())])?;
     fs.sync_dir(&snap).map_err(io_error("sync", &snap))?;
     write_log(fs, &draft.join("wal"), &metadata, &meta, &hard_state, &entries)?;
-    // The content must be durable before the name that promises it.
+    // The contents must be durable before the rename.
     fs.sync_dir(&draft).map_err(io_error("sync", &draft))?;
     fs.rename(&draft, &member).map_err(io_error("rename", &draft))?;
     fs.sync_dir(target).map_err(io_error("sync", target))?;
@@ -146,35 +148,38 @@ pub fn export(
     Ok(Exported { metadata, index, term, revision, entries, version, is_v2_used })
 }
 
-/// What a stopped member has, for a copy that begins a cluster of its own. Entries that are not
-/// known to be committed are not in it.
+/// The committed state of a member, used to seed a new cluster. Entries not known to be committed
+/// are excluded.
 pub struct Settled {
-    /// Term and commit index, which is that of the last entry of the state.
+    /// The hard state. Its commit index is the last entry applied to `view`.
     pub hard_state: HardState,
-    /// The state.
+    /// The store contents.
     pub view: View,
-    /// The members and the v2 store.
+    /// The membership and the v2 store.
     pub snap_file: SnapFile,
-    /// The files that the view reads from must stay.
+    /// Keeps the member from starting and deleting files that `view` reads.
     _lock: Option<Arc<dyn Lock>>,
 }
 
-/// Reads a member that is stopped and changes nothing. It cannot be started while the value lives.
+/// Reads the committed state of a stopped member without modifying its files. The member cannot
+/// start until the returned value is dropped.
 ///
 /// # Errors
-/// As the type says.
+/// See `ExportDirError`.
 pub fn settled(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Settled, ExportDirError> {
     let lock = lock(fs.as_ref(), &source.wal())?;
     Ok(State::read(fs, source, None)?.settled(Some(lock)))
 }
 
-/// Reads a member that may be running. Only the v2 store and the membership of the result may be
-/// used: they are in memory, while the member may delete the files of v3 values.
+/// Reads the committed state of a member that may be running.
+///
+/// Use only the v2 store and the membership of the result. They are in memory, whereas the member
+/// may delete the files that hold v3 values.
 ///
 /// # Errors
-/// As the type says.
+/// See `ExportDirError`.
 pub fn settled_v2(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Settled, ExportDirError> {
-    /// A checkpoint of the member deletes files that an attempt was about to read.
+    /// Reads are retried because a concurrent checkpoint can delete the files being read.
     const ATTEMPTS: usize = 5;
     let mut read = settled(fs, source);
     if matches!(read, Err(ExportDirError::InUse { .. })) {
@@ -188,7 +193,7 @@ pub fn settled_v2(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Settled,
     read
 }
 
-/// A running member holds this lock, whether it is quoin or etcd.
+/// Acquires the WAL lock, which both quoin and etcd hold while running.
 fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Arc<dyn Lock>, ExportDirError> {
     let path = wal.to_owned();
     match Wal::lock(fs, wal) {
@@ -197,16 +202,16 @@ fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Arc<dyn Lock>, ExportDirError
     }
 }
 
-/// What a member has, after the last entry that is known to be committed.
+/// A member's state at its last entry known to be committed, plus the rest of its log.
 struct State {
     metadata: Metadata,
     checkpoint: Checkpoint,
     meta: SnapshotMeta,
     hard_state: HardState,
-    /// The entries behind.
+    /// The entries after that state, which are not known to be committed.
     entries: Vec<Entry>,
     revision: i64,
-    /// The cluster version, which was lowered if that was asked for.
+    /// The cluster version, after any requested downgrade.
     version: Option<ClusterVersion>,
     is_v2_used: bool,
 }
@@ -230,8 +235,8 @@ impl State {
         let mut applied = 0;
         for entry in &entries {
             let is_alone = store.view().conf().voters == [metadata.node.0];
-            // What is not known to be committed may be replaced by another leader, so it stays in
-            // the log and does not get into the state. A lone voter needs nobody else to commit.
+            // Another leader may overwrite uncommitted entries, so keep them in the log and do not
+            // apply them. A sole voter is its own quorum, so all its entries count.
             if entry.index > hard_state.commit && !is_alone {
                 break;
             }
@@ -243,7 +248,7 @@ impl State {
         if index == 0 {
             return Err(ExportDirError::Empty { path: source.wal() });
         }
-        // What a lone voter has in its log is committed, whether or not it has written so.
+        // A sole voter's entries are committed even if its stored commit index lags.
         hard_state.commit = Index(index);
         if let Some(target) = target {
             lower_to(&mut store, target, &entries)?;
@@ -271,8 +276,8 @@ impl State {
     }
 }
 
-/// Lowers the cluster version if it is later. The entries behind the state go along, so an etcd of
-/// that version must know them.
+/// Lowers the cluster version to `target` if it is higher. Fails if etcd at that version would not
+/// understand one of the uncommitted `entries`, which are exported too.
 fn lower_to(
     store: &mut Store,
     target: ClusterVersion,
@@ -280,8 +285,7 @@ fn lower_to(
 ) -> Result<(), ExportDirError> {
     let mut newer = 0;
     for entry in entries {
-        // An entry that the older program does not know would end it, at this start and at every
-        // other.
+        // An unknown entry would crash the older etcd on every startup.
         newer += usize::from(!Store::is_known_to(data_of(entry)?, target));
     }
     if newer > 0 {

@@ -1,17 +1,17 @@
-//! Proposals of other members that arrive while leadership moves.
+//! Buffers proposals forwarded by other members during a leadership change.
 //!
-//! Raft drops them, and their clients would wait for the request timeout. The node holds them until
-//! a leader takes proposals again. Each is passed on at most once.
+//! Raft would drop them, and their clients would wait for the request timeout. The node holds them
+//! until a leader accepts proposals again. Each batch is proposed at most once.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Further proposals are dropped, as if the network had lost them.
+/// Buffer capacity. Proposals beyond it are dropped, as if the network had lost them.
 const BYTES_MAX: usize = 64 << 20;
 const BATCHES_MAX: usize = 16 << 10;
 
-/// Batches with their deadlines, oldest first.
+/// Forwarded proposal batches with their deadlines, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarded {
     batches: VecDeque<(u64, Vec<Bytes>)>,
@@ -19,7 +19,7 @@ pub(crate) struct Forwarded {
 }
 
 impl Forwarded {
-    /// Holds a batch until the tick `deadline`, if there is capacity.
+    /// Buffers a batch until the tick `deadline`, or drops it if the buffer is full.
     pub(crate) fn push(&mut self, batch: Vec<Bytes>, deadline: u64) {
         if self.bytes < BYTES_MAX && self.batches.len() < BATCHES_MAX {
             self.bytes += batch.iter().map(Bytes::len).sum::<usize>();
@@ -27,7 +27,7 @@ impl Forwarded {
         }
     }
 
-    /// Drops expired batches and offers the others, until `propose` refuses one.
+    /// Drops expired batches and passes the others to `propose` in order, until it returns false.
     pub(crate) fn offer(&mut self, now: u64, mut propose: impl FnMut(&[Bytes]) -> bool) {
         while let Some((deadline, batch)) = self.batches.front()
             && (*deadline <= now || propose(batch))
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_passed_on_once_and_only_before_its_deadline() {
+    fn batch_is_proposed_once_and_only_before_deadline() {
         let mut forwarded = Forwarded::default();
         forwarded.push(vec!["late".into()], 5);
         forwarded.push(vec!["kept".into()], 9);

@@ -1,10 +1,10 @@
-//! The leader as this node knows it: who, since when, and whether there is a way to it.
+//! Tracks the current leader, when it became known, and whether it is reachable.
 //!
-//! Not here: how one is elected (`quoin_raft`).
+//! See `quoin_raft` for elections.
 
 use quoin_raft::NodeId;
 
-/// What is known of the leader.
+/// This node's knowledge of the current leader.
 #[derive(Debug)]
 pub(crate) struct Leadership {
     leader: NodeId,
@@ -14,13 +14,11 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// Nobody leads yet.
     pub(crate) fn new() -> Self {
         Self { leader: NodeId::NONE, since: 0, is_reachable: true }
     }
 
-    /// Compares the leader with the one before, which may be none. Returns true if it is another
-    /// one.
+    /// Records the current leader, which may be `NodeId::NONE`. Returns true if the leader changed.
     pub(crate) fn update(&mut self, leader: NodeId, now: u64) -> bool {
         if leader == self.leader {
             return false;
@@ -32,17 +30,19 @@ impl Leadership {
         true
     }
 
-    /// Notes whether the leader, if it is another member, can be reached.
+    /// Records whether the transport can reach a remote leader.
     pub(crate) fn set_reachable(&mut self, is_reachable: bool) {
         self.is_reachable = is_reachable;
     }
 
-    /// Whether a proposal of member `own` gets to `leader`, who may have been elected just now.
+    /// Returns true if a proposal from the local member `own` can reach `leader`. The leader is a
+    /// parameter because it may be newer than the last `update`.
     pub(crate) fn takes_proposals(&self, leader: NodeId, own: NodeId) -> bool {
         !leader.is_none() && (leader == own || self.is_reachable)
     }
 
-    /// Whether the leader came so soon after a request that the one before may have lost it.
+    /// Returns true if a new leader appeared at most `within` ticks after the tick `request`, which
+    /// suggests that the previous leader lost the request.
     pub(crate) fn came_after(&self, request: u64, within: u64) -> bool {
         request < self.since && self.since <= request + within
     }

@@ -1,17 +1,17 @@
-//! The lessor: when leases end, on the member that leads.
+//! Tracks lease deadlines on the leader.
 //!
-//! Time is an argument, in ticks. Which leases exist, and what the last checkpoint said of them,
-//! are replicated facts of the store; deadlines are known to the leader alone. A lessor lives as
-//! long as one leadership: it begins when the leader has applied the first entry of its term and is
-//! dropped when it leads no more.
+//! The caller passes the current time in ticks. The leases and their checkpointed remaining TTLs
+//! are replicated in the store, but only the leader knows the deadlines. A lessor lasts for one
+//! term: it is created when the leader applies the first entry of its term, and dropped when the
+//! leader steps down.
 //!
 //! Invariants:
-//! - A lease is not due before its time to live has passed since it was granted or last renewed.
-//! - A lease is queued by its deadline unless the end of it has been proposed.
-//! - While the log may hold what is left of a lease, a renewal must first put into the log that
-//!   all of it is left: otherwise the next leader would end the lease too early.
+//! - A lease does not expire until its TTL has elapsed since its grant or last renewal.
+//! - A lease is in the expiry queue unless its revocation has been proposed.
+//! - If the log may hold a checkpoint of a lease's remaining TTL, a renewal must clear that
+//!   checkpoint through the log first. Otherwise the next leader would expire the lease early.
 //!
-//! Not here: proposing, who waits for what, which keys end with a lease.
+//! See `node::leases` for the proposals and the waiting clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,37 +21,37 @@ mod tests;
 
 pub(crate) use clock::Clock;
 
-/// A point in time that never comes.
+/// Sentinel tick meaning "not scheduled".
 const NEVER: u64 = u64::MAX;
-/// After this time an end that was refused is proposed again, as in etcd.
+/// Delay before retrying a rejected revocation, as in etcd.
 const RETRY_S: i64 = 3;
 
-/// The time of a lease as the leader sees it.
+/// The granted and remaining TTL of a lease, as tracked by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTime {
-    /// The time to live that was granted, in seconds.
+    /// The granted TTL in seconds.
     pub granted_s: i64,
-    /// What is left of it, in whole seconds.
+    /// The remaining TTL in seconds, rounded down.
     pub left_s: i64,
 }
 
-/// A lease as the store knows it.
+/// The replicated state of a lease, used to initialize a new leader's lessor.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grant {
     pub(crate) id: i64,
     pub(crate) ttl_s: i64,
-    /// What was left at the last checkpoint, or 0 if it is all.
+    /// The remaining TTL at the last checkpoint, or 0 for the full TTL.
     pub(crate) left_s: i64,
 }
 
-/// What became of a renewal.
+/// The result of renewing a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Renewal {
-    /// The lease has all of its time to live again, in seconds.
+    /// The lease was renewed to this TTL, in seconds.
     Done(i64),
-    /// The lease lives on, but that may be said only after the log says that all of it is left.
+    /// The lease was renewed, but the response must wait until a log entry clears its checkpoint.
     MustClear,
-    /// The lease is past its deadline; its end is a matter of time.
+    /// The lease is past its deadline and will be revoked.
     Expired,
     /// There is no such lease.
     Unknown,
@@ -62,28 +62,28 @@ pub(crate) enum Renewal {
 pub(crate) struct Lessor {
     clock: Clock,
     timers: BTreeMap<i64, Timer>,
-    /// When a lease is due, and its ID.
+    /// Expiry queue of `(tick, lease ID)` pairs.
     due: BTreeSet<(u64, i64)>,
-    /// When what is left of a lease should be put into the log, and its ID.
+    /// Queue of `(tick, lease ID)` pairs for checkpointing remaining TTLs to the log.
     checkpoints: BTreeSet<(u64, i64)>,
 }
 
-/// What the leader knows about one lease.
+/// The leader's timing state for one lease.
 #[derive(Clone, Copy, Debug)]
 struct Timer {
     ttl_s: i64,
     deadline: u64,
-    /// Its place in the queue of leases that are due, or [`NEVER`] while its end is proposed.
+    /// The lease's tick in the expiry queue, or [`NEVER`] while its revocation is in flight.
     due_at: u64,
-    /// Its place in the queue of checkpoints, or [`NEVER`].
+    /// The lease's tick in the checkpoint queue, or [`NEVER`].
     checkpoint_at: u64,
-    /// The last entry that says that less than all is left, unless a later one took it back.
+    /// Log index of the lease's latest checkpoint, or `None` if there is none or it was cleared.
     marked_at: Option<u64>,
 }
 
 impl Lessor {
-    /// Returns the lessor of a new leader. Each lease gets what the log says is left of it, and
-    /// `extension` ticks more, in which its holders can find the leader.
+    /// Creates the lessor for a new leader. Each lease gets its remaining TTL from the log, plus
+    /// `extension` ticks for its holder to find the new leader.
     pub(crate) fn promoted(
         clock: Clock,
         now: u64,
@@ -92,19 +92,20 @@ impl Lessor {
     ) -> Self {
         let timer = |lease: Grant| {
             let ttl_s = clock.granted(lease.ttl_s);
-            // The log holds less than all of the time only after a checkpoint, and the leader
-            // before may have said nothing since. What it has renewed meanwhile it has cleared
-            // first.
+            // A positive `left_s` is a checkpoint. It is safe to use, because the previous leader
+            // had to clear the checkpoint before acknowledging any renewal.
             let marked = lease.left_s > 0;
             let left_s = if marked { lease.left_s.min(ttl_s) } else { ttl_s };
             let deadline = clock.deadline(now.saturating_add(extension), left_s);
-            // The next leader trusts only checkpoints of this term, so inherited ones are due now.
+            // The next leader trusts only checkpoints from this term, so rewrite inherited ones
+            // now.
             let checkpoint_at =
                 if marked { now } else { clock.next_checkpoint(now, ttl_s, deadline) };
             let marked_at = marked.then_some(0);
             (lease.id, Timer { ttl_s, deadline, due_at: deadline, checkpoint_at, marked_at })
         };
-        // Leases come by ID, and sorted pairs are much faster collected than inserted.
+        // Leases arrive sorted by ID, and collecting sorted pairs is much faster than inserting
+        // them.
         let timers: BTreeMap<i64, Timer> = leases.map(timer).collect();
         let due = timers.iter().map(|(id, timer)| (timer.due_at, *id)).collect();
         let checkpoints = timers.iter().map(|(id, timer)| (timer.checkpoint_at, *id));
@@ -112,7 +113,7 @@ impl Lessor {
         Self { clock, timers, due, checkpoints }
     }
 
-    /// Takes note that a lease was granted.
+    /// Starts tracking a newly granted lease.
     pub(crate) fn granted(&mut self, id: i64, ttl_s: i64, now: u64) {
         self.forget(id);
         let ttl_s = self.clock.granted(ttl_s);
@@ -125,7 +126,7 @@ impl Lessor {
         self.timers.insert(id, timer);
     }
 
-    /// Takes note that a lease is gone.
+    /// Stops tracking a revoked lease.
     pub(crate) fn revoked(&mut self, id: i64) {
         self.forget(id);
     }
@@ -137,13 +138,12 @@ impl Lessor {
         }
     }
 
-    /// Takes note that the entry at `index` says what is left of a lease. If that is less than the
-    /// truth (a leader of before may have proposed it late), it is corrected soon.
+    /// Records that the entry at `index` checkpointed `left_s` as the lease's remaining TTL. If the
+    /// value is too low, for example because a previous leader proposed it, schedules a correction.
     pub(crate) fn checkpointed(&mut self, id: i64, left_s: i64, index: u64, now: u64) {
         let Some(timer) = self.timers.get_mut(&id) else { return };
         if left_s <= 0 {
-            // An entry that clears takes back what stands before it in the log, and nothing that
-            // was put after it.
+            // A clearing entry cancels only checkpoints that precede it in the log.
             if timer.marked_at.is_some_and(|marked_at| marked_at <= index) {
                 timer.marked_at = None;
             }
@@ -155,11 +155,11 @@ impl Lessor {
         }
     }
 
-    /// Gives a lease all of its time to live again, unless it is past its deadline.
+    /// Resets a lease to its full TTL, unless it has expired.
     pub(crate) fn renew(&mut self, id: i64, now: u64) -> Renewal {
         let Some(timer) = self.timers.get_mut(&id) else { return Renewal::Unknown };
-        // Its end may be in the log already. Who was told that it lives on would lose its keys all
-        // the same.
+        // The revocation may already be in the log, so the client could lose its keys despite a
+        // successful renewal.
         if timer.is_expired(now) {
             return Renewal::Expired;
         }
@@ -170,28 +170,29 @@ impl Lessor {
         if timer.marked_at.is_some() { Renewal::MustClear } else { Renewal::Done(timer.ttl_s) }
     }
 
-    /// Returns the time of a lease.
+    /// Returns the granted and remaining TTL of a lease, or `None` if it does not exist.
     pub(crate) fn time(&self, id: i64, now: u64) -> Option<LeaseTime> {
         let timer = self.timers.get(&id)?;
-        // What a promotion added is not told.
+        // Do not report the extension added on leader election.
         let left_s = self.clock.left_s(timer.deadline, now).min(timer.ttl_s);
         Some(LeaseTime { granted_s: timer.ttl_s, left_s })
     }
 
-    /// Returns the leases that are past their deadline and whose end is not proposed, longest
-    /// first. Ending them is a proposal like any other, so this changes nothing.
+    /// Returns the expired leases with no revocation in flight, oldest first.
+    ///
+    /// Does not remove them: revocation must go through Raft.
     pub(crate) fn expired(&self, now: u64) -> impl Iterator<Item = i64> + '_ {
         self.due.iter().take_while(move |(at, _)| *at <= now).map(|(_, id)| *id)
     }
 
-    /// Takes note that the end of a lease has been proposed.
+    /// Records that the lease's revocation was proposed.
     pub(crate) fn ending(&mut self, id: i64) {
         if let Some(timer) = self.timers.get_mut(&id) {
             queue(&mut self.due, &mut timer.due_at, NEVER, id);
         }
     }
 
-    /// Takes note that the end of a lease was refused: it is due again after a while.
+    /// Records that the lease's revocation was rejected, and schedules a retry.
     pub(crate) fn refused(&mut self, id: i64, now: u64) {
         if let Some(timer) = self.timers.get_mut(&id) {
             let again = now.saturating_add(self.clock.ticks(RETRY_S));
@@ -199,13 +200,13 @@ impl Lessor {
         }
     }
 
-    /// Returns true if [`Lessor::take_checkpoints`] has something to look at.
+    /// Returns true if a lease is due for [`Lessor::take_checkpoints`].
     pub(crate) fn wants_checkpoint(&self, now: u64) -> bool {
         self.checkpoints.first().is_some_and(|(at, _)| *at <= now)
     }
 
-    /// Takes up to `limit` leases of which the log should say what is left: their IDs and the
-    /// seconds, where 0 means all.
+    /// Takes up to `limit` due checkpoints as `(lease ID, remaining seconds)` pairs. Zero seconds
+    /// clears the lease's checkpoint.
     pub(crate) fn take_checkpoints(&mut self, now: u64, limit: usize) -> Vec<(i64, i64)> {
         let mut taken = Vec::new();
         while taken.len() < limit {
@@ -214,15 +215,16 @@ impl Lessor {
                 break;
             }
             self.checkpoints.pop_first();
-            let timer = self.timers.get_mut(&id).expect("what is queued has a timer");
+            let timer = self.timers.get_mut(&id).expect("every queued lease has a timer");
             timer.checkpoint_at = NEVER;
-            // Its end is due: that says more than what is left.
+            // An expired lease is about to be revoked and needs no checkpoint.
             if timer.is_expired(now) {
                 continue;
             }
             let left_s = self.clock.left_at_most_s(timer.deadline, now);
             if left_s >= timer.ttl_s {
-                // A promotion has extended it, or an entry of before says too little.
+                // The full TTL remains, after an election extension or a renewal. Clear any stale
+                // checkpoint.
                 if timer.marked_at.is_some() {
                     taken.push((id, 0));
                 }
@@ -235,7 +237,8 @@ impl Lessor {
         taken
     }
 
-    /// Takes note that what [`Lessor::take_checkpoints`] returned is in the log at `index`.
+    /// Records that the checkpoints from [`Lessor::take_checkpoints`] were appended to the log at
+    /// `index`.
     pub(crate) fn checkpoint_proposed(&mut self, taken: &[(i64, i64)], index: u64) {
         for (id, left_s) in taken {
             if let Some(timer) = self.timers.get_mut(id)
@@ -246,7 +249,7 @@ impl Lessor {
         }
     }
 
-    /// Returns all leases, the one that ends first at the front.
+    /// Returns all lease IDs in expiry order, starting with those being revoked.
     pub(crate) fn by_deadline(&self) -> Vec<i64> {
         let ending = self.timers.iter().filter(|(_, timer)| timer.due_at == NEVER);
         ending.map(|(id, _)| *id).chain(self.due.iter().map(|(_, id)| *id)).collect()
@@ -259,7 +262,8 @@ impl Timer {
     }
 }
 
-/// Moves a lease to another place in a queue; `place` is where it is.
+/// Reschedules lease `id` in `queue` from tick `*place` to tick `to`, and updates `place`. Either
+/// tick may be `NEVER`, meaning not queued.
 fn queue(queue: &mut BTreeSet<(u64, i64)>, place: &mut u64, to: u64, id: i64) {
     if *place != NEVER {
         queue.remove(&(*place, id));

@@ -1,22 +1,25 @@
-//! One member as a value: consensus, state machine and recovery, without network or clock.
+//! A cluster member without network or clock: consensus, state machine and recovery.
 //!
-//! A [`Node`] takes inputs (a proposal, a read, a message from a peer, a tick, the news that the
-//! log is durable) and answers each [`Node::turn`] with everything that has to happen outside:
-//! messages to send, log work to make durable, answers for waiting clients, a new view to publish.
-//! The [`driver`] makes it happen, in the order that safety rests on. The server gives it threads,
-//! sockets and a clock; the simulator gives it a seed.
+//! A [`Node`] accepts inputs: proposals, reads, peer messages, ticks and notice of WAL syncs. Each
+//! call to [`Node::turn`] returns the resulting effects: messages to send, WAL writes, client
+//! responses and a new view to publish. The [`driver`] executes those effects in the order that
+//! safety requires. The server supplies threads, sockets and a clock. The simulator supplies a
+//! seed.
 //!
-//! In reading order: [`driver`] (how inputs and turns are carried out), [`Node`] (its inputs, then
-//! the two halves of a turn in `node::consensus` and `node::apply`), [`Turn`] (what it asks for),
-//! `writes`, `reads`, `node::leases` and `node::members` (who waits for what), [`MemberChange`] (a
-//! change of members as an entry), `lessor` (when leases end), `leadership` and `senders` (who
-//! leads, who is heard), `received_snapshots` (states of a leader), `checkpoints` (when one is
-//! due), `upkeep` (what the store does beside), `retention` (what followers may still need),
-//! [`log_work`] (what must be durable before what is said),
-//! [`recover`] (from a data-dir to a node), [`export`] (from a data-dir to one for etcd),
-//! [`request_id`], [`wire`] (raft messages as raftpb).
-//!
-//! Not here: tokio, gRPC, TLS, the wall clock, the format of any file.
+//! Suggested reading order:
+//! - [`driver`]: how inputs and turns are executed.
+//! - [`Node`]: the inputs, and the two phases of a turn in `node::consensus` and `node::apply`.
+//! - [`Turn`]: the effects of a turn.
+//! - `writes`, `reads`, `node::leases`, `node::members`: pending client requests.
+//! - [`MemberChange`]: membership changes as log entries.
+//! - `lessor`: lease expiry.
+//! - `leadership`, `senders`: the current leader, and which peers' messages are accepted.
+//! - `received_snapshots`: snapshots from the leader.
+//! - `checkpoints`, `upkeep`: checkpoint scheduling and background work in the store.
+//! - `retention`: log entries kept in memory for followers.
+//! - [`log_work`]: WAL writes, and the messages that must wait for their sync.
+//! - [`recover`], [`export`]: loading a data directory, and converting one for etcd.
+//! - [`request_id`], [`wire`]: request IDs, and the raftpb encoding of messages.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -51,9 +54,9 @@ mod waiters;
 pub mod wire;
 mod writes;
 
-/// The consensus crate, for those who carry its messages.
+/// Re-export of the Raft crate, for code that transports its messages.
 pub use quoin_raft as raft;
-/// The log crate, for those who give it a thread.
+/// Re-export of the WAL crate, for code that runs the log thread.
 pub use quoin_wal as wal;
 
 pub use checkpoints::Backlog;

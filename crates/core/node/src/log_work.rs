@@ -1,9 +1,9 @@
-//! What one turn asks of the durable log, and what may be said once it is durable.
+//! The WAL writes of one turn, and the messages that must wait until those writes are durable.
 //!
-//! Invariant: [`LogWork::messages`] and the call of [`Node::persisted`](crate::Node::persisted)
-//! come after a successful sync that covers the work. Votes and acknowledgements are promises
-//! about bytes on disk. So does [`LogWork::settle`]: a state that came from another member becomes
-//! a checkpoint only when the log names it.
+//! Invariant: the caller sends [`LogWork::messages`], calls
+//! [`Node::persisted`](crate::Node::persisted) and calls [`LogWork::settle`] only after a
+//! successful sync that covers the work. Votes and acknowledgments assert that data is on disk, and
+//! a received snapshot may become a checkpoint only once the WAL records it.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -15,28 +15,31 @@ use quoin_wal::{Position, Wal, WalError};
 
 use crate::recover::lineage;
 
-/// One batch for the log. Batches are written in the order of the turns that made them; several
-/// may share one sync.
+/// One turn's batch of WAL work. Batches are written in turn order, and several may share one sync.
 #[derive(Debug, Default)]
 pub struct LogWork {
-    /// The number to give back to [`Node::persisted`](crate::Node::persisted), if the work comes
-    /// from consensus.
+    /// The number to pass to [`Node::persisted`](crate::Node::persisted) after the sync, if the
+    /// batch contains writes from Raft.
     pub ready: Option<u64>,
     /// The term, vote and commit index to record, if they changed.
     pub hard_state: Option<HardState>,
-    /// The entries to append; they replace what the log holds at their indexes and after.
+    /// Entries to append. They replace any existing entries at or after their first index.
     pub entries: Vec<Entry>,
-    /// A state that is durable in the data-dir and lets the log begin after its index.
+    /// A snapshot record to write. Its state is already durable in the data directory, so replay
+    /// can start after its index.
     pub snapshot: Option<SnapshotMeta>,
-    /// A state that came from the leader and that the snapshot of this work names.
+    /// The received snapshot that the `snapshot` record refers to. It becomes a checkpoint after
+    /// the sync.
     pub adopt: Option<ReceivedId>,
-    /// The end of the log after this work. [`LogWork::append_to`] sets it.
+    /// The WAL position after this batch. Set by [`LogWork::append_to`].
     pub position: OnceLock<Position>,
-    /// States that came from other members and that consensus refused.
+    /// Received snapshots that Raft rejected, whose files must be deleted.
     pub discard: Vec<ReceivedId>,
-    /// Entries up to here are no longer needed: whole segments before may go.
+    /// Entries up to this index are no longer needed, so WAL segments wholly before it can be
+    /// deleted.
     pub release: Option<Index>,
-    /// False if only the commit index changed: a crash may forget that.
+    /// Whether the batch needs a sync. False if only the commit index changed, which is safe to
+    /// lose in a crash.
     pub must_sync: bool,
     /// The messages to send after the sync.
     pub messages: Vec<Message>,
@@ -51,14 +54,13 @@ impl LogWork {
         !news && !settles && self.messages.is_empty()
     }
 
-    /// Writes the work to the log, without a sync.
+    /// Appends the batch to the WAL without syncing.
     ///
     /// # Errors
-    /// If the log cannot be written. The log then refuses everything else, and the member must
-    /// stop without saying anything more.
+    /// Fails if the WAL cannot be written. The WAL then rejects all further operations, and the
+    /// member must stop without sending anything more.
     pub fn append_to(&self, wal: &mut Wal) -> Result<(), WalError> {
-        // Before the hard state: its commit index may be that of the snapshot, which the log must
-        // know then.
+        // Write the snapshot record before the hard state, whose commit index may refer to it.
         if let Some(snapshot) = &self.snapshot {
             wal.append_snapshot(snapshot)?;
         }
@@ -67,17 +69,17 @@ impl LogWork {
         Ok(())
     }
 
-    /// Settles what becomes of states that came from other members, in the directory of
-    /// checkpoints. Call it after the sync of the work and before anything is released or said.
-    /// Returns how many there were: for each, the next state may arrive.
+    /// Adopts or discards received snapshots in the checkpoint directory `dir`.
+    ///
+    /// Call this after syncing the batch, and before releasing segments or sending messages.
+    /// Returns the number of snapshots handled. Each one frees the caller to receive another.
     ///
     /// # Errors
-    /// If the file system failed. The log names a state then that is not a checkpoint yet, so the
-    /// member must stop; its next start finishes this.
+    /// Fails on an I/O error. The WAL then records a snapshot that is not yet a checkpoint, so the
+    /// member must stop. The next startup completes the adoption.
     pub fn settle(&self, fs: &dyn FileSystem, dir: &Path) -> Result<usize, CheckpointError> {
         self.record_lineage(fs, dir);
-        // First what the log names now, then what nobody needs: after a crash between them a start
-        // does the rest.
+        // Adopt before discarding. After a crash in between, recovery discards the rest.
         if let Some(taken) = self.adopt {
             taken.adopt(fs, dir)?;
         }
@@ -87,7 +89,8 @@ impl LogWork {
         Ok(usize::from(self.adopt.is_some()) + self.discard.len())
     }
 
-    /// A failure is no reason to stop: the next start records the lineage and removes old files.
+    /// Writes the lineage file of an adopted snapshot and removes older lineage files. Errors are
+    /// ignored, because the next startup does both again.
     fn record_lineage(&self, fs: &dyn FileSystem, dir: &Path) {
         if let (Some(adopted), Some(&position)) = (self.adopt, self.position.get()) {
             lineage::write(fs, dir, Index(adopted.index), position).ok();

@@ -1,6 +1,6 @@
-//! Changes of members as the entries that etcd writes.
+//! Encodes membership changes as etcd-compatible log entries.
 //!
-//! Not here: whether one is valid, which is decided when it is applied (`quoin_store`).
+//! `quoin_store` validates a change when it applies the entry.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -8,28 +8,29 @@ use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::NodeId;
 use quoin_store::Member;
 
-/// A change of one member.
+/// A change to one member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// A new member, which has not started yet.
+    /// Adds a member that has not started yet.
     Add(Member),
-    /// A new learner that the proposer has checked against a limit above the default.
+    /// Adds a learner that the proposer has already checked against a learner limit above the
+    /// default.
     AddCheckedLearner(Member),
-    /// The member with this ID leaves for good.
+    /// Permanently removes the member with this ID.
     Remove(u64),
-    /// A member can be reached elsewhere.
+    /// Changes a member's peer URLs.
     Update {
-        /// Its ID.
+        /// The member ID.
         id: u64,
-        /// Where peers reach it from now on.
+        /// The new peer URLs.
         peer_urls: Vec<String>,
     },
-    /// The learner with this ID votes from now on.
+    /// Promotes the learner with this ID to a voter.
     Promote(u64),
 }
 
 impl MemberChange {
-    /// Returns the learner that this promotes, if it promotes one.
+    /// Returns the learner's ID if this change is a promotion.
     #[must_use]
     pub fn promotes(&self) -> Option<NodeId> {
         match self {
@@ -40,7 +41,7 @@ impl MemberChange {
         }
     }
 
-    /// Returns the entry under a request ID.
+    /// Encodes the change as a `ConfChange` entry payload with the given request ID.
     #[must_use]
     pub fn encode(&self, request_id: u64) -> Bytes {
         let named = |id: u64| Member { id, ..Member::default() };
@@ -61,7 +62,7 @@ impl MemberChange {
                 let member = Member { peer_urls: peer_urls.clone(), ..named(*id) };
                 (ConfChangeType::ConfChangeUpdateNode, *id, member.to_json(None))
             }
-            // A voter is added under the ID of the learner, with a mark that tells it apart.
+            // etcd encodes a promotion as adding a voter with the learner's ID and `isPromote` set.
             Self::Promote(id) => {
                 (ConfChangeType::ConfChangeAddNode, *id, named(*id).to_json(Some(true)))
             }
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_written_as_etcd_writes_them() {
+    fn encoding_matches_etcd() {
         let peer_urls = vec!["http://a:1".to_owned()];
         let voter = Member { id: 5, peer_urls: peer_urls.clone(), ..Member::default() };
         let learner = Member { is_learner: true, ..voter.clone() };

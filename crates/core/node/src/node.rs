@@ -1,16 +1,17 @@
-//! The node: inputs queue up, a turn answers them.
+//! The node, which queues inputs and processes them in turns.
 //!
-//! A turn has two halves that share no state but the committed entries. The *consensus turn* hands
-//! waiting proposals and reads to Raft and takes its `Ready`. The *apply turn* runs committed
-//! entries through the store, publishes the view and answers who waited for them.
+//! A turn has two phases that share only the committed entries. The *consensus phase* passes
+//! pending proposals and reads to Raft and takes its `Ready`. The *apply phase* applies committed
+//! entries to the store, produces the new view and completes the waiting requests.
 //!
 //! Invariants:
-//! - Replicated state changes only in the apply turn, in log order, each entry once.
-//! - A client is answered about a write only after the entry is committed, durable here and
-//!   applied; about a read only after leadership was confirmed for a round begun after it came.
-//! - Everything that waits is bounded in number and has a deadline in ticks.
-//! - A turn makes no reply that reads what is stored: who waits for it gets what it needs to make
-//!   it.
+//! - Replicated state changes only in the apply phase, in log order, once per entry.
+//! - A write completes only after its entry is committed, locally durable and applied.
+//! - A read completes only after leadership is confirmed by a round that started after the read
+//!   arrived.
+//! - Every queue of waiters is bounded, and every waiter has a deadline in ticks.
+//! - A turn never reads stored values to build a response. The waiter receives what it needs to
+//!   build the response itself.
 
 use bytes::Bytes;
 use quoin_raft::{
@@ -33,45 +34,46 @@ use crate::{Answer, Clients, Counts, Event, Failure, LogWork, Options, RequestId
 use crate::backfill::Backfill;
 use crate::leases::{Leases, Reader};
 
-/// Reads that may wait for a confirmation.
+/// Maximum number of pending linearizable reads.
 const READS_WAITING_MAX: usize = 256 * 1024;
-/// Entries that may be committed and not applied before new proposals are refused, as in etcd.
+/// New proposals are rejected while more than this many committed entries are unapplied, as in
+/// etcd.
 const APPLY_LAG_MAX: u64 = 5000;
-/// The same for urgent ones, as in etcd with its gate `PriorityRequest`.
+/// Apply lag limit for urgent proposals, as with etcd's `PriorityRequest` feature gate.
 const URGENT_APPLY_LAG_MAX: u64 = 2 * APPLY_LAG_MAX;
 
-/// One member of the cluster.
+/// One running member of the cluster.
 ///
-/// Each field has a module of its own that alone can write what is in it.
+/// Each component is defined in its own module, which keeps its fields private.
 #[derive(Debug)]
 pub struct Node<C: Clients> {
     pub(crate) options: Options,
-    /// Ticks since the node began.
+    /// Ticks since the node was created.
     pub(crate) now: u64,
-    /// The last work for the log that is durable.
+    /// Sequence number of the latest durable log work.
     persisted: u64,
 
-    // What is replicated. Only the two halves of a turn change it.
+    // Replicated state. Only the two phases of a turn modify it.
     pub(crate) raft: Raft,
     pub(crate) store: Store,
 
-    // Who waits, and what they are told with the next turn.
+    // Pending requests, and results to deliver in the next turn.
     pub(crate) writes: Writes<C::Write>,
     pub(crate) forwarded: Forwarded,
     pub(crate) reads: Reads<Reader<C>>,
     pub(crate) leases: Leases<C>,
     pub(crate) answers: Vec<Answer<C>>,
 
-    // What is known of other members.
+    // State kept about other members.
     pub(crate) leadership: Leadership,
     pub(crate) senders: Senders,
     pub(crate) retention: Retention,
     pub(crate) backfill: Backfill,
 
-    /// Whether the log was lost and is not there again.
+    /// Whether the member lost its log and is still recovering it from the leader.
     is_refilling: bool,
 
-    // What becomes of the state in files.
+    // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) upkeep: Upkeep,
@@ -80,14 +82,14 @@ pub struct Node<C: Clients> {
 }
 
 impl<C: Clients> Node<C> {
-    /// Returns a node that stands at `store` and continues with what Raft restored.
+    /// Creates a node from a restored `raft` instance and the `store` that its log continues.
     #[must_use]
     pub fn new(options: Options, raft: Raft, mut store: Store) -> Self {
         store.set_memory_budget(options.memory_budget);
         let clock =
             Clock::new(options.tick_ms, options.min_lease_ttl_s(), options.lease_checkpoint_ticks);
-        // No other life of any member begins its rounds of reads with this ID, so a late
-        // confirmation of theirs can never be taken for one of ours.
+        // A request ID is unique to this member and startup time, so a late confirmation from
+        // another member or an earlier run cannot match one of this node's read rounds.
         let first_context = RequestIds::new(options.id, options.start_ms).next();
         Self {
             now: 0,
@@ -112,10 +114,11 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Proposes an encoded request with this request ID; `waiter` gets the answer.
+    /// Proposes the encoded request `data` with request ID `id`. A later turn returns the result
+    /// for `waiter`.
     pub fn propose(&mut self, id: u64, data: Bytes, urgency: Urgency, waiter: C::Write) {
         let behind = self.raft.commit().0.saturating_sub(self.applied().0);
-        // A member that applies more slowly than the cluster commits would answer ever later.
+        // If apply falls behind commit, accepting more proposals would grow latency without bound.
         let behind_max = match urgency {
             Urgency::Usual => APPLY_LAG_MAX,
             Urgency::Urgent => URGENT_APPLY_LAG_MAX,
@@ -134,7 +137,7 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Asks for the permission of a linearizable read.
+    /// Queues a linearizable read. A later turn completes `waiter` once the read can be served.
     pub fn read(&mut self, waiter: C::Read) {
         self.push_read(Reader::Client(waiter));
     }
@@ -156,28 +159,28 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Takes a message from a peer.
+    /// Processes a message from a peer.
     ///
     /// # Errors
-    /// If the message was refused. If the error is fatal, this member must stop: its log is not
-    /// the one it voted and acknowledged with. If the sender is unknown, ask the members whether it
-    /// is one, and [`Node::confirm_sender`] for it.
+    /// Fails if the message is rejected. After a fatal error the member must stop, because its log
+    /// contradicts its earlier votes or acknowledgments. For an unknown sender, ask the other
+    /// members whether it belongs to the cluster, and call [`Node::confirm_sender`] if it does.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
-        // Before anything else looks at it: a message of a later term would depose the leader.
+        // Check the sender first, because any message with a higher term would depose the leader.
         if !self.senders.knows(&self.raft, message.from) {
             return Err(StepError::UnknownSender(message.from));
         }
         if matches!(message.body, Body::Snapshot(_)) {
-            return Err(StepError::Malformed("a snapshot message without the state"));
+            return Err(StepError::Malformed("a snapshot message without snapshot data"));
         }
-        // Who forwards it may be another program than it says, or a later release.
+        // The forwarding peer may be a newer release or another program, so validate the entries.
         if let Body::Propose { entries } = &message.body
             && !entries.iter().all(can_apply)
         {
             return Err(StepError::Malformed("a proposal that no member could apply"));
         }
-        // A follower proposes them as its own: Raft would forward them under their sender's ID,
-        // and the sender rejects that if it has become the leader.
+        // Buffer the entries and propose them later as this node's own. Raft would forward them
+        // under the original sender's ID, which that sender rejects if it has become the leader.
         if let Body::Propose { entries } = &message.body
             && (self.raft.role() != Role::Leader || self.raft.is_transferring())
             && entries.iter().all(|entry| entry.kind == EntryKind::Normal)
@@ -189,31 +192,33 @@ impl<C: Clients> Node<C> {
         self.raft.step(message)
     }
 
-    /// Takes a state from the leader, with the message that announced it. `store` was read from the
-    /// [`ReceivedId`](quoin_store::ReceivedId) of that message, which is durable in the data-dir.
-    /// One of the next turns says in its [`LogWork`] whether that is to be adopted or discarded.
+    /// Processes a snapshot message from the leader.
+    ///
+    /// `store` must be loaded from the message's [`ReceivedId`](quoin_store::ReceivedId), whose
+    /// files are already durable in the data directory. The [`LogWork`] of a later turn either
+    /// adopts or discards those files.
     ///
     /// # Errors
-    /// As [`Node::step`].
+    /// See [`Node::step`].
     pub fn step_snapshot(&mut self, message: Message, store: Store) -> Result<(), StepError> {
         if let Body::Snapshot(snapshot) = &message.body {
             self.received_snapshots.push(snapshot.meta.clone(), store);
         }
-        // Its files lie beside the checkpoints already. The next turn finds that consensus did not
-        // take it, and has them removed.
+        // Check the sender only after registering the snapshot, so that the next turn deletes the
+        // files of a rejected snapshot.
         if !self.senders.knows(&self.raft, message.from) {
             return Err(StepError::UnknownSender(message.from));
         }
         self.raft.step(message)
     }
 
-    /// Listens to a sender that is no member as far as this node has applied its log, because a
-    /// member lists it as one.
+    /// Accepts messages from `sender`, which another member lists but which is not yet in this
+    /// node's applied membership.
     pub fn confirm_sender(&mut self, sender: NodeId) {
         self.senders.confirm_sender(sender);
     }
 
-    /// Moves time on by one tick.
+    /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.now += 1;
         self.raft.tick();
@@ -239,8 +244,8 @@ impl<C: Clients> Node<C> {
         self.tick_leases();
     }
 
-    /// Returns why a write was not applied before its deadline. Clients repeat what was never
-    /// proposed without a second thought, and look first where the entry may be in the log.
+    /// Classifies a write that timed out. The distinction matters to clients: a write that was
+    /// never proposed is safe to retry, while any other may still be applied.
     fn reason_of(&self, expired: &Expired<C::Write>) -> Failure {
         let begun = self.now.saturating_sub(self.options.request_timeout_ticks);
         let election_ticks = u64::from(self.options.election_ticks);
@@ -253,7 +258,7 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Takes note that the log is durable up to the work with this number. That may be said again.
+    /// Records that all log work up to sequence number `ready` is durable. Idempotent.
     pub fn persisted(&mut self, ready: u64) {
         if ready <= self.persisted {
             return;
@@ -263,23 +268,23 @@ impl<C: Clients> Node<C> {
         self.received_snapshots.persisted(ready);
     }
 
-    /// Takes note that messages to a peer are being lost.
+    /// Reports that the transport cannot deliver messages to `peer`.
     pub fn report_unreachable(&mut self, peer: NodeId) {
         self.raft.report_unreachable(peer);
     }
 
-    /// Takes note whether the leader, if it is another member, can be reached. Proposals wait
-    /// while it cannot: one that is sent to a dead leader is lost until its deadline.
+    /// Records whether a remote leader is reachable. The node holds proposals while it is not,
+    /// because a proposal forwarded to a dead leader is lost and its client waits for the timeout.
     pub fn set_leader_reachable(&mut self, reachable: bool) {
         self.leadership.set_reachable(reachable);
     }
 
-    /// Takes note that sending a snapshot has ended.
+    /// Reports that a snapshot transfer to `peer` finished, successfully if `ok` is true.
     pub fn report_snapshot(&mut self, peer: NodeId, ok: bool) {
         self.raft.report_snapshot(peer, ok);
     }
 
-    /// Takes note that a checkpoint is durable, or that it could not be written.
+    /// Reports that a checkpoint is durable, or that writing it failed (`None`).
     pub fn checkpointed(&mut self, written: Option<(SnapshotMeta, Written)>) {
         let index_bytes = written.as_ref().map(|(_, written)| written.index_bytes);
         self.checkpoints.ended(self.now, index_bytes);
@@ -290,21 +295,21 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Returns true if the next turn has something to do even if nothing comes in.
+    /// Returns true if background work needs another turn even without new input.
     pub fn wants_turn(&self) -> bool {
         self.upkeep.wants_turn()
     }
 
-    /// Campaigns now, without waiting for the election timeout.
+    /// Starts an election without waiting for the election timeout.
     pub fn campaign(&mut self) {
         self.raft.campaign();
     }
 
-    /// Lets an election come as if so many ticks, at most one timeout, had passed in silence. Does
-    /// nothing where a leader is known.
+    /// Advances the election timer by `ticks`, up to one election timeout. Does nothing if a leader
+    /// is known.
     pub fn hasten_election(&mut self, ticks: u32) {
         for _ in 0..ticks.min(self.options.election_ticks) {
-            // Ticks of silence mean nothing once somebody is heard, and must not count against him.
+            // Extra ticks must not time out a known leader or a campaign in progress.
             if !self.raft.leader().is_none() || self.raft.role() != Role::Follower {
                 return;
             }
@@ -312,12 +317,13 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Moves leadership to another member, if this one leads.
+    /// Asks Raft to transfer leadership to the member `to`.
     pub fn transfer_leader(&mut self, to: NodeId) {
         self.raft.transfer_leader(to);
     }
 
-    /// Fails everyone who waits: the node stops.
+    /// Fails all pending requests with `Failure::Stopped` and returns all undelivered results. Call
+    /// this at shutdown.
     pub fn stop(&mut self) -> Vec<Answer<C>> {
         for reader in self.reads.take_all() {
             self.fail_read(reader, Failure::Stopped);
@@ -329,7 +335,7 @@ impl<C: Clients> Node<C> {
         answers
     }
 
-    /// Returns what this node knows of its cluster.
+    /// Returns the node's current Raft status.
     #[must_use]
     pub fn status(&self) -> Status {
         Status {
@@ -342,7 +348,7 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Returns what waits to be put into files.
+    /// Returns the store's unflushed bytes and the thresholds that apply to them.
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         self.checkpoints.backlog(&self.store)
@@ -366,7 +372,7 @@ impl<C: Clients> Node<C> {
         &self.store
     }
 
-    /// Returns what a snapshot of the present state says of itself.
+    /// Returns the snapshot metadata for the currently applied state.
     pub(crate) fn snapshot_meta(&self) -> SnapshotMeta {
         let (index, term) = self.store.applied();
         SnapshotMeta { index: Index(index), term: Term(term), conf: self.raft.conf().clone() }
@@ -376,7 +382,8 @@ impl<C: Clients> Node<C> {
         Index(self.store.applied().0)
     }
 
-    /// Runs one turn. Call it after inputs until it comes back idle.
+    /// Runs one turn and returns its effects. After any input, call this until it returns an idle
+    /// turn.
     pub fn turn(&mut self) -> Turn<C> {
         let mut turn = Turn {
             messages: Vec::new(),
@@ -411,7 +418,7 @@ impl<C: Clients> Node<C> {
     }
 }
 
-/// Whether a proposal can be applied when it comes back as an entry.
+/// Returns true if the store could apply this proposal once it is committed.
 fn can_apply(proposal: &Proposal) -> bool {
     let data = &proposal.data;
     match proposal.kind {

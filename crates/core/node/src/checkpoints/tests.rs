@@ -45,7 +45,7 @@ impl Member {
         let request = InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() };
         let entry = Bytes::from(request.encode_to_vec());
         let index = self.store.applied().0 + 1;
-        self.store.apply(index, 1, EntryData::Normal(&entry)).expect("a put is understood");
+        self.store.apply(index, 1, EntryData::Normal(&entry)).expect("the put is valid");
         self.checkpoints.applied(entry.len());
     }
 
@@ -60,21 +60,21 @@ impl Member {
 }
 
 #[test]
-fn a_long_log_makes_one_due_and_only_one_at_a_time() {
+fn long_log_triggers_one_checkpoint_at_a_time() {
     let mut member = Member::new(10, 0);
     (0..9).for_each(|_| member.put(1));
     assert!(!member.begins());
     member.put(1);
     assert!(member.begins());
     (0..20).for_each(|_| member.put(1));
-    assert!(!member.begins(), "one is under way");
+    assert!(!member.begins(), "a checkpoint is in progress");
     member.checkpoints.ended(member.now, Some(100));
     assert!(member.begins());
 }
 
 /// etcd 3.6 panics if it replays the entry that raised the cluster version to 3.7.
 #[test]
-fn a_downgrade_makes_one_due_and_a_stop_waits_for_it() {
+fn downgrade_triggers_checkpoint_and_delays_stop() {
     let mut member = Member::new(10, 0);
     member.put(1);
     member.checkpoints.applied_downgrade(Index(1));
@@ -86,9 +86,9 @@ fn a_downgrade_makes_one_due_and_a_stop_waits_for_it() {
     assert!(!member.begins());
 }
 
-/// The index of a large store is not written for a few entries.
+/// A few small entries must not cause a large store to rewrite its index.
 #[test]
-fn the_log_grows_in_proportion_to_the_index() {
+fn log_threshold_scales_with_index_size() {
     let mut member = Member::new(10, 0);
     (0..10).for_each(|_| member.put(1));
     assert!(member.begins());
@@ -99,13 +99,13 @@ fn the_log_grows_in_proportion_to_the_index() {
     assert!(member.begins());
 }
 
-/// Only entries and bytes counted, so a short log could take minutes to replay.
+/// A log with few entries and bytes can still take minutes to replay.
 #[test]
-fn entries_that_are_expensive_to_replay_make_one_due() {
+fn expensive_entries_trigger_checkpoint() {
     const KEYS: u64 = 1001;
     let mut member = Member::new(10_000, 0);
     (0..KEYS).for_each(|_| member.put(1));
-    // Holds for every key, since none has version 0.
+    // The comparison is true for every key, because no key has version 0.
     let (key, range_end, result) = ("\0".into(), "\0".into(), CompareResult::Greater.into());
     let compare = vec![Compare { key, range_end, result, ..Compare::default() }];
     let txn = Some(TxnRequest { compare, ..TxnRequest::default() });
@@ -122,14 +122,14 @@ fn entries_that_are_expensive_to_replay_make_one_due() {
 }
 
 #[test]
-fn records_in_no_file_make_one_due() {
+fn unflushed_bytes_trigger_checkpoint() {
     for (budget, bytes) in [(0, UNFLUSHED_MIN), (64 << 20, 32 << 20)] {
         let mut member = Member::new(10_000, budget);
         (0..bytes / (1 << 20) - 1).for_each(|_| member.put(1 << 20));
         assert!(!member.begins());
         member.put(1 << 20);
         assert!(member.begins());
-        // It could not be written: the disk is full, say.
+        // The write fails, for example on a full disk.
         member.checkpoints.ended(member.now, None);
         member.wait(RETRY_TICKS - 1);
         assert!(!member.begins());
@@ -137,12 +137,12 @@ fn records_in_no_file_make_one_due() {
         assert!(member.begins());
         member.checkpoints.ended(member.now, Some(1));
         member.wait(REWRITE_TICKS);
-        assert!(member.begins(), "the store was not told that they are in files");
+        assert!(member.begins(), "the store still counts the records as unflushed");
     }
 }
 
 #[test]
-fn a_large_index_is_followed_by_a_rest_unless_memory_fills() {
+fn large_index_causes_cooldown_unless_memory_fills() {
     let mut member = Member::new(1, 0);
     member.checkpoints.ended(member.now, Some(REST_INDEX_BYTES + 1));
     member.put(UNFLUSHED_MIN);
@@ -159,7 +159,7 @@ fn a_large_index_is_followed_by_a_rest_unless_memory_fills() {
 }
 
 #[test]
-fn the_log_is_told_once() {
+fn checkpoint_is_recorded_in_wal_once() {
     let mut member = Member::new(10, 0);
     let is_announced = |checkpoints: &mut Checkpoints, index| {
         checkpoints.announce(SnapshotMeta { index: Index(index), ..SnapshotMeta::default() });
@@ -172,9 +172,10 @@ fn the_log_is_told_once() {
     assert!(is_announced(&mut member.checkpoints, 10));
 }
 
-/// A follower that got snapshots and few writes kept the files of every one of them.
+/// Otherwise a follower that receives many snapshots and few writes would keep the files of every
+/// snapshot.
 #[test]
-fn a_received_snapshot_makes_one_due_until_it_is_written() {
+fn received_snapshot_triggers_checkpoint_until_one_succeeds() {
     let mut member = Member::new(10_000, 0);
     member.put(1);
     member.checkpoints.snapshot_decided();

@@ -6,38 +6,38 @@ use quoin_store::ClusterVersion;
 
 use super::Origin;
 
-/// A refresh takes at most one part in this many of the disk's time: 5 %.
+/// Limits refreshes to 1/20 (5%) of the disk's time.
 const DUTY_DIVISOR: u64 = 20;
-/// A database that is only behind is left alone for this long after a start.
+/// Delay after startup before refreshing a database that is valid but stale.
 const START_DELAY_MS: u64 = 10_000;
-/// The pause after a failed refresh.
+/// Delay before retrying a failed refresh.
 const RETRY_MS: u64 = 30_000;
-/// A refresh starts this much early, because the caller polls.
+/// Refreshes start this much early, to allow for the caller's polling interval.
 const MARGIN_MS: u64 = 2_000;
-/// Free space for the next log segments and checkpoint.
+/// Free space reserved for upcoming WAL segments and the next checkpoint.
 const RESERVE_BYTES: u64 = 256 << 20;
-/// A smaller database is not worth giving up for its space.
+/// A database smaller than this is never replaced by a marker to free disk space.
 const RELEASE_BYTES_MIN: u64 = 1 << 20;
 
-/// The schedule of refreshes.
+/// Schedules refreshes of `member/snap/db`.
 #[derive(Debug)]
 pub struct Policy {
-    /// Zero keeps a marker.
+    /// Maximum staleness of the file. Zero disables the copy and keeps a marker in its place.
     max_age_ms: u64,
-    /// When a changed state must be written to stay within the maximum age.
+    /// Time at which a refresh must start to keep the file within the maximum age.
     due_ms: u64,
-    /// No refresh starts earlier, except at a stop.
+    /// Earliest time of the next refresh, except at shutdown.
     rest_until_ms: u64,
-    /// The cluster version at the last refresh, or at the start.
+    /// The cluster version at the last refresh, or at startup.
     version: Option<ClusterVersion>,
-    /// The working time of the last successful refresh.
+    /// Duration of the last successful refresh, excluding pauses.
     busy_ms: u64,
 }
 
-/// The state of the file and of the member.
+/// The state of the file and of the member, as input to the refresh policy.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts {
-    /// None if the file is missing or unreadable.
+    /// The kind of file in place, or `None` if it is missing or unreadable.
     pub origin: Option<Origin>,
     /// Index and term of the last applied entry.
     pub applied: (u64, u64),
@@ -47,7 +47,7 @@ pub struct Facts {
     pub is_rebuilding: bool,
 }
 
-/// The next step.
+/// The action to take on `member/snap/db`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Leave the file as it is.
@@ -58,21 +58,22 @@ pub enum Action {
     Mark(Reason),
 }
 
-/// Why the file is a marker.
+/// The reason for replacing the database with a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// The operator turned the database off.
+    /// The operator disabled the database copy.
     Disabled,
     /// The disk is nearly full.
     NoSpace,
-    /// etcd would not know that the member has lost its votes.
+    /// The member is being rebuilt. etcd must not start from its files, because etcd would not know
+    /// that the member's votes were lost.
     Rebuilding,
     /// The first refresh has not completed.
     Pending,
 }
 
 impl Reason {
-    /// Returns a sentence for the marker and the log.
+    /// Returns the explanation that is written into the marker and logged.
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
@@ -85,7 +86,7 @@ impl Reason {
 }
 
 impl Facts {
-    /// Returns true if the file holds the member's state.
+    /// Returns true if the file is up to date with the member's last applied entry.
     #[must_use]
     pub fn is_current(&self) -> bool {
         matches!(self.origin, Some(Origin::Copy(it)) if (it.index, it.term) == self.applied)
@@ -93,27 +94,28 @@ impl Facts {
 }
 
 impl Policy {
-    /// The longest refresh that a stop waits for.
+    /// Shutdown waits at most this long for a final refresh.
     pub const STOP_MS: u64 = 5_000;
 
-    /// Creates the schedule of a member that starts at this cluster version.
+    /// Creates the schedule for a member that starts at cluster version `version`.
     #[must_use]
     pub fn new(max_age_ms: u64, version: Option<ClusterVersion>) -> Self {
         let due_ms = START_DELAY_MS.min(max_age_ms);
         Self { max_age_ms, due_ms, rest_until_ms: 0, version, busy_ms: 0 }
     }
 
-    /// Returns the next step of a running member.
+    /// Returns the action that a running member should take now.
     #[must_use]
     pub fn decide(&self, now_ms: u64, facts: &Facts) -> Action {
-        // Only a copy with data has a known age. A new cluster version decides which etcd may
-        // start, so it does not wait either.
+        // Refresh without delay unless the file is a nonempty quoin copy, the only kind with a
+        // known age. A cluster version change is also urgent, because it determines which etcd can
+        // start.
         let is_recent = matches!(facts.origin, Some(Origin::Copy(stamp)) if stamp.index > 0);
         let is_urgent = !is_recent || facts.version != self.version;
         self.action(facts, now_ms >= self.rest_until_ms && (is_urgent || now_ms >= self.due_ms))
     }
 
-    /// Returns the last step of a member that stops.
+    /// Returns the action that a member should take at shutdown.
     #[must_use]
     pub fn decide_at_stop(&self, facts: &Facts) -> Action {
         self.action(facts, self.busy_ms < Self::STOP_MS)
@@ -137,12 +139,13 @@ impl Policy {
         }
     }
 
-    /// Records a refresh that ran from `began_ms` to `ended_ms` and worked for `busy_ms` of that.
+    /// Records a refresh that ran from `began_ms` to `ended_ms` and was busy for `busy_ms` of that
+    /// time.
     pub fn refreshed(&mut self, facts: &Facts, began_ms: u64, ended_ms: u64, busy_ms: u64) {
         (self.version, self.busy_ms) = (facts.version, busy_ms);
         self.rest_until_ms = began_ms + busy_ms * DUTY_DIVISOR;
-        // A change just after `began_ms` must be in the file in time, even if the next refresh
-        // takes twice as long.
+        // A change made just after `began_ms` must reach the file within the maximum age, even if
+        // the next refresh takes twice as long.
         let lead_ms = 2 * (ended_ms - began_ms) + MARGIN_MS;
         self.due_ms = began_ms.saturating_add(self.max_age_ms.saturating_sub(lead_ms));
     }
@@ -153,22 +156,27 @@ impl Policy {
     }
 }
 
-/// Returns true if the rest of a database of `total` bytes fits into `available` bytes and leaves
-/// a reserve. Replacing a marker takes space for two, or the next refresh would bring it back.
+/// Returns true if the unwritten part of a `total`-byte database fits in `available` bytes with a
+/// reserve left over.
+///
+/// Replacing a marker requires space for two copies. Otherwise the next refresh would run out of
+/// space and restore the marker.
 #[must_use]
 pub fn has_space(available: u64, written: u64, total: u64, replaces_marker: bool) -> bool {
     let second = if replaces_marker { total } else { 0 };
     available >= total.saturating_sub(written) + second + reserve(total)
 }
 
-/// Returns true if the log and the checkpoints need the space of a database of this size.
+/// Returns true if free space is so low that a database of `bytes` bytes should be replaced by a
+/// marker, to leave space for the WAL and checkpoints.
 #[must_use]
 pub fn should_release(available: u64, bytes: u64) -> bool {
     bytes >= RELEASE_BYTES_MIN && available < reserve(bytes) / 2
 }
 
-/// A small database needs only a small reserve, because it cannot be what fills the disk. A large
-/// store also needs space to rewrite its files.
+/// Returns the free space to keep for a database of `bytes` bytes. A small database cannot be the
+/// cause of a full disk, so its reserve is small. A large store also needs space to rewrite its
+/// files.
 fn reserve(bytes: u64) -> u64 {
     bytes.saturating_mul(8).min(RESERVE_BYTES + bytes / 4)
 }

@@ -10,15 +10,15 @@ use quoin_vfs::FileSystem;
 use super::{DRAFT, EtcdDbError, create_snap_dir, failed, publish};
 use crate::DataDir;
 
-/// Files that are kept, as in etcd.
+/// Number of `.snap` files to keep, as in etcd.
 const SNAP_FILES_MAX: usize = 5;
-/// The first version of etcd that reads no `.snap` file.
+/// The first etcd version that does not read `.snap` files.
 const UNREAD_SINCE: (u64, u64) = (3, 7);
 
-/// Writes the snapshot file of `view`, and removes old ones. An empty state has none.
+/// Writes the `.snap` file for `view` and removes old ones. Does nothing for an empty store.
 ///
 /// # Errors
-/// If the file system fails.
+/// Fails on an I/O error.
 pub fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<(), EtcdDbError> {
     let (index, term) = view.applied();
     if index == 0 {
@@ -27,22 +27,22 @@ pub fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Resul
     write(fs, dir, view, index, term)?;
     let snap = dir.snap();
     let names = fs.list(&snap).map_err(failed(&snap))?;
-    // Names sort by term and index. A later one may be another thread's.
+    // Names sort by term and index. Skip newer files, which another thread may have written.
     let (guard, newest) = (SnapFile::name(0, 0), SnapFile::name(index, term));
     let is_old = |name: &&String| name.ends_with(".snap") && guard < **name && **name <= newest;
     let mut obsolete = names.iter().filter(is_old).rev().skip(SNAP_FILES_MAX);
     obsolete.try_for_each(|name| fs.remove(&snap.join(name)).map_err(failed(&snap)))
 }
 
-/// Makes etcd 3.4 refuse a cluster of version 3.7 at startup, and removes that guard after a
-/// downgrade.
+/// Writes a guard file that makes etcd 3.4 refuse to start on a 3.7 cluster, or removes the guard
+/// after a downgrade.
 ///
-/// etcd 3.4 reads the cluster version only from a `.snap` file. Before the first checkpoint it
-/// would replay entries that it does not understand. A file at index 0 matches the record that
-/// opens every log, and shows it the version.
+/// etcd 3.4 reads the cluster version only from a `.snap` file. Before the first checkpoint, it
+/// would replay entries that it does not understand. The guard is a `.snap` file at index 0, which
+/// matches the initial snapshot record of every WAL and contains the version.
 ///
 /// # Errors
-/// If the file system fails.
+/// Fails on an I/O error.
 pub fn guard_version(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<(), EtcdDbError> {
     let version = view.membership().version();
     let is_needed = version.is_some_and(|version| (version.major, version.minor) >= UNREAD_SINCE);

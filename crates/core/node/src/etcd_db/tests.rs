@@ -29,7 +29,7 @@ fn refresh(db: &mut EtcdDb, index: u64) -> Result<u64, EtcdDbError> {
     db.refresh(&view_at(index), 1, &mut |_| Ok(()))
 }
 
-/// Returns the index of the database after checking all its content, or None for a marker.
+/// Verifies the database contents and returns its index, or `None` for a marker.
 fn checked_index(db: &EtcdDb) -> Option<u64> {
     match db.origin().expect("the file exists") {
         Origin::Marker => None,
@@ -47,7 +47,7 @@ fn checked_index(db: &EtcdDb) -> Option<u64> {
 }
 
 #[test]
-fn a_crash_at_any_step_leaves_a_complete_database_or_a_marker() {
+fn crash_leaves_complete_database_or_marker() {
     let states = [Some(0), Some(10), Some(18), None];
     for limit in 0..200 {
         let fs = new_fs();
@@ -78,7 +78,7 @@ fn a_crash_at_any_step_leaves_a_complete_database_or_a_marker() {
 }
 
 #[test]
-fn the_lock_survives_every_replacement() {
+fn lock_survives_every_replacement() {
     let fs = handle(&new_fs());
     let is_locked = || matches!(EtcdDb::lock(&fs, &dir()), Err(EtcdDbError::InUse { .. }));
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
@@ -92,7 +92,7 @@ fn the_lock_survives_every_replacement() {
 }
 
 #[test]
-fn a_canceled_refresh_keeps_the_old_database() {
+fn canceled_refresh_keeps_old_database() {
     let fs = handle(&new_fs());
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
     refresh(&mut db, 10).unwrap();
@@ -101,9 +101,9 @@ fn a_canceled_refresh_keeps_the_old_database() {
     assert_eq!(checked_index(&db), Some(10));
 }
 
-/// An empty database there would pass for the member's data.
+/// An empty database would be mistaken for the member's data.
 #[test]
-fn an_existing_member_without_a_database_gets_a_marker_after_recovery() {
+fn existing_member_without_database_gets_marker() {
     let fs = handle(&new_fs());
     fs.create_dir_all(&dir().store()).unwrap();
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
@@ -112,9 +112,9 @@ fn an_existing_member_without_a_database_gets_a_marker_after_recovery() {
     assert_eq!(db.origin(), Some(Origin::Marker));
 }
 
-/// The first start after an upgrade finds no file and no free block.
+/// Simulates the first startup after an upgrade, with no database file and a full disk.
 #[test]
-fn a_full_disk_still_gets_a_file_that_is_no_database() {
+fn full_disk_gets_invalid_placeholder_file() {
     let faulty = FaultFs::new(handle(&new_fs()));
     faulty.create_dir_all(&dir().store()).unwrap();
     faulty.count_only(&[OpKind::Write]);
@@ -127,7 +127,7 @@ fn a_full_disk_still_gets_a_file_that_is_no_database() {
 }
 
 #[test]
-fn the_newest_snapshot_files_and_the_version_guard_are_kept() {
+fn newest_snap_files_and_version_guard_are_kept() {
     let fs = new_fs();
     guard_version(&fs, &dir(), &view_at(10)).unwrap();
     (10..=18).for_each(|index| write_snap_file(&fs, &dir(), &view_at(index)).unwrap());
@@ -145,7 +145,7 @@ fn behind() -> Facts {
 }
 
 #[test]
-fn a_change_is_written_in_time_unless_that_takes_more_than_five_percent() {
+fn refresh_meets_max_age_within_five_percent_duty_cycle() {
     for took in [0, 50, 4_000, 25_000, 30_000, 100_000] {
         let mut policy = Policy::new(TEN_MINUTES, None);
         policy.refreshed(&behind(), 0, took, took);
@@ -159,7 +159,7 @@ fn a_change_is_written_in_time_unless_that_takes_more_than_five_percent() {
 }
 
 #[test]
-fn the_state_of_the_file_decides_what_cannot_wait() {
+fn file_state_determines_urgency() {
     let mut policy = Policy::new(TEN_MINUTES, None);
     let (marker, version) = (Some(Origin::Marker), "3.7.0".parse().ok());
     for (facts, action) in [
@@ -181,7 +181,7 @@ fn the_state_of_the_file_decides_what_cannot_wait() {
 }
 
 #[test]
-fn the_database_leaves_space_for_the_log() {
+fn database_leaves_space_for_wal() {
     const MIB: u64 = 1 << 20;
     assert!(has_space(MIB, 0, 20 << 10, true));
     assert!(has_space(1536 * MIB, 0, 1024 * MIB, false));

@@ -1,4 +1,4 @@
-//! What is written for etcd is read as an etcd's data-dir, by the code that takes those over.
+//! Tests the export by reading the result back with the etcd import code.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ fn export_at(fs: &Arc<dyn FileSystem>, version: Option<&str>) -> Result<Exported
     export(fs, &dir(), target(), version)
 }
 
-/// Starts on what was written.
+/// Recovers a member from the exported directory.
 fn start(fs: &Arc<dyn FileSystem>) -> Result<Recovered<()>, RecoverError> {
     let options = crate::tests::options();
     let (dir, wal) = (DataDir::new(target()), quoin_wal::Options::default());
@@ -42,9 +42,9 @@ fn log_behind(fs: &Arc<dyn FileSystem>) -> Vec<Entry> {
     replay.entries
 }
 
-/// Two members: what is behind the commit index may have been acknowledged and must stay.
+/// With two members, entries after the commit index may have been acknowledged and must be kept.
 #[test]
-fn the_state_is_that_of_the_commit_index() {
+fn exported_state_is_at_commit_index() {
     for checkpoint in [0, 10] {
         let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
         write_log(&fs, &entries, 18);
@@ -59,13 +59,13 @@ fn the_state_is_that_of_the_commit_index() {
         assert_eq!(recovered.imported.map(|imported| imported.index), Some(18));
         check_same(&recovered.node.store().view(), &expected.view());
         assert_eq!(recovered.node.raft().conf().voters, [NodeId(1), NodeId(2)]);
-        assert!(fs.list(&dir().snap()).unwrap().is_empty(), "our own directory is only read");
+        assert!(fs.list(&dir().snap()).unwrap().is_empty(), "the source directory is not modified");
     }
 }
 
-/// What a lone voter has in its log is committed, whatever its last commit index says.
+/// All of a sole voter's entries are committed, regardless of its stored commit index.
 #[test]
-fn a_lone_voter_has_nothing_that_is_not_committed() {
+fn sole_voter_exports_all_entries_as_committed() {
     let (fs, mut entries) = (fs(), entries(Some("3.7.0"), 20));
     entries.remove(1);
     for (index, entry) in (1..).zip(&mut entries) {
@@ -77,7 +77,7 @@ fn a_lone_voter_has_nothing_that_is_not_committed() {
 }
 
 #[test]
-fn an_older_etcd_finds_its_own_version() {
+fn export_lowers_cluster_version_for_older_etcd() {
     let (unsettled, mut entries) = (fs(), entries(Some("3.7.0"), 20));
     let mut raised = entries[2].clone();
     raised.index = Index(entries.len() as u64 + 1);
@@ -85,7 +85,7 @@ fn an_older_etcd_finds_its_own_version() {
     write_log(&unsettled, &entries, 18);
     let refused = export_at(&unsettled, Some("3.4.0")).unwrap_err();
     assert!(matches!(refused, ExportDirError::Unsettled { entries: 1 }), "{refused}");
-    // The others are puts, which every etcd knows.
+    // The remaining uncommitted entries are puts, which every etcd version supports.
     entries.pop();
     let fs = fs();
     write_log(&fs, &entries, 18);
@@ -98,7 +98,7 @@ fn an_older_etcd_finds_its_own_version() {
 }
 
 #[test]
-fn what_is_in_the_way_is_named() {
+fn empty_or_locked_source_and_existing_target_are_rejected() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     let refused = export_at(&fs, None).unwrap_err();
     assert!(matches!(refused, ExportDirError::Empty { .. }), "{refused}");

@@ -1,18 +1,17 @@
-//! Golden scripts of the lessor, and a comparison with a list that is searched from end to end.
+//! Golden scripts for the lessor, and a randomized comparison with a simple model.
 //!
-//! Each file in `scripts/` is a sequence of blocks: comments, commands, a line `---`, and the
-//! expected output, with an empty line between blocks. A tick has 100 ms, the shortest time to
-//! live is 2 s. Set `UPDATE_SCRIPTS=1` to write the output that the lessor gives now, and read the
-//! difference.
+//! Each file in `scripts/` is a sequence of blocks separated by blank lines. A block has comments,
+//! commands, a `---` line and the expected output. A tick is 100 ms and the minimum TTL is 2 s. Set
+//! `UPDATE_SCRIPTS=1` to overwrite the expected output, then review the diff.
 //!
 //! Commands:
 //!
 //! ```text
-//! lead EXTENSION [ID=TTL[:LEFT]]...   become the leader over these leases, ticks of extension
+//! lead EXTENSION [ID=TTL[:LEFT]]...   become leader with these leases; EXTENSION is in ticks
 //! grant ID TTL      revoke ID         renew ID      time ID       list
 //! wait TICKS        due               end ID        refuse ID
-//! checkpoints [LIMIT]                 take and propose them, as the next entry
-//! apply ID=LEFT INDEX                 an entry with a checkpoint is applied
+//! checkpoints [LIMIT]                 propose the due checkpoints as the next entry
+//! apply ID=LEFT INDEX                 apply a checkpoint entry
 //! ```
 
 use std::collections::BTreeMap;
@@ -31,11 +30,12 @@ fn clock() -> Clock {
 fn scripts() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
     let entries = fs::read_dir(&dir).expect("the scripts are part of the crate");
-    let mut paths: Vec<_> = entries.map(|entry| entry.expect("it is listed").path()).collect();
+    let mut paths: Vec<_> =
+        entries.map(|entry| entry.expect("the directory entry is readable").path()).collect();
     paths.sort();
     assert!(!paths.is_empty());
     for path in paths {
-        let script = fs::read_to_string(&path).expect("a script is text");
+        let script = fs::read_to_string(&path).expect("the script is readable UTF-8");
         let output = run_script(&script);
         if env::var_os("UPDATE_SCRIPTS").is_some() {
             fs::write(&path, output).expect("the script can be written");
@@ -52,7 +52,7 @@ fn run_script(script: &str) -> String {
         let input = block.split("\n---").next().expect("a split has a first part").to_owned();
         let mut output = String::new();
         for command in input.lines().filter(|line| !line.starts_with('#')) {
-            writeln!(output, "{}", runner.run(command)).expect("a string takes all");
+            writeln!(output, "{}", runner.run(command)).expect("writing to a String cannot fail");
         }
         format!("{input}\n---\n{}", output.trim_end())
     };
@@ -63,7 +63,7 @@ fn run_script(script: &str) -> String {
 struct Runner {
     lessor: Lessor,
     now: u64,
-    /// The last entry of the log.
+    /// Index of the last log entry.
     index: u64,
 }
 
@@ -149,7 +149,7 @@ fn number(text: &str) -> i64 {
     text.parse().expect("a number")
 }
 
-/// The same rules over a list: when each lease was last given its time, and for how long.
+/// Reference model that stores each lease's last grant or renewal tick and its TTL.
 #[derive(Default)]
 struct Model {
     leases: BTreeMap<i64, (u64, i64)>,
@@ -157,23 +157,23 @@ struct Model {
 }
 
 impl Model {
-    /// The leases that may be due: their time has passed.
+    /// Returns the leases that are allowed to expire, because their TTL has elapsed.
     fn over(&self, now: u64) -> Vec<i64> {
         let over = self.leases.iter().filter(|(id, (from, ttl_s))| {
-            let ticks = u64::try_from(*ttl_s).expect("it is positive") * 10;
+            let ticks = u64::try_from(*ttl_s).expect("the TTL is positive") * 10;
             from + ticks <= now && !self.ending.contains_key(id)
         });
         over.map(|(id, _)| *id).collect()
     }
 
-    /// The leases that must be due: their time has passed, and the grace as well.
+    /// Returns the leases that must expire, because their TTL and the grace period have elapsed.
     fn certainly_over(&self, now: u64) -> Vec<i64> {
         self.over(now.saturating_sub(2))
     }
 }
 
 #[test]
-fn no_lease_is_due_early_and_every_lease_is_due() {
+fn leases_expire_neither_early_nor_late() {
     for seed in 1..=200 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut lessor = Lessor::promoted(clock(), 0, 0, std::iter::empty());
@@ -220,7 +220,8 @@ fn no_lease_is_due_early_and_every_lease_is_due() {
                 7 => {
                     for (id, left_s) in lessor.take_checkpoints(now, 4) {
                         let (from, ttl_s) = model.leases[&id];
-                        let passed_s = i64::try_from((now - from) / 10).expect("it is small");
+                        let passed_s =
+                            i64::try_from((now - from) / 10).expect("the elapsed time fits in i64");
                         assert!(left_s == 0 || left_s >= ttl_s - passed_s, "seed {seed}");
                     }
                 }
@@ -229,16 +230,22 @@ fn no_lease_is_due_early_and_every_lease_is_due() {
             let mut due: Vec<i64> = lessor.expired(now).collect();
             due.sort_unstable();
             let possible = model.over(now);
-            assert!(due.iter().all(|id| possible.contains(id)), "seed {seed}: {due:?} is early");
+            assert!(
+                due.iter().all(|id| possible.contains(id)),
+                "seed {seed}: a lease in {due:?} expired early"
+            );
             let certain = model.certainly_over(now);
-            assert!(certain.iter().all(|id| due.contains(id)), "seed {seed}: {due:?} misses one");
+            assert!(
+                certain.iter().all(|id| due.contains(id)),
+                "seed {seed}: {due:?} lacks an expired lease"
+            );
             assert_eq!(lessor.by_deadline().len(), model.leases.len(), "seed {seed}");
         }
     }
 }
 
 #[test]
-fn the_longest_time_to_live_does_not_overflow() {
+fn maximum_ttl_does_not_overflow() {
     let mut lessor = Lessor::promoted(clock(), 0, 0, std::iter::empty());
     lessor.granted(1, 9_000_000_000, u64::MAX / 2);
     lessor.granted(2, i64::MAX, u64::MAX - 5);
