@@ -1,17 +1,17 @@
-//! Leases in the life of a node: who asks for them, what the leader proposes about them.
+//! Serves lease requests on the leader and tracks its lease proposals.
 //!
-//! A renewal and a question for the time of a lease are answered by the leader from its
-//! [`Lessor`], without an entry, after its leadership was confirmed by a round that began after
-//! they came: a leader that was cut off or stood still answers nobody. Ends of leases and
-//! checkpoints are entries like any other.
+//! The leader serves renewals and TTL queries from its [`Lessor`], normally without a log entry. It
+//! first confirms its leadership with a read index round that starts after the request arrives, so
+//! a partitioned or paused leader never responds. Revocations and lease checkpoints are ordinary
+//! log entries.
 //!
 //! Invariants:
-//! - What a lessor proposes is appended here, in the term of the lessor, or not at all: it is never
-//!   forwarded to another leader, who may know of renewals that this one does not.
-//! - The end of a lease is proposed only after leadership was confirmed by a round that began after
-//!   the lease was due, and is not proposed again before it was applied or refused.
-//! - Ends under way are bounded in number and in keys, so that puts flow between them.
-//! - Everyone who waits has a deadline in ticks.
+//! - A lessor's proposals are appended locally in the lessor's term, or dropped. They are never
+//!   forwarded to another leader, which may know of later renewals.
+//! - A revocation is proposed only after leadership is confirmed by a round that started after the
+//!   lease expired. It is not proposed again until it has been applied or rejected.
+//! - In-flight revocations are bounded by count and by attached keys, so they do not starve puts.
+//! - Every waiter has a deadline in ticks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,32 +27,32 @@ mod remaining;
 #[cfg(test)]
 mod tests;
 
-/// Those who may wait for the end of a lease or for a checkpoint.
+/// Maximum number of renewals waiting for a revocation or for a checkpoint to be cleared.
 const PARKED_MAX: usize = 64 * 1024;
-/// The first version of etcd that knows checkpoints of leases.
+/// The first etcd version that supports lease checkpoints.
 const CHECKPOINTS_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 4, patch: 0 };
 
-/// What is asked about a lease.
+/// A lease request that only the leader can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseCall {
-    /// Give this lease all of its time to live again.
+    /// Resets the lease with this ID to its full TTL.
     Renew(i64),
-    /// Say what is left of this lease.
+    /// Returns the remaining TTL of the lease with this ID.
     Time(i64),
 }
 
-/// Who waits for a confirmation of leadership.
+/// A request that waits for a read index round to confirm leadership.
 #[derive(Debug)]
 pub(crate) enum Reader<C: Clients> {
-    /// A client that wants to read.
+    /// A client's linearizable read.
     Client(C::Read),
-    /// Someone who asked about a lease.
+    /// A lease renewal or TTL query.
     Lease(LeaseCall, C::Lease),
-    /// The lessor of this term, which has leases to end.
+    /// The lessor of this term, which has expired leases to revoke.
     Lessor(Term),
 }
 
-/// Someone who waits for an entry about a lease.
+/// A renewal that waits for a log entry about its lease to be applied.
 #[derive(Debug)]
 struct Parked<W> {
     id: i64,
@@ -60,29 +60,29 @@ struct Parked<W> {
     waiter: W,
 }
 
-/// Everything about leases that is not replicated.
+/// The node's local, unreplicated lease state.
 #[derive(Debug)]
 pub(crate) struct Leases<C: Clients> {
     clock: Clock,
-    /// The lessor and its term, while this node leads.
+    /// The lessor and its term, while this node is the leader.
     lessor: Option<(Term, Lessor)>,
-    /// Whether the lessor waits for a confirmation of leadership, or has got it.
+    /// Progress of the leadership confirmation that must precede revocations.
     confirmation: Confirmation,
-    /// Nothing is proposed before this tick, because the last attempt was refused.
+    /// After a failed attempt, lease proposals are paused until this tick.
     pause_until: u64,
-    /// The ends that were proposed: their entries, leases and keys.
+    /// In-flight revocations as `(log index, lease ID, attached key count)`.
     ends: VecDeque<(Index, i64, usize)>,
     ending_keys: usize,
-    /// The entry of the last checkpoint, until it is applied.
+    /// Log index of the in-flight lease checkpoint, if any.
     checkpoint: Option<Index>,
-    /// Renewals whose checkpoint is to be cleared by an entry that is not proposed.
+    /// Renewals that need their lease's checkpoint cleared, for which no entry is proposed yet.
     to_clear: Vec<Parked<C::Lease>>,
-    /// The same, with the entry that was proposed.
+    /// Renewals waiting for a proposed clearing entry, grouped by that entry's index.
     clearing: VecDeque<(Index, Vec<Parked<C::Lease>>)>,
-    /// Renewals of leases that are past their deadline, by lease.
+    /// Renewals of expired leases that wait for the revocation, by lease ID.
     ending: BTreeMap<i64, Vec<Parked<C::Lease>>>,
     parked: usize,
-    /// Those who want a list; they get it with the next turn.
+    /// Pending list requests, which the next turn serves.
     lists: Vec<C::LeaseList>,
 }
 
@@ -111,7 +111,7 @@ impl<C: Clients> Leases<C> {
         }
     }
 
-    /// Takes everyone who waits, with the reason why there is no answer.
+    /// Fails all parked renewals and list requests with `failure`, and returns their results.
     pub(crate) fn fail_all(&mut self, failure: Failure) -> Vec<Answer<C>> {
         let mut taken = std::mem::take(&mut self.to_clear);
         taken.extend(std::mem::take(&mut self.clearing).into_iter().flat_map(|(_, them)| them));
@@ -124,7 +124,7 @@ impl<C: Clients> Leases<C> {
             .collect()
     }
 
-    /// Takes those whose deadline has come.
+    /// Removes and returns the parked renewals that have timed out.
     fn take_expired(&mut self, now: u64) -> Vec<C::Lease> {
         let late = |parked: &mut Parked<C::Lease>| parked.deadline <= now;
         let mut taken: Vec<Parked<C::Lease>> = self.to_clear.extract_if(.., late).collect();
@@ -139,15 +139,15 @@ impl<C: Clients> Leases<C> {
         taken.into_iter().map(|parked| parked.waiter).collect()
     }
 
-    /// Takes those who wait for the end of this lease.
+    /// Removes and returns the renewals that wait for lease `id` to be revoked.
     fn take_ended(&mut self, id: i64) -> Vec<C::Lease> {
         let taken = self.ending.remove(&id).unwrap_or_default();
         self.parked -= taken.len();
         taken.into_iter().map(|parked| parked.waiter).collect()
     }
 
-    /// Forgets what the lessor of a lost leadership had under way. Returns what those are told who
-    /// waited for it.
+    /// Drops the lessor and its in-flight state after losing leadership. Returns a
+    /// `Failure::NotLeader` result for each waiting request.
     fn depose(&mut self) -> Vec<Answer<C>> {
         self.lessor = None;
         self.confirmation = Confirmation::None;
@@ -160,16 +160,18 @@ impl<C: Clients> Leases<C> {
 }
 
 impl<C: Clients> Node<C> {
-    /// Asks about a lease. Only the leader answers; others fail with [`Failure::NotLeader`].
+    /// Queues a lease renewal or TTL query. Fails with [`Failure::NotLeader`] unless this node is
+    /// the leader.
     pub fn lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         if self.leases.lessor.is_none() {
             return self.answers.push(Answer::Lease(waiter, Err(Failure::NotLeader)));
         }
-        // The deadlines are here, but another member may lead by now and have ended the lease.
+        // Confirm leadership first: a newer leader may already have revoked the lease.
         self.push_read(Reader::Lease(call, waiter));
     }
 
-    /// Asks for all leases, the one that ends first at the front. Only the leader knows the order.
+    /// Queues a request for all lease IDs in expiry order. Only the leader knows that order, so
+    /// other nodes fail the request.
     pub fn list_leases(&mut self, waiter: C::LeaseList) {
         if self.leases.lessor.is_none() {
             return self.answers.push(Answer::LeaseList(waiter, Err(Failure::NotLeader)));
@@ -177,7 +179,8 @@ impl<C: Clients> Node<C> {
         self.leases.lists.push(waiter);
     }
 
-    /// Answers everyone who wants a list with the same one: to make it takes a look at all leases.
+    /// Serves all pending list requests from one shared list, because building it scans every
+    /// lease.
     fn serve_lists(&mut self) {
         if self.leases.lists.is_empty() {
             return;
@@ -190,7 +193,7 @@ impl<C: Clients> Node<C> {
         self.answers.extend(answers);
     }
 
-    /// Answers someone who asked about a lease: leadership was confirmed since.
+    /// Serves a lease request whose read index round has confirmed leadership.
     pub(crate) fn serve_lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         let now = self.now;
         let Some((_, lessor)) = &mut self.leases.lessor else {
@@ -214,19 +217,20 @@ impl<C: Clients> Node<C> {
         let answer = match lessor.renew(id, self.now) {
             Renewal::Done(_) => Ok(lessor.time(id, self.now)),
             Renewal::Unknown => Ok(None),
-            // Parked requests hold memory for as long as the log takes, which a full disk can make
-            // long.
+            // Parked requests hold memory until their entry is applied, which a full disk can delay
+            // for a long time.
             Renewal::Expired | Renewal::MustClear if self.leases.parked >= PARKED_MAX => {
                 Err(Failure::Overloaded)
             }
-            // Whether the lease ends is up to the log. The client is told when that is known.
+            // The lease is gone only once its revocation is applied, so delay the response until
+            // then.
             Renewal::Expired => {
                 self.leases.parked += 1;
                 self.leases.ending.entry(id).or_default().push(parked);
                 return;
             }
-            // The log says that less is left. If this leader fell after the answer, the next one
-            // would end the lease too early, so the log is corrected first.
+            // The log holds a checkpoint with a shorter TTL. Clear it before responding, or a new
+            // leader would expire the lease early.
             Renewal::MustClear => {
                 self.leases.parked += 1;
                 self.leases.to_clear.push(parked);
@@ -236,7 +240,7 @@ impl<C: Clients> Node<C> {
         self.answers.push(Answer::Lease(parked.waiter, answer));
     }
 
-    /// Takes note that leadership was confirmed for the lessor of this term.
+    /// Records that leadership was confirmed for the lessor of `term`.
     pub(crate) fn lessor_confirmed(&mut self, term: Term) {
         let of_this_term = self.leases.lessor.as_ref().is_some_and(|(of, _)| *of == term);
         if of_this_term && self.leases.confirmation == Confirmation::Asked {
@@ -244,7 +248,8 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Takes note that no confirmation will come for the lessor of this term.
+    /// Records that the leadership confirmation for the lessor of `term` failed. The lessor retries
+    /// after one tick.
     pub(crate) fn lessor_unconfirmed(&mut self, term: Term) {
         if self.leases.lessor.as_ref().is_some_and(|(of, _)| *of == term) {
             self.leases.confirmation = Confirmation::None;
@@ -258,7 +263,7 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Drops the lessor if the leadership that it belongs to has ended.
+    /// Drops the lessor if this node is no longer the leader of the lessor's term.
     pub(crate) fn check_leadership(&mut self) {
         let Some((term, _)) = self.leases.lessor else { return };
         if self.raft.role() == Role::Leader && self.raft.term() == term {
@@ -268,7 +273,8 @@ impl<C: Clients> Node<C> {
         self.answers.extend(answers);
     }
 
-    /// Takes note of an entry that was applied. `previous` is the term of the entry before it.
+    /// Updates the lease state after `entry` was applied. `previous` is the term of the preceding
+    /// entry.
     pub(crate) fn applied_to_leases(&mut self, entry: &Entry, previous: Term, applied: &Applied) {
         if self.leases.lessor.is_none() {
             self.promote(entry, previous);
@@ -278,17 +284,16 @@ impl<C: Clients> Node<C> {
         self.settle_proposal(entry.index, applied);
     }
 
-    /// Begins to count the time of leases once this leader has applied an entry of its term, and so
-    /// everything that leaders before it have committed.
+    /// Creates the lessor once this leader applies an entry of its own term. At that point it has
+    /// applied everything that earlier leaders committed.
     fn promote(&mut self, entry: &Entry, previous: Term) {
         let term = self.raft.term();
-        // Renewals of the leader before are in entries before the first one of this term, if they
-        // are anywhere.
+        // Any renewal that the previous leader logged precedes the first entry of this term.
         if self.raft.role() != Role::Leader || entry.term != term {
             return;
         }
-        // While there was no leader nobody could renew. Holders get the time of an election to find
-        // this one.
+        // Clients could not renew without a leader. Give them one election timeout to find this
+        // one.
         let extension = u64::from(self.options.election_ticks);
         let grants = self.store.leases().map(|lease| Grant {
             id: lease.id,
@@ -307,7 +312,7 @@ impl<C: Clients> Node<C> {
             Some(LeaseChange::Granted { id, ttl_s }) => lessor.granted(*id, *ttl_s, now),
             Some(LeaseChange::Revoked(id)) => {
                 lessor.revoked(*id);
-                // They asked after the deadline: now it is certain that the lease is gone.
+                // These renewals arrived after expiry. The lease is now definitely gone.
                 for waiter in self.leases.take_ended(*id) {
                     self.answers.push(Answer::Lease(waiter, Ok(None)));
                 }

@@ -1,10 +1,10 @@
-//! Changes of members that are proposed here.
+//! Proposes membership changes.
 //!
-//! They are rare, so they wait in no queue: what consensus cannot take now is refused at once, and
-//! whoever asked can decide what to do. An entry that consensus replaces by an empty one would have
-//! no answer but a timeout.
+//! Membership changes are rare, so they are not queued. If Raft cannot accept a change now, the
+//! request fails immediately and the caller decides whether to retry. Otherwise Raft would replace
+//! the change with an empty entry, and the client would only see a timeout.
 //!
-//! Not here: whether the cluster survives the change, and what it does (`quoin_store`).
+//! See `quoin_store` for how a change is validated and applied.
 
 use bytes::Bytes;
 use quoin_raft::{NodeId, Role};
@@ -12,12 +12,15 @@ use quoin_raft::{NodeId, Role};
 use crate::node::Node;
 use crate::{Answer, Clients, Failure, Urgency};
 
-/// The part of the leader's log that a learner must hold to be promoted, in percent, as in etcd.
+/// Percentage of the leader's log that a learner must have before it can be promoted, as in etcd.
 const READY_PERCENT: u64 = 90;
 
 impl<C: Clients> Node<C> {
-    /// Proposes an encoded change of members with this request ID; `waiter` gets the answer. If it
-    /// promotes a learner, this node must lead, because only the leader knows how far that is.
+    /// Proposes the encoded membership change `data` with request ID `id`. A later turn returns the
+    /// result for `waiter`.
+    ///
+    /// A promotion must be proposed on the leader, because only the leader knows the learner's
+    /// progress.
     pub fn change_members(
         &mut self,
         id: u64,
@@ -49,14 +52,15 @@ impl<C: Clients> Node<C> {
         self.raft.propose_conf_change(data).map_err(|_| Failure::ProposalDropped)
     }
 
-    /// Refuses a learner that is far behind: as a voter it could keep the cluster from committing.
+    /// Rejects the promotion of a learner that is far behind, because as a voter it could stall
+    /// commits.
     fn check_ready(&self, learner: NodeId) -> Result<(), Failure> {
         if self.raft.role() != Role::Leader {
             return Err(Failure::NotLeader);
         }
         let progress = self.raft.status().progress;
         let match_index = |id| progress.get(&id).map(|peer| peer.match_index.0);
-        // One that does not exist is refused when the change is applied.
+        // Apply rejects the promotion of an unknown member.
         let Some(held) = match_index(learner) else { return Ok(()) };
         let whole = match_index(self.options.id).unwrap_or_default();
         let is_ready = held.saturating_mul(100) >= whole.saturating_mul(READY_PERCENT);

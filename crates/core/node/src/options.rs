@@ -5,40 +5,40 @@ use quoin_raft::NodeId;
 /// The settings of one node. Durations are in ticks.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// This member.
+    /// This member's ID.
     pub id: NodeId,
-    /// Ticks without a leader until a follower campaigns.
+    /// Ticks without contact from a leader before a follower starts an election.
     pub election_ticks: u32,
     /// Ticks between heartbeats.
     pub heartbeat_ticks: u32,
-    /// The length of a tick, by which the time of leases is counted.
+    /// Duration of one tick, used to convert lease TTLs to ticks.
     pub tick_ms: u64,
-    /// Ticks between two entries that say what is left of a lease, at least.
+    /// Minimum ticks between two checkpoints of a lease's remaining TTL.
     pub lease_checkpoint_ticks: u64,
-    /// False if this member, as the leader, proposes no such entries.
+    /// Whether this member proposes lease checkpoints while it is the leader.
     pub lease_checkpoints: bool,
-    /// Ticks until a waiting request is answered with a timeout.
+    /// Ticks before a pending request times out.
     pub request_timeout_ticks: u64,
-    /// Ticks until an unconfirmed read round is replaced.
+    /// Ticks before an unconfirmed read index round is retried.
     pub read_retry_ticks: u64,
-    /// Applied entries after which a checkpoint is due.
+    /// Number of applied entries that triggers a checkpoint.
     pub snapshot_count: u64,
-    /// Bytes of stored records that may stay in memory although they are in files.
+    /// Bytes of records that may stay cached in memory after they are flushed to disk.
     pub memory_budget: usize,
-    /// Applied entries kept in memory for followers.
+    /// Number of applied entries kept in memory for lagging followers.
     pub catchup_entries: u64,
-    /// True to ask the others before campaigning.
+    /// Whether to run a pre-vote before starting an election.
     pub pre_vote: bool,
-    /// Seed of everything random here.
+    /// Seed for all of the node's randomness.
     pub seed: u64,
-    /// When this life of the member began, in milliseconds since the epoch: no two lives of any
-    /// member use the same context for a read.
+    /// Startup time in milliseconds since the Unix epoch. Keeps read contexts unique across
+    /// restarts.
     pub start_ms: u64,
 }
 
 impl Options {
-    /// Returns the shortest time to live of a lease, in seconds: one and a half election timeouts,
-    /// as in etcd, so that its holder can renew it after the leader has failed.
+    /// Returns the minimum lease TTL in seconds. As in etcd, it is 1.5 election timeouts, so that a
+    /// client can renew a lease after a leader failure.
     #[must_use]
     pub fn min_lease_ttl_s(&self) -> i64 {
         let ticks = u64::from(self.election_ticks).saturating_mul(3) / 2;

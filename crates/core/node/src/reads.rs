@@ -1,31 +1,31 @@
-//! Linearizable reads: which reads wait for which confirmation of leadership.
+//! Batches linearizable reads into read index rounds.
 //!
-//! Reads that wait share one round. A round has a context that is used once: a retry is a new
-//! round with a new context, so a late confirmation of an old round can never satisfy a read that
-//! came after it. After its round a read waits until the state machine has reached the confirmed
-//! index.
+//! All reads that are waiting share one round. Each round has a unique context, and a retry is a
+//! new round with a new context, so a late confirmation can never satisfy a read that arrived after
+//! its round started. Once confirmed, a read waits until the store has applied the confirmed index.
 //!
 //! Invariants:
-//! - A read joins only rounds that begin after it arrived.
-//! - `confirmed` is ordered by arrival, not by index; a read is released by index alone.
+//! - A read joins only rounds that start after it arrived.
+//! - `confirmed` is in arrival order, not index order. Only its index determines when a read is
+//!   released.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quoin_raft::Index;
 
-/// Rounds that may be under way at once. More would only send more heartbeats: every read that
-/// arrives meanwhile joins the next round.
+/// Maximum number of rounds in flight. More would only add heartbeats, because all reads that
+/// arrive in the meantime share the next round.
 const ROUNDS_MAX: usize = 4;
 
-/// The reads of one node, from arrival to release.
+/// A node's pending linearizable reads.
 #[derive(Debug)]
 pub(crate) struct Reads<W> {
-    /// Arrived, in no round yet.
+    /// Reads that have not joined a round yet.
     arrived: Vec<Read<W>>,
-    /// In a round that is not confirmed yet, oldest round first.
+    /// Unconfirmed rounds, oldest first.
     rounds: VecDeque<Round<W>>,
-    /// Confirmed at an index that is not applied yet.
+    /// Confirmed reads, each waiting for its index to be applied.
     confirmed: Vec<(Index, Read<W>)>,
     next_context: u64,
 }
@@ -44,7 +44,8 @@ struct Round<W> {
 }
 
 impl<W> Reads<W> {
-    /// Contexts count up from `first_context`, which must differ between two lives of a member.
+    /// Creates an empty queue. Round contexts count up from `first_context`, which must differ
+    /// across restarts.
     pub(crate) fn new(first_context: u64) -> Self {
         Self {
             arrived: Vec::new(),
@@ -63,9 +64,10 @@ impl<W> Reads<W> {
         self.arrived.len() + in_rounds + self.confirmed.len()
     }
 
-    /// Starts a round for the reads that have arrived. Returns its context.
+    /// Starts a round for the newly arrived reads and returns its context. Returns `None` if there
+    /// are no such reads or too many rounds are in flight.
     pub(crate) fn start_round(&mut self, retry_at: u64) -> Option<Bytes> {
-        // The limit costs no read anything: it joins the next round with all that came meanwhile.
+        // The limit rejects no reads: they all join the next round.
         if self.arrived.is_empty() || self.rounds.len() >= ROUNDS_MAX {
             return None;
         }
@@ -73,7 +75,7 @@ impl<W> Reads<W> {
         Some(self.push_round(reads, retry_at))
     }
 
-    /// Merges the rounds that had no confirmation by `now` into one new round with a new context.
+    /// Merges the rounds whose retry time has passed into one new round, and returns its context.
     pub(crate) fn retry_rounds(&mut self, now: u64, retry_at: u64) -> Option<Bytes> {
         let mut reads = Vec::new();
         self.rounds.retain_mut(|round| {
@@ -83,7 +85,7 @@ impl<W> Reads<W> {
             }
             !late
         });
-        // All late rounds become one. If the network is slow, many small rounds would keep it so.
+        // Retry as a single round, because many small rounds would add load to a slow network.
         if reads.is_empty() { None } else { Some(self.push_round(reads, retry_at)) }
     }
 
@@ -94,31 +96,29 @@ impl<W> Reads<W> {
         Bytes::copy_from_slice(&context.to_be_bytes())
     }
 
-    /// Takes note that leadership was confirmed at `index` for the round with this context. A
-    /// round that was given up is not found, and its confirmation has no effect. Returns whether it
-    /// was found.
+    /// Records that the round with `context` was confirmed at `index`. Returns false, with no
+    /// effect, if there is no such round, for example because it was retried or timed out.
     pub(crate) fn confirm(&mut self, context: &[u8], index: Index) -> bool {
         let Ok(context) = <[u8; 8]>::try_from(context) else { return false };
         let context = u64::from_be_bytes(context);
         let Some(at) = self.rounds.iter().position(|round| round.context == context) else {
             return false;
         };
-        // Earlier rounds stay: their confirmations may still be on their way, and are good for
-        // their reads.
+        // Keep earlier rounds: their confirmations may still arrive and remain valid for their
+        // reads.
         let round = self.rounds.remove(at).expect("the position was just found");
         self.confirmed.extend(round.reads.into_iter().map(|read| (index, read)));
         true
     }
 
-    /// Takes the reads whose index has been applied.
+    /// Removes and returns the reads whose confirmed index has been applied.
     pub(crate) fn take_ready(&mut self, applied: Index) -> Vec<W> {
-        // Not a prefix: a later round may have been confirmed at an earlier index, by another
-        // leader.
+        // Scan all reads, because another leader may have confirmed a later round at a lower index.
         let ready = self.confirmed.extract_if(.., |(index, _)| *index <= applied);
         ready.map(|(_, read)| read.waiter).collect()
     }
 
-    /// Takes the reads that wait for a confirmation: the leader they asked is gone.
+    /// Removes and returns all unconfirmed reads. Used when the leader changes.
     pub(crate) fn take_unconfirmed(&mut self) -> Vec<W> {
         let mut waiters: Vec<W> = self.arrived.drain(..).map(|read| read.waiter).collect();
         for round in self.rounds.drain(..) {
@@ -127,21 +127,21 @@ impl<W> Reads<W> {
         waiters
     }
 
-    /// Takes every read: the node stops.
+    /// Removes and returns all reads. Used at shutdown.
     pub(crate) fn take_all(&mut self) -> Vec<W> {
         let mut waiters = self.take_unconfirmed();
         waiters.extend(self.confirmed.drain(..).map(|(_, read)| read.waiter));
         waiters
     }
 
-    /// Takes the reads whose deadline has come, wherever they are.
+    /// Removes and returns the reads that have timed out, at any stage.
     pub(crate) fn take_expired(&mut self, now: u64) -> Vec<W> {
         let expired = |read: &mut Read<W>| read.deadline <= now;
         let mut taken: Vec<Read<W>> = self.arrived.extract_if(.., expired).collect();
         for round in &mut self.rounds {
             taken.extend(round.reads.extract_if(.., expired));
         }
-        // An empty round would count against the limit until its retry.
+        // Drop empty rounds, which would count against the limit until their retry time.
         self.rounds.retain(|round| !round.reads.is_empty());
         let confirmed = self.confirmed.extract_if(.., |(_, read)| read.deadline <= now);
         taken.extend(confirmed.map(|(_, read)| read));

@@ -1,55 +1,57 @@
-//! States that a leader sent: from their arrival until the log names them or they are refused.
+//! Tracks snapshots received from the leader until the WAL records them or Raft rejects them.
 //!
 //! Invariants:
-//! - Consensus decides about each in the turn after it arrived. The log then adopts its files or
-//!   discards them, so none is left over.
-//! - While the log does not name the installed state durably, nothing may be written that builds on
-//!   it.
+//! - Raft accepts or rejects each snapshot in the turn after it arrives. The log work then adopts
+//!   or discards its files, so no files leak.
+//! - No checkpoint based on an installed snapshot is written until the WAL durably records that
+//!   snapshot.
 
 use quoin_raft::{EntryId, Index, SnapshotMeta};
 use quoin_store::{ReceivedId, Store};
 
-/// The states that have arrived.
+/// Received snapshots that are not yet fully installed or discarded.
 #[derive(Debug, Default)]
 pub(crate) struct ReceivedSnapshots {
-    /// Consensus has not decided about them.
+    /// Snapshots that Raft has not yet accepted or rejected.
     undecided: Vec<(SnapshotMeta, Store)>,
-    /// The work for the log that names the state that was installed last, until it is durable.
+    /// Sequence number of the log work that records the last installed snapshot, until that work is
+    /// durable.
     installing: Option<u64>,
 }
 
 impl ReceivedSnapshots {
-    /// Takes a state that is durable in the data-dir.
+    /// Registers a snapshot whose files are durable in the data directory.
     pub(crate) fn push(&mut self, meta: SnapshotMeta, store: Store) {
         self.undecided.push((meta, store));
     }
 
-    /// Takes out the state that consensus restored with the work of this number.
+    /// Returns the store of the snapshot that Raft accepted. `work` is the sequence number of the
+    /// log work that records it.
     pub(crate) fn install(&mut self, id: EntryId, work: u64) -> Store {
         let arrived = self.undecided.iter().position(|(meta, _)| meta.id() == id);
-        let arrived = arrived.expect("consensus restores only a snapshot that arrived");
+        let arrived = arrived.expect("Raft restores only a snapshot that was received");
         self.installing = Some(work);
         self.undecided.remove(arrived).1
     }
 
-    /// Gives up the states that consensus did not take by now: they were out of date, or not for
-    /// this member.
+    /// Removes and returns the snapshots that Raft did not accept, because they were stale or not
+    /// meant for this member.
     pub(crate) fn refuse_rest(&mut self) -> impl Iterator<Item = ReceivedId> + '_ {
         self.undecided.drain(..).map(|(meta, _)| received_id(&meta))
     }
 
-    /// The log is durable up to the work of this number.
+    /// Records that all log work up to sequence number `work` is durable.
     pub(crate) fn persisted(&mut self, work: u64) {
         self.installing.take_if(|installing| *installing <= work);
     }
 
-    /// Whether the log does not name the present state's origin yet.
+    /// Returns true until the WAL durably records the last installed snapshot.
     pub(crate) fn is_installing(&self) -> bool {
         self.installing.is_some()
     }
 }
 
-/// The name of the state that a snapshot message announced.
+/// Returns the ID under which the files of the snapshot `meta` are stored.
 pub(crate) fn received_id(meta: &SnapshotMeta) -> ReceivedId {
     let Index(index) = meta.index;
     ReceivedId { index, term: meta.term.0 }

@@ -1,25 +1,25 @@
-//! From a data-dir to a node, and from nothing to a data-dir.
+//! Recovers a node from its data directory, or bootstraps a new data directory.
 //!
 //! ```text
-//! <data-dir>/member/wal/     the log, in etcd's format
-//! <data-dir>/member/store/   checkpoints and their lineage (`lineage`)
-//! <data-dir>/member/snap/    etcd's database (`import`), or our copy of the state in its format
-//! <data-dir>/member/rebuild  a note, while a member whose files were damaged is refilled
-//! <data-dir>/member/forced   the last start had `--force-new-cluster` (`alone`)
+//! <data-dir>/member/wal/     the WAL, in etcd's format
+//! <data-dir>/member/store/   checkpoints and their lineage files (`lineage`)
+//! <data-dir>/member/snap/    etcd's database (`import`), or quoin's copy in that format
+//! <data-dir>/member/rebuild  exists while a corrupted member is being rebuilt from its peers
+//! <data-dir>/member/forced   exists if the last startup had `--force-new-cluster` (`alone`)
 //! ```
 //!
-//! The log may be in a directory of its own. So that a member which does not find it there is not
-//! taken for a new one, the directory of checkpoints has a file that says that a log was begun.
+//! The WAL may be in a separate directory. A marker file in the checkpoint directory records that a
+//! WAL was created, so a member whose WAL is missing is not mistaken for a new member.
 //!
-//! The state is the newest checkpoint, then every committed entry behind it. The log must
-//! continue the checkpoint (`base`). A state that came from the leader lies
-//! beside the checkpoints until the log names it; if a crash comes between, recovery finishes that
-//! (`received`).
+//! The recovered state is the newest checkpoint plus all committed entries after it. The WAL must
+//! continue that checkpoint (see `base`). A snapshot from the leader is stored next to the
+//! checkpoints and becomes one once the WAL records it. Recovery completes this step if a crash
+//! interrupted it (see `received`).
 //!
 //! Invariants:
-//! - Recovery never invents. It either continues exactly where the synced bytes end, or refuses
-//!   with the name of the file that is in the way.
-//! - No file alone says what the state is: only the log does.
+//! - Recovery never guesses. It either resumes exactly at the end of the synced data, or fails and
+//!   names the offending file.
+//! - The WAL determines the state. No other file is authoritative on its own.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -60,41 +60,43 @@ pub use lineage::write_checkpoint;
 pub use rebuild::{Rebuild, RebuildError};
 pub use received::Settled;
 
-/// How a member without a log begins.
+/// The initial configuration for a member that has no WAL yet.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
-    /// Who this member is.
+    /// The member and cluster IDs.
     pub metadata: Metadata,
-    /// The members of a new cluster. Empty when joining one that exists: the leader sends all.
+    /// The initial members of a new cluster. Empty when joining an existing cluster, whose leader
+    /// replicates the membership.
     pub members: Vec<Member>,
 }
 
-/// A member, ready for its first turn.
+/// A recovered member, ready for its first turn.
 #[derive(Debug)]
 pub struct Recovered<C: Clients> {
-    /// The node. Its first turns apply what the log holds behind the checkpoint.
+    /// The node. Its first turns replay the WAL entries after the checkpoint.
     pub node: Node<C>,
-    /// The log, open for appending.
+    /// The WAL, open for appending.
     pub wal: Wal,
-    /// Who this member is. A log that exists decides, whatever the flags say.
+    /// The member and cluster IDs. The IDs in an existing WAL take precedence over the flags.
     pub metadata: Metadata,
-    /// The bytes that a crash left behind the last synced record, if any were cut off.
+    /// The torn WAL tail that recovery truncated, if any.
     pub repaired: Option<Repair>,
-    /// The database of an etcd that was taken over, if this was the first start after it.
+    /// The etcd database that this startup imported, if any.
     pub imported: Option<Imported>,
-    /// What became of states that other members had sent before the last stop.
+    /// What recovery did with snapshots received before the last shutdown.
     pub received: Settled,
-    /// How far the log was known to be committed before the others were removed from it.
+    /// The commit index before `--force-new-cluster` removed the other members, if this startup did
+    /// so.
     pub forced_from: Option<Index>,
-    /// What is known of the time before the damage, if the log is being refilled.
+    /// The rebuild in progress, if the member is recovering its log from its peers.
     pub rebuild: Option<Rebuild>,
 }
 
-/// Recovers the member in a data-dir, or begins one.
+/// Recovers the member in `dir`, or bootstraps a new member if there is none.
 ///
 /// # Errors
-/// If a file is damaged or in use. Nothing has been changed then, except that a torn tail of the
-/// log may have been cut off.
+/// Fails if a file is corrupt or in use. The directory is then unchanged, except that a torn WAL
+/// tail may have been truncated.
 pub fn recover<C: Clients>(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
@@ -105,10 +107,11 @@ pub fn recover<C: Clients>(
     recover_with(fs, dir, wal_options, options, bootstrap, Others::Kept)
 }
 
-/// The same, with the others or without them. A member that begins is never without them.
+/// Like `recover`, but `others` can remove all other members, as `--force-new-cluster` does. A
+/// newly bootstrapped member always keeps its initial members.
 ///
 /// # Errors
-/// As [`recover`].
+/// See [`recover`].
 pub fn recover_with<C: Clients>(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
@@ -117,45 +120,47 @@ pub fn recover_with<C: Clients>(
     bootstrap: &Bootstrap,
     others: Others,
 ) -> Result<Recovered<C>, RecoverError> {
-    // First, because it decides which files are those of the member.
+    // Resume any rebuild first, because it determines which files are the member's current ones.
     let mut rebuild = rebuild::settle(fs.as_ref(), dir)?;
     let is_forced = alone::is_forced(fs.as_ref(), dir, others)?;
     if rebuild.is_some() && is_forced {
-        // Alone it would count as complete, although the files that are aside hold more.
+        // A forced start would treat the partial log as complete, although the quarantined files
+        // hold more data.
         let (wal, store, snap) = (dir.wal(), dir.store(), dir.snap());
         return Err(RecoverError::Unfinished { wal, store, snap, note: rebuild::note_path(dir) });
     }
     base::check_same_member(fs.as_ref(), dir)?;
     let condemned = rebuild::condemned(fs.as_ref(), dir)?;
-    // A forced start has no other members to rebuild from, and serves what is intact.
+    // A forced start has no peers to rebuild from, so it serves the data that is intact.
     if let Some((path, reason)) = condemned.clone().filter(|_| !is_forced) {
         return Err(RecoverError::Condemned { path, reason });
     }
-    // A member that is rebuilt keeps its identity, whatever the flags say by now.
+    // A rebuilt member keeps its original IDs, regardless of the current flags.
     let metadata = rebuild.as_ref().map_or(bootstrap.metadata, |rebuild| rebuild.metadata);
     let has_run = find_or_create_log(fs, dir, wal_options, metadata, rebuild.is_some())?;
-    // No running member or etcd may own the files that the next steps change.
+    // Ensure that no running quoin or etcd owns the files that the next steps modify.
     let lock = Wal::lock(fs.as_ref(), &dir.wal())?;
     check_refilled_log(fs.as_ref(), dir, rebuild.as_ref())?;
-    // Before the newest checkpoint is looked for, because that may be the state that is settled
-    // here.
+    // Adopt a received snapshot before choosing the base, because it may become the newest
+    // checkpoint.
     let received = received::settle(fs.as_ref(), dir)?;
     let explain = |error| base::explain(fs.as_ref(), dir, error);
     let base = Base::choose(fs, dir).map_err(explain)?;
     drop(lock);
-    // The log is read from the checkpoint on, and says whether it continues exactly there.
+    // Opening the WAL at the checkpoint also verifies that the WAL continues from that entry.
     let mark = base.state.as_ref().map(|(_, meta)| meta);
     let opened = Wal::open(Arc::clone(fs), &dir.wal(), mark, wal_options);
     let (mut wal, mut replay) = opened.map_err(|error| explain(error.into()))?;
     base.confirm(fs.as_ref(), dir, &mut wal, &replay)?;
-    // After the log is durable and before anything is promised by it.
+    // Write the marker after the WAL is durable, and before the member votes or acknowledges.
     let begun = dir.store().join(LOG_BEGUN);
     files::touch(fs.as_ref(), &begun).map_err(io_error(&begun))?;
     let Base { state: loaded, imported, .. } = base;
     let untouched = replay.hard_state == HardState::default();
     let founds = bootstrap.members.iter().any(|member| member.id == replay.metadata.node.0);
     if untouched && loaded.is_none() && founds && rebuild.is_none() {
-        // Also after a crash between the creation of the log and its first entries, or among them.
+        // This also covers a crash after the WAL was created but before all initial entries were
+        // written.
         begin(&mut wal, &mut replay, &bootstrap.members)?;
     }
     let mut forced_from = None;
@@ -167,21 +172,21 @@ pub fn recover_with<C: Clients>(
     if is_forced {
         alone::record(fs.as_ref(), dir, condemned.map(|(path, _)| path))?;
     }
-    // What the log says of this member goes before any flag: its votes were given under that ID.
+    // The IDs in the WAL override the flags, because the member voted under those IDs.
     let metadata = replay.metadata;
     let repaired = replay.repaired.take();
     let lost_log = rebuild.as_ref().map(|rebuild| rebuild.term);
     let node = node_of(Options { id: metadata.node, ..options }, loaded, replay, lost_log)?;
     if !node.raft().is_refilling() && rebuild.take().is_some() {
-        // A stop came between the last entry and the news of it.
+        // The member stopped after its log was restored but before the rebuild was marked finished.
         rebuild::finish(fs.as_ref(), dir)?;
     }
     remember_members(fs.as_ref(), dir, metadata, node.store(), &bootstrap.members)?;
     Ok(Recovered { node, wal, metadata, repaired, imported, received, forced_from, rebuild })
 }
 
-/// Refuses a log from before the rebuild, which would count as complete. A refilled log is in a
-/// later term.
+/// Rejects a WAL from before the rebuild, which would be mistaken for a fully restored log. A log
+/// restored by the leader always has a later term.
 fn check_refilled_log(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -196,8 +201,8 @@ fn check_refilled_log(
     Ok(())
 }
 
-/// Writes the list of members. Without it a corrupt member may need an operator, which is no reason
-/// to refuse a start on a full disk.
+/// Writes the member list that a later rebuild uses to find its peers. A full disk is ignored:
+/// without the list a rebuild may need an operator, but that must not block startup.
 fn remember_members(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -205,7 +210,7 @@ fn remember_members(
     store: &Store,
     founders: &[Member],
 ) -> Result<(), RecoverError> {
-    // The founders are in the log, and not yet applied.
+    // In a new cluster, the initial members are in the log but not yet applied.
     let membership = store.membership();
     let founders = founders.iter().filter(|_| membership.members().next().is_none());
     match rebuild::remember(fs, dir, metadata, membership.members().chain(founders)) {
@@ -214,10 +219,11 @@ fn remember_members(
     }
 }
 
-/// The prefixes of the files in the store that prove that there was a log.
+/// Name prefixes of the files in the store directory that prove a WAL once existed.
 const WRITTEN: [&str; 5] = [LOG_BEGUN, "members", "checkpoint-", "segment-", "lineage-"];
 
-/// Creates the log unless it exists or ever existed. Returns true if it exists already.
+/// Creates the WAL for a new member, or returns true if it already exists. Fails if the WAL is
+/// missing but other files show that it once existed.
 fn find_or_create_log(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
@@ -225,9 +231,9 @@ fn find_or_create_log(
     metadata: Metadata,
     is_rebuilt: bool,
 ) -> Result<bool, RecoverError> {
-    // The log makes its own directory, but not those above it. If a crash took one of these away,
-    // all that was synced below it would go too, and the member would begin again with an identity
-    // that has voted.
+    // The WAL creates its own directory but not the parents. If a crash lost a parent, all synced
+    // data under it would be lost too, and the member would restart empty under an ID that has
+    // already voted.
     let (disk, wal, store) = (fs.as_ref(), dir.wal(), dir.store());
     for path in [wal.parent().unwrap_or(Path::new("")), &store] {
         files::create_durably(disk, path).map_err(io_error(path))?;
@@ -235,8 +241,8 @@ fn find_or_create_log(
     if Wal::exists(disk, &wal)? {
         return Ok(true);
     }
-    // A disk that is not mounted looks like a new member. One that began again could vote a second
-    // time in a term, and its acknowledged entries would be gone.
+    // An unmounted WAL disk looks like a new member. Bootstrapping again would lose acknowledged
+    // entries and could vote twice in one term.
     let names = disk.list(&store).map_err(io_error(&store))?;
     let is_written = |name: &String| WRITTEN.iter().any(|prefix| name.starts_with(prefix));
     if names.iter().any(is_written) {
@@ -246,23 +252,22 @@ fn find_or_create_log(
         if base::database_proves_log(disk, dir) {
             return Err(RecoverError::NoLog { store: dir.snap(), wal });
         }
-        // Refuses a database of etcd that has data.
+        // Fails if there is a nonempty etcd database, which requires a WAL.
         import::import(fs, dir)?;
     }
     Wal::create(Arc::clone(fs), &wal, &metadata, wal_options)?;
     Ok(false)
 }
 
-/// Writes the first entries of a new cluster. Every member writes the same.
+/// Writes the initial entries of a new cluster, which are identical on every member.
 fn begin(wal: &mut Wal, replay: &mut Replay, members: &[Member]) -> Result<(), WalError> {
     (replay.hard_state, replay.entries) = restored::first_entries(members);
-    // Together in one sync: with a part of these entries a member would count other voters than the
-    // rest.
+    // Use one sync: a member with only some of these entries would disagree about the voters.
     wal.append(Some(&replay.hard_state), &replay.entries)?;
     wal.sync()
 }
 
-/// Builds the node that continues a checkpoint with the entries behind it.
+/// Builds a node from a checkpoint and the WAL entries after it.
 fn node_of<C: Clients>(
     options: Options,
     loaded: Option<(Store, SnapshotMeta)>,
@@ -289,12 +294,12 @@ fn node_of<C: Clients>(
     Ok(Node::new(options, Raft::new(config, restored)?, store))
 }
 
-/// Bytes of entries in one append, as in etcd.
+/// Maximum bytes of entries in one append message, as in etcd.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Appends under way to one follower, as in etcd.
+/// Maximum in-flight append messages per follower, as in etcd.
 const MESSAGES_IN_FLIGHT_MAX: usize = 512;
-/// Bytes of entries applied in one turn: a few hundred small writes. Their responses leave while
-/// the next ones are applied, so that the network threads do not stand idle meanwhile.
+/// Maximum bytes of entries applied per turn, about a few hundred small writes. The network threads
+/// send those responses while the next turn is applied, instead of idling.
 const COMMITTED_BYTES_MAX: u64 = 128 << 10;
-/// Bytes of entries that may wait for their commit.
+/// Maximum bytes of uncommitted entries.
 const UNCOMMITTED_BYTES_MAX: u64 = 256 << 20;

@@ -1,7 +1,7 @@
-//! What the lessor puts into the log: ends of leases, checkpoints, and their taking back.
+//! Proposes the lessor's log entries: revocations, lease checkpoints and checkpoint clears.
 //!
-//! A leader knows at which index it appended, and an entry of its term at that index is its own,
-//! so an entry that is applied finds what was waiting for it without an ID.
+//! These entries need no request ID. The leader knows the index at which it appended each entry,
+//! and any entry of its term at that index must be its own.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -15,43 +15,45 @@ use quoin_store::Applied;
 use super::{CHECKPOINTS_SINCE, Confirmation, Reader, remaining};
 use crate::{Clients, Node};
 
-/// Ends of leases that may be proposed and not applied.
+/// Maximum number of revocations that are proposed but not yet applied.
 const REVOKES_MAX: usize = 512;
-/// Keys of the leases among them. One lease may have more, but then it ends alone.
+/// Maximum number of keys attached to leases with in-flight revocations. A lease with more keys is
+/// revoked on its own.
 const ENDING_KEYS_MAX: usize = 4096;
-/// The user that may do everything.
+/// The superuser on whose behalf expired leases are revoked.
 const ROOT: &str = "root";
-/// Leases in one checkpoint, as in etcd.
+/// Maximum number of leases in one checkpoint entry, as in etcd.
 const CHECKPOINT_LEASES_MAX: usize = 1000;
 
 impl<C: Clients> Node<C> {
-    /// Proposes what is due about leases. Whatever is refused is due again with the next tick.
+    /// Proposes the lease entries that are due. Rejected proposals are retried on the next tick.
     pub(crate) fn propose_for_leases(&mut self) {
         self.check_leadership();
         self.serve_lists();
         if self.leases.lessor.is_none() || self.now < self.leases.pause_until {
             return;
         }
-        // Clients wait for clearing, nobody waits for the other two.
+        // Clears go first, because clients wait for them.
         self.propose_clearing();
         self.propose_checkpoint();
         match self.leases.confirmation {
             Confirmation::None => self.ask_confirmation(),
             Confirmation::Asked => {}
             Confirmation::Given => {
-                // A confirmation is good for one look at the deadlines. What is due later needs a
-                // later one: a leader that stood still may have been replaced since.
+                // A confirmation covers only one scan of the deadlines. Leases that expire later
+                // need a new one, because a paused leader may have been replaced since.
                 self.leases.confirmation = Confirmation::None;
                 self.propose_revokes();
             }
         }
     }
 
-    /// Asks whether this node still leads, if there are leases to end and room for them.
+    /// Requests a leadership confirmation if a lease has expired and there is capacity to revoke
+    /// it.
     fn ask_confirmation(&mut self) {
         let Some((term, lessor)) = &self.leases.lessor else { return };
         let Some(first) = lessor.expired(self.now).next() else { return };
-        // Without room the confirmation would be old before it could be used.
+        // Without capacity, the confirmation would be stale before it could be used.
         if !self.has_room_for(self.key_count(first)) {
             return;
         }
@@ -66,12 +68,12 @@ impl<C: Clients> Node<C> {
     fn has_room_for(&self, keys: usize) -> bool {
         let leases = &self.leases;
         let fits = leases.ending_keys.saturating_add(keys) <= ENDING_KEYS_MAX;
-        // A lease with more keys than all may have together must end too, so the first one always
-        // fits.
+        // The first lease always fits, so a lease with more keys than the limit can still be
+        // revoked.
         leases.ends.is_empty() || (leases.ends.len() < REVOKES_MAX && fits)
     }
 
-    /// Proposes the ends of leases, the one that is due longest first, as far as there is room.
+    /// Proposes revocations of expired leases, oldest first, up to the in-flight limits.
     fn propose_revokes(&mut self) {
         let Some((_, lessor)) = &self.leases.lessor else { return };
         let room = REVOKES_MAX - self.leases.ends.len();
@@ -79,7 +81,7 @@ impl<C: Clients> Node<C> {
         let mut batch = Vec::new();
         for id in lessor.expired(self.now).take(room) {
             let more = self.key_count(id);
-            // Each key of a lease is a delete in one entry, and puts wait while that is applied.
+            // One entry deletes all of a lease's keys, and puts wait while it is applied.
             let is_first = batch.is_empty() && self.leases.ends.is_empty();
             if !is_first && keys.saturating_add(more) > ENDING_KEYS_MAX {
                 break;
@@ -87,8 +89,8 @@ impl<C: Clients> Node<C> {
             keys = keys.saturating_add(more);
             batch.push((id, more));
         }
-        // The keys may be anybody's. If users or roles change before the entry is applied it is
-        // refused, and the lease is due again.
+        // Revoke as root, because the keys may belong to any user. If the auth revision changes
+        // first, apply rejects the entry and the revocation is retried.
         let auth = self.store.auth();
         let header = match auth.is_enabled() {
             true => RequestHeader { id: 0, username: ROOT.into(), auth_revision: auth.revision() },
@@ -109,15 +111,15 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Puts what is left of some leases into the log. One such entry is under way at a time, which
-    /// bounds what checkpoints cost however many leases there are.
+    /// Proposes a checkpoint of the remaining TTLs that are due. Only one checkpoint is in flight
+    /// at a time, which bounds the cost regardless of the number of leases.
     fn propose_checkpoint(&mut self) {
         if !self.options.lease_checkpoints {
             return;
         }
         let known = self.store.membership().version();
-        // An older etcd ends at an entry that it does not know, so the cluster must have agreed on
-        // the version.
+        // An older etcd crashes on an unknown entry, so the cluster version must support
+        // checkpoints.
         if self.leases.checkpoint.is_some() || known.is_none_or(|at| at < CHECKPOINTS_SINCE) {
             return;
         }
@@ -136,13 +138,13 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Takes back what the log says is left of leases that were renewed.
+    /// Proposes entries that clear the checkpoints of renewed leases.
     fn propose_clearing(&mut self) {
         if self.leases.to_clear.is_empty() {
             return;
         }
         let mut ids: Vec<_> = self.leases.to_clear.iter().map(|parked| (parked.id, 0)).collect();
-        // A holder that lost its patience asks again, and one entry clears for all who ask.
+        // A client may have retried its renewal. One clear per lease serves all of its waiters.
         ids.sort_unstable();
         ids.dedup();
         let entry = |ids| checkpoint_entry(ids, self.raft.term());
@@ -154,12 +156,13 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// Appends entries to the log of this leader, never to another's. Returns the index of the
-    /// first, or nothing if they were refused, and then pauses for a tick.
+    /// Appends entries to this leader's own log, never forwarding them, and returns the index of
+    /// the first. Returns `None` if nothing was appended. A rejection by Raft pauses lease
+    /// proposals for one tick.
     fn propose_here(&mut self, entries: Vec<Bytes>) -> Option<Index> {
         let count = entries.len() as u64;
-        // The term may have changed since the caller looked. As a follower, Raft would forward the
-        // entries to a leader that may know of renewals which this one does not.
+        // The term may have changed since the caller checked. A follower would forward the entries
+        // to a leader that may know of later renewals.
         self.check_leadership();
         self.leases.lessor.as_ref()?;
         if count == 0 {
@@ -169,11 +172,12 @@ impl<C: Clients> Node<C> {
             self.leases.pause_until = self.now.saturating_add(1);
             return None;
         }
-        // A leader appends at once and in order, so the last entries of the log are these.
+        // A leader appends proposals immediately and in order, so these are the last entries in its
+        // log.
         Some(Index(self.raft.last_entry().index.0 + 1 - count))
     }
 
-    /// Finds what waited for an entry of this leader that is applied now.
+    /// Completes the checkpoint, revocation or clear that this leader proposed at `index`, if any.
     pub(super) fn settle_proposal(&mut self, index: Index, applied: &Applied) {
         if self.leases.checkpoint == Some(index) {
             self.leases.checkpoint = None;
@@ -194,7 +198,8 @@ impl<C: Clients> Node<C> {
         }
     }
 
-    /// A lease whose end was refused, which an alarm may do, is due again after a while.
+    /// Handles the result of an applied revocation. If it was rejected, for example because of an
+    /// alarm, schedules a retry.
     fn settle_end(&mut self, id: i64, applied: &Applied) {
         let now = self.now;
         let Some((_, lessor)) = &mut self.leases.lessor else { return };
@@ -216,7 +221,7 @@ fn checkpoint_entry(left: &[(i64, i64)], term: Term) -> Bytes {
     entry(InternalRaftRequest { lease_checkpoint, ..InternalRaftRequest::default() })
 }
 
-/// Encodes a request that nobody waits for by its ID. etcd insists on a header all the same.
+/// Encodes a request without a request ID. etcd still requires a header.
 fn entry(request: InternalRaftRequest) -> Bytes {
     let header = Some(RequestHeader::default());
     Bytes::from(InternalRaftRequest { header, ..request }.encode_to_vec())

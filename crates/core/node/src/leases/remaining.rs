@@ -15,12 +15,13 @@
 
 use quoin_raft::Term;
 
-/// Enough for the longest TTL, 9,000,000,000 s.
+/// Wide enough for the maximum TTL of 9,000,000,000 s.
 const SECONDS_BITS: u32 = 34;
 const SECONDS_MASK: i64 = (1 << SECONDS_BITS) - 1;
 const TERM_MASK: u64 = (1 << (63 - SECONDS_BITS)) - 1;
 
-/// Returns the value that the leader of `term` writes. Zero seconds clear a checkpoint.
+/// Encodes `left_s` as a checkpoint value for the leader of `term`. Zero seconds clears the
+/// checkpoint.
 pub(super) fn encode(left_s: i64, term: Term) -> i64 {
     match left_s {
         ..=0 => 0,
@@ -28,7 +29,7 @@ pub(super) fn encode(left_s: i64, term: Term) -> i64 {
     }
 }
 
-/// Returns the seconds in a value of any leader.
+/// Decodes the remaining seconds from a checkpoint value, regardless of which leader wrote it.
 pub(super) fn seconds(value: i64) -> i64 {
     if value < 0 { value.wrapping_neg() & SECONDS_MASK } else { value }
 }
@@ -54,10 +55,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checkpoint_is_negative_and_valid_for_one_term() {
+    fn checkpoint_is_negative_and_valid_for_one_term() {
         for (left_s, term) in [(1, 2), (9_000_000_000, 7), (30, u64::MAX - 1)] {
             let value = encode(left_s, Term(term));
-            assert!(value < 0, "etcd obeys {value}");
+            assert!(value < 0, "etcd would honor {value}");
             assert_eq!((seconds(value), inherited(value, Term(term))), (left_s, left_s));
             assert_eq!(inherited(value, Term(term + 1)), 0);
         }

@@ -1,4 +1,4 @@
-//! What a leader puts into the log about leases by itself.
+//! Tests the lease entries that a leader proposes on its own.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use quoin_wal::Metadata;
 use crate::recover::{Bootstrap, recover};
 use crate::{DataDir, Node, Options, Urgency};
 
-/// Returns how many entries a leader appends by itself while a lease lives for a while.
+/// Returns the number of entries that an otherwise idle leader appends while one lease is alive.
 fn entries_of_its_own(lease_checkpoints: bool) -> u64 {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let member = Member { id: 1, peer_urls: vec!["http://m1".to_owned()], ..Member::default() };
@@ -25,7 +25,7 @@ fn entries_of_its_own(lease_checkpoints: bool) -> u64 {
     let ticks = 5 * options.lease_checkpoint_ticks;
     let dir = DataDir::new(Path::new("/data"));
     let recovered = recover(&fs, &dir, &quoin_wal::Options::default(), options, &bootstrap);
-    let mut node: Node<()> = recovered.expect("an empty directory").node;
+    let mut node: Node<()> = recovered.expect("an empty directory can be bootstrapped").node;
     let settle = |node: &mut Node<()>| {
         loop {
             let turn = node.turn();
@@ -57,10 +57,9 @@ fn entries_of_its_own(lease_checkpoints: bool) -> u64 {
     node.status().applied.0 - before
 }
 
-/// `--feature-gates=LeaseCheckpoint=false` was taken, and what is left of leases was put into the
-/// log all the same.
+/// With `--feature-gates=LeaseCheckpoint=false`, the leader must not log remaining TTLs.
 #[test]
-fn a_leader_that_shall_not_checkpoint_leases_proposes_none() {
+fn leader_proposes_no_lease_checkpoints_when_disabled() {
     assert!(entries_of_its_own(true) > 0);
     assert_eq!(entries_of_its_own(false), 0);
 }

@@ -1,14 +1,16 @@
-//! A member that goes on without the others (`--force-new-cluster`), because most of them are lost.
+//! Implements `--force-new-cluster`, which lets one member continue after losing quorum.
 //!
-//! As in etcd, the log is made to say that the others were removed: one entry for each, committed
-//! by this member alone. So the state stays what the log says, and no other place has to know.
+//! As in etcd, recovery appends one removal entry for each other member and marks those entries as
+//! committed. The state therefore still follows from the log, and no other code needs a special
+//! case.
 //!
-//! Entries that were not known to be committed are kept. A client may have been told that one of
-//! them was, and who could say otherwise is gone.
+//! Entries not known to be committed are kept. They may have been acknowledged to a client, and the
+//! members that would know are gone.
 //!
-//! The flag acts once. A start with it leaves the empty file `member/forced`, and while that exists
-//! the flag is ignored: left in a configuration, it would remove the members that were added since.
-//! A start without the flag removes the file, and so can the operator.
+//! The flag takes effect only once. A forced startup creates the empty file `member/forced`, and
+//! the flag is ignored while that file exists. Otherwise a flag left in the configuration would
+//! remove the members added since. A startup without the flag deletes the file, and so can the
+//! operator.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,27 +26,29 @@ use super::error::{RecoverError, io_error};
 use super::files::{remove_file, touch};
 use crate::{DataDir, MemberChange};
 
-/// Whom a member that has run before goes on with.
+/// Whether recovery keeps or removes the other members of an existing cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Others {
-    /// The members that its log names.
+    /// Keep the membership recorded in the log.
     Kept,
-    /// Nobody: the log is made to say that all others were removed. Acts once; see `alone`.
+    /// Remove all other members, as `--force-new-cluster` does. Takes effect only once; see
+    /// `alone`.
     Removed,
 }
 
-/// Where a member is said to be that the log does not know, until its operator says better. It is
-/// etcd's choice.
+/// Placeholder peer URL for this member if the log does not list it, as in etcd. The operator must
+/// update it.
 const PEER_URL: &str = "http://localhost:2380";
 
-/// Returns the path of the file that makes a start ignore [`Others::Removed`].
+/// Returns the path of the marker file that makes startup ignore [`Others::Removed`].
 #[must_use]
 pub fn forced_path(dir: &DataDir) -> PathBuf {
-    // Not in the store, which a rebuild replaces.
+    // The marker is outside the store directory, which a rebuild replaces.
     dir.store().with_file_name("forced")
 }
 
-/// Returns true if this start removes the other members.
+/// Returns true if this startup must remove the other members. Deletes the marker file if the flag
+/// is not set.
 pub(super) fn is_forced(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -58,8 +62,11 @@ pub(super) fn is_forced(
     is_forced.map_err(io_error(&path))
 }
 
-/// Records a forced start, also that of a new member, whose next start would otherwise remove the
-/// others. `damage` is the file that asks for a rebuild, which is no longer possible.
+/// Writes the marker file for a forced startup. A new member needs it too, or its next startup
+/// would remove the other members.
+///
+/// Also deletes the corruption marker at `damage`, if given, because a rebuild is no longer
+/// possible.
 pub(super) fn record(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -72,7 +79,8 @@ pub(super) fn record(
     touch(fs, &path).map_err(io_error(&path))
 }
 
-/// Removes all others from the log behind the state at `start`.
+/// Appends and commits entries that make this member the only member. `start` is the checkpoint
+/// that `replay` continues.
 pub(super) fn remove_others(
     wal: &mut Wal,
     replay: &mut Replay,
@@ -81,7 +89,7 @@ pub(super) fn remove_others(
     let own = replay.metadata.node;
     let members = members(start, &replay.entries);
     let last = replay.entries.last().map_or(start.id(), |entry| entry.id());
-    // This member first, because there must always be a voter.
+    // Make this member a voter first, because the cluster must always have one.
     let mut changes = match members.get(&own) {
         Some(Role::Voter) => Vec::new(),
         Some(Role::Learner) => vec![MemberChange::Promote(own.0)],
@@ -103,7 +111,7 @@ pub(super) fn remove_others(
     let entries: Vec<Entry> = indexes.zip(changes).map(entry).collect();
     replay.hard_state.term = term;
     replay.hard_state.commit = entries.last().map_or(last.index, |entry| entry.index);
-    // In one sync: with a part of them the next start would still need others.
+    // Use one sync: with only some of the removals, the next startup would still lack a quorum.
     wal.append(Some(&replay.hard_state), &entries)?;
     wal.sync()?;
     replay.entries.extend(entries);
@@ -116,14 +124,14 @@ enum Role {
     Learner,
 }
 
-/// Returns the members at the end of the log. One whose change is refused when it is applied may be
-/// among them, and removing it does nothing.
+/// Returns the membership at the end of the log. It may include a member whose addition apply will
+/// reject, but removing such a member is a no-op.
 fn members(start: &SnapshotMeta, entries: &[Entry]) -> BTreeMap<NodeId, Role> {
     let voters = start.conf.voters.iter().map(|id| (*id, Role::Voter));
     let learners = start.conf.learners.iter().map(|id| (*id, Role::Learner));
     let mut members: BTreeMap<NodeId, Role> = voters.chain(learners).collect();
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
-        // Whoever applies the entry will say what is wrong with it.
+        // Apply reports entries that cannot be decoded.
         let Ok(change) = ConfChange::decode(entry.data.clone()) else { continue };
         let id = NodeId(change.node_id);
         match change.r#type() {

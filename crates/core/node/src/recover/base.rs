@@ -1,20 +1,20 @@
-//! Chooses the state that the log is replayed on, and refuses files that do not belong together.
+//! Chooses the base state for log replay, and rejects files from different histories.
 //!
-//! | checkpoint | `member/snap/db` | the log is replayed on |
+//! | checkpoint | `member/snap/db` | base state |
 //! |---|---|---|
 //! | the log continues it (`lineage`) | any | the checkpoint |
-//! | the log does not | etcd's, at least as new | the database; the store is kept |
-//! | it is unknown | etcd's, newer | the database; the store is kept |
-//! | it is unknown | any other | the checkpoint, if index and term match |
-//! | it is unknown, and should not be | any other | nothing: [`MismatchError::NoLineage`] |
-//! | the log does not continue it | any other | nothing: [`MismatchError::ForeignCheckpoint`] |
+//! | the log does not continue it | etcd's, at least as new | the database; the old store is kept |
+//! | lineage unknown | etcd's, newer | the database; the old store is kept |
+//! | lineage unknown | any other | the checkpoint, if index and term match |
+//! | lineage required but lost | any other | none: [`MismatchError::NoLineage`] |
+//! | the log does not continue it | any other | none: [`MismatchError::ForeignCheckpoint`] |
 //! | none | etcd's | the database |
 //! | none | any other | the empty state, unless the log records a snapshot |
 //!
-//! The copy that a running member keeps in `member/snap/db` is never imported. It only proves how
-//! far the log once reached.
+//! quoin's own copy in `member/snap/db` is never imported. It only proves how far the log once
+//! reached.
 //!
-//! A database that etcd wrote has no lineage. As in etcd, it is matched to the log by its index.
+//! A database written by etcd has no lineage. As in etcd, it is matched to the log by its index.
 
 use std::io;
 use std::sync::Arc;
@@ -36,21 +36,21 @@ use crate::DataDir;
 #[cfg(test)]
 mod tests;
 
-/// The first checkpoint format that is written with a lineage file.
+/// The first checkpoint format version that is written with a lineage file.
 const LINEAGE_SINCE: u32 = 7;
 
-/// The state that the log is replayed on.
+/// The base state on which the log is replayed.
 pub(super) struct Base {
-    /// None for the empty state.
+    /// The loaded checkpoint, or `None` for the empty state.
     pub(super) state: Option<(Store, SnapshotMeta)>,
-    /// The database that the state was just made from.
+    /// The etcd database that this startup imported as the checkpoint, if any.
     pub(super) imported: Option<Imported>,
-    /// The index of the database, which the log must reach.
+    /// The applied index of `member/snap/db`. The log must reach at least this index.
     database_index: Index,
 }
 
 impl Base {
-    /// Chooses the state for a log that exists, and imports etcd's database if that is the one.
+    /// Chooses the base state for an existing WAL, importing etcd's database if necessary.
     pub(super) fn choose(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, RecoverError> {
         let disk = fs.as_ref();
         let newest = || Checkpoint::load_newest(disk, &dir.store()).map(|it| it.map(with_meta));
@@ -58,7 +58,7 @@ impl Base {
         let mut database_index = copy_index(disk, dir);
         let imported = match newest()? {
             None => match import::import(fs, dir) {
-                // The corrupt file is our copy, and the log has everything that was in it.
+                // The corrupt file is quoin's own copy, and the log contains all of its data.
                 Err(TakeoverError::Database(_)) if needs_only_log(disk, dir) => None,
                 other => other?,
             },
@@ -67,7 +67,8 @@ impl Base {
                 database_index = database_index.max(etcd_index.unwrap_or_default());
                 let may_import = etcd_index.is_some_and(|index| index >= meta.index);
                 let proof = match prove(disk, dir, &meta) {
-                    // etcd may have installed a snapshot, which replaces the entries in between.
+                    // etcd may have installed a snapshot since the checkpoint, leaving a gap in the
+                    // log.
                     Ok(true) if may_import => {
                         let read =
                             quoin_wal::read_data_of(disk, &dir.wal(), Some(&meta), &|_| false);
@@ -85,7 +86,8 @@ impl Base {
                 }
                 match (import::import_again(fs, dir), proof) {
                     (Ok(Some(imported)), _) => Some(imported),
-                    // Corruption comes first, because the other members can repair that.
+                    // Prefer the corruption error, because a rebuild from peers can repair
+                    // corruption.
                     (_, Err(error)) => return Err(error),
                     (imported, Ok(_)) => imported?,
                 }
@@ -98,8 +100,8 @@ impl Base {
         Ok(Self { state, imported, database_index })
     }
 
-    /// Finishes the checks on the opened log, records that it continues the state, and removes the
-    /// files that the state does not use.
+    /// Runs the checks that need the opened WAL, records the checkpoint's lineage, and removes
+    /// files that the base state does not use.
     pub(super) fn confirm(
         &self,
         fs: &dyn FileSystem,
@@ -114,15 +116,15 @@ impl Base {
         }
         let path = dir.store();
         let index = self.state.as_ref().map(|(_, meta)| meta.index);
-        // A checkpoint that was started and not finished leaves one. The next checkpoint of that
-        // index may be of another history.
+        // Remove lineage files left by interrupted checkpoints. A later checkpoint at the same
+        // index could belong to a different history.
         lineage::remove(fs, &path, |of| Some(of) != index).map_err(io_error(&path))?;
         let Some((store, meta)) = &self.state else { return Ok(()) };
         store.remove_unused_files(fs, &path);
         let is_recorded = replay.snapshots.iter().any(|snapshot| snapshot.index == meta.index);
         if self.imported.is_some() && !is_recorded {
-            // The evidence that this checkpoint existed: the entries before it may not be enough
-            // to produce the imported state.
+            // Record that this checkpoint existed, because the earlier entries may not be enough to
+            // reproduce the imported state.
             wal.append_snapshot(meta)?;
             wal.append(Some(&replay.hard_state), &[])?;
             wal.sync()?;
@@ -139,7 +141,8 @@ impl Base {
     }
 }
 
-/// Loads the state that a start would replay the log on, without an import. Changes nothing.
+/// Loads the checkpoint that a startup would use as its base state. Does not import etcd's database
+/// or modify any file.
 pub(crate) fn newest_state(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
@@ -150,7 +153,7 @@ pub(crate) fn newest_state(
     let loaded = if !fs.exists(&store).map_err(io_error(&store))? {
         None
     } else if let Some(id) = received::named(fs, dir)? {
-        // The log names this state, and it has no lineage until it is adopted.
+        // The WAL records this received snapshot, which has no lineage until it is adopted.
         return Ok(Some(with_meta(id.load(fs, &store)?)));
     } else {
         Checkpoint::load_newest(fs, &store)?
@@ -164,9 +167,11 @@ pub(crate) fn newest_state(
     Ok(state)
 }
 
-/// Replaces the error about a log that lacks this member's entries if etcd's database lies beside
-/// it. The files do not show whether the operator meant to discard the entries, so the start is
-/// still refused, but with the way to etcd's data.
+/// Converts an error about missing log entries into `MismatchError::RolledBack` if an etcd database
+/// is present.
+///
+/// The files do not show whether the operator meant to discard the entries, so startup still fails.
+/// The new error explains how to continue with etcd's data.
 pub(super) fn explain(fs: &dyn FileSystem, dir: &DataDir, error: RecoverError) -> RecoverError {
     let is_short = matches!(
         &error,
@@ -182,7 +187,7 @@ pub(super) fn explain(fs: &dyn FileSystem, dir: &DataDir, error: RecoverError) -
     error
 }
 
-/// Refuses a log of another member than the one that wrote the store.
+/// Fails if the WAL and the store were written by different members.
 pub(super) fn check_same_member(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), MismatchError> {
     let (wal, store) = (dir.wal(), dir.store());
     match (quoin_wal::metadata(fs, &wal), rebuild::read_members(fs, dir)) {
@@ -193,13 +198,13 @@ pub(super) fn check_same_member(fs: &dyn FileSystem, dir: &DataDir) -> Result<()
     }
 }
 
-/// Returns true if `member/snap/db` was written by a member that had a log.
+/// Returns true if `member/snap/db` was written by a member that had a WAL.
 pub(super) fn database_proves_log(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     let is_marker = matches!(Origin::read(fs, &dir.snap().join("db")), Ok(Origin::Marker));
     is_marker || copy_index(fs, dir) > Index::ZERO
 }
 
-/// Returns the index of the copy that a running member wrote to `member/snap/db`, or zero.
+/// Returns the applied index of `member/snap/db` if it is quoin's own copy, and zero otherwise.
 fn copy_index(fs: &dyn FileSystem, dir: &DataDir) -> Index {
     match Origin::read(fs, &dir.snap().join("db")) {
         Ok(Origin::Copy(stamp)) => Index(stamp.index),
@@ -207,7 +212,7 @@ fn copy_index(fs: &dyn FileSystem, dir: &DataDir) -> Index {
     }
 }
 
-/// Returns the index of an intact database that etcd may have written.
+/// Returns the applied index of `member/snap/db` if it is intact and may have been written by etcd.
 fn etcd_index(fs: &dyn FileSystem, dir: &DataDir) -> Option<Index> {
     let path = dir.snap().join("db");
     let is_foreign = matches!(Origin::read(fs, &path), Ok(Origin::Other));
@@ -215,7 +220,8 @@ fn etcd_index(fs: &dyn FileSystem, dir: &DataDir) -> Option<Index> {
     import.map(|import| Index(import.index()))
 }
 
-/// Checks that the log continues a checkpoint. Returns false if the checkpoint has no lineage.
+/// Verifies that the WAL continues the checkpoint `meta`. Returns false if the checkpoint
+/// legitimately has no lineage file, and an error on a mismatch.
 fn prove(fs: &dyn FileSystem, dir: &DataDir, meta: &SnapshotMeta) -> Result<bool, RecoverError> {
     let (store, wal) = (dir.store(), dir.wal());
     let checkpoint = CheckpointId { index: meta.index.0 };
@@ -233,7 +239,7 @@ fn prove(fs: &dyn FileSystem, dir: &DataDir, meta: &SnapshotMeta) -> Result<bool
     }
 }
 
-/// Whether other files show that a checkpoint may never have had a lineage file.
+/// Returns true if other files show that the checkpoint may never have had a lineage file.
 fn may_lack_lineage(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -250,12 +256,12 @@ fn may_lack_lineage(
     Ok(recorded.iter().any(|record| (record.index, record.term) == (meta.index, meta.term)))
 }
 
-/// Refuses a log whose last synced records are not those that this member wrote. etcd does not
-/// maintain the synced mark, so the mark proves nothing once etcd has written the database.
+/// Fails if the last synced WAL records differ from those this member wrote. etcd does not maintain
+/// the `synced` file, so the check does not apply once etcd has written the database.
 fn check_tail(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
     let wal = dir.wal();
     let Some(synced) = quoin_wal::synced_position(fs, &wal)? else { return Ok(()) };
-    // Opening the log reports any error.
+    // Ignore errors here, because opening the WAL reports them.
     let is_foreign = matches!(quoin_wal::continues(fs, &wal, synced, Index::ZERO), Ok(false));
     if is_foreign && etcd_index(fs, dir).is_none() {
         return Err(MismatchError::ForeignTail { wal }.into());
@@ -263,8 +269,9 @@ fn check_tail(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
     Ok(())
 }
 
-/// Refuses to replay a log on the empty state if it records a snapshot. The log of a restored
-/// member is complete from its first entry on, yet holds none of the restored keys.
+/// Fails if the WAL records a snapshot, in which case replay must not start from the empty state.
+/// For example, a restored member's WAL is complete from index 1 but contains none of the restored
+/// keys.
 fn check_no_checkpoint_lost(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RecoverError> {
     let (store, wal) = (dir.store(), dir.wal());
     match quoin_wal::snapshots(fs, &wal)?.iter().map(|snapshot| snapshot.index).max() {
@@ -275,7 +282,7 @@ fn check_no_checkpoint_lost(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), Re
     }
 }
 
-/// Whether this member has started before, and all of its state comes from its log.
+/// Returns true if this member has started before and its WAL alone can reproduce its state.
 fn needs_only_log(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     let has_started = fs.exists(&dir.store().join(LOG_BEGUN)).unwrap_or(false);
     has_started && check_no_checkpoint_lost(fs, dir).is_ok()

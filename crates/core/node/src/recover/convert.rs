@@ -6,13 +6,14 @@ use quoin_api::raftpb;
 use quoin_raft::{ConfState, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{EntryData, Fatal, Loaded, Member, Store};
 
-/// What the store is to apply of an entry.
+/// Returns the entry's payload in the form that the store applies. Fails for a joint configuration
+/// change.
 pub fn data_of(entry: &Entry) -> Result<EntryData<'_>, Fatal> {
     match entry.kind {
         EntryKind::Normal => Ok(EntryData::Normal(&entry.data)),
         EntryKind::ConfChange => Ok(EntryData::ConfChange(&entry.data)),
         EntryKind::ConfChangeV2 => {
-            let what = "a joint change, which no etcd proposes".to_owned();
+            let what = "a joint configuration change, which etcd never proposes".to_owned();
             Err(Fatal::NotUnderstood { index: entry.index.0, what })
         }
     }

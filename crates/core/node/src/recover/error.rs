@@ -1,4 +1,4 @@
-//! Why a data directory cannot be recovered.
+//! Errors from recovering a data directory.
 
 use std::path::{Path, PathBuf};
 
@@ -10,76 +10,77 @@ use thiserror::Error;
 use super::import::TakeoverError;
 use super::rebuild::RebuildError;
 
-/// Why a data-dir cannot be recovered.
+/// An error that prevents recovering a member from its data directory.
 #[derive(Debug, Error)]
 pub enum RecoverError {
-    /// The log is damaged or taken.
+    /// The WAL is corrupt or locked by another process.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// A checkpoint is damaged.
+    /// A checkpoint cannot be loaded.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// What an etcd left cannot be taken over.
+    /// etcd's data cannot be imported.
     #[error(transparent)]
     Takeover(#[from] TakeoverError),
-    /// Checkpoint, log and database do not belong together.
+    /// The checkpoint, WAL and database do not belong together.
     #[error(transparent)]
     Mismatch(#[from] MismatchError),
-    /// There is a state, or there was a log, but the log is not where it should be. A member that
-    /// began anew would have forgotten its votes and what it acknowledged.
+    /// The WAL is missing, but other files show that it existed. Starting as a new member would
+    /// lose this member's votes and acknowledged entries.
     #[error(
         "{store} belongs to a member whose log is not in {wal}: start it with the directory that \
          its log was written to (--wal-dir), or remove the member and its data directory"
     )]
     NoLog {
-        /// The checkpoints.
+        /// The directory whose files show that a WAL existed.
         store: PathBuf,
-        /// Where the log should be.
+        /// The expected WAL directory.
         wal: PathBuf,
     },
-    /// The member found damage while it ran.
+    /// The member detected corruption during a previous run.
     #[error("{path}: {reason}")]
     Condemned {
-        /// The file that says so.
+        /// The corruption marker, or the corrupt directory.
         path: PathBuf,
-        /// Which file is damaged, and where.
+        /// A description of the corruption.
         reason: String,
     },
-    /// The others are to be left out, but this member has not got its data back from them.
+    /// `--force-new-cluster` was requested, but a rebuild from the other members is still in
+    /// progress.
     #[error(
-        "this member is being rebuilt from the others, and has less than it had: to go on alone, \
-         move {wal}, {store} and {snap} away, rename {wal}.damaged, {store}.damaged and \
-         {snap}.damaged to these names, and remove {note}"
+        "this member is being rebuilt from its peers and its data is incomplete: to \
+         force a new cluster, move {wal}, {store} and {snap} away, rename {wal}.damaged, \
+         {store}.damaged and {snap}.damaged to these names, and remove {note}"
     )]
     Unfinished {
-        /// Where the log is.
+        /// The WAL directory.
         wal: PathBuf,
-        /// Where the checkpoints are.
+        /// The checkpoint directory.
         store: PathBuf,
-        /// Where the database is.
+        /// The directory of the etcd database.
         snap: PathBuf,
-        /// The note that says so.
+        /// The rebuild marker file.
         note: PathBuf,
     },
-    /// The files of a damaged member cannot be put aside.
+    /// The files of a corrupted member cannot be quarantined for a rebuild.
     #[error("cannot rebuild this member: {0}")]
     Rebuild(#[from] RebuildError),
-    /// Log and checkpoint contradict each other.
+    /// The WAL and the checkpoint contradict each other.
     #[error("the log does not continue the state: {0}")]
     Restore(#[from] RestoreError),
-    /// The file system failed.
+    /// A file system operation failed.
     #[error("failed to access {path}: {source}")]
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
 }
 
 impl RecoverError {
-    /// Returns true if files are not what was written. Other members may have what is lost; see
-    /// [`rebuild`](super::rebuild).
+    /// Returns true if the error indicates corruption that the other members may be able to repair.
+    /// See [`rebuild`](super::rebuild).
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
@@ -89,8 +90,7 @@ impl RecoverError {
             // A rebuild would run under the other member's ID.
             Self::Mismatch(error) => !matches!(error, MismatchError::ForeignLog { .. }),
             Self::Condemned { .. } => true,
-            // An operator who moves a member can put right what is wrong with it. A log that is
-            // not there may be on a disk that is not mounted.
+            // The operator can fix a failed import, and a missing WAL may be on an unmounted disk.
             Self::Takeover(_)
             | Self::NoLog { .. }
             | Self::Unfinished { .. }
@@ -99,7 +99,7 @@ impl RecoverError {
         }
     }
 
-    /// Returns true if the files are intact, but of different histories.
+    /// Returns true if the files are intact but come from different histories.
     #[must_use]
     pub fn is_divergence(&self) -> bool {
         matches!(
@@ -114,46 +114,46 @@ impl RecoverError {
     }
 }
 
-/// The files of a member do not belong together.
+/// A member's checkpoint, WAL and database do not belong together.
 #[derive(Debug, Error)]
 pub enum MismatchError {
-    /// The log proves that there was a checkpoint, and there is none.
+    /// The WAL records a checkpoint, but no checkpoint exists.
     #[error(
         "the checkpoint is missing in {store:?}: the log in {wal:?} continues a state at index \
          {index}; put the file back, or replace this member, or restore a backup if it is the only \
          member"
     )]
     MissingCheckpoint {
-        /// The directory of the checkpoints.
+        /// The checkpoint directory.
         store: PathBuf,
-        /// The directory of the log.
+        /// The WAL directory.
         wal: PathBuf,
         /// The index of the newest snapshot record.
         index: Index,
     },
-    /// The log is not the one that the checkpoint was written from.
+    /// The WAL and the checkpoint come from different histories.
     #[error(
         "{checkpoint:?} and the log in {wal:?} are different histories: one of them was replaced \
          or rolled back; put back all of the data directory from one copy, into an empty \
          directory, or replace this member"
     )]
     ForeignCheckpoint {
-        /// The file.
+        /// The checkpoint file.
         checkpoint: PathBuf,
-        /// The directory of the log.
+        /// The WAL directory.
         wal: PathBuf,
     },
-    /// The end of the log is not what this member synced.
+    /// The WAL's last records differ from those that this member synced.
     #[error(
-        "the log in {wal:?} ends with other records than this member wrote: a segment comes from \
-         another copy of the directory; put back all of the data directory from one copy, into an \
-         empty directory, or replace this member"
+        "the last records of the log in {wal:?} differ from those this member wrote: a \
+         segment comes from another copy of the directory; put back all of the data \
+         directory from one copy, into an empty directory, or replace this member"
     )]
     ForeignTail {
-        /// The directory of the log.
+        /// The WAL directory.
         wal: PathBuf,
     },
-    /// The proof that the log continues the checkpoint is lost.
+    /// The lineage file, which proves that the WAL continues the checkpoint, is corrupt or missing.
     #[error(
         "{file:?} is corrupt or missing, so the log in {wal:?} may be of another history than the \
          checkpoint; put the file back, or replace this member; if neither was replaced, remove \
@@ -162,51 +162,52 @@ pub enum MismatchError {
     NoLineage {
         /// The lineage file.
         file: PathBuf,
-        /// The directory of the log.
+        /// The WAL directory.
         wal: PathBuf,
     },
-    /// The database has entries that the log lacks.
+    /// The database is ahead of the last entry in the WAL.
     #[error(
         "{database:?} is at index {index}, but the log in {wal:?} ends at {last}: the log lost \
          entries, or the database comes from elsewhere; put the right files back, or replace this \
          member, or restore the database with `etcdutl snapshot restore`"
     )]
     ShortLog {
-        /// The file.
+        /// The database file.
         database: PathBuf,
-        /// The index of its last entry.
+        /// The database's applied index.
         index: Index,
-        /// The directory of the log.
+        /// The WAL directory.
         wal: PathBuf,
-        /// The last index of the log.
+        /// The last index in the WAL.
         last: Index,
     },
-    /// etcd's files are in place of a history that this member had continued.
+    /// The WAL and database were rolled back to etcd's files after this member had written further
+    /// entries.
     #[error(
         "the log in {wal:?} lacks entries that this member wrote, and {database:?} is etcd's: the \
          directory was rolled back, or the log was truncated; to continue with etcd's data and \
          discard those entries, move {store:?} away and remove the file `synced` in {wal:?}"
     )]
     RolledBack {
-        /// The directory of the log.
+        /// The WAL directory.
         wal: PathBuf,
-        /// The database.
+        /// The database file.
         database: PathBuf,
-        /// The directory of the checkpoints.
+        /// The checkpoint directory.
         store: PathBuf,
     },
-    /// The log and the store are of different members.
+    /// The WAL and the store belong to different members.
     #[error(
         "the log in {wal:?} is of member {:x} in cluster {:x}, but {store:?} is of member {:x} in \
          cluster {:x}; check --data-dir and --wal-dir, and move the wrong directory away",
         .of_log.node.0, .of_log.cluster, .of_store.node.0, .of_store.cluster
     )]
     ForeignLog {
-        /// The directory of the log.
+        /// The WAL directory.
         wal: PathBuf,
-        /// The member that wrote the log.
+        /// The member that wrote the WAL.
         of_log: Metadata,
-        /// The directory of the checkpoints.
+        /// The checkpoint directory.
         store: PathBuf,
         /// The member that wrote the store.
         of_store: Metadata,

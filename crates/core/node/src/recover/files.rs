@@ -1,5 +1,4 @@
-//! File operations that the parts of recovery share: small text files, and directories that are
-//! kept for the operator.
+//! File helpers for recovery: small durable text files, and directories kept for the operator.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,18 +7,18 @@ use quoin_vfs::{FileSystem, OpenMode};
 
 use crate::DataDir;
 
-/// The file that says that the member has begun a log. It has no content.
+/// Name of the empty marker file that records that the member has created a WAL.
 pub(super) const LOG_BEGUN: &str = "log-begun";
 
-/// The largest text file that is read.
+/// Maximum number of bytes read from a text file.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 /// Separates the name of a kept directory from its number.
 const KEPT: &str = ".kept-";
-/// How many directories of one name can be kept.
+/// Maximum number of kept directories with the same base name.
 const KEPT_MAX: u32 = 1000;
 
-/// Returns the directories that recovery replaced and did not delete, because they may hold the
-/// only copy of another history. Only the operator deletes them.
+/// Returns the `*.kept-<n>` directories. Recovery keeps a replaced directory when it may hold the
+/// only copy of another history, and only the operator deletes it.
 #[must_use]
 pub fn kept_directories(fs: &dyn FileSystem, dir: &DataDir) -> Vec<PathBuf> {
     let mut kept = Vec::new();
@@ -44,12 +43,13 @@ pub(super) fn keep(fs: &dyn FileSystem, from: &Path, name: &Path) -> io::Result<
     Err(io::Error::other(format!("{KEPT_MAX} earlier copies exist; delete some of them")))
 }
 
-/// Puts a line with the CRC-32C of the text before it.
+/// Returns `text` preceded by a line with its CRC-32C.
 pub(super) fn with_checksum(text: &str) -> String {
     format!("{:08x}\n{text}", crc32c::crc32c(text.as_bytes()))
 }
 
-/// Returns the text that was given to [`with_checksum`], if it is intact.
+/// Verifies and strips the checksum line added by [`with_checksum`]. Returns `None` if the data is
+/// corrupt.
 pub(super) fn checked(bytes: &[u8]) -> Option<&str> {
     let (checksum, text) = std::str::from_utf8(bytes).ok()?.split_once('\n')?;
     (u32::from_str_radix(checksum, 16).ok()? == crc32c::crc32c(text.as_bytes())).then_some(text)
@@ -94,21 +94,20 @@ pub(super) fn remove_file(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a directory that a crash does not take away again: whatever becomes durable in it is
-/// lost with its name, or with the name of one above it.
+/// Durably creates a directory and its missing parents. Synced files inside it would still be lost
+/// in a crash if any directory entry on the path were not durable.
 pub(super) fn create_durably(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
-    // A directory is durable once the one that has its name is synced, so each level that may be
-    // new is remembered.
+    // A directory is durable once its parent is synced, so collect every level that may be new.
     let mut unsynced = Vec::new();
     for (depth, dir) in path.ancestors().enumerate() {
-        // A start that was cut off may have left the last two, which are ours, and not synced them.
+        // Always include the last two levels, which an interrupted startup may have left unsynced.
         if depth >= 2 && fs.exists(dir)? {
             break;
         }
         unsynced.extend(dir.parent().map(|_| dir));
     }
     fs.create_dir_all(path)?;
-    // From the top down: a name below a directory that is lost is lost with it.
+    // Sync top down, because an entry is durable only if its parent directory is.
     unsynced.into_iter().rev().try_for_each(|dir| sync_name(fs, dir))
 }
 
@@ -122,7 +121,7 @@ pub(super) fn sync_name(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     fs.sync_dir(parent(path))
 }
 
-/// The parent of a relative path's first part is the working directory.
+/// Returns the parent directory, or `.` for a relative path with one component.
 fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

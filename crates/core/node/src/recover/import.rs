@@ -1,16 +1,16 @@
-//! Taking over a data-dir that etcd left: its database becomes our first checkpoint.
+//! Imports a data directory written by etcd: its database becomes quoin's first checkpoint.
 //!
 //! ```text
-//! member/snap/db                     the database, at or behind the end of the log
-//! member/snap/<index>.snap.db        one that the leader sent, if a crash cut off its installation
-//! member/snap/<term>-<index>.snap    the members at a snapshot
-//! member/wal/                        the log, which is read on from the database's entry
+//! member/snap/db                     the database, at or before the last WAL entry
+//! member/snap/<index>.snap.db        a snapshot from the leader whose install was interrupted
+//! member/snap/<term>-<index>.snap    the membership at a snapshot
+//! member/wal/                        the WAL, replayed from the database's applied index
 //! ```
 //!
-//! `base` decides when this happens. The import does not change etcd's database.
+//! `base` decides when to import. The import does not modify etcd's database.
 //!
-//! Invariant: the checkpoint is written only when database, members and log were found to fit
-//! together. Until then nothing is changed.
+//! Invariant: nothing is written until the database, the membership and the WAL are verified to be
+//! consistent.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,91 +29,93 @@ use super::convert::data_of;
 use super::files::{create_durably, keep};
 use crate::DataDir;
 
-/// The largest snapshot file that is read. It holds the members and the keys of the v2 API.
+/// Maximum size of a `.snap` file, which holds the membership and the v2 keys.
 const SNAP_FILE_BYTES_MAX: u64 = 1 << 30;
 
-/// A database that was taken over.
+/// An etcd database that was imported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Imported {
-    /// The file.
+    /// The database file.
     pub database: PathBuf,
-    /// Index of the last entry that it contains.
+    /// The database's applied index.
     pub index: u64,
-    /// The newest revision that it contains.
+    /// The database's latest revision.
     pub revision: i64,
 }
 
-/// Why the data-dir of an etcd cannot be taken over. Nothing in it has been changed.
+/// An error from importing etcd's data directory. etcd's files are unchanged.
 #[derive(Debug, Error)]
 pub enum TakeoverError {
-    /// The database is damaged, or holds what this release would lose.
+    /// The database is corrupt, or holds data that this release would lose.
     #[error(transparent)]
     Database(#[from] ImportError),
-    /// The log is damaged, or does not reach the database.
+    /// The WAL is corrupt, or does not reach the database's index.
     #[error(transparent)]
     Wal(#[from] WalError),
     /// The checkpoint cannot be written.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// A file cannot be read.
+    /// A file system operation failed.
     #[error("cannot {action} {path:?}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// There is a database with data and no log.
+    /// The database has data, but there is no WAL.
     #[error(
         "{path:?} has data, but there is no log in {wal:?}; name the directory of the log with \
          --wal-dir if it is elsewhere, or restore a backup into an empty directory"
     )]
     NoLog {
-        /// The database.
+        /// The database file.
         path: PathBuf,
-        /// Where the log should be.
+        /// The expected WAL directory.
         wal: PathBuf,
     },
-    /// The log ends before the entry of the database, or begins after it.
+    /// The WAL does not contain the entry at the database's applied index.
     #[error("{path:?} is at index {index}, which the log in {wal:?} does not contain")]
     OutsideLog {
-        /// The database.
+        /// The database file.
         path: PathBuf,
-        /// The index of its last entry.
+        /// The database's applied index.
         index: u64,
-        /// The log.
+        /// The WAL directory.
         wal: PathBuf,
     },
-    /// A snapshot was received, but its database is not there.
-    #[error("{path:?} is at index {index}, but the log goes on from a snapshot at index {needed}")]
+    /// The WAL records a snapshot newer than the database, but that snapshot's database is missing.
+    #[error(
+        "{path:?} is at index {index}, but the log continues from a snapshot at index {needed}"
+    )]
     Behind {
-        /// The database.
+        /// The database file.
         path: PathBuf,
-        /// The index of its last entry.
+        /// The database's applied index.
         index: u64,
         /// The index of the snapshot.
         needed: u64,
     },
-    /// The members are in a snapshot file that cannot be read.
+    /// The `.snap` file that holds the membership is invalid.
     #[error("{path:?} cannot be taken over: {reason}")]
     SnapFile {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the file is invalid.
         reason: String,
     },
-    /// An entry of the log says something about the members that is not understood.
+    /// A membership entry in the WAL cannot be applied.
     #[error("the members cannot be read from the log: {0}")]
     Members(#[from] Fatal),
 }
 
-/// Takes over the database of an etcd if there is one and no checkpoint yet. The directory for
-/// checkpoints exists.
+/// Imports etcd's database, if there is one and no checkpoint exists yet. The checkpoint directory
+/// must exist.
 ///
 /// # Errors
-/// As the type says; nothing is changed then.
+/// See `TakeoverError`. etcd's files are unchanged on failure.
 pub(super) fn import(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
@@ -129,11 +131,11 @@ pub(super) fn import(
     takeover.load()?.map(|(path, loaded)| takeover.write(path, loaded)).transpose()
 }
 
-/// Takes over the database of an etcd that ran after the newest checkpoint was written. The old
-/// store is kept under another name.
+/// Imports the database of an etcd that ran after the newest checkpoint was written. The old store
+/// directory is renamed and kept.
 ///
 /// # Errors
-/// As the type says.
+/// See `TakeoverError`.
 pub(super) fn import_again(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
@@ -141,13 +143,13 @@ pub(super) fn import_again(
     let (fs, store) = (fs.as_ref(), dir.store());
     let takeover = Takeover { fs, dir, database: dir.snap().join("db") };
     let Some((path, loaded)) = takeover.load()? else { return Ok(None) };
-    // After a crash from here on, the next start is an ordinary takeover.
+    // After a crash from here on, the next startup performs an ordinary first import.
     keep(fs, &store, &store).map_err(io_error("rename", &store))?;
     create_durably(fs, &store).map_err(io_error("create", &store))?;
     takeover.write(path, loaded).map(Some)
 }
 
-/// A data-dir that etcd left.
+/// An import of one etcd data directory.
 struct Takeover<'a> {
     fs: &'a dyn FileSystem,
     dir: &'a DataDir,
@@ -155,23 +157,23 @@ struct Takeover<'a> {
 }
 
 impl Takeover<'_> {
-    /// Writes the checkpoint. Once that is durable, etcd's files are not read again, so everything
-    /// that could be wrong with them must have been found before.
+    /// Writes the checkpoint. etcd's files are not read again once it is durable, so all validation
+    /// must come first.
     fn write(&self, database: PathBuf, mut loaded: Loaded) -> Result<Imported, TakeoverError> {
         let (index, revision) = (loaded.index, loaded.store.view().revision());
         loaded.store.checkpoint(loaded.conf).write(self.fs, &self.dir.store())?;
         Ok(Imported { database, index, revision })
     }
 
-    /// Reads everything and lets it stand only if it fits together. None if etcd did no more than
-    /// begin here: then the log has all there is.
+    /// Loads the database and validates it against the WAL. Returns `None` if the database is
+    /// empty, in which case the WAL holds all the data.
     fn load(&self) -> Result<Option<(PathBuf, Loaded)>, TakeoverError> {
         let wal = self.dir.wal();
         let mut path = self.database.clone();
         let mut import = DbImport::read(self.fs, &path)?;
         if !Wal::exists(self.fs, &wal)? {
-            // An etcd creates its database before its log, so an empty one is what a very early
-            // crash leaves.
+            // etcd creates its database before its WAL, so a very early crash leaves an empty
+            // database and no WAL.
             return if import.is_empty() {
                 Ok(None)
             } else {
@@ -180,8 +182,8 @@ impl Takeover<'_> {
         }
         let snapshots = quoin_wal::snapshots(self.fs, &wal)?;
         let newest = snapshots.last().map_or(Index::ZERO, |snapshot| snapshot.index);
-        // etcd records a snapshot in its log before it moves the database that came with it into
-        // place. After a crash between the two, the newer state lies beside the database.
+        // etcd records a received snapshot in its WAL before renaming the snapshot's database into
+        // place. After a crash in between, the newer state is in `<index>.snap.db`.
         if newest.0 > import.index() {
             let received = self.dir.snap().join(format!("{:016x}.snap.db", newest.0));
             if !self.fs.exists(&received).map_err(io_error("look for", &received))? {
@@ -196,13 +198,13 @@ impl Takeover<'_> {
         }
         let index = Index(import.index());
         let outside = || TakeoverError::OutsideLog { path: path.clone(), index: index.0, wal };
-        // Snapshots after the database are of no use: the log is read on from its entry.
+        // Ignore later snapshots, because replay starts at the database's index.
         let snapshots: Vec<_> = snapshots.into_iter().filter(|meta| meta.index <= index).collect();
         let start = self.start(snapshots.last().cloned().unwrap_or_default())?;
         let term = start.term_at(index).ok_or_else(outside)?;
         let found = self.cluster_at(index, start, &snapshots)?;
-        // An etcd 3.6 keeps nothing beside a database that knows its members, but an exported
-        // directory has keys of the v2 API there.
+        // etcd 3.6 keeps the membership in the database and needs nothing else, but a directory
+        // exported by quoin can have v2 keys in its `.snap` file.
         let loaded = if import.knows_members(term.0) && !found.is_v2_used() {
             import.into_loaded(term.0)
         } else {
@@ -211,8 +213,8 @@ impl Takeover<'_> {
         Ok(Some((path, loaded)))
     }
 
-    /// Reads the log behind a snapshot. Of its entries only those that concern members or the v2
-    /// store have data.
+    /// Reads the WAL entries after the snapshot `meta`. Loads payloads only for entries that affect
+    /// the membership or the v2 store.
     fn start(&self, meta: SnapshotMeta) -> Result<Start, TakeoverError> {
         let from = (meta.index > Index::ZERO).then_some(&meta);
         let wanted = |entry: &Entry| data_of(entry).is_ok_and(ClusterReplay::concerns);
@@ -220,8 +222,8 @@ impl Takeover<'_> {
         Ok(Start { meta, entries: replay.entries })
     }
 
-    /// Finds members and v2 store at an entry: those of the last snapshot file before it that is
-    /// there, and what the log changed since.
+    /// Reconstructs the membership and the v2 store at `index`, from the newest available `.snap`
+    /// file and the WAL entries after it.
     fn cluster_at(
         &self,
         index: Index,
@@ -229,9 +231,8 @@ impl Takeover<'_> {
         snapshots: &[SnapshotMeta],
     ) -> Result<ClusterReplay, TakeoverError> {
         let mut base = (SnapshotMeta::default(), ClusterReplay::default());
-        // The newest file is the shortest way, but etcd removes older files, and a crash can come
-        // before it has written the newest one. Any of them leads to the same members, through more
-        // of the log.
+        // The newest file needs the least replay, but etcd purges old files and can crash before
+        // writing the newest. An older file yields the same result with more replay.
         for meta in snapshots.iter().rev().filter(|meta| meta.index > Index::ZERO) {
             if let Some(replay) = self.snap_file(meta)? {
                 base = (meta.clone(), replay);
@@ -246,7 +247,7 @@ impl Takeover<'_> {
         Ok(replay)
     }
 
-    /// Reads the snapshot file of a snapshot, if there is one.
+    /// Reads the `.snap` file for the snapshot `meta`, if it exists.
     fn snap_file(&self, meta: &SnapshotMeta) -> Result<Option<ClusterReplay>, TakeoverError> {
         let path = self.dir.snap().join(SnapFile::name(meta.index.0, meta.term.0));
         let file = match self.fs.open(&path, OpenMode::Read) {
@@ -255,7 +256,7 @@ impl Takeover<'_> {
         };
         let length = file.len().map_err(io_error("measure", &path))?;
         let bad = |reason: String| TakeoverError::SnapFile { path: path.clone(), reason };
-        // The length comes from a disk that may be damaged, and is allocated at once.
+        // Bound the allocation, because the length comes from a possibly corrupt disk.
         if length > SNAP_FILE_BYTES_MAX {
             return Err(bad("it is too large".to_owned()));
         }
@@ -266,14 +267,14 @@ impl Takeover<'_> {
     }
 }
 
-/// Where the log is read on from.
+/// A snapshot record and the WAL entries that follow it.
 struct Start {
     meta: SnapshotMeta,
     entries: Vec<Entry>,
 }
 
 impl Start {
-    /// The term of an entry that is not before the start, if the log has it.
+    /// Returns the term at `index`, if that is the snapshot's index or one of the entries.
     fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.meta.index {
             return Some(self.meta.term);

@@ -1,7 +1,7 @@
-//! The proof that a checkpoint and a log are the same history.
+//! Lineage files, which prove that a checkpoint and a WAL belong to the same history.
 //!
-//! `member/store/lineage-<index>` holds a durable [`Position`] of the log at or after the entry of
-//! `checkpoint-<index>`. A log continues the checkpoint only if it passes through that position.
+//! `member/store/lineage-<index>` holds a durable WAL [`Position`] at or after the last entry of
+//! `checkpoint-<index>`. A WAL continues the checkpoint only if it passes through that position.
 //! The file is text, with hexadecimal numbers:
 //!
 //! | line | content |
@@ -9,8 +9,8 @@
 //! | 1 | CRC-32C of line 2 |
 //! | 2 | version (1), sequence number of the segment, offset, running checksum |
 //!
-//! The file is durable before its checkpoint is written. Only a received, imported or restored
-//! state can become a checkpoint without it, and the log has a snapshot record of those.
+//! The lineage file is made durable before its checkpoint is written. Only a received, imported or
+//! restored state can become a checkpoint without one, and the WAL has a snapshot record for those.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,17 +29,19 @@ const VERSION: u64 = 1;
 /// The content of a lineage file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lineage {
-    /// The log of the checkpoint passes through this position.
+    /// The checkpoint's WAL passes through this position.
     Known(Position),
     Missing,
     Corrupt,
 }
 
-/// Writes the checkpoint of a running member, after its lineage. Every applied entry is durable, so
-/// the position of the last sync is at or after the entry of the checkpoint.
+/// Writes a running member's checkpoint, preceded by its lineage file.
+///
+/// The lineage is the WAL's last synced position. Every applied entry is durable, so that position
+/// is at or after the checkpoint's last entry.
 ///
 /// # Errors
-/// If the file system failed. The previous checkpoint is still in place then.
+/// Fails on an I/O error. The previous checkpoint then remains in place.
 pub fn write_checkpoint(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -50,7 +52,7 @@ pub fn write_checkpoint(
     let (store, index) = (dir.store(), Index(checkpoint.id().index));
     let failed = |source| CheckpointError::Io { path: path(&store, index), source };
     let synced = quoin_wal::synced_position(fs, &dir.wal());
-    // A log that was opened on a full disk may have no mark.
+    // A WAL that was opened on a full disk may have no `synced` file.
     if let Some(position) = synced.map_err(|error| failed(io::Error::other(error)))? {
         write(fs, &store, index, position).map_err(failed)?;
     }
@@ -76,7 +78,7 @@ pub(crate) fn write(
     write_text(fs, &path(store, index), &encode(position))
 }
 
-/// Removes the files of the checkpoints that `is_unused` selects.
+/// Removes the lineage files whose checkpoint index satisfies `is_unused`.
 pub(crate) fn remove(
     fs: &dyn FileSystem,
     store: &Path,

@@ -1,34 +1,35 @@
-//! Beginning again after damage, with the identity of before and none of its promises.
+//! Rebuilds a corrupted member under its old ID, with an empty log.
 //!
-//! Files that were damaged cannot be trusted, and neither can what is left of them. So all of them
-//! are put aside, and the member begins with an empty log that the leader refills. Until that is
-//! done it gives no vote; [`Raft::is_refilling`](quoin_raft::Raft::is_refilling) says why.
+//! Once one file is corrupt, the remaining files cannot be trusted either. All of them are
+//! quarantined, and the member starts with an empty log that the leader refills. The member does
+//! not vote until the refill completes. [`Raft::is_refilling`](quoin_raft::Raft::is_refilling)
+//! explains why.
 //!
 //! ```text
-//! <data-dir>/member/rebuild          a note: the member is being rebuilt
-//! <data-dir>/member/rebuild.done     the note after the rebuild, until the old files are deleted
-//! <data-dir>/member/rebuild.keep     the same, until they are renamed to `*.kept-<n>`
-//! <data-dir>/member/rebuilt          an empty file: an alarm for this member may stand since then
-//! <data-dir>/member/wal.damaged/     the log of before; beside the log if that is elsewhere
-//! <data-dir>/member/store.damaged/   its checkpoints
-//! <data-dir>/member/snap.damaged/    what an etcd had left
-//! <data-dir>/member/store/damage     a text: damage was found while the member ran
-//! <data-dir>/member/store/members    who the members are, if neither log nor checkpoint can tell
+//! <data-dir>/member/rebuild          the rebuild marker: a rebuild is in progress
+//! <data-dir>/member/rebuild.done     the marker after a rebuild, until the old files are deleted
+//! <data-dir>/member/rebuild.keep     likewise, until the old files are renamed to `*.kept-<n>`
+//! <data-dir>/member/rebuilt          empty file: an alarm from before the rebuild may be active
+//! <data-dir>/member/wal.damaged/     the old WAL; next to the WAL directory if that is elsewhere
+//! <data-dir>/member/store.damaged/   the old checkpoints
+//! <data-dir>/member/snap.damaged/    the old etcd database and `.snap` files
+//! <data-dir>/member/store/damage     the corruption marker: describes corruption found at runtime
+//! <data-dir>/member/store/members    the member list, in case WAL and checkpoint are unreadable
 //! ```
 //!
-//! The note is text: a line with the CRC-32C of the rest; a line with the IDs of member and cluster
-//! and the latest term that was known, in hexadecimal digits; and a line for each peer URL of
-//! another member. So is the list of members, where each line has the ID of a member before its
-//! URL.
+//! The rebuild marker is text. Line 1 is the CRC-32C of the rest. Line 2 has the member ID, the
+//! cluster ID and the latest known term, in hexadecimal. Each further line is a peer URL of another
+//! member. The member list has the same format, with a member ID before each URL.
 //!
 //! Invariants:
-//! - The note is durable before anything is moved, and is removed only when the log is there again.
-//!   In between every start refills.
-//! - What was put aside stays until then, for an operator who has lost the other members too.
-//! - It is deleted only on evidence that the member has all of it again. If the member had another
-//!   history than the others, or more than they have, it may be the only good copy and is kept.
+//! - The rebuild marker is durable before any file is moved, and is removed only after the log is
+//!   refilled. Every startup in between resumes the refill.
+//! - The quarantined files remain until then, in case the operator loses the other members too.
+//! - They are deleted only on evidence that the member has recovered all their data. If the member
+//!   had a different or longer history than its peers, they may be the only good copy and are kept.
 //!
-//! Not here: whether the others can do without this member, which must be known before.
+//! Before starting a rebuild, the caller must verify that the cluster has a quorum without this
+//! member.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -45,59 +46,61 @@ use super::files::{
 };
 use crate::DataDir;
 
-/// The suffix of the reason for a rebuild if the files are intact but disagree with each other or
-/// with the other members. [`finish`] then keeps them, because the majority may be the one that
-/// lost data.
+/// Suffix of the corruption reason when the files are intact but disagree with each other or with
+/// the other members. [`finish`] then keeps the files, because it may be the majority that lost
+/// data.
 pub const DIVERGED: &str = "the files are kept after the rebuild";
 
-/// Why the files of a damaged member cannot be put aside.
+/// An error from starting, resuming or finishing a rebuild.
 #[derive(Debug, Error)]
 pub enum RebuildError {
-    /// The log is in use.
+    /// The WAL is locked by another process.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The file system failed.
+    /// A file system operation failed.
     #[error("{path}: {source}")]
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// What a damaged member still knows of itself and of its cluster.
+/// The identity and membership that can still be read from a corrupted member's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remains {
-    /// Who it is.
+    /// The member and cluster IDs, if known.
     pub metadata: Option<Metadata>,
-    /// The latest term that is known.
+    /// The latest known term.
     pub term: Term,
-    /// The peer URLs of all members, by their IDs. Empty if nothing is known of them.
+    /// The peer URLs of all members, by member ID. Empty if the membership is unknown.
     pub members: BTreeMap<u64, Vec<String>>,
 }
 
-/// A member that is being rebuilt.
+/// The contents of the rebuild marker, which identify the member being rebuilt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rebuild {
-    /// Who it is.
+    /// The member and cluster IDs.
     pub metadata: Metadata,
-    /// The latest term before the damage that is known.
+    /// The latest known term from before the corruption.
     pub term: Term,
     /// Peer URLs of other members.
     pub contacts: Vec<String>,
 }
 
 impl Remains {
-    /// Reads what is intact.
+    /// Reads the identity and membership from the intact parts of the files in `dir`.
     #[must_use]
     pub fn read(fs: &dyn FileSystem, dir: &DataDir) -> Self {
         let log = quoin_wal::remains(fs, &dir.wal());
-        // A rebuild under the ID of another member would give that member two votes.
+        // Distrust a WAL with mixed IDs: a rebuild under another member's ID would give it two
+        // votes.
         let metadata = log.metadata.filter(|_| !log.is_mixed);
         let mut remains = Self { metadata, term: log.term, ..Self::default() };
-        // First the list, which may be the oldest: what is known of changes since is more. Each
-        // source may be only a part, as when the log is damaged between the first members.
+        // Start with the member list, which may be the oldest source, and let newer sources
+        // override it. Any source can be partial, such as a WAL that is corrupt among its initial
+        // entries.
         if let Some((metadata, members)) = read_members(fs, dir) {
             remains.metadata = Some(metadata);
             remains.members = members;
@@ -109,8 +112,8 @@ impl Remains {
             remains.term = remains.term.max(Term(loaded.term));
             remains.add_members(&loaded.store);
         }
-        // The log may have changes that no checkpoint has yet. Those that do not fit to a log
-        // without its beginning are passed over.
+        // The WAL may have changes newer than any checkpoint. Skip those that fail to apply because
+        // the start of the log is missing.
         let mut store = Store::new();
         for (index, entry) in (1..).zip(&log.conf_changes) {
             store.apply(index, entry.term.0, EntryData::ConfChange(&entry.data)).ok();
@@ -131,11 +134,13 @@ impl Remains {
 }
 
 impl Rebuild {
-    /// Reads the note, if there is one. If it is corrupt, or missing while the directories are
-    /// aside, the rebuild still has to be completed, and the logs identify the member.
+    /// Reads the rebuild marker. Returns `None` if no rebuild is in progress.
+    ///
+    /// If the marker is corrupt, or missing while the quarantined directories exist, the rebuild
+    /// must still complete. The member's identity is then read from the WAL.
     ///
     /// # Errors
-    /// If the file system failed, or nothing says who the member is.
+    /// Fails on an I/O error, or if no file identifies the member.
     pub fn read(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Self>, RebuildError> {
         let path = note_path(dir);
         let failed = |source| RebuildError::Io { path: path.clone(), source };
@@ -146,34 +151,37 @@ impl Rebuild {
         if bytes.is_none() && !is_note_lost(fs, dir).map_err(failed)? {
             return Ok(None);
         }
-        // The old log, wherever it is by now.
+        // The old WAL may or may not have been quarantined yet.
         let logs = [aside(&dir.wal()), dir.wal()].map(|wal| quoin_wal::remains(fs, &wal));
         let known = logs.iter().find_map(|log| Some((log.metadata?, log.term)));
-        let unknown = || failed(io::Error::other("it does not say which member is to be rebuilt"));
+        let unknown = || failed(io::Error::other("no file identifies the member to rebuild"));
         let (metadata, term) = known.ok_or_else(unknown)?;
         Ok(Some(Self { metadata, term, contacts: Vec::new() }))
     }
 
-    /// Puts the files of the member aside, so that the next start refills an empty log. The others
-    /// must have a leader without this member, or the cluster may never have one again.
+    /// Starts a rebuild by quarantining the member's files, so that the next startup refills an
+    /// empty log.
+    ///
+    /// The other members must have a leader without this member. Otherwise the cluster may never
+    /// elect one again.
     ///
     /// # Errors
-    /// If another process uses the files, or the file system failed.
+    /// Fails if another process uses the files, or on an I/O error.
     pub fn begin(&self, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
-        // Whoever runs on these files would go on in those that are moved.
+        // A process running on these files would keep using them after the move.
         let _lock = Wal::lock(fs, &dir.wal())?;
         let path = note_path(dir);
         let is_again = fs.exists(&path).map_err(|source| failed(&path, source))?;
         if is_again {
-            // Damage while it was refilled: the files of before are aside, and these are worth
-            // nothing.
+            // Corruption occurred during a refill. The original files are already quarantined, so
+            // discard the partial ones.
             for path in [dir.wal(), dir.store()] {
                 discard(fs, &path).map_err(|source| failed(&path, source))?;
             }
             return Ok(());
         }
         clean_up(fs, dir)?;
-        // Directories of unknown origin may occupy the names.
+        // Directories of unknown origin may already have the quarantine names. Preserve them.
         keep_aside(fs, dir)?;
         self.write_note(fs, &path).map_err(|source| failed(&path, source))?;
         put_aside(fs, dir)
@@ -204,11 +212,11 @@ impl Rebuild {
     }
 }
 
-/// Writes down who the members are, for the day on which the files that say so are damaged. It is
-/// written again only if it is another list.
+/// Writes the member list, which a rebuild uses to find its peers if the WAL and checkpoints are
+/// corrupt. Skips the write if the list is unchanged.
 ///
 /// # Errors
-/// If the file system failed, which is no reason to stop.
+/// Fails on an I/O error, which the caller need not treat as fatal.
 pub fn remember<'a>(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -218,7 +226,7 @@ pub fn remember<'a>(
     let line = |member: &Member, url: &String| format!("{:x} {url}", member.id);
     let lines =
         members.flat_map(|member| member.peer_urls.iter().map(move |url| line(member, url)));
-    // The term is not known here, and is not needed.
+    // The member list does not use the term.
     let list = Rebuild { metadata, term: Term::ZERO, contacts: lines.collect() };
     let path = dir.store().join(MEMBERS);
     let is_known =
@@ -239,7 +247,8 @@ pub(super) fn read_members(
     Some((list.metadata, members))
 }
 
-/// Finishes what a crash has cut off: putting the files aside, or the cleanup after a rebuild.
+/// Completes a quarantine or a post-rebuild cleanup that a crash interrupted. Returns the rebuild
+/// in progress, if any.
 pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuild>, RebuildError> {
     clean_up(fs, dir)?;
     let Some(rebuild) = Rebuild::read(fs, dir)? else { return Ok(None) };
@@ -247,19 +256,19 @@ pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuil
     if !fs.exists(&note).map_err(|source| failed(&note, source))? {
         rebuild.write_note(fs, &note).map_err(|source| failed(&note, source))?;
     }
-    // Before the log is complete again, which may be known only after another stop.
+    // Write this before the refill completes, because completion may be detected only after another
+    // restart.
     touch(fs, &alarm_path(dir)).map_err(|source| failed(&alarm_path(dir), source))?;
     put_aside(fs, dir)?;
-    // Damage was found while the member was refilled, and a stop came when its log was gone and
-    // its checkpoints were not.
+    // A crash during the restart of a rebuild can leave checkpoints without a WAL.
     if !Wal::exists(fs, &dir.wal())? {
         discard(fs, &dir.store()).map_err(|source| failed(&dir.store(), source))?;
     }
     Ok(Some(rebuild))
 }
 
-/// Whether a rebuild never finished, although there is no note. The operator may have chosen one
-/// of these names, so that takes three of the four paths that a rebuild creates.
+/// Returns true if a rebuild is unfinished although its marker is missing. An operator might use
+/// one of these names by chance, so three of the four paths that a rebuild creates must exist.
 fn is_note_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
     let mut signs = usize::from(fs.exists(&alarm_path(dir))?);
     for path in directories(dir) {
@@ -272,21 +281,22 @@ fn is_note_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
     Ok(!fs.exists(&with_ending(&note, DONE))? && !fs.exists(&with_ending(&note, KEEP))?)
 }
 
-/// Records that the member is whole again, and deletes or keeps what was put aside.
+/// Marks the rebuild as complete, then deletes or keeps the quarantined files.
 ///
 /// # Errors
-/// If the file system failed. The next start does the same again.
+/// Fails on an I/O error. The next startup retries.
 pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     let path = note_path(dir);
     let outcome = with_ending(&path, if is_superseded(fs, dir) { DONE } else { KEEP });
-    // First and for good: with the note, what is in use now would be taken for what is to be put
-    // aside.
+    // Durably rename the marker first. While it exists, startup would quarantine the current files
+    // once the old ones are gone.
     let renamed = fs.rename(&path, &outcome).and_then(|()| sync_name(fs, &path));
     renamed.map_err(|source| failed(&path, source))?;
     clean_up(fs, dir)
 }
 
-/// Whether the refilled log has everything that the files which are aside knew to be committed.
+/// Returns true if the quarantined files are safe to delete: they did not diverge, and the refilled
+/// log reaches their commit index.
 fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     let store = aside(&dir.store());
     let Ok(reason) = read_text(fs, &store.join(DAMAGE)) else { return false };
@@ -297,17 +307,17 @@ fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
         && committed <= quoin_wal::remains(fs, &dir.wal()).last
 }
 
-/// Whether an alarm may stand that was raised for this member before it was rebuilt. Nobody else
-/// clears it.
+/// Returns true if an alarm raised for this member before its rebuild may still be active. Only
+/// this member clears that alarm.
 #[must_use]
 pub fn may_have_alarm(fs: &dyn FileSystem, dir: &DataDir) -> bool {
     fs.exists(&alarm_path(dir)).unwrap_or(false)
 }
 
-/// Takes note that no such alarm stands any more.
+/// Records that no alarm from before the rebuild is active anymore.
 ///
 /// # Errors
-/// If the file system failed.
+/// Fails on an I/O error.
 pub fn forget_alarm(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     remove_file(fs, &alarm_path(dir))
 }
@@ -316,10 +326,10 @@ fn alarm_path(dir: &DataDir) -> PathBuf {
     dir.store().with_file_name("rebuilt")
 }
 
-/// Leaves word that the files of this member are damaged, so that its next start rebuilds it.
+/// Writes the corruption marker, so that the next startup rebuilds this member.
 ///
 /// # Errors
-/// If the file system failed.
+/// Fails on an I/O error.
 pub fn condemn(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Result<(), RebuildError> {
     let path = dir.store().join(DAMAGE);
     let written = || {
@@ -331,7 +341,7 @@ pub fn condemn(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Result<(), R
     written().map_err(|source| failed(&path, source))
 }
 
-/// Returns what was found damaged while the member ran, and the file that says so.
+/// Returns the path and text of the corruption marker, if it exists.
 pub(super) fn condemned(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -341,12 +351,13 @@ pub(super) fn condemned(
     Ok(bytes.map(|bytes| (path, String::from_utf8_lossy(&bytes).into_owned())))
 }
 
-/// The endings that [`finish`] gives the note.
+/// Suffixes that [`finish`] appends to the name of the rebuild marker.
 const DONE: &str = ".done";
 const KEEP: &str = ".keep";
-/// The list of members, in the directory of checkpoints.
+/// Name of the member list in the checkpoint directory.
 const MEMBERS: &str = "members";
-/// The text about damage, in the directory of checkpoints, with which it is put aside.
+/// Name of the corruption marker. It is in the checkpoint directory, so it is quarantined with the
+/// checkpoints.
 const DAMAGE: &str = "damage";
 
 pub(super) fn note_path(dir: &DataDir) -> PathBuf {
@@ -357,7 +368,6 @@ fn failed(path: &Path, source: io::Error) -> RebuildError {
     RebuildError::Io { path: path.to_owned(), source }
 }
 
-/// The directories of a member.
 fn directories(dir: &DataDir) -> [PathBuf; 3] {
     [dir.wal(), dir.store(), dir.snap()]
 }
@@ -366,7 +376,7 @@ fn aside(path: &Path) -> PathBuf {
     with_ending(path, ".damaged")
 }
 
-/// Moves the directories that are not aside yet.
+/// Moves each directory to its `.damaged` name, unless that name already exists.
 fn put_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     for path in directories(dir) {
         let to = aside(&path);
@@ -374,8 +384,8 @@ fn put_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
             if fs.exists(&to)? {
                 return Ok(());
             }
-            // Where there was nothing, something must stand for it, or the next start would move
-            // what this one makes.
+            // For a missing directory, create an empty placeholder. Otherwise the next startup
+            // would quarantine the files that this one creates.
             if fs.exists(&path)? {
                 fs.rename(&path, &to)?
             } else {
@@ -388,11 +398,11 @@ fn put_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     Ok(())
 }
 
-/// Does with the directories that are aside what [`finish`] decided, if it did.
+/// Deletes or keeps the quarantined directories, if [`finish`] has recorded a decision.
 fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     let [done, kept] = [DONE, KEEP].map(|ending| with_ending(&note_path(dir), ending));
     let exists = |path: &Path| fs.exists(path).map_err(|source| failed(path, source));
-    // A new note makes an older decision void.
+    // A new rebuild marker overrides an earlier decision.
     if !exists(&note_path(dir))? {
         if exists(&kept)? {
             keep_aside(fs, dir)?;
@@ -400,7 +410,7 @@ fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
             for name in directories(dir) {
                 let path = aside(&name);
                 let removed = match remove_directory(fs, &path) {
-                    // A member writes no subdirectory, so this one is the operator's.
+                    // A member creates no subdirectories, so this one belongs to the operator.
                     Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
                         keep(fs, &path, &name)
                     }
@@ -416,7 +426,7 @@ fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     [done, kept].iter().try_for_each(|path| remove_file(fs, path).map_err(|why| failed(path, why)))
 }
 
-/// Renames the directories that are aside to names that are never deleted.
+/// Renames the quarantined directories to `*.kept-<n>`, which quoin never deletes.
 fn keep_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     for path in directories(dir) {
         let from = aside(&path);
@@ -426,10 +436,10 @@ fn keep_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     Ok(())
 }
 
-/// The end of the name of a directory whose files are being removed.
+/// Suffix of a directory that is being deleted.
 const REMOVED: &str = ".removed";
 
-/// Removes a directory in one step, as far as a crash can see.
+/// Deletes a directory atomically with respect to crashes, by renaming it first.
 fn discard(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     let removed = with_ending(path, REMOVED);
     remove_directory(fs, &removed)?;

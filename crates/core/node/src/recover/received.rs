@@ -1,16 +1,16 @@
-//! States that came from other members and had not become checkpoints when the member stopped.
+//! Recovers snapshots that were received but had not become checkpoints when the member stopped.
 //!
-//! A received state is written beside the checkpoints, then the log records that it begins anew
-//! after it, then the state becomes the newest checkpoint. A crash may come anywhere between:
+//! Installing a snapshot takes three steps: write it next to the checkpoints, record it in the WAL,
+//! and make it the newest checkpoint. A crash can occur between any two:
 //!
-//! | the log has | the file is | a start |
+//! | WAL | snapshot file | action at startup |
 //! |---|---|---|
-//! | nothing of it | beside the checkpoints | removes it: consensus had not taken it |
-//! | a record, no hard state that commits it | beside | removes it: the log goes on as before |
-//! | a record that is committed | beside | makes it the newest checkpoint |
-//! | a record that is committed | the newest checkpoint | begins with it |
+//! | no record | provisional | delete it: Raft had not accepted it |
+//! | record, not committed by a hard state | provisional | delete it: the old log continues |
+//! | committed record | provisional | make it the newest checkpoint |
+//! | committed record | the newest checkpoint | start from it |
 //!
-//! Invariant: whether a state is taken depends on the log alone.
+//! Invariant: the WAL alone determines whether a snapshot is adopted.
 
 use quoin_raft::SnapshotMeta;
 use quoin_store::{Checkpoint, ReceivedDatabase, ReceivedId};
@@ -19,22 +19,22 @@ use quoin_vfs::FileSystem;
 use super::error::RecoverError;
 use crate::DataDir;
 
-/// What a start did with states that other members had sent.
+/// What recovery did with the received snapshots that it found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settled {
-    /// The one that the log names: its installation was finished.
+    /// The snapshot that the WAL records. Recovery completed its installation.
     pub adopted: Option<ReceivedId>,
-    /// Those that it does not name: they were removed.
+    /// The snapshots that the WAL does not record. Recovery deleted them.
     pub discarded: Vec<ReceivedId>,
 }
 
-/// Finishes what a crash has cut off, by what the log says. There must be a log.
+/// Adopts the received snapshot that the WAL records and deletes all others. The WAL must exist.
 pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Settled, RecoverError> {
     let store = dir.store();
     let adopted = named(fs, dir)?;
     let mut discarded = ReceivedId::list(fs, &store)?;
     discarded.retain(|id| Some(*id) != adopted);
-    // First the one that is needed: a crash here leaves files too many, never too few.
+    // Adopt first, so that a crash here leaves extra files rather than missing ones.
     if let Some(id) = adopted {
         id.adopt(fs, &store)?;
     }
@@ -45,7 +45,7 @@ pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Settled, Reco
     Ok(Settled { adopted, discarded })
 }
 
-/// Returns the state that the log begins anew after and that is not a checkpoint yet.
+/// Returns the received snapshot that the WAL records but that is not yet a checkpoint, if any.
 pub(super) fn named(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -54,8 +54,8 @@ pub(super) fn named(
     if received.is_empty() {
         return Ok(None);
     }
-    // The log also names the states that the member wrote by itself. Those, and what came after
-    // them, are checkpoints, so a received state of such an entry was not taken.
+    // The WAL also records the member's own checkpoints. A received snapshot at or before the
+    // newest checkpoint was therefore not accepted, even if a record matches it.
     let newest = Checkpoint::list(fs, &dir.store())?.last().map_or(0, |newest| newest.index);
     let names = |meta: &SnapshotMeta, id: &ReceivedId| {
         (meta.index.0, meta.term.0) == (id.index, id.term) && id.index > newest

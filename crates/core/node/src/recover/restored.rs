@@ -1,10 +1,10 @@
-//! Writes the files of a member of a restored cluster: a checkpoint, then a log with one entry for
-//! each member.
+//! Writes the files for a member of a restored cluster: a checkpoint, then a WAL with one entry per
+//! member.
 //!
 //! Invariants:
-//! - The members of one new cluster get the same log, wherever they are restored: index, term and
-//!   entries are those of etcdutl.
-//! - Restores of different states get different logs, so that their files cannot be mixed.
+//! - All members of one restored cluster get the same log, wherever they are restored. Its index,
+//!   term and entries match those of etcd's etcdutl.
+//! - Restores of different states get different WALs, so their files cannot be mixed.
 
 use std::io;
 use std::path::Path;
@@ -20,13 +20,13 @@ use super::files::create_durably;
 use super::lineage;
 use crate::DataDir;
 
-/// Bytes of the checkpoint that are read at once.
+/// Buffer size for checksumming the checkpoint.
 const READ_BYTES: usize = 256 << 10;
 
-/// Writes the checkpoint of a store that [`Store::refound`] returned.
+/// Writes the checkpoint for a store returned by [`Store::refound`].
 ///
 /// # Errors
-/// If the file system failed.
+/// Fails on an I/O error.
 pub fn write_store(
     fs: &dyn FileSystem,
     dir: &DataDir,
@@ -38,10 +38,10 @@ pub fn write_store(
     Ok(())
 }
 
-/// Writes the log that continues the checkpoint of [`write_store`].
+/// Writes the WAL that continues the checkpoint from [`write_store`].
 ///
 /// # Errors
-/// If there is a log already, or the file system failed.
+/// Fails if a WAL already exists, or on an I/O error.
 pub fn write_log(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
@@ -61,18 +61,18 @@ pub fn write_log(
     create_durably(fs.as_ref(), &parent).map_err(io_error(&parent))?;
     let mut wal = Wal::create(Arc::clone(fs), &dir.wal(), &metadata, options)?;
     wal.append(None, &entries)?;
-    // A snapshot record counts when a hard state after it commits its index.
+    // A snapshot record is valid only once a later hard state commits its index.
     wal.append_restored(&meta, digest)?;
     wal.append(Some(&state), &[])?;
     wal.sync()?;
     lineage::write(fs.as_ref(), &store, meta.index, wal.position()).map_err(io_error(&store))
 }
 
-/// Returns the first entries of a new or restored cluster, and the hard state that commits them in
-/// term 1: one addition per member.
+/// Returns the initial entries of a new or restored cluster, one addition per member, and the hard
+/// state that commits them in term 1.
 pub(super) fn first_entries(members: &[Member]) -> (HardState, Vec<Entry>) {
-    // Each operator may list the members in another order, but all logs must begin with the same
-    // entries.
+    // Sort the members: each member's flags may list them in a different order, but all logs must
+    // start with the same entries.
     let mut members: Vec<&Member> = members.iter().collect();
     members.sort_by_key(|member| member.id);
     let commit = Index(members.len() as u64);
@@ -80,7 +80,7 @@ pub(super) fn first_entries(members: &[Member]) -> (HardState, Vec<Entry>) {
     (HardState { term: Term(1), vote: NodeId::NONE, commit }, entries.collect())
 }
 
-/// Returns the entry of term 1 that adds a member.
+/// Returns a term 1 entry at `index` that adds `member` as a voter.
 #[must_use]
 pub fn addition(index: u64, member: &Member) -> Entry {
     let data = super::convert::addition(member);

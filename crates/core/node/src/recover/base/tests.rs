@@ -1,4 +1,4 @@
-//! A member whose files are deleted, rolled back, or mixed with those of another history.
+//! Tests recovery when files are deleted, rolled back or mixed with those of another history.
 
 use std::path::Path;
 
@@ -42,7 +42,7 @@ fn start(fs: &MemFs) -> Result<Recovered<()>, RecoverError> {
     start_with(fs, Others::Kept)
 }
 
-/// Runs turns, and writes the log and checkpoints, until nothing moves.
+/// Runs turns, writing the WAL and checkpoints, until the node is idle.
 fn settle(fs: &MemFs, Recovered { node, wal, .. }: &mut Recovered<()>) {
     for _ in 0..100 {
         let turn = node.turn();
@@ -66,7 +66,7 @@ fn settle(fs: &MemFs, Recovered { node, wal, .. }: &mut Recovered<()>) {
     panic!("the node does not become idle");
 }
 
-/// Starts the member, writes keys, and returns its store.
+/// Starts the member, writes `puts` keys, and returns the resulting view.
 fn serve(fs: &MemFs, prefix: &str, puts: u64) -> quoin_store::View {
     let mut recovered = start(fs).unwrap();
     recovered.node.campaign();
@@ -78,7 +78,8 @@ fn serve(fs: &MemFs, prefix: &str, puts: u64) -> quoin_store::View {
     recovered.node.store().view()
 }
 
-/// Appends puts in the next term and writes a database, as etcd does. Returns its state.
+/// Simulates etcd running on the directory: appends puts in the next term and writes a database.
+/// Returns the resulting store.
 fn serve_as_etcd(fs: &MemFs, prefix: &str, puts: u64) -> Store {
     let (mut wal, mut replay) = Wal::open(shared(fs), &dir().wal(), None, &OPTIONS).unwrap();
     let (term, last) = (quoin_raft::Term(replay.hard_state.term.0 + 1), wal.last_index());
@@ -117,7 +118,8 @@ fn remove(fs: &MemFs, dir: &Path, prefix: &str) {
     names.into_iter().for_each(|name| fs.remove(&dir.join(name)).unwrap());
 }
 
-/// Returns a member with a checkpoint, and a copy from before that checkpoint.
+/// Returns a disk whose member has a checkpoint, and a copy of that disk from before the
+/// checkpoint.
 fn with_older_copy() -> (MemFs, MemFs) {
     let fs = MemFs::new();
     serve(&fs, "before", 2);
@@ -144,18 +146,18 @@ fn mismatch(fs: &MemFs) -> MismatchError {
     }
 }
 
-/// The other history has an entry of the same index and term as the checkpoint.
+/// The other history has an entry with the same index and term as the checkpoint.
 #[test]
-fn a_log_of_another_history_is_refused() {
+fn log_of_another_history_is_rejected() {
     let (fs, copy) = with_older_copy();
     serve(&copy, "other", 3 * CHECKPOINT_ENTRIES);
     unpack(&copy, &fs, &dir().wal());
     assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
-    assert!(newest_state(&shared(&fs), &dir()).is_err(), "an export mixes them");
+    assert!(newest_state(&shared(&fs), &dir()).is_err(), "export must reject the mixed files too");
 }
 
 #[test]
-fn etcd_is_imported_again_after_a_rollback_and_the_store_is_kept() {
+fn rollback_reimports_etcd_database_and_keeps_old_store() {
     for has_lineage in [true, false] {
         let (fs, copy) = with_older_copy();
         if !has_lineage {
@@ -174,10 +176,11 @@ fn etcd_is_imported_again_after_a_rollback_and_the_store_is_kept() {
     }
 }
 
-/// An archive of etcd's directory has no synced mark, so the member's own stays in place. The log
-/// was reported as corrupt, with advice that led back to the discarded history.
+/// An archive of etcd's directory has no `synced` file, so unpacking it leaves quoin's file in
+/// place. The error must report a rollback, because the advice for corruption would restore the
+/// discarded history.
 #[test]
-fn a_rollback_to_a_shorter_log_names_the_way_to_the_data_of_etcd() {
+fn rollback_to_shorter_log_explains_how_to_use_etcd_data() {
     // Without and with a checkpoint.
     for discarded in [3, 2 * CHECKPOINT_ENTRIES] {
         let fs = MemFs::new();
@@ -196,7 +199,7 @@ fn a_rollback_to_a_shorter_log_names_the_way_to_the_data_of_etcd() {
 }
 
 #[test]
-fn a_second_import_that_is_cut_off_is_made_again() {
+fn interrupted_reimport_is_repeated() {
     let (prepared, copy) = with_older_copy();
     unpack(&copy, &prepared, &dir().wal());
     let expected = serve_as_etcd(&prepared, "kept", 3 * CHECKPOINT_ENTRIES).view();
@@ -212,11 +215,11 @@ fn a_second_import_that_is_cut_off_is_made_again() {
             return;
         }
     }
-    panic!("the start does not end");
+    panic!("startup never completed");
 }
 
 #[test]
-fn a_log_that_etcd_continued_needs_no_import() {
+fn log_continued_by_etcd_needs_no_import() {
     let (fs, _) = with_older_copy();
     let expected = serve_as_etcd(&fs, "later", 5).view();
     let recovered = start(&fs).unwrap();
@@ -225,7 +228,7 @@ fn a_log_that_etcd_continued_needs_no_import() {
 }
 
 #[test]
-fn etcd_is_imported_again_after_it_purged_the_log() {
+fn database_is_reimported_after_etcd_purges_log() {
     let (fs, _) = with_older_copy();
     serve_as_etcd(&fs, "later", 1000);
     let store = serve_as_etcd(&fs, "latest", 5);
@@ -247,7 +250,7 @@ fn etcd_is_imported_again_after_it_purged_the_log() {
 }
 
 #[test]
-fn a_checkpoint_without_lineage_opens_and_gets_one() {
+fn checkpoint_without_lineage_loads_and_gains_lineage() {
     let (fs, copy) = with_older_copy();
     let expected = serve(&fs, "more", 1);
     remove(&fs, &dir().store(), "lineage-");
@@ -257,9 +260,9 @@ fn a_checkpoint_without_lineage_opens_and_gets_one() {
     assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
 }
 
-/// Recovery fell back to index and term, which the other history has too.
+/// Recovery must not fall back to comparing index and term, which match in the other history too.
 #[test]
-fn a_lost_lineage_does_not_admit_a_log_of_another_history() {
+fn lost_lineage_does_not_admit_log_of_another_history() {
     for is_corrupt in [true, false] {
         let (fs, copy) = with_older_copy();
         serve_as_etcd(&copy, "other", 3 * CHECKPOINT_ENTRIES);
@@ -275,7 +278,7 @@ fn a_lost_lineage_does_not_admit_a_log_of_another_history() {
 }
 
 #[test]
-fn a_corrupt_lineage_is_refused_until_the_operator_removes_it() {
+fn corrupt_lineage_is_rejected_until_removed() {
     let (fs, _) = with_older_copy();
     let expected = serve(&fs, "more", 1);
     let newest = Checkpoint::list(&fs, &dir().store()).unwrap().pop().unwrap();
@@ -286,9 +289,9 @@ fn a_corrupt_lineage_is_refused_until_the_operator_removes_it() {
     check_same(&start(&fs).unwrap().node.store().view(), &expected);
 }
 
-/// The copy diverged after the checkpoint, so the lineage holds for both logs.
+/// The copy diverged after the checkpoint, so the lineage matches both logs.
 #[test]
-fn the_segment_of_a_diverged_copy_is_refused() {
+fn wal_segment_of_diverged_copy_is_rejected() {
     let (fs, _) = with_older_copy();
     let copy = fs.crash(CrashMode::KeepAll);
     serve(&fs, "own", 1);
@@ -296,30 +299,37 @@ fn the_segment_of_a_diverged_copy_is_refused() {
     remove(&copy, &dir().wal(), "synced");
     unpack(&copy, &fs, &dir().wal());
     assert!(matches!(mismatch(&fs), MismatchError::ForeignTail { .. }));
-    assert!(newest_state(&shared(&fs), &dir()).is_err(), "an export has the other writes");
+    assert!(
+        newest_state(&shared(&fs), &dir()).is_err(),
+        "export must reject the foreign writes too"
+    );
 }
 
-/// The log of a restored member is complete, so the member started empty.
+/// A restored member's log is complete from index 1, so without this check the member would start
+/// empty.
 #[test]
-fn a_restored_member_without_its_checkpoint_is_refused() {
+fn restored_member_without_checkpoint_is_rejected() {
     for prefix in ["checkpoint-", ""] {
         let fs = restore(&["a", "b"]);
         assert_eq!(serve(&fs, "new", 1).keys(), 3);
         remove(&fs, &dir().store(), prefix);
         assert!(matches!(mismatch(&fs), MismatchError::MissingCheckpoint { .. }));
-        assert!(newest_state(&shared(&fs), &dir()).is_err(), "an export is empty");
+        assert!(
+            newest_state(&shared(&fs), &dir()).is_err(),
+            "export must fail instead of being empty"
+        );
     }
 }
 
 #[test]
-fn the_files_of_two_restores_do_not_mix() {
+fn files_of_two_restores_cannot_be_mixed() {
     let (fs, other) = (restore(&["a"]), restore(&["b"]));
     unpack(&other, &fs, &dir().wal());
     assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
 }
 
 #[test]
-fn the_log_of_another_member_is_refused_and_not_rebuilt() {
+fn log_of_another_member_is_rejected_without_rebuild() {
     let (fs, other) = (MemFs::new(), MemFs::new());
     serve(&fs, "own", 1);
     other.create_dir_all(&dir().store()).unwrap();
@@ -332,7 +342,7 @@ fn the_log_of_another_member_is_refused_and_not_rebuilt() {
 }
 
 #[test]
-fn our_copy_of_the_state_proves_that_the_log_was_longer() {
+fn database_copy_reveals_truncated_log() {
     let fs = MemFs::new();
     serve(&fs, "first", 1);
     let copy = fs.crash(CrashMode::KeepAll);
@@ -349,7 +359,7 @@ fn our_copy_of_the_state_proves_that_the_log_was_longer() {
 }
 
 #[test]
-fn a_start_removes_the_files_of_older_states() {
+fn startup_removes_files_of_older_checkpoints() {
     let fs = MemFs::new();
     serve(&fs, "first", CHECKPOINT_ENTRIES);
     let older = fs.crash(CrashMode::KeepAll);
@@ -361,9 +371,9 @@ fn a_start_removes_the_files_of_older_states() {
     assert_eq!(fs.list(&dir().store()).unwrap(), names);
 }
 
-/// The flag stayed in the configuration, and the next restart removed the new members.
+/// If the flag stays in the configuration, a restart must not remove newly added members.
 #[test]
-fn a_new_cluster_is_forced_once() {
+fn force_new_cluster_takes_effect_once() {
     let fs = MemFs::new();
     let members = |others, added: Option<u64>| {
         let mut recovered = start_with(&fs, others).unwrap();
@@ -377,7 +387,7 @@ fn a_new_cluster_is_forced_once() {
         }
         recovered.node.store().membership().members().count()
     };
-    // It may also be there from the first start on.
+    // The flag may also be set on the very first startup.
     assert_eq!(members(Others::Removed, Some(2)), 1);
     assert_eq!(members(Others::Removed, None), 2);
     fs.remove(&forced_path(&dir())).unwrap();

@@ -1,4 +1,4 @@
-//! A damaged member is put aside, cut off at every operation on its disk.
+//! Tests rebuilding a corrupted member, including a crash at every disk operation.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::recover::{Bootstrap, Others, RecoverError, Recovered, kept_directorie
 
 const ENTRIES: u64 = 12;
 
-/// A member with a checkpoint and a log.
+/// Returns a disk that holds a member with a checkpoint and a WAL.
 fn prepared() -> MemFs {
     let fs = MemFs::new();
     let shared: Arc<dyn FileSystem> = Arc::new(fs.clone());
@@ -28,7 +28,7 @@ fn start(fs: &MemFs) -> Result<Recovered<()>, RecoverError> {
 }
 
 fn start_with(fs: &MemFs, others: Others) -> Result<Recovered<()>, RecoverError> {
-    // What the flags say when a member has run before.
+    // The server passes empty IDs for a member that has run before.
     let metadata = Metadata { node: NodeId::NONE, cluster: 0 };
     let bootstrap = Bootstrap { metadata, members: Vec::new() };
     let fs: Arc<dyn FileSystem> = Arc::new(fs.clone());
@@ -39,7 +39,7 @@ fn rebuild() -> Rebuild {
     Rebuild { metadata: METADATA, term: TERM, contacts: vec!["http://h2:1".to_owned()] }
 }
 
-/// Appends entries to the empty log, as a leader has them sent.
+/// Appends `count` entries to the empty WAL, as if replicated by a leader.
 fn refill(fs: &MemFs, count: u64) {
     let Recovered { mut wal, .. } = start(fs).unwrap();
     // A leader accepts a member that lost its log only in a later term.
@@ -49,7 +49,7 @@ fn refill(fs: &MemFs, count: u64) {
     wal.sync().unwrap();
 }
 
-/// Changes one byte of a file.
+/// Flips one bit of the byte at `offset`.
 fn damage(fs: &MemFs, path: &Path, offset: u64) {
     let file = fs.open(path, OpenMode::ReadWrite).unwrap();
     let mut byte = [0];
@@ -64,13 +64,13 @@ fn only_file(fs: &MemFs, dir: &Path, prefix: &str) -> PathBuf {
 }
 
 #[test]
-fn what_is_intact_tells_who_the_member_is() {
+fn intact_files_identify_the_member() {
     let fs = prepared();
     let whole = Remains::read(&fs, &dir());
     assert_eq!((whole.metadata, whole.term), (Some(METADATA), TERM));
     let urls = |id: u64| (id, vec![format!("http://h{id}:1")]);
     assert_eq!(whole.members, BTreeMap::from([urls(1), urls(2)]));
-    // Either of the two is enough for the members.
+    // Either the checkpoint or the WAL is enough to recover the membership.
     damage(&fs, &only_file(&fs, &dir().store(), "checkpoint"), 20);
     assert_eq!(Remains::read(&fs, &dir()), whole);
     let fs = prepared();
@@ -78,10 +78,10 @@ fn what_is_intact_tells_who_the_member_is() {
     assert_eq!(Remains::read(&fs, &dir()).members, whole.members);
 }
 
-/// A log that was damaged behind its first entry named one member, this one itself. So nobody was
-/// asked, and it was not rebuilt, although the list named the others.
+/// A WAL that is corrupt after its first entry names only this member. The member list must supply
+/// the peers, or no rebuild could start.
 #[test]
-fn wherever_the_log_is_damaged_all_members_are_known() {
+fn all_members_are_known_wherever_wal_is_corrupt() {
     let whole = Remains::read(&prepared(), &dir());
     for offset in (0..1000).step_by(7) {
         let fs = prepared();
@@ -96,19 +96,19 @@ fn wherever_the_log_is_damaged_all_members_are_known() {
 }
 
 #[test]
-fn a_note_is_read_as_it_was_written() {
+fn rebuild_marker_round_trips() {
     let fs = prepared();
     assert_eq!(Rebuild::read(&fs, &dir()).unwrap(), None);
     rebuild().write_note(&fs, &note_path(&dir())).unwrap();
     assert_eq!(Rebuild::read(&fs, &dir()).unwrap(), Some(rebuild()));
-    // The log says whose it is.
+    // With a corrupt marker, the identity comes from the WAL.
     damage(&fs, &note_path(&dir()), 12);
     let read = Rebuild::read(&fs, &dir()).unwrap();
     assert_eq!(read, Some(Rebuild { contacts: Vec::new(), ..rebuild() }));
 }
 
 #[test]
-fn damage_found_while_running_is_found_again_at_the_start() {
+fn corruption_marker_fails_next_startup() {
     let fs = prepared();
     condemn(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
     let refused = start(&fs).unwrap_err();
@@ -118,10 +118,10 @@ fn damage_found_while_running_is_found_again_at_the_start() {
     assert!(start(&fs).unwrap().node.raft().is_refilling());
 }
 
-/// Wherever the machine stops, the next start either finds the files as they were, or refills an
-/// empty log; and once that is over nothing is left of the damaged files.
+/// After a crash at any point, the next startup either finds the original files or refills an empty
+/// log. No quarantined files remain after the rebuild finishes.
 #[test]
-fn a_crash_leaves_the_damaged_member_or_an_empty_one() {
+fn crash_leaves_original_or_empty_member() {
     for operations in 0.. {
         let fs = prepared();
         fs.stop_after(operations);
@@ -142,7 +142,7 @@ fn a_crash_leaves_the_damaged_member_or_an_empty_one() {
                 finish(&fs, &dir()).unwrap();
                 let names = fs.list(Path::new("/d/member")).unwrap();
                 assert_eq!(names, ["rebuilt", "store", "wal"]);
-                // Whoever stops now still knows that it has an alarm to clear.
+                // The pending alarm marker survives a crash.
                 let fs = fs.crash(CrashMode::Subset { seed });
                 assert!(may_have_alarm(&fs, &dir()));
                 forget_alarm(&fs, &dir()).unwrap();
@@ -156,10 +156,10 @@ fn a_crash_leaves_the_damaged_member_or_an_empty_one() {
     }
 }
 
-/// Damage that is found while the log is refilled begins it again. A machine that stopped in
-/// between left checkpoints without a log, and the member never started again.
+/// Corruption during a refill restarts the rebuild. A crash at that point can leave checkpoints
+/// without a WAL, which must not block startup.
 #[test]
-fn a_crash_while_it_is_emptied_again_leaves_an_empty_one() {
+fn crash_while_restarting_rebuild_leaves_empty_member() {
     for operations in 0.. {
         let fs = prepared();
         rebuild().begin(&fs, &dir()).unwrap();
@@ -173,7 +173,7 @@ fn a_crash_while_it_is_emptied_again_leaves_an_empty_one() {
             let fs = fs.crash(CrashMode::Subset { seed });
             match start(&fs) {
                 Ok(recovered) => assert!(recovered.node.raft().is_refilling()),
-                // Nothing was removed yet: the start asks the others again.
+                // Nothing was removed yet, so startup reports the corruption again.
                 Err(error) => {
                     assert!(error.is_damage(), "{error}");
                     rebuild().begin(&fs, &dir()).unwrap();
@@ -188,12 +188,10 @@ fn a_crash_while_it_is_emptied_again_leaves_an_empty_one() {
     }
 }
 
-/// An operator who had lost the other members, too, started this one alone: it counted as complete,
-/// served an empty store, and removed the files that had everything. Damage was found again before
-/// the member had a new log. Locking the log that was not there left a file in its place, and the
-/// member never started again.
+/// A rebuild restarts before the member has a new WAL. Locking the missing WAL must not leave a
+/// file at its path, which would block every later startup.
 #[test]
-fn a_member_without_a_log_is_rebuilt() {
+fn member_without_wal_can_be_rebuilt() {
     let fs = prepared();
     rebuild().begin(&fs, &dir()).unwrap();
     assert!(!fs.exists(&dir().wal()).unwrap());
@@ -202,7 +200,7 @@ fn a_member_without_a_log_is_rebuilt() {
 }
 
 #[test]
-fn a_member_that_is_being_rebuilt_does_not_go_on_alone() {
+fn force_new_cluster_is_rejected_during_rebuild() {
     let fs = prepared();
     condemn(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
     rebuild().begin(&fs, &dir()).unwrap();
@@ -210,7 +208,7 @@ fn a_member_that_is_being_rebuilt_does_not_go_on_alone() {
     let refused = start_with(&fs, Others::Removed).unwrap_err();
     assert!(refused.to_string().contains("store.damaged"), "{refused}");
     assert!(!refused.is_damage());
-    // What it says helps.
+    // Following the advice in the error message makes the forced startup succeed.
     for path in directories(&dir()) {
         discard(&fs, &path).unwrap();
         fs.rename(&aside(&path), &path).unwrap();
@@ -221,9 +219,10 @@ fn a_member_that_is_being_rebuilt_does_not_go_on_alone() {
     assert!(!alone.node.raft().is_refilling());
 }
 
-/// Two members came back empty and outvoted the third, which then deleted the only copy.
+/// If two members restart empty and outvote the third, the third must not delete the only copy of
+/// the data.
 #[test]
-fn files_are_kept_if_the_others_have_another_history_or_less() {
+fn files_are_kept_if_peers_diverged_or_have_less_data() {
     for (reason, refilled) in [(DIVERGED, ENTRIES), ("a wrong checksum", ENTRIES - 1)] {
         for operations in 0..100 {
             let fs = prepared();
@@ -248,9 +247,9 @@ fn files_are_kept_if_the_others_have_another_history_or_less() {
     }
 }
 
-/// Without the note, a start deleted the files that were aside and voted with a partial log.
+/// A missing marker must not make startup delete the quarantined files and vote with a partial log.
 #[test]
-fn a_rebuild_continues_if_its_note_is_deleted() {
+fn rebuild_continues_if_marker_is_deleted() {
     let fs = prepared();
     rebuild().begin(&fs, &dir()).unwrap();
     refill(&fs, 3);
@@ -260,7 +259,7 @@ fn a_rebuild_continues_if_its_note_is_deleted() {
 }
 
 #[test]
-fn a_subdirectory_of_the_operator_is_kept_and_blocks_no_start() {
+fn operator_subdirectory_is_kept_and_does_not_block_startup() {
     let fs = prepared();
     fs.create_dir_all(&dir().snap().join("old/copy")).unwrap();
     rebuild().begin(&fs, &dir()).unwrap();
@@ -271,7 +270,7 @@ fn a_subdirectory_of_the_operator_is_kept_and_blocks_no_start() {
 }
 
 #[test]
-fn a_directory_that_an_operator_put_aside_is_not_deleted() {
+fn operator_directory_with_quarantine_name_is_kept() {
     let fs = prepared();
     fs.create_dir_all(&aside(&dir().snap())).unwrap();
     assert!(start(&fs).unwrap().rebuild.is_none());
@@ -279,7 +278,7 @@ fn a_directory_that_an_operator_put_aside_is_not_deleted() {
 }
 
 #[test]
-fn an_old_log_does_not_complete_a_rebuild() {
+fn old_wal_does_not_complete_rebuild() {
     let fs = prepared();
     rebuild().begin(&fs, &dir()).unwrap();
     write_log(&(Arc::new(fs.clone()) as Arc<dyn FileSystem>), &entries(None, 3), 3);

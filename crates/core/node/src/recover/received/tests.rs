@@ -1,4 +1,4 @@
-//! A member that is sent a state, and is cut off at every operation on its disk.
+//! Tests receiving a snapshot, with a crash at every disk operation.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use crate::recover::{Bootstrap, Recovered, recover};
 
 /// Index of the member's last entry.
 const OWN: u64 = 12;
-/// Index of the state that it is sent.
+/// Index of the snapshot that the member receives.
 const SENT: u64 = 22;
 
-/// A member with a checkpoint of its own and a log behind it.
+/// Returns a disk with a checkpoint and later WAL entries, and the store that they produce.
 fn prepared() -> (MemFs, Store) {
     let fs = MemFs::new();
     let shared: Arc<dyn FileSystem> = Arc::new(fs.clone());
@@ -31,7 +31,7 @@ fn prepared() -> (MemFs, Store) {
     (fs, store_at(own, OWN))
 }
 
-/// What another member sends: a state, and the message that announces it.
+/// Returns a peer's snapshot in `term`: the store, its database bytes and the Raft message.
 fn sent(term: Term) -> (Store, Vec<u8>, Message) {
     let mut entries = entries(Some("3.7.0"), 30);
     entries.iter_mut().for_each(|entry| entry.term = term);
@@ -55,7 +55,7 @@ fn start(fs: &MemFs) -> Result<Recovered<()>, String> {
     Ok(recovered)
 }
 
-/// Starts the member, sends it a state, and does what it asks for.
+/// Starts the member, delivers a snapshot, and executes the resulting log work.
 fn receive(fs: &MemFs, bytes: &[u8], message: Message) -> Result<(), String> {
     let Recovered { mut node, mut wal, .. } = start(fs)?;
     let text = |error: &dyn ToString| error.to_string();
@@ -63,10 +63,10 @@ fn receive(fs: &MemFs, bytes: &[u8], message: Message) -> Result<(), String> {
     let received = ReceivedDatabase::begin(shared, &dir().store());
     let mut received = received.map_err(|error| text(&error))?;
     received.push(bytes).map_err(|error| text(&error))?;
-    let Body::Snapshot(snapshot) = &message.body else { panic!("it announces a state") };
+    let Body::Snapshot(snapshot) = &message.body else { panic!("expected a snapshot message") };
     let announced = crate::wire::announced(snapshot);
     let loaded = received.finish(&announced).map_err(|error| text(&error))?;
-    // What is wrong with the message is no reason to stop.
+    // A rejected message is not fatal.
     node.step_snapshot(message, loaded.store).ok();
     loop {
         let turn = node.turn();
@@ -87,13 +87,12 @@ fn modes(seed: u64) -> [CrashMode; 4] {
     [CrashMode::KeepSynced, CrashMode::KeepAll, subset(0), subset(1)]
 }
 
-/// `POST /raft/snapshot` with a term that was over, from a member that did not exist, was answered
-/// 204. Consensus refused the state, but it lay in the directory as the newest checkpoint, and the
-/// member's own was gone: after a restart the member had the stranger's data and none of its own.
+/// A snapshot with a stale term is written to disk before Raft rejects it. It must never replace
+/// the member's own checkpoint, even after a restart.
 #[test]
-fn a_state_that_consensus_refuses_is_never_started_from() {
+fn rejected_snapshot_is_never_used_at_startup() {
     let (_, bytes, stale) = sent(Term(TERM.0 - 1));
-    // Nor may one whose message makes no sense.
+    // The same holds for a snapshot with a malformed message.
     let (_, malformed_bytes, malformed) = sent(TERM);
     check_refused(&malformed_bytes, &Message { term: stale.term, ..malformed });
     check_refused(&bytes, &stale);
@@ -113,22 +112,22 @@ fn check_refused(bytes: &[u8], message: &Message) {
             assert_eq!(found.received.adopted, None);
             assert_eq!(found.node.raft().last_entry().index, Index(OWN), "{stop} {mode:?}");
             let left = ReceivedId::list(&after, &dir().store()).unwrap();
-            assert_eq!(left, [], "{stop} {mode:?}: it takes up no space for ever");
-            // A transfer that was cut off left its file, as large as the leader's database, until
-            // the next one came, which may be never.
+            assert_eq!(left, [], "{stop} {mode:?}: the rejected snapshot was not deleted");
+            // An interrupted transfer leaves a file as large as the leader's database. Startup must
+            // delete it, because another transfer may never come.
             let left = after.exists(&dir().store().join("database-received.tmp")).unwrap();
-            assert!(!left, "{stop} {mode:?}: nor does what had arrived of it");
+            assert!(!left, "{stop} {mode:?}: the partial transfer was not deleted");
         }
         if done {
-            assert!(stop > 20, "it takes {stop} operations");
+            assert!(stop > 20, "only {stop} operations");
             return;
         }
     }
 }
 
-/// A state that consensus takes is there after every crash or not at all, with the log to match.
+/// After any crash, an accepted snapshot is either fully installed or absent, and the WAL matches.
 #[test]
-fn a_state_that_consensus_takes_is_whole_or_not_there() {
+fn accepted_snapshot_is_installed_atomically() {
     let (expected, bytes, message) = sent(TERM);
     let (mut finished, mut removed) = (0, 0);
     for stop in 0.. {
@@ -153,7 +152,7 @@ fn a_state_that_consensus_takes_is_whole_or_not_there() {
             assert_eq!(found.node.raft().last_entry().index, Index(last), "{what}");
             finished += u32::from(found.received.adopted.is_some());
             removed += found.received.discarded.len();
-            // Whoever only reads the directory finds the same.
+            // A read-only load of the directory finds the same state.
             let (state, _) = exported.unwrap().expect("there is a checkpoint");
             assert_eq!(state.applied().0 == SENT, is_new, "{what}");
         }
@@ -164,10 +163,10 @@ fn a_state_that_consensus_takes_is_whole_or_not_there() {
     }
 }
 
-/// The member wrote a checkpoint of the same entry by itself. The log names that entry, but not the
-/// state of a stranger that claims to be of it.
+/// The WAL has a snapshot record for the member's own checkpoint. That record must not validate a
+/// foreign snapshot with the same index and term.
 #[test]
-fn an_own_checkpoint_is_not_replaced_by_a_state_of_the_same_name() {
+fn own_checkpoint_is_not_replaced_by_snapshot_at_same_index() {
     let (fs, own) = prepared();
     {
         let Recovered { node, mut wal, .. } = start(&fs).unwrap();
@@ -179,7 +178,7 @@ fn an_own_checkpoint_is_not_replaced_by_a_state_of_the_same_name() {
         wal.append_snapshot(&meta).unwrap();
         wal.sync().unwrap();
     }
-    // A stranger's state of that entry, as a crash leaves it before it is refused.
+    // Leave a foreign snapshot at that index on disk, as a crash before its rejection would.
     let mut foreign = Store::new();
     for entry in entries(None, 30).iter().take(usize::try_from(OWN).unwrap()) {
         let data = crate::recover::data_of(entry).unwrap();
