@@ -1,16 +1,16 @@
-//! Recovers the intact keys of a data directory whose files are corrupt or missing.
+//! Recovers the intact keys from a data directory whose files are corrupt or missing.
 //!
-//! The sources, best first:
+//! The sources, in order of preference:
 //!
 //! 1. The newest checkpoint and the log after it.
 //! 2. Another state from which the log is complete (an older checkpoint, the empty state of a new
 //!    cluster, or `member/snap/db`), or a `member/snap/db` that is newer than the checkpoint. This
 //!    also recovers values that are corrupt in a segment.
 //! 3. The records in the segments, and the log after them.
-//! 4. `member/snap/db` or the empty state, and what is left of the log.
+//! 4. `member/snap/db` or the empty state, and the remaining log entries.
 //!
-//! Entries that are not known to be committed are applied too, as `--force-new-cluster` does: a
-//! client may have seen them acknowledged.
+//! As with `--force-new-cluster`, entries not known to be committed are applied too, because they
+//! may have been acknowledged to a client.
 //!
 //! Invariants:
 //! - No file is written.
@@ -41,16 +41,16 @@ const NO_USERS: &str = "users, roles and leases are lost, except those in the lo
                         `etcdctl auth status` before clients connect";
 const NO_V2: &str = "keys of the v2 API, if there were any, are lost, except those in the log";
 
-/// Why nothing was recovered.
+/// An error that prevents salvaging any data.
 #[derive(Debug, Error)]
 pub enum SalvageError {
-    /// The log cannot be read, and corruption is not the reason.
+    /// The WAL cannot be read, for a reason other than corruption.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The same for a checkpoint or a segment.
+    /// A checkpoint or segment cannot be read, for a reason other than corruption.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// The files are of two histories, and only the operator knows which one counts.
+    /// The files come from two histories, and the operator must choose between them.
     #[error(
         "{database:?} is etcd's, and the log does not provably continue the checkpoint in \
          {store:?}: the directory may have been rolled back; salvage a copy without member/store \
@@ -59,20 +59,20 @@ pub enum SalvageError {
     TwoHistories {
         /// The database that etcd wrote.
         database: PathBuf,
-        /// The checkpoints.
+        /// The checkpoint directory.
         store: PathBuf,
     },
-    /// No file has anything intact.
+    /// No file contains intact data.
     #[error("found no intact data in {store:?} or {wal:?}; check --data-dir and --wal-dir")]
     Nothing {
-        /// The checkpoints.
+        /// The checkpoint directory.
         store: PathBuf,
-        /// The log.
+        /// The WAL directory.
         wal: PathBuf,
     },
 }
 
-/// Recovers what is intact in the directory of a stopped member.
+/// Recovers the intact data from a stopped member's data directory.
 ///
 /// # Errors
 /// See [`SalvageError`].
@@ -100,11 +100,12 @@ struct Source<'a> {
     /// The checkpoint files by index, newest first.
     checkpoints: Vec<(u64, PathBuf)>,
     notes: Vec<String>,
-    /// Whether no file has the v2 keys from before the log.
+    /// Whether the v2 keys written before the start of the remaining log are lost.
     lacks_v2: bool,
     /// Whether the log is proven not to continue the newest checkpoint.
     is_log_foreign: bool,
-    /// The revision of the database, if that replaces the checkpoint.
+    /// The database's revision, if the database replaces the checkpoint. It has no checksums, so
+    /// data up to this revision is unverified.
     unverified_until: Option<i64>,
 }
 
@@ -124,7 +125,7 @@ impl<'a> Source<'a> {
         let own = source.unless_corrupt(Checkpoint::list(fs, &store))?;
         let Some(own) = own else { return Ok(source) };
         source.checkpoints.extend(own.into_iter().map(|id| (id.index, id.path(&store))));
-        // A state from the leader counts once the log names it.
+        // A received snapshot counts as a checkpoint once the WAL records it.
         for id in ReceivedId::list(fs, &store)? {
             let names = |it: &SnapshotMeta| (it.index.0, it.term.0) == (id.index, id.term);
             if source.log.snapshots.iter().any(names) {
@@ -169,8 +170,8 @@ impl<'a> Source<'a> {
         Ok(self.improve(partial, None))
     }
 
-    /// The newest intact snapshot file of etcd that `is_wanted` accepts. Each checkpoint has one,
-    /// with its v2 keys.
+    /// Returns the newest intact `.snap` file that `is_wanted` accepts. Each checkpoint has a
+    /// `.snap` file with its v2 keys.
     fn snap_file(&self, is_wanted: impl Fn(&SnapFile) -> bool) -> Option<SnapFile> {
         let read = |name: &String| {
             let file = self.fs.open(&self.dir.snap().join(name), OpenMode::Read).ok()?;
@@ -182,8 +183,8 @@ impl<'a> Source<'a> {
         names.iter().rev().filter(|name| name.ends_with(".snap")).filter_map(read).find(is_wanted)
     }
 
-    /// Checks that the log continues the checkpoint at `index`. If that is in doubt and etcd wrote
-    /// the database, etcd may have served another history here since.
+    /// Checks that the log continues the checkpoint at `index`. Fails if that is uncertain and etcd
+    /// wrote the database, because etcd may have served a different history since.
     fn check_history(&mut self, index: Index) -> Result<(), SalvageError> {
         let position = match lineage::read(self.fs, &self.dir.store(), index) {
             Ok(Lineage::Known(position)) => Some(position),
@@ -200,13 +201,14 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
-    /// The best state for log entry `index` when its checkpoint is lost, except for its `head`.
+    /// Returns the best base state at `index` when that checkpoint is unreadable. `head` holds the
+    /// checkpoint's users, leases, members and revision, if they are still readable.
     fn without_checkpoint(
         &mut self,
         index: u64,
         head: Option<Store>,
     ) -> Result<Salvage, SalvageError> {
-        // Without any checkpoint so far, segments are the leftovers of an interrupted one.
+        // If no checkpoint was ever completed, any segments are leftovers of an interrupted one.
         let is_young = index == 0 && self.log.entries.contains_key(&Index(1));
         if is_young && self.intact_log(&Store::new()).is_ok() {
             return Ok(Salvage::new(Store::new()));
@@ -249,10 +251,10 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Replaces an incomplete result by a better one from another state, if there is one. `newest`
-    /// is the state of the newest checkpoint, if that is known.
+    /// Tries other base states and returns a better result than `partial` if one exists. `newest`
+    /// identifies the state of the newest checkpoint, if known.
     fn improve(&self, mut partial: Salvaged, newest: Option<StatePoint>) -> Salvaged {
-        // A log that was rolled back is intact. Only the database shows that there was more.
+        // A rolled-back log looks intact. Only the database reveals that later entries existed.
         let (database, reached) = (self.database(), partial.store.applied().0);
         let mut needed = reached.max(database.as_ref().map_or(0, |it| it.applied().0));
         if let Some(Origin::Copy(stamp)) = self.origin() {
@@ -270,7 +272,7 @@ impl<'a> Source<'a> {
         });
         let empty = self.begins_empty().then(Store::new);
         let empty = empty.map(|store| ("the first entry".to_owned(), Salvage::new(store)));
-        // Last, because it has no checksums.
+        // Try the database last, because it has no checksums.
         let database = database.map(|store| (DATABASE.to_owned(), Salvage::new(store)));
         for (name, base) in older.chain(empty).chain(database) {
             let (index, revision) = (base.store().applied().0, base.store().revision());
@@ -300,7 +302,8 @@ impl<'a> Source<'a> {
         partial
     }
 
-    /// Applies an intact log. Returns nothing unless it passes through `point` and loses no key.
+    /// Replays an intact log on `base`. Returns `None` unless the replay passes through the state
+    /// `point` and loses no data.
     fn replay_through(&self, mut base: Salvage, point: Option<StatePoint>) -> Option<Salvaged> {
         let entries = self.intact_log(base.store()).ok().filter(|_| !self.is_log_foreign)?;
         let before = point.map_or(0, |it| entries.partition_point(|e| e.index.0 <= it.index));
@@ -312,8 +315,8 @@ impl<'a> Source<'a> {
         Some(base.finish()).filter(|it| it.report.is_complete())
     }
 
-    /// Whether the log describes the whole state. That of a restored cluster does not: it has only
-    /// the entries that add the members, and then a snapshot.
+    /// Returns true if the log can be replayed from the empty state. A restored cluster's log
+    /// cannot: it has only the entries that add the members, followed by a snapshot record.
     fn begins_empty(&self) -> bool {
         let is_request = |entry: &&Entry| entry.kind == EntryKind::Normal;
         let first = self.log.entries.values().find(is_request).map(|entry| entry.index);
@@ -321,7 +324,7 @@ impl<'a> Source<'a> {
         !self.log.snapshots.iter().any(is_restore)
     }
 
-    /// The state in etcd's database, if it is intact and has any entry.
+    /// Loads `member/snap/db`, if it is intact and has a nonzero applied index.
     fn database(&self) -> Option<Store> {
         let import = DbImport::read(self.fs, &self.dir.snap().join("db")).ok()?;
         let term = import.term().or(self.logged_term(import.index())).unwrap_or(0);
@@ -332,7 +335,7 @@ impl<'a> Source<'a> {
         Origin::read(self.fs, &self.dir.snap().join("db")).ok()
     }
 
-    /// The highest index in an intact entry or snapshot record.
+    /// Returns the highest index of any intact entry or snapshot record.
     fn last_logged(&self) -> Index {
         let snapshots = self.log.snapshots.iter().map(|it| it.index);
         snapshots.chain(self.log.entries.keys().next_back().copied()).max().unwrap_or_default()
@@ -343,7 +346,8 @@ impl<'a> Source<'a> {
         snapshot.or(self.log.entries.get(&Index(index)).map(|it| it.term)).map(|term| term.0)
     }
 
-    /// The entries after a state, if the log is intact from there on.
+    /// Returns the entries after the applied index of `store`. Fails unless the log is intact from
+    /// there on.
     fn intact_log(&self, store: &Store) -> Result<Vec<Entry>, WalError> {
         let (index, term) = store.applied();
         let from = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
@@ -359,7 +363,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Applies what the log has after a state.
+    /// Applies the log entries after `base`, skipping corrupt ones and reporting the losses.
     fn replay(&self, mut base: Salvage) -> Salvaged {
         if self.is_log_foreign {
             base.lose(FOREIGN_LOG.to_owned());
@@ -383,7 +387,7 @@ impl<'a> Source<'a> {
         }
         self.skip_to(&mut base, self.log.commit.0);
         let last = base.store().applied().0;
-        // The advice after the cause is for a member that cannot start.
+        // Keep only the cause. The advice after it is meant for a member that cannot start.
         let cause = error.split("; ").next().unwrap_or_default();
         base.lose(format!("writes after log entry {last} may be missing: {cause}"));
         base.finish()
@@ -397,7 +401,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Notes corruption and returns nothing for it. Other errors stay errors.
+    /// Converts a corruption error into a report note and `None`. Passes other errors through.
     fn unless_corrupt<T>(
         &mut self,
         read: Result<T, CheckpointError>,

@@ -1,13 +1,12 @@
-//! Whom this node listens to: its members, and senders that a member has confirmed.
+//! Decides which senders' Raft messages this node accepts.
 //!
-//! What a message says of itself proves nothing, and one message of a leader that is none can
-//! replace entries, raise the term or end the process. So who is no member is not heard.
+//! A single message from a bogus leader can overwrite entries, raise the term or crash the process,
+//! so the node rejects messages from non-members.
 //!
-//! A member may be behind: others have joined, and one of them leads. It knows them if its log has
-//! the entries that add them, applied or not. If it has not even those, whoever runs the node asks
-//! the members that it knows, and confirms the sender if one of them lists it.
-//!
-//! Not here: asking.
+//! However, a lagging node may not know the current leader, if that leader joined recently. The
+//! node accepts a sender if its log has the entry that adds the sender, whether applied or not.
+//! Failing that, the node's environment queries the known members and confirms the sender if one of
+//! them lists it.
 
 use std::collections::BTreeSet;
 
@@ -17,45 +16,45 @@ use quoin_raft::{ConfChangeKind, NodeId, Raft};
 
 use crate::wire;
 
-/// Senders that are confirmed at once. More than a cluster has members; beyond, nobody new is
-/// heard before the members are known from the log.
+/// Maximum number of confirmed senders, more than any cluster has members. Beyond it, new senders
+/// are rejected until the log adds them.
 const CONFIRMED_MAX: usize = 32;
 
-/// Those who are heard although they are no members as far as the node has applied its log.
+/// Senders that are accepted although they are not in this node's applied membership.
 #[derive(Debug, Default)]
 pub(crate) struct Senders {
     confirmed: BTreeSet<NodeId>,
 }
 
 impl Senders {
-    /// Returns true if a message of this sender may reach consensus.
+    /// Returns true if messages from `from` may be passed to Raft.
     pub(crate) fn knows(&self, raft: &Raft, from: NodeId) -> bool {
         raft.conf().contains(from) || self.confirmed.contains(&from) || is_being_added(raft, from)
     }
 
-    /// Listens to a sender from now on.
+    /// Starts accepting messages from `sender`.
     pub(crate) fn confirm_sender(&mut self, sender: NodeId) {
-        // A sender can give itself any ID, so the list must not grow with them.
+        // Bound the set, because a sender can claim any ID.
         if self.confirmed.len() < CONFIRMED_MAX {
             self.confirmed.insert(sender);
         }
     }
 
-    /// Listens to a sender no more, unless it is a member.
+    /// Revokes the confirmation of `sender`. Its messages are still accepted if it is a member.
     pub(crate) fn forget(&mut self, sender: NodeId) {
         self.confirmed.remove(&sender);
     }
 
-    /// Forgets all: the members are known anew.
+    /// Revokes all confirmations. Called when a snapshot replaces the membership.
     pub(crate) fn clear(&mut self) {
         self.confirmed.clear();
     }
 }
 
-/// Whether an entry that is not applied yet adds the sender.
+/// Returns true if an unapplied log entry adds `sender` to the cluster.
 fn is_being_added(raft: &Raft, sender: NodeId) -> bool {
     raft.unapplied_conf_changes().any(|entry| {
-        // What cannot be read adds nobody. Apply will say what is wrong with it.
+        // An entry that cannot be decoded adds no member. Apply reports the error.
         let Ok(change) = raftpb::ConfChange::decode(entry.data.clone()) else { return false };
         let change = wire::conf_change(&change);
         match change.kind {

@@ -1,5 +1,5 @@
-//! Tests of the small rooms: request IDs, waiters, reads, the raftpb mapping, what ends a member.
-//! Whole members are tested by the simulator.
+//! Unit tests for request IDs, waiters, reads, the raftpb mapping and fatal errors. The simulator
+//! tests complete clusters.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::waiters::Waiters;
 use crate::wire::{self, WireError};
 
 #[test]
-fn request_ids_carry_the_member_and_grow() {
+fn request_ids_contain_member_id_and_increase() {
     let ids = RequestIds::new(NodeId(0x1234_5678_9abc_def0), 0x01_0203_0405);
     let (first, second) = (ids.next(), ids.next());
     assert_eq!(first, 0xdef0_0102_0304_0501);
@@ -33,7 +33,7 @@ fn request_ids_carry_the_member_and_grow() {
 }
 
 #[test]
-fn request_ids_keep_the_member_when_the_suffix_wraps() {
+fn request_ids_keep_member_id_when_suffix_wraps() {
     let ids = RequestIds::new(NodeId(7), u64::MAX);
     for _ in 0..300 {
         assert_eq!(ids.next() >> 48, 7);
@@ -41,7 +41,7 @@ fn request_ids_keep_the_member_when_the_suffix_wraps() {
 }
 
 #[test]
-fn waiters_expire_in_order_of_their_deadlines() {
+fn waiters_expire_in_deadline_order() {
     let mut waiters = Waiters::new();
     assert!(waiters.insert(1, 10, "a").is_none());
     assert!(waiters.insert(2, 20, "b").is_none());
@@ -53,7 +53,7 @@ fn waiters_expire_in_order_of_their_deadlines() {
 }
 
 #[test]
-fn a_second_waiter_with_the_same_id_returns_the_first() {
+fn duplicate_request_id_returns_previous_waiter() {
     let mut waiters = Waiters::new();
     assert!(waiters.insert(1, 10, "a").is_none());
     assert_eq!(waiters.insert(1, 10, "b"), Some("a"));
@@ -61,7 +61,7 @@ fn a_second_waiter_with_the_same_id_returns_the_first() {
 }
 
 #[test]
-fn a_read_joins_only_a_round_that_begins_after_it() {
+fn read_joins_only_rounds_started_after_it() {
     let mut reads = Reads::new(100);
     reads.push(50, "early");
     let first = reads.start_round(5).expect("a read waits");
@@ -75,10 +75,10 @@ fn a_read_joins_only_a_round_that_begins_after_it() {
     assert_eq!(reads.take_ready(Index(3)), ["late"]);
 }
 
-/// etcd answered stale reads after a pause (issue 20418): a retried read index reused its ID, and
-/// an old heartbeat's acknowledgement satisfied the retry.
+/// etcd served stale reads after a pause (etcd issue 20418): a retried read index request reused
+/// its ID, so the acknowledgment of an old heartbeat satisfied the retry.
 #[test]
-fn a_late_confirmation_does_not_satisfy_a_retry() {
+fn late_confirmation_does_not_satisfy_retry() {
     let mut reads = Reads::new(100);
     reads.push(50, "read");
     let first = reads.start_round(5).expect("a read waits");
@@ -90,7 +90,7 @@ fn a_late_confirmation_does_not_satisfy_a_retry() {
 }
 
 #[test]
-fn reads_expire_wherever_they_are() {
+fn reads_expire_at_every_stage() {
     let mut reads = Reads::new(0);
     reads.push(10, "confirmed");
     let context = reads.start_round(5).expect("a read waits");
@@ -106,7 +106,7 @@ fn reads_expire_wherever_they_are() {
 }
 
 #[test]
-fn a_round_with_a_foreign_context_is_ignored() {
+fn confirmation_with_unknown_context_is_ignored() {
     let mut reads = Reads::new(7);
     reads.push(10, "read");
     reads.start_round(5).expect("a read waits");
@@ -156,7 +156,7 @@ fn bodies() -> Vec<Body> {
 }
 
 #[test]
-fn every_message_survives_raftpb() {
+fn every_message_round_trips_through_raftpb() {
     for body in bodies() {
         let message = Message { to: NodeId(1), from: NodeId(2), term: Term(3), body };
         assert_eq!(wire::decode(wire::encode(message.clone())), Ok(message));
@@ -164,7 +164,7 @@ fn every_message_survives_raftpb() {
 }
 
 #[test]
-fn a_transfer_names_its_target_as_the_sender() {
+fn transfer_encodes_target_as_sender() {
     let body = Body::TransferLeader { transferee: NodeId(5) };
     let message = Message { to: NodeId(1), from: NodeId(2), term: Term(0), body: body.clone() };
     let wire = wire::encode(message);
@@ -172,9 +172,9 @@ fn a_transfer_names_its_target_as_the_sender() {
     assert_eq!(wire::decode(wire).map(|message| message.body), Ok(body));
 }
 
-/// Members of etcd 3.5 put an empty snapshot into every message.
+/// etcd 3.5 includes an empty snapshot in every message.
 #[test]
-fn an_empty_snapshot_outside_a_snapshot_message_is_none() {
+fn empty_snapshot_in_other_messages_is_ignored() {
     let empty = raftpb::Snapshot {
         metadata: Some(raftpb::SnapshotMetadata::default()),
         ..raftpb::Snapshot::default()
@@ -186,7 +186,7 @@ fn an_empty_snapshot_outside_a_snapshot_message_is_none() {
 }
 
 #[test]
-fn what_no_peer_sends_is_refused() {
+fn local_and_malformed_messages_are_rejected() {
     let mut wire = raftpb::Message::default();
     assert_eq!(wire::decode(wire.clone()), Err(WireError::Type(0)));
     wire.r#type = 99;
@@ -198,10 +198,10 @@ fn what_no_peer_sends_is_refused() {
     assert_eq!(wire::decode(wire), Err(WireError::EntryType(3)));
 }
 
-/// A member that is both voter and learner cannot be; taken on, it made the installed snapshot
-/// differ from the one that arrived.
+/// A member cannot be both a voter and a learner. Accepting such a snapshot would install a
+/// different membership from the one received.
 #[test]
-fn a_membership_that_contradicts_itself_is_refused() {
+fn contradictory_membership_is_rejected() {
     let conf_state =
         raftpb::ConfState { voters: vec![1, 2], learners: vec![2], ..raftpb::ConfState::default() };
     let metadata = raftpb::SnapshotMetadata { conf_state: Some(conf_state), index: 1, term: 1 };
@@ -211,7 +211,7 @@ fn a_membership_that_contradicts_itself_is_refused() {
     assert_eq!(wire::decode(wire), Err(WireError::JointConfiguration));
 }
 
-/// Starts a member of two in a directory.
+/// Starts member 1 of a two-member cluster in `dir`.
 fn start(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Recovered<()>, RecoverError> {
     let member = |id| Member { id, peer_urls: vec![format!("http://m{id}")], ..Member::default() };
     let metadata = Metadata { node: NodeId(1), cluster: 9 };
@@ -219,7 +219,8 @@ fn start(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Recovered<()>, Recov
     recover(fs, dir, &quoin_wal::Options::default(), options(), &bootstrap)
 }
 
-/// A follower of two, fresh from its bootstrap: entries 1 and 2 of term 1 name the members.
+/// Returns a newly bootstrapped follower in a two-member cluster. Entries 1 and 2, in term 1, add
+/// the members.
 fn follower() -> (Node<()>, Wal) {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let recovered = start(&fs, &DataDir::new(Path::new("/data")));
@@ -227,36 +228,39 @@ fn follower() -> (Node<()>, Wal) {
     (recovered.node, recovered.wal)
 }
 
-/// A member whose log was on a disk that was not mounted, or whose `--wal-dir` was forgotten, began
-/// anew: what it had acknowledged was gone, and it could vote a second time in the same term.
+/// The WAL can be missing because its disk is not mounted or `--wal-dir` was omitted. Bootstrapping
+/// again would lose acknowledged entries and could vote twice in one term.
 #[test]
-fn a_member_without_its_log_does_not_begin_anew() {
+fn member_with_missing_wal_does_not_bootstrap_again() {
     let dir = DataDir::new(Path::new("/data"));
     let elsewhere = dir.clone().with_wal(Path::new("/wal"));
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
-    drop(start(&fs, &elsewhere).expect("it begins with its log elsewhere"));
+    drop(start(&fs, &elsewhere).expect("a member with a separate WAL directory starts"));
     // There is no checkpoint yet.
-    let Err(refused) = start(&fs, &dir) else { panic!("it began anew") };
+    let Err(refused) = start(&fs, &dir) else { panic!("the member bootstrapped again") };
     assert!(matches!(&refused, RecoverError::NoLog { .. }), "{refused}");
     let text = refused.to_string();
     assert!(text.contains("/data/member/store") && text.contains("/data/member/wal"), "{text}");
-    assert!(!Wal::exists(fs.as_ref(), &dir.wal()).expect("memory reads"), "nothing was begun");
-    drop(start(&fs, &elsewhere).expect("with its log it goes on"));
+    assert!(
+        !Wal::exists(fs.as_ref(), &dir.wal()).expect("in-memory reads succeed"),
+        "no WAL was created"
+    );
+    drop(start(&fs, &elsewhere).expect("the member restarts with its WAL"));
 
-    // A directory of a build that left no mark, with a checkpoint.
+    // A checkpoint alone also proves that a WAL existed, even without the marker file.
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
-    fs.create_dir_all(&dir.store()).expect("memory takes directories");
+    fs.create_dir_all(&dir.store()).expect("in-memory writes succeed");
     let mut store = Store::new();
     let empty = Bytes::new();
-    store.apply(1, 1, EntryData::Normal(&empty)).expect("an empty entry");
+    store.apply(1, 1, EntryData::Normal(&empty)).expect("an empty entry is valid");
     let checkpoint = store.checkpoint(quoin_store::ConfState::default());
-    checkpoint.write(fs.as_ref(), &dir.store()).expect("memory takes every write");
+    checkpoint.write(fs.as_ref(), &dir.store()).expect("in-memory writes succeed");
     assert!(matches!(start(&fs, &dir), Err(RecoverError::NoLog { .. })));
 }
 
-/// A start that was cut off before the log was durable is no reason to refuse the next one.
+/// A first startup that crashes before the WAL is durable must not block the next startup.
 #[test]
-fn a_start_that_was_cut_off_begins_again() {
+fn interrupted_bootstrap_is_repeated() {
     let dir = DataDir::new(Path::new("/data"));
     for operations in 0..60 {
         let disk = MemFs::new();
@@ -269,18 +273,18 @@ fn a_start_that_was_cut_off_begins_again() {
     }
 }
 
-/// Runs a turn and writes its work to the log at once.
+/// Runs one turn and immediately writes and syncs its log work.
 fn turn(node: &mut Node<()>, wal: &mut Wal) -> Turn<()> {
     let turn = node.turn();
-    turn.log.append_to(wal).expect("memory takes every write");
-    wal.sync().expect("memory takes every sync");
+    turn.log.append_to(wal).expect("in-memory writes succeed");
+    wal.sync().expect("in-memory syncs succeed");
     if let Some(ready) = turn.log.ready {
         node.persisted(ready);
     }
     turn
 }
 
-/// Runs turns until nothing moves. Returns the events.
+/// Runs turns until the node is idle, and returns their events.
 fn settle(node: &mut Node<()>, wal: &mut Wal) -> Vec<Event> {
     let mut events = Vec::new();
     for _ in 0..20 {
@@ -290,10 +294,10 @@ fn settle(node: &mut Node<()>, wal: &mut Wal) -> Vec<Event> {
             return events;
         }
     }
-    panic!("the node does not come to rest: {events:?}");
+    panic!("the node does not become idle: {events:?}");
 }
 
-/// A member that is alone and leads.
+/// Returns the leader of a single-member cluster.
 fn leader() -> (Node<()>, Wal) {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let metadata = Metadata { node: NodeId(1), cluster: 9 };
@@ -301,7 +305,8 @@ fn leader() -> (Node<()>, Wal) {
     let bootstrap = Bootstrap { metadata, members: vec![member] };
     let dir = DataDir::new(Path::new("/data"));
     let recovered = recover::<()>(&fs, &dir, &quoin_wal::Options::default(), options(), &bootstrap);
-    let Recovered { mut node, mut wal, .. } = recovered.expect("an empty directory");
+    let Recovered { mut node, mut wal, .. } =
+        recovered.expect("an empty directory can be bootstrapped");
     settle(&mut node, &mut wal);
     node.campaign();
     settle(&mut node, &mut wal);
@@ -309,10 +314,10 @@ fn leader() -> (Node<()>, Wal) {
     (node, wal)
 }
 
-/// Any host that reached the port of the peers could stop the cluster: a proposal that no member
-/// can decode was appended, and every member ended at that entry and at each restart.
+/// An undecodable entry in the log would crash every member, on apply and on every restart. The
+/// leader must reject such a proposal from a peer.
 #[test]
-fn a_proposal_that_cannot_be_applied_is_not_appended() {
+fn inapplicable_proposal_is_not_appended() {
     let (mut node, mut wal) = leader();
     let last = node.raft().last_entry().index;
 
@@ -328,7 +333,7 @@ fn a_proposal_that_cannot_be_applied_is_not_appended() {
     let bad = [
         proposal(EntryKind::Normal, Bytes::from_static(b"\xff\xff")),
         proposal(EntryKind::Normal, version("latest")),
-        // A field of some later release.
+        // An unknown field, as a later release might send.
         proposal(EntryKind::Normal, Bytes::from_static(b"\xc2\xbb\x01\x00")),
         proposal(EntryKind::ConfChange, Bytes::from_static(b"\xff")),
         proposal(EntryKind::ConfChange, Bytes::from(change.encode_to_vec())),
@@ -342,21 +347,21 @@ fn a_proposal_that_cannot_be_applied_is_not_appended() {
     };
     node.confirm_sender(NodeId(2));
     for entry in bad {
-        // One bad entry refuses those beside it: they are one message.
+        // One invalid entry rejects the whole message.
         let refused = node.step(propose(vec![good.clone(), entry.clone()]));
         assert!(refused.is_err_and(|error| !error.is_fatal()), "{entry:?}");
         assert!(settle(&mut node, &mut wal).is_empty(), "{entry:?}");
         assert_eq!(node.raft().last_entry().index, last, "{entry:?}");
     }
-    node.step(propose(vec![good])).expect("it can be applied");
+    node.step(propose(vec![good])).expect("the proposal is valid");
     settle(&mut node, &mut wal);
     assert_eq!(node.raft().last_entry().index, last.next());
 }
 
-/// The second of two changes of members had no answer for the seven seconds of a timeout, and then
-/// nobody could tell whether it had been made.
+/// The second of two concurrent membership changes must fail immediately. A timeout would leave the
+/// client unsure whether the change was applied.
 #[test]
-fn a_change_of_members_that_cannot_be_made_is_refused_at_once() {
+fn impossible_membership_change_fails_immediately() {
     let (mut node, mut wal) = leader();
     let change = |request: u64, id: u64, is_promote: bool| {
         let peer_urls = vec![format!("http://m{id}")];
@@ -383,7 +388,7 @@ fn a_change_of_members_that_cannot_be_made_is_refused_at_once() {
     node.change_members(8, change(8, 3, false), None, ());
     assert_eq!(answers(&mut node), [Err(Failure::ProposalDropped), Ok(())]);
     assert_eq!(node.raft().conf().learners, [NodeId(2)]);
-    // It has not been heard of yet.
+    // The learner has not acknowledged any entries yet.
     node.change_members(9, change(9, 2, true), Some(NodeId(2)), ());
     assert_eq!(answers(&mut node), [Err(Failure::LearnerNotReady)]);
 
@@ -402,10 +407,10 @@ fn a_change_of_members_that_cannot_be_made_is_refused_at_once() {
     assert_eq!(failures.collect::<Vec<_>>(), refused);
 }
 
-/// A joint change in the middle of a batch was reported, and then the next entry was applied all
-/// the same, which broke the assertion on order: the process aborted before it could say why.
+/// After a fatal entry in the middle of a batch, applying the next entry would trip the ordering
+/// assertion and abort before the real error is reported.
 #[test]
-fn nothing_is_applied_behind_an_entry_that_cannot_be() {
+fn apply_stops_at_first_fatal_entry() {
     let (mut node, mut wal) = follower();
     settle(&mut node, &mut wal);
     assert_eq!(node.status().applied, Index(2));
@@ -424,11 +429,10 @@ fn nothing_is_applied_behind_an_entry_that_cannot_be() {
     assert_eq!(node.status().applied, Index(2));
 }
 
-/// Any host that reached the port of the peers was heard by consensus, whatever it called itself:
-/// one heartbeat of a later term deposed the leader, and with a commit index beyond the log it
-/// ended the process, because so much can only be missing from a log that was damaged.
+/// A non-member's message must not reach Raft. A heartbeat with a higher term would depose the
+/// leader, and a commit index beyond the log would look like corruption and stop the member.
 #[test]
-fn a_stranger_is_not_heard() {
+fn messages_from_unknown_sender_are_rejected() {
     let (mut node, mut wal) = follower();
     settle(&mut node, &mut wal);
     let before = (node.status(), node.raft().last_entry());
@@ -451,7 +455,7 @@ fn a_stranger_is_not_heard() {
         assert_eq!((node.status(), node.raft().last_entry()), before);
     }
 
-    // A leader that joined while this member was away is heard when a member lists it.
+    // A leader that joined while this member was down is accepted once another member confirms it.
     let beat = |from, commit| {
         let body = Body::Heartbeat { commit: Index(commit), context: Bytes::new() };
         Message { to: NodeId(1), from: NodeId(from), term: Term(7), body }
@@ -460,7 +464,7 @@ fn a_stranger_is_not_heard() {
     assert_eq!(node.step(beat(66, 0)), Ok(()));
     assert_eq!(node.raft().leader(), NodeId(66));
 
-    // Or when the log says that it is being added, applied or not.
+    // A sender is also accepted once the log has an entry that adds it, even if unapplied.
     let change = raftpb::ConfChange {
         r#type: raftpb::ConfChangeType::ConfChangeAddNode.into(),
         node_id: 3,
@@ -476,7 +480,7 @@ fn a_stranger_is_not_heard() {
     let (prev_index, prev_term, entries) = (Index(2), Term(1), vec![entry]);
     let body = Body::Append { prev_index, prev_term, entries, commit: Index(2) };
     let append = Message { to: NodeId(1), from: NodeId(66), term: Term(7), body };
-    node.step(append).expect("it is confirmed");
+    node.step(append).expect("the sender is confirmed");
     assert_eq!(node.status().commit, Index(2));
     let vote = Body::Vote { last_index: Index(3), last_term: Term(7), transfer: true };
     let vote = Message { to: NodeId(1), from: NodeId(3), term: Term(8), body: vote };
@@ -484,10 +488,10 @@ fn a_stranger_is_not_heard() {
     assert_eq!(node.status().term, Term(8));
 }
 
-/// The story: three members that were restarted waited a second or two for a leader that could not
-/// be there, each as if it had just heard of one.
+/// After a full cluster restart there is no leader, so members should not wait a whole election
+/// timeout for one.
 #[test]
-fn an_election_can_be_hastened_until_a_leader_is_heard() {
+fn election_can_be_hastened_until_leader_is_known() {
     let ticks_to_campaign = |hastened: u32| {
         let (mut node, mut wal) = follower();
         settle(&mut node, &mut wal);
@@ -496,7 +500,7 @@ fn an_election_can_be_hastened_until_a_leader_is_heard() {
         while node.raft().role() == Role::Follower {
             node.tick();
             ticks += 1;
-            assert!(ticks < 20, "two timeouts and no campaign");
+            assert!(ticks < 20, "no campaign after two election timeouts");
         }
         ticks
     };
@@ -509,13 +513,13 @@ fn an_election_can_be_hastened_until_a_leader_is_heard() {
     settle(&mut node, &mut wal);
     let body = Body::Heartbeat { commit: Index::ZERO, context: Bytes::new() };
     let heartbeat = Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };
-    node.step(heartbeat).expect("a leader may say that it is there");
+    node.step(heartbeat).expect("the heartbeat is valid");
     node.hasten_election(u32::MAX);
     assert_eq!((node.raft().role(), node.raft().leader()), (Role::Follower, NodeId(2)));
 }
 
 #[test]
-fn a_snapshot_message_without_its_state_is_refused() {
+fn snapshot_message_without_data_is_rejected() {
     let (mut node, _wal) = follower();
     let body = Body::Snapshot(Snapshot::default());
     let message = Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };

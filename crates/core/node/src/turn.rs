@@ -1,8 +1,7 @@
-//! What one turn asks of the outside, and who gets which answer.
+//! The output of a turn: messages, WAL work, events and client results.
 //!
-//! Each kind of question has its own type of waiter, so that none can get the answer to another.
-//!
-//! Not here: in which order it is carried out (`driver`).
+//! Each kind of request has its own waiter type, so a waiter cannot receive the wrong kind of
+//! result. See `driver` for the order in which the effects are executed.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -16,126 +15,128 @@ use quoin_wal::Span;
 use crate::LogWork;
 use crate::lessor::LeaseTime;
 
-/// What the outside must learn of.
+/// A notification or work request from the node to its environment.
 #[derive(Debug)]
 pub enum Event {
-    /// The leader as this node knows it, or none.
+    /// The known leader changed to this member, or to `NodeId::NONE`.
     Leader(NodeId),
-    /// The members changed: connect to them as the view says.
+    /// The membership changed. Update the peer connections from the published view.
     Members,
     /// This member was removed from the cluster.
     Removed,
-    /// A checkpoint of the state at this point is due. Write it and report it with
+    /// A checkpoint is due. Write it and report the result with
     /// [`Node::checkpointed`](crate::Node::checkpointed).
     Checkpoint(SnapshotMeta, Checkpoint),
-    /// A follower needs the state: send the message with the checkpoint's bytes and report the
-    /// end with [`Node::report_snapshot`](crate::Node::report_snapshot).
+    /// A follower needs a snapshot. Send the message with the checkpoint's data, and report the
+    /// result with [`Node::report_snapshot`](crate::Node::report_snapshot).
     SendSnapshot(Message, Checkpoint),
-    /// A follower needs entries that memory has given up. Read them from the log and report them
-    /// with [`Node::backfilled`](crate::Node::backfilled), also if that fails.
+    /// A follower needs entries that are no longer in memory. Read them from the WAL and call
+    /// [`Node::backfilled`](crate::Node::backfilled), even if the read fails.
     Backfill(Span),
-    /// A compaction was applied. Compute its hash: members compare them.
+    /// A compaction was applied. Compute its hash, which members compare to detect corruption.
     Compacted(CompactionHash),
-    /// The hash of the state after an entry at which members compare it.
+    /// The state hash at a log index where members compare their states.
     StateHashed(StatePoint),
-    /// The log that had been lost is there again. Call [`finish`](crate::recover::rebuild::finish).
+    /// A rebuilt member has recovered its log from the leader. Call
+    /// [`finish`](crate::recover::rebuild::finish).
     Refilled,
-    /// Users or roles changed, or a user gets a token.
+    /// Users or roles changed, or a user was issued a token.
     Auth(AuthChange),
 }
 
-/// Why a member cannot go on.
+/// An error that forces the member to stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fatal {
-    /// An entry cannot be applied, so the state would no longer equal the other members'.
+    /// An entry cannot be applied. Skipping it would make this member diverge from the others.
     Apply(String),
-    /// Its log is not the one that it voted and acknowledged with.
+    /// The member's log contradicts its earlier votes or acknowledgments.
     Log(StepError),
 }
 
-/// Everything one turn asks of the outside.
+/// The effects of one turn, for the environment to execute.
 #[derive(Debug)]
 pub struct Turn<C: Clients> {
-    /// Messages to send at once.
+    /// Messages to send immediately, without waiting for the WAL sync.
     pub messages: Vec<Message>,
-    /// Work for the log.
+    /// The WAL writes, and the messages that must wait for their sync.
     pub log: LogWork,
-    /// The states right before compactions, the oldest first, for those who follow all changes.
+    /// The views from just before each compaction in this turn, oldest first. Watchers need them to
+    /// see every change.
     pub passed: Vec<View>,
-    /// The state after the last applied entry, if any was applied or garbage was collected. Publish
-    /// it before answering.
+    /// The new view, if entries were applied or garbage was collected. Publish it before responding
+    /// to clients.
     pub view: Option<View>,
-    /// Answers to waiting clients.
+    /// Results for waiting clients.
     pub answers: Vec<Answer<C>>,
-    /// News.
+    /// Events for the environment to handle.
     pub events: Vec<Event>,
-    /// The reason why the next entry cannot be applied. The member must stop.
+    /// Set if an entry could not be applied. The member must stop.
     pub fatal: Option<Fatal>,
-    /// What changed in the store of the v2 API, for those who watch it.
+    /// Changes to the v2 store, for v2 watchers.
     pub v2: V2Changes,
-    /// What consensus did that an operator wants to read about, in order. Nothing depends on it.
+    /// Raft events to log for the operator, in order. Correctness does not depend on them.
     pub notices: Vec<Notice>,
-    /// What this node knows of its cluster after the turn.
+    /// The node's Raft status after the turn.
     pub status: Status,
-    /// What was done since the last turn.
+    /// Metric counters accumulated since the previous turn.
     pub counts: Counts,
-    /// True if nothing moved: no further turn is needed until there is new input.
+    /// True if the turn made no progress. No further turn is needed until new input arrives.
     pub idle: bool,
 }
 
-/// What was done since the last turn: plain counts for whoever shows them.
+/// Metric counters accumulated since the previous turn.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Entries that were applied.
+    /// Number of entries applied.
     pub applied: u64,
-    /// What they did.
+    /// The store operations that those entries performed.
     pub store: Tally,
-    /// Rounds of reads that were confirmed after they had been given up, or whose reads timed out.
+    /// Read index rounds that timed out, or were confirmed only after being abandoned.
     pub slow_reads: u64,
-    /// Rounds of reads that were lost with their leader.
+    /// Number of leader changes that failed pending reads.
     pub failed_reads: u64,
-    /// Leases that ended because nobody renewed them, on the leader that ended them.
+    /// Expired leases that this member revoked as the leader.
     pub leases_expired: u64,
-    /// Turns in which proposals waited for a checkpoint.
+    /// Turns in which proposals were held back by the checkpoint backlog.
     pub held_turns: u64,
 }
 
-/// What this node knows of its cluster.
+/// A node's Raft status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The current term.
     pub term: Term,
-    /// The leader, or none.
+    /// The current leader, or `NodeId::NONE` if unknown.
     pub leader: NodeId,
     /// The highest committed index.
     pub commit: Index,
     /// The highest applied index.
     pub applied: Index,
-    /// True if this node leads.
+    /// True if this node is the leader.
     pub is_leader: bool,
-    /// True if this node has lost its log and gives no vote until it is there again.
+    /// True if this node lost its log and does not vote until the leader has refilled it.
     pub is_refilling: bool,
 }
 
-/// How those who wait for a node are found again.
+/// The waiter types that an environment uses to match results to client requests.
 pub trait Clients: Debug {
-    /// Waits until a write is applied.
+    /// Waiter for a write, completed when its entry is applied.
     type Write: Debug;
-    /// Waits for the permission of a linearizable read.
+    /// Waiter for a linearizable read, completed when the read can be served.
     type Read: Debug;
-    /// Waits for the time of a lease.
+    /// Waiter for a lease renewal or TTL query.
     type Lease: Debug;
-    /// Waits for the list of all leases.
+    /// Waiter for the list of all leases.
     type LeaseList: Debug;
 
-    /// Called when a proposed write times out. The returned waiter, if any, is answered only if the
-    /// entry is applied after all.
+    /// Called when a proposed write times out. The returned waiter, if any, is completed only if
+    /// the entry is eventually applied.
     fn late_waiter(_id: u64, _timed_out: &Self::Write) -> Option<Self::Write> {
         None
     }
 }
 
-/// Nobody waits.
+/// Unit waiters, for callers that do not need to match results to requests.
 impl Clients for () {
     type Write = ();
     type Read = ();
@@ -143,39 +144,39 @@ impl Clients for () {
     type LeaseList = ();
 }
 
-/// The answer to a waiting client.
+/// The result of a client request, paired with its waiter.
 #[derive(Debug)]
 pub enum Answer<C: Clients> {
-    /// The entry was applied; this is what it returned. The reply is to be made, elsewhere.
+    /// The result of applying a write. The receiver builds the response from it, outside the turn.
     Write(C::Write, Result<Applied, Failure>),
     /// A linearizable read may be served from the view published with this turn, or a later one.
     Read(C::Read, Result<(), Failure>),
-    /// The time of a lease, after a renewal all of it, or nothing if there is no such lease.
+    /// The lease's TTL after a renewal or query, or `None` if the lease does not exist.
     Lease(C::Lease, Result<Option<LeaseTime>, Failure>),
-    /// The leases, the one that ends first at the front.
+    /// All lease IDs, in expiry order.
     LeaseList(C::LeaseList, Result<Arc<[i64]>, Failure>),
 }
 
-/// Why a request has no answer. A write that failed may still take effect.
+/// The reason a request failed. Unless noted otherwise, a failed write may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// There was no leader to take the proposal before the deadline; it was never proposed.
+    /// No leader accepted the proposal before the deadline. The write will not take effect.
     NeverProposed,
     /// The deadline passed.
     Timeout,
-    /// The deadline passed, and the leader failed meanwhile.
+    /// The deadline passed, and the leader changed shortly after the write was submitted.
     LeaderFailed,
     /// The leader changed before the read was confirmed.
     LeaderChanged,
-    /// Only the leader knows, and this is another member.
+    /// The request must be served by the leader, and this node is not the leader.
     NotLeader,
-    /// Consensus cannot take a change of members now: there is no leader, or another change is
-    /// pending. It was never proposed.
+    /// Raft cannot accept a membership change now, because there is no leader or another change is
+    /// pending. The change will not take effect.
     ProposalDropped,
     /// The learner to promote has not caught up with the leader. Nothing was proposed.
     LearnerNotReady,
-    /// Too much is waiting already.
+    /// Too many requests are pending.
     Overloaded,
-    /// The node stops.
+    /// The node is shutting down.
     Stopped,
 }

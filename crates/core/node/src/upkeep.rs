@@ -1,67 +1,68 @@
-//! What the store does beside applying entries: it collects what a compaction left behind, and
-//! takes over the places that a checkpoint gave to records.
+//! Schedules the store's background work: collecting garbage after a compaction, and updating
+//! records with the file locations that a checkpoint assigned to them.
 //!
-//! It is done in slices, which are short so that no request waits long for one.
+//! The work runs in short slices, so it never delays a request for long.
 
 use quoin_store::Store;
 
-/// A slice looks at so many keys for what a compaction left behind, or drops so many records of it.
+/// Number of keys scanned, or compacted records dropped, in one slice of garbage collection.
 const GARBAGE_PER_SLICE: usize = 256;
-/// Chunks of records whose places in files a slice takes over.
+/// Number of record chunks whose file locations are updated in one slice.
 const PLACED_PER_SLICE: usize = 1;
-/// Slices per tick in turns that apply nothing, so that the work also gets done in an idle store.
+/// Maximum slices per tick in turns that apply no entries. These let an idle store finish the work.
 const SLICES_PER_TICK: usize = 128;
 
-/// The state of this work.
+/// Tracks the store's pending background work.
 #[derive(Debug, Default)]
 pub(crate) struct Upkeep {
     is_under_way: bool,
-    /// Slices that idle turns may still do before the next tick.
+    /// Slices that idle turns may still run before the next tick.
     idle_slices: usize,
-    /// True if the published view keeps alive what the store has let go of.
+    /// True if the published view keeps memory alive that the store has released.
     has_stale_view: bool,
 }
 
 impl Upkeep {
-    /// There is new work.
+    /// Records that new background work is pending.
     pub(crate) fn begin(&mut self) {
         self.is_under_way = true;
     }
 
-    /// Lets idle turns work again.
+    /// Refills the slice budget for idle turns.
     pub(crate) fn tick(&mut self) {
         self.idle_slices = SLICES_PER_TICK;
     }
 
-    /// Whether there is work, as far as is known.
+    /// Returns true if background work is known to be pending.
     pub(crate) fn is_under_way(&self) -> bool {
         self.is_under_way
     }
 
-    /// Whether a turn that applies nothing should do a slice.
+    /// Returns true if an idle turn should run a slice.
     pub(crate) fn wants_turn(&self) -> bool {
         self.is_under_way && self.idle_slices > 0
     }
 
-    /// Does a slice in a turn that applies nothing.
+    /// Runs one slice and charges it to the budget for idle turns.
     pub(crate) fn idle_slice(&mut self, store: &mut Store, backlog_factor: usize) {
         self.idle_slices -= 1;
         self.slice(store, backlog_factor);
     }
 
-    /// Does a slice. `backlog_factor` says how often what makes a checkpoint due is waiting.
+    /// Runs one slice. `backlog_factor` is the unflushed bytes as a multiple of the checkpoint
+    /// threshold.
     pub(crate) fn slice(&mut self, store: &mut Store, backlog_factor: usize) {
         let collects = store.collect(GARBAGE_PER_SLICE);
-        // What is placed can leave memory: the more waits for that, the more is done.
+        // Records can be evicted only once their file location is known, so scale with the backlog.
         let chunks = PLACED_PER_SLICE.saturating_mul(1 + backlog_factor);
         let is_under_way = store.place(chunks) || collects;
-        // The view that was published last holds on to everything that went since. In an idle store
-        // no other view would follow.
+        // The last published view still references everything freed since. An idle store would
+        // never replace that view, so request a new one.
         self.has_stale_view |= self.is_under_way && !is_under_way;
         self.is_under_way = is_under_way;
     }
 
-    /// Whether a new view should replace the published one, to free memory. Says so once.
+    /// Returns true if a new view should be published to free memory, and clears the flag.
     pub(crate) fn take_stale_view(&mut self) -> bool {
         std::mem::take(&mut self.has_stale_view)
     }

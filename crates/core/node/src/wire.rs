@@ -1,7 +1,7 @@
-//! Raft messages as raftpb, field by field, as etcd's peers write and read them.
+//! Converts Raft messages to and from raftpb, the format that etcd peers exchange.
 //!
-//! raftpb has one flat message for every kind; [`quoin_raft::Body`] has one variant per kind. The
-//! mapping is total outwards. Inwards, what no etcd sends to a peer is refused, never guessed.
+//! raftpb uses one flat message for all kinds, while [`quoin_raft::Body`] has one variant per kind.
+//! Encoding always succeeds. Decoding rejects any message that etcd never sends to a peer.
 
 use bytes::Bytes;
 use quoin_api::raftpb;
@@ -13,13 +13,13 @@ use quoin_store::Announced;
 use raftpb::MessageType as Type;
 use thiserror::Error;
 
-/// What a leader writes into a vote request's context if it asked for the election itself.
+/// The vote request context that marks an election triggered by a leadership transfer.
 const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// Why a raftpb message is no message for us.
+/// An error from decoding a raftpb message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
-    /// The type is unknown, or only ever sent by a node to itself.
+    /// The message type is unknown or local to a node.
     #[error("message type {0} is not for peers")]
     Type(i32),
     /// An entry has an unknown type.
@@ -28,12 +28,13 @@ pub enum WireError {
     /// A snapshot message carries no snapshot.
     #[error("snapshot message without a snapshot")]
     NoSnapshot,
-    /// The membership is a joint one, which no etcd configures, or contradicts itself.
+    /// The membership is a joint configuration, which etcd never uses, or lists a member as both
+    /// voter and learner.
     #[error("joint configuration")]
     JointConfiguration,
 }
 
-/// Returns the raftpb form of a message.
+/// Encodes a message as raftpb.
 #[must_use]
 pub fn encode(message: Message) -> raftpb::Message {
     let mut wire = raftpb::Message {
@@ -56,7 +57,7 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> Type {
         }
         Body::AppendResponse { index, reject } => {
             wire.index = index.0;
-            // A refusal reuses the field of the term for its hint; an acknowledgement leaves it
+            // A rejection carries its hint term in `log_term`. An acknowledgment leaves that field
             // empty.
             if let Some(Rejection { hint_index, hint_term }) = reject {
                 wire.reject = true;
@@ -74,8 +75,7 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> Type {
         }
         Body::Vote { last_index, last_term, transfer } => {
             (wire.index, wire.log_term) = (last_index.0, last_term.0);
-            // Others ignore a vote while they hear a leader, but not one for which that leader
-            // asked.
+            // Voters ignore vote requests while they have a live leader, unless this flag is set.
             if transfer {
                 wire.context = Bytes::from_static(CAMPAIGN_TRANSFER);
             }
@@ -102,13 +102,13 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> Type {
             Type::MsgProp
         }
         Body::TransferLeader { transferee } => {
-            // raftpb has no field for the target: etcd reads it from the sender.
+            // raftpb has no field for the transferee, so etcd reads it from `from`.
             wire.from = transferee.0;
             Type::MsgTransferLeader
         }
         Body::TimeoutNow => Type::MsgTimeoutNow,
         Body::ReadIndex { context } => {
-            // The context of a read travels as the data of an entry that is never appended.
+            // The read context is sent as the data of an entry that is never appended.
             wire.entries =
                 vec![encode_proposal(Proposal { kind: EntryKind::Normal, data: context })];
             Type::MsgReadIndex
@@ -122,10 +122,10 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> Type {
     }
 }
 
-/// Returns the message in raftpb form.
+/// Decodes a raftpb message.
 ///
 /// # Errors
-/// If it is not one that a peer may send.
+/// Fails if the message is malformed, or of a type that peers may not send.
 pub fn decode(wire: raftpb::Message) -> Result<Message, WireError> {
     let kind = Type::try_from(wire.r#type).map_err(|_| WireError::Type(wire.r#type))?;
     let (to, from, term) = (NodeId(wire.to), NodeId(wire.from), Term(wire.term));
@@ -167,7 +167,7 @@ fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
         Type::MsgReadIndexResp => {
             Body::ReadIndexResponse { index, context: read_context(wire.entries) }
         }
-        // A node sends these to itself. From a peer they could start elections or acknowledge
+        // These types are local to a node. From a peer, they could start elections or acknowledge
         // writes that never happened.
         Type::MsgHup
         | Type::MsgBeat
@@ -216,7 +216,8 @@ fn decode_proposal(wire: raftpb::Entry) -> Result<Proposal, WireError> {
     Ok(Proposal { kind, data: wire.data })
 }
 
-/// Returns what a message with a state says about the state behind it.
+/// Returns the index, term, membership and v2 store that a snapshot message declares for the
+/// database that follows it.
 #[must_use]
 pub fn announced(snapshot: &Snapshot) -> Announced {
     let Snapshot { meta: SnapshotMeta { index, term, conf }, data } = snapshot;
@@ -242,12 +243,12 @@ fn encode_snapshot(snapshot: Snapshot) -> raftpb::Snapshot {
 fn decode_snapshot(wire: raftpb::Snapshot) -> Result<Snapshot, WireError> {
     let metadata = wire.metadata.ok_or(WireError::NoSnapshot)?;
     let conf = metadata.conf_state.unwrap_or_default();
-    // In a joint configuration two majorities decide. Who took it for a plain one would commit with
-    // one.
+    // A joint configuration needs two majorities. Treating it as a simple one would commit with
+    // only one.
     if !conf.voters_outgoing.is_empty() || !conf.learners_next.is_empty() || conf.auto_leave {
         return Err(WireError::JointConfiguration);
     }
-    // Other members may list them in any order. Here they are compared, so there is one order.
+    // Peers may list members in any order. Sort them so that configurations can be compared.
     let sorted = |mut ids: Vec<u64>| -> Vec<NodeId> {
         ids.sort_unstable();
         ids.dedup();
@@ -261,8 +262,8 @@ fn decode_snapshot(wire: raftpb::Snapshot) -> Result<Snapshot, WireError> {
     Ok(Snapshot { meta, data: wire.data })
 }
 
-/// Returns what a configuration change asks of consensus. A kind that is not known changes
-/// nothing, as on every other member.
+/// Converts a raftpb configuration change to Raft's type. An unknown change type becomes a no-op,
+/// as on every other member.
 #[must_use]
 pub fn conf_change(wire: &raftpb::ConfChange) -> ConfChange {
     let node = NodeId(wire.node_id);
@@ -276,8 +277,8 @@ pub fn conf_change(wire: &raftpb::ConfChange) -> ConfChange {
     ConfChange { kind, node }
 }
 
-/// Returns the hard state with which every member of a new cluster begins: the first entries,
-/// one per member, are committed in term 1.
+/// Returns the initial hard state of every member of a new cluster. It commits the first entries,
+/// one per member, in term 1.
 #[must_use]
 pub fn bootstrap_hard_state(members: u64) -> HardState {
     HardState { term: Term(1), vote: NodeId::NONE, commit: Index(members) }

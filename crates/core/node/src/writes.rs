@@ -1,8 +1,11 @@
-//! Writes on their way: proposals that no leader has taken yet, and who waits for which entry.
+//! Tracks pending writes: proposals that Raft has not accepted yet, and the clients waiting for
+//! them.
 //!
 //! Invariants:
-//! - A proposal that is still here was never made, so its client can be told that for certain.
-//! - A waiter is answered exactly once: by its entry, by its deadline, or when the node stops.
+//! - A proposal that is still queued was never sent, so its client can be certain that it has no
+//!   effect.
+//! - Each waiter completes exactly once: when its entry is applied, at its deadline, or at
+//!   shutdown.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +14,25 @@ use bytes::Bytes;
 use crate::by_id::ById;
 use crate::waiters::Waiters;
 
-/// Writes that may wait for their entry to be applied. Beyond, a proposal is refused at once.
+/// Maximum number of writes waiting to be applied. Further proposals are rejected immediately.
 const WAITING_MAX: usize = 64 * 1024;
-/// Bytes of proposals that may wait for a leader.
+/// Maximum bytes of proposals queued for a leader.
 const PROPOSALS_BYTES_MAX: usize = 64 << 20;
-/// Timed-out writes whose entry is still looked for. Beyond, the oldest is forgotten.
+/// Maximum number of timed-out writes that are still tracked. Beyond it, the oldest is dropped.
 const LATE_MAX: usize = 64 * 1024;
 
-/// Whether a write may take the places that are kept for what brings an overloaded cluster back.
+/// The priority of a write. Urgent writes can use capacity reserved for recovering from overload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// It is refused when there is much to do.
+    /// An ordinary write, which is rejected under overload.
     Usual,
-    /// It frees something, or an operator waits for it: the end of a lease, a compaction, an alarm,
-    /// a change of members.
+    /// A write that frees resources or comes from an operator: a lease revocation, a compaction, an
+    /// alarm or a membership change.
     Urgent,
 }
 
 impl Urgency {
-    /// Returns how much may wait before a write like this is refused, where usual ones are refused
-    /// at `max`.
+    /// Returns the queue limit for this priority, given the limit `max` for ordinary writes.
     #[must_use]
     pub fn limit(self, max: usize) -> usize {
         match self {
@@ -40,10 +42,10 @@ impl Urgency {
     }
 }
 
-/// The writes of one node, from arrival to answer.
+/// A node's pending writes.
 #[derive(Debug)]
 pub(crate) struct Writes<W> {
-    /// Encoded requests that no leader has taken, by their IDs.
+    /// Encoded requests that Raft has not accepted yet, by request ID.
     proposals: ById<Bytes>,
     proposals_bytes: usize,
     waiters: Waiters<W>,
@@ -51,12 +53,12 @@ pub(crate) struct Writes<W> {
     late: BTreeMap<u64, W>,
 }
 
-/// A write whose deadline has come.
+/// A write that timed out.
 #[derive(Debug)]
 pub(crate) struct Expired<W> {
     pub(crate) id: u64,
     pub(crate) waiter: W,
-    /// False if it was never made.
+    /// False if the write was never passed to Raft.
     pub(crate) was_proposed: bool,
 }
 
@@ -70,14 +72,14 @@ impl<W> Writes<W> {
         }
     }
 
-    /// Whether there is no room for a proposal of so many bytes.
+    /// Returns true if a proposal of `bytes` bytes would exceed the limits for its `urgency`.
     pub(crate) fn is_full(&self, bytes: usize, urgency: Urgency) -> bool {
         self.waiters.len() >= urgency.limit(WAITING_MAX)
             || self.proposals_bytes.saturating_add(bytes) > urgency.limit(PROPOSALS_BYTES_MAX)
     }
 
-    /// Takes a proposal. Returns the waiter that had the ID before, if any: it will never be
-    /// answered by its own entry.
+    /// Queues a proposal and registers its waiter. Returns any previous waiter with the same ID,
+    /// which the caller must fail.
     pub(crate) fn push(&mut self, id: u64, data: Bytes, deadline: u64, waiter: W) -> Option<W> {
         self.proposals_bytes += data.len();
         if let Some(replaced) = self.proposals.insert(id, data) {
@@ -86,13 +88,14 @@ impl<W> Writes<W> {
         self.waiters.insert(id, deadline, waiter)
     }
 
-    /// Takes the waiter of a request that was proposed elsewhere. Returns the one that had the ID
-    /// before, as [`Writes::push`] does.
+    /// Registers a waiter for a request that was proposed without being queued here. Returns any
+    /// previous waiter with the same ID, like [`Writes::push`].
     pub(crate) fn wait(&mut self, id: u64, deadline: u64, waiter: W) -> Option<W> {
         self.waiters.insert(id, deadline, waiter)
     }
 
-    /// Takes a waiter for the entry of a write that has timed out. It may never be answered.
+    /// Registers a waiter for a write that has timed out. It completes only if the entry is
+    /// eventually applied.
     pub(crate) fn wait_late(&mut self, id: u64, waiter: W) {
         self.late.insert(id, waiter);
         if self.late.len() > LATE_MAX {
@@ -100,37 +103,38 @@ impl<W> Writes<W> {
         }
     }
 
-    /// Whether a proposal waits for a leader.
+    /// Returns true if any proposal is queued.
     pub(crate) fn has_proposals(&self) -> bool {
         self.proposals.len() > 0
     }
 
-    /// Offers all proposals to the leader at once. `propose` returns whether it took them.
+    /// Passes all queued proposals to `propose` as one batch, and dequeues them if it returns true.
     pub(crate) fn offer(&mut self, propose: impl FnOnce(Vec<Bytes>) -> bool) {
-        // Refused as a whole while leadership moves or too much is uncommitted: the batch stays and
-        // is offered again next turn, until its waiters expire.
+        // Raft rejects the whole batch during a leadership transfer or when too many bytes are
+        // uncommitted. The batch is then retried every turn until its waiters time out.
         if propose(self.proposals.values().cloned().collect()) {
             self.proposals.clear();
             self.proposals_bytes = 0;
         }
     }
 
-    /// How many writes wait for their entry to be applied.
+    /// Returns the number of writes waiting to be applied.
     pub(crate) fn waiting(&self) -> usize {
         self.waiters.len()
     }
 
-    /// Whether somebody waits for this request.
+    /// Returns true if request `id` has a waiter, including a late waiter.
     pub(crate) fn is_awaited(&self, id: u64) -> bool {
         self.waiters.contains(id) || self.late.contains_key(&id)
     }
 
-    /// Takes the waiter of a request that was applied.
+    /// Removes and returns the waiter for request `id`, including a late waiter.
     pub(crate) fn take(&mut self, id: u64) -> Option<W> {
         self.waiters.take(id).or_else(|| self.late.remove(&id))
     }
 
-    /// Takes a write whose deadline has come. One that no leader has taken will never be proposed.
+    /// Removes and returns one write that has timed out. If its proposal is still queued, the
+    /// proposal is dropped.
     pub(crate) fn take_expired(&mut self, now: u64) -> Option<Expired<W>> {
         let (id, waiter) = self.waiters.take_expired(now)?;
         let proposal = self.proposals.remove(id);
@@ -138,7 +142,7 @@ impl<W> Writes<W> {
         Some(Expired { id, waiter, was_proposed: proposal.is_none() })
     }
 
-    /// Takes all who wait, oldest first.
+    /// Removes and returns all waiters except late waiters, oldest first.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = W> + use<W> {
         self.waiters.drain()
     }
@@ -149,16 +153,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_waiters_are_found_once_and_are_bounded() {
+    fn late_waiters_are_bounded_and_taken_once() {
         let mut writes = Writes::new();
         (0..=LATE_MAX as u64).for_each(|id| writes.wait_late(id, id));
         assert!(!writes.is_awaited(0) && writes.is_awaited(1));
         assert_eq!([writes.take(1), writes.take(1)], [Some(1), None]);
-        assert!(!writes.is_full(1, Urgency::Usual), "they do not hold up new writes");
+        assert!(!writes.is_full(1, Urgency::Usual), "late waiters do not count against the limit");
     }
 
     #[test]
-    fn urgent_writes_have_places_when_all_others_are_taken() {
+    fn urgent_writes_have_reserved_capacity() {
         let mut writes = Writes::new();
         let is_full = |writes: &Writes<()>, bytes| {
             [Urgency::Usual, Urgency::Urgent].map(|urgency| writes.is_full(bytes, urgency))

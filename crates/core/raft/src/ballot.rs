@@ -1,14 +1,14 @@
-//! The term a node is in, and its vote there.
+//! A node's current term and its vote in that term.
 //!
-//! Invariants, whatever the rules do:
-//! - The term never goes back.
-//! - A vote is cast once in a term and never taken back.
+//! This type enforces two invariants, regardless of the caller:
+//! - The term never decreases.
+//! - A node votes for at most one candidate per term, and never retracts that vote.
 //!
-//! Not here: when to enter a term, and who deserves a vote.
+//! See `raft::election` for when to enter a term and grant a vote.
 
 use crate::types::{NodeId, Term};
 
-/// A node's term, and whom it voted for there.
+/// The current term and the vote cast in it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ballot {
     term: Term,
@@ -16,33 +16,32 @@ pub(crate) struct Ballot {
 }
 
 impl Ballot {
-    /// Continues with what was restored.
+    /// Creates a ballot from a restored term and vote.
     pub(crate) fn new(term: Term, vote: NodeId) -> Self {
         Self { term, vote }
     }
 
-    /// Returns the node's term.
     pub(crate) fn term(&self) -> Term {
         self.term
     }
 
-    /// Returns whom the node voted for in its term, or none.
+    /// Returns the node voted for in the current term, or `NodeId::NONE`.
     pub(crate) fn vote(&self) -> NodeId {
         self.vote
     }
 
-    /// Enters a later term, in which no vote is cast yet. In the present term nothing changes.
+    /// Advances to `term` and clears the vote. Does nothing if `term` is the current term.
     pub(crate) fn enter(&mut self, term: Term) {
-        assert!(term >= self.term, "term {term} is over: the node is in term {}", self.term);
-        // A node that loses its candidacy stays in the term, and so does its vote: a second one
-        // could elect a second leader of the same term.
+        assert!(term >= self.term, "term {term} is older than the current term {}", self.term);
+        // A candidate that loses stays in the term and must keep its vote. A second vote could
+        // elect a second leader in that term.
         if term > self.term {
             *self = Self { term, vote: NodeId::NONE };
         }
     }
 
-    /// Casts the vote of this term. The same vote may be cast again, because the first response may
-    /// have been lost.
+    /// Casts this term's vote for `node`. Repeating the same vote is allowed, because the first
+    /// response may have been lost.
     pub(crate) fn vote_for(&mut self, node: NodeId) {
         let is_free = self.vote.is_none() || self.vote == node;
         assert!(is_free, "the vote of term {} went to {}, not to {node}", self.term, self.vote);
@@ -56,7 +55,7 @@ mod tests {
     use crate::types::{NodeId, Term};
 
     #[test]
-    fn a_vote_lasts_as_long_as_its_term() {
+    fn vote_lasts_until_term_changes() {
         let mut ballot = Ballot::new(Term(3), NodeId::NONE);
         ballot.vote_for(NodeId(1));
         ballot.enter(Term(3));
@@ -67,14 +66,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "the vote of term 3 went to 1, not to 2")]
-    fn a_second_vote_in_a_term_is_impossible() {
+    fn second_vote_in_same_term_panics() {
         let mut ballot = Ballot::new(Term(3), NodeId(1));
         ballot.vote_for(NodeId(2));
     }
 
     #[test]
-    #[should_panic(expected = "term 2 is over")]
-    fn a_term_does_not_come_back() {
+    #[should_panic(expected = "term 2 is older than the current term 3")]
+    fn entering_older_term_panics() {
         Ballot::new(Term(3), NodeId::NONE).enter(Term(2));
     }
 }

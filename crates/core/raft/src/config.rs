@@ -1,52 +1,54 @@
-//! What a node starts from: its settings, and what its disk remembers.
+//! The inputs for starting a node: its settings and its persisted state.
 
 use crate::types::{ConfState, Entry, EntryId, HardState, Index, NodeId, Term};
 
 /// The settings of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// The node's identity in the group.
+    /// This node's ID.
     pub id: NodeId,
-    /// Ticks without a leader before an election, T: the timeout is drawn from [T, 2T). It is
-    /// also the length of the leader's lease and of a leadership transfer.
+    /// The minimum election timeout T, in ticks. The actual timeout is drawn from `[T, 2T)`. T is
+    /// also the duration of the leader lease and the timeout of a leadership transfer.
     pub election_ticks: u32,
-    /// Ticks between a leader's heartbeats; less than `election_ticks`.
+    /// Ticks between a leader's heartbeats. Must be less than `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// The bytes of entries in one append; one entry is always sent.
+    /// Maximum bytes of entries in one append message. A single larger entry is still sent.
     pub max_size_per_message: u64,
-    /// The appends that may be on their way to one follower.
+    /// Maximum number of unacknowledged append messages per follower.
     pub max_inflight_messages: usize,
-    /// The bytes of committed entries that may be handed out and not yet be applied; one entry
-    /// always is.
+    /// Maximum bytes of committed entries that are delivered to the driver but not yet applied. A
+    /// single larger entry is still delivered.
     pub max_committed_bytes_per_ready: u64,
-    /// The payload bytes that a leader takes before they are committed; one batch always is.
+    /// Maximum payload bytes of uncommitted entries on a leader. A larger batch is still accepted
+    /// if nothing else is uncommitted.
     pub max_uncommitted_bytes: u64,
-    /// Ask before an election whether it could be won, so that a node that comes back from a
-    /// partition does not depose a working leader.
+    /// Whether to run a pre-vote before each election, so that a node returning from a partition
+    /// does not depose a healthy leader.
     pub pre_vote: bool,
-    /// A leader steps down when it has not heard from a majority for `election_ticks`, and
-    /// nobody votes within that time of hearing from a leader.
+    /// Whether a leader steps down after `election_ticks` without contact from a majority. Also
+    /// makes nodes ignore vote requests for that long after hearing from a leader.
     pub check_quorum: bool,
-    /// The source of this node's election timeouts.
+    /// Seed for this node's randomized election timeouts.
     pub seed: u64,
 }
 
-/// What storage and state machine remember. All of it is durable.
+/// The durable state that a node starts from, loaded from storage and the state machine.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
-    /// The hard state written last.
+    /// The most recently written hard state.
     pub hard_state: HardState,
-    /// The members as of `applied`.
+    /// The membership as of `applied`.
     pub conf: ConfState,
-    /// The last compacted entry: the one before `entries`, or zeros for a log from the start.
+    /// The last compacted entry, which precedes `entries`. Zero if the log was never compacted.
     pub first: EntryId,
-    /// The log after `first`.
+    /// The log entries after `first`.
     pub entries: Vec<Entry>,
     /// The index up to which the state machine has applied the log.
     pub applied: Index,
-    /// Set if the node has lost an earlier log, and with it what it acknowledged and whom it voted
-    /// for: the latest term in which it is known to have been, or zero. It stays set until
-    /// [`Raft::is_refilling`](crate::Raft::is_refilling) says that the log is there again. All else
-    /// in here is what was written since the loss.
+    /// Set if the node lost an earlier log, including its votes and acknowledged entries. The value
+    /// is the latest term known from before the loss, or zero.
+    ///
+    /// The driver must keep setting this until [`Raft::is_refilling`](crate::Raft::is_refilling)
+    /// returns false. The other fields then describe only data written since the loss.
     pub lost_log: Option<Term>,
 }

@@ -1,29 +1,29 @@
-//! Why the core refused something. All of it is recoverable by the caller except what
-//! [`StepError::is_fatal`] names.
+//! Errors of the Raft core. The caller can recover from all of them, except those for which
+//! [`StepError::is_fatal`] returns true.
 
 use std::error::Error;
 use std::fmt;
 
 use crate::types::{Index, NodeId};
 
-/// Why a node cannot start from what was restored.
+/// An error that prevents a node from starting with the given settings and restored state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreError {
-    /// A setting makes no sense.
+    /// A setting is invalid.
     Config(&'static str),
-    /// The entries do not follow the compacted prefix one by one, or their terms decrease.
+    /// The entries do not follow the compacted prefix consecutively, or their terms decrease.
     Entries {
-        /// The first index that does not fit.
+        /// The index of the first invalid entry.
         index: Index,
     },
-    /// The hard state knows a commit index that the log does not reach: entries were lost.
+    /// The hard state's commit index is beyond the last entry, so entries were lost.
     CommitBeyondLog {
         /// The commit index of the hard state.
         commit: Index,
         /// The last index of the log.
         last_index: Index,
     },
-    /// The applied index is outside of the log, so that entries are missing.
+    /// The applied index is outside the log, so entries are missing.
     AppliedOutsideLog {
         /// The applied index.
         applied: Index,
@@ -54,36 +54,36 @@ impl fmt::Display for RestoreError {
 
 impl Error for RestoreError {}
 
-/// Why a message was not processed.
+/// The reason a message was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepError {
-    /// The message contradicts itself or the protocol. It changed nothing.
+    /// The message is inconsistent or violates the protocol. It had no effect.
     Malformed(&'static str),
-    /// The sender is no member. It changed nothing.
+    /// The sender is not a member. The message had no effect.
     UnknownSender(NodeId),
-    /// A forwarded proposal was dropped. It changed nothing.
+    /// A forwarded proposal was dropped and had no effect.
     ProposalDropped(ProposalDropped),
-    /// A forwarded read request was dropped. It changed nothing.
+    /// A forwarded read request was dropped and had no effect.
     ReadDropped(ReadDropped),
-    /// The leader knows that this node had acknowledged entries up to `commit`, which its log
-    /// does not hold: durable entries were lost here. The commit index was not advanced.
+    /// This node acknowledged entries up to `commit` that are no longer in its log, so durable
+    /// entries were lost. The commit index was not advanced.
     LogLost {
         /// The index that the leader believes this node holds.
         commit: Index,
         /// The last index of this node's log.
         last_index: Index,
     },
-    /// The leader sent an entry that contradicts a committed one: a log was damaged, here or
-    /// there. Nothing was appended.
+    /// The leader sent an entry that conflicts with a committed entry, so one of the two logs is
+    /// corrupt. Nothing was appended.
     CommittedConflict {
-        /// The index of the contradiction.
+        /// The index of the conflicting entry.
         index: Index,
     },
 }
 
 impl StepError {
-    /// Returns true if the node must stop: its log, or the leader's, is no longer the log
-    /// that it voted and acknowledged with.
+    /// Returns true if the node must stop, because its log or the leader's log contradicts earlier
+    /// votes or acknowledgments.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {
@@ -101,7 +101,7 @@ impl fmt::Display for StepError {
         match self {
             Self::Malformed(reason) => write!(f, "malformed raft message: {reason}"),
             Self::UnknownSender(sender) => {
-                write!(f, "the sender {sender} is no member of this cluster")
+                write!(f, "the sender {sender} is not a member of this cluster")
             }
             Self::ProposalDropped(reason) => reason.fmt(f),
             Self::ReadDropped(reason) => reason.fmt(f),
@@ -124,9 +124,9 @@ impl Error for StepError {}
 pub enum ProposalDropped {
     /// No leader is known.
     NoLeader,
-    /// Leadership is being transferred; the new leader will take proposals.
+    /// A leadership transfer is in progress. The new leader will accept proposals.
     Transferring,
-    /// Too many bytes wait to be committed.
+    /// The limit on uncommitted bytes was reached.
     Full,
     /// This leader was removed from the group and is about to step down.
     Removed,
@@ -150,7 +150,7 @@ impl Error for ProposalDropped {}
 pub enum ReadDropped {
     /// No leader is known.
     NoLeader,
-    /// Too many reads wait for confirmation.
+    /// Too many reads are waiting for confirmation.
     Full,
 }
 
@@ -158,7 +158,7 @@ impl fmt::Display for ReadDropped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoLeader => "read index dropped: no leader",
-            Self::Full => "read index dropped: too many reads wait",
+            Self::Full => "read index dropped: too many pending reads",
         })
     }
 }

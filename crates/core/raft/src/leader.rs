@@ -1,12 +1,16 @@
-//! What only a leader has, and its clock.
+//! The leader's state and its tick handling.
 //!
-//! [`Leadership`] is the state: it begins empty with each leadership and ends with it. [`Leader`]
-//! is a leader at work: that state beside the few things of the node that a leader may read or
-//! write. It can append to the log and send; it cannot touch the term, the vote or its own role. If
-//! it must step down, it says so with an [`Outlook`], and `raft::election` does it.
+//! [`Leadership`] holds the state, which is created on election and dropped on stepping down.
+//! [`Leader`] borrows that state together with the few parts of the node that a leader may use. It
+//! can append to the log and send messages, but cannot change the term, the vote or the role. To
+//! step down, it returns an [`Outlook`] for `raft::election` to act on.
 //!
-//! The rules are in the modules below: `proposals` fills the log, `replication` moves it, `reads`
-//! confirms reads, `transfer` hands over, `members` follows changes of the membership.
+//! Submodules:
+//! - `proposals` appends entries.
+//! - `replication` sends and commits them.
+//! - `reads` confirms read index requests.
+//! - `transfer` transfers leadership.
+//! - `members` reacts to membership changes.
 
 mod members;
 mod proposals;
@@ -29,32 +33,34 @@ use crate::read_only::ReadOnly;
 use crate::types::{ConfState, Index, NodeId, Term};
 use crate::write_queue::WriteQueue;
 
-/// The state of one leadership. Only the modules below this one can read or write it.
+/// The state that a leader keeps during its term. The fields are private to this module and its
+/// submodules.
 #[derive(Clone, Debug)]
 pub(crate) struct Leadership {
-    /// All members, this node included.
+    /// Replication progress of every member, including this node.
     progress: BTreeMap<NodeId, Progress>,
     reads: ReadOnly,
     /// Ticks since the last quorum check.
     check_elapsed: u32,
     heartbeat_elapsed: u32,
-    /// Set while the leader hands over.
+    /// The leadership transfer in progress, if any.
     transfer: Option<Transfer>,
-    /// Set when the leader was removed and waits for the others to learn it.
+    /// Set after the leader applies its own removal, while it waits for the voters to learn of it.
     removal: Option<Removal>,
-    /// The last index that may hold a membership change that is not applied.
+    /// The highest index that may hold an unapplied membership change.
     pending_conf_index: Index,
-    /// The payload bytes proposed here and not yet committed.
+    /// Payload bytes that this leader has appended but not yet committed.
     uncommitted_bytes: u64,
 }
 
 impl Leadership {
-    /// Begins to lead members of whom nothing is known but that they exist.
+    /// Creates the state of a new leader, which starts by probing every member in `conf` at index
+    /// `next`.
     pub(crate) fn new(conf: &ConfState, next: Index, max_inflight: usize, last_round: u64) -> Self {
         let voters = conf.voters.iter().map(|&node| (node, false));
         let learners = conf.learners.iter().map(|&node| (node, true));
-        // The guess is that all logs end where the leader's does. That is right for most followers,
-        // and the others refuse the first append and say where they are.
+        // Assume that every log ends where the leader's does. That holds for most followers, and
+        // the others reject the first append with a hint.
         let new = |is_learner| Progress::new(next, is_learner, max_inflight);
         Self {
             progress: voters.chain(learners).map(|(node, learns)| (node, new(learns))).collect(),
@@ -68,17 +74,17 @@ impl Leadership {
         }
     }
 
-    /// Returns what is known of every member.
+    /// Returns the replication progress of every member.
     pub(crate) fn progress(&self) -> &BTreeMap<NodeId, Progress> {
         &self.progress
     }
 
-    /// Returns the latest read round.
+    /// Returns the number of the latest read round.
     pub(crate) fn read_round(&self) -> u64 {
         self.reads.round()
     }
 
-    /// Returns the last index that may hold a membership change that is not applied.
+    /// Returns the highest index that may hold an unapplied membership change.
     pub(crate) fn pending_conf_index(&self) -> Index {
         self.pending_conf_index
     }
@@ -88,39 +94,39 @@ impl Leadership {
         self.check_elapsed
     }
 
-    /// Returns the node to which the leader hands over, or none.
+    /// Returns the target of the leadership transfer in progress, or `NodeId::NONE`.
     pub(crate) fn transferee(&self) -> NodeId {
         self.transfer.map_or(NodeId::NONE, |transfer| transfer.to)
     }
 }
 
-/// A transfer of leadership that is under way.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 struct Transfer {
     to: NodeId,
     reason: TransferReason,
 }
 
-/// Why a leader hands over.
+/// The reason for a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TransferReason {
-    /// It was asked to.
+    /// The driver or another node requested it.
     Request,
-    /// Its disk hangs.
+    /// The leader's disk has stalled.
     Stall,
 }
 
-/// Whether a leader may continue.
+/// Whether a leader keeps its role after handling an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) enum Outlook {
-    /// It continues.
+    /// The node remains the leader.
     Leads,
-    /// It must become a follower, in the same term.
+    /// The node must become a follower in the same term.
     StepsDown,
 }
 
-/// A leader at work.
+/// A borrowed view of a node in the leader role, limited to the state that a leader may access.
 #[derive(Debug)]
 pub(crate) struct Leader<'a> {
     pub(crate) config: &'a Config,
@@ -133,17 +139,18 @@ pub(crate) struct Leader<'a> {
 }
 
 impl Leader<'_> {
-    /// Counts a tick: checks the quorum, and sends heartbeats when they are due.
+    /// Advances the leader's timers by one tick, running the quorum check and sending heartbeats
+    /// when due.
     pub(crate) fn tick(&mut self) -> Outlook {
         self.own.check_elapsed = self.own.check_elapsed.saturating_add(1);
         self.own.heartbeat_elapsed = self.own.heartbeat_elapsed.saturating_add(1);
         if self.own.check_elapsed >= self.config.election_ticks {
             self.own.check_elapsed = 0;
-            // The transferee had an election timeout to win. If it is gone, clients must not wait
-            // for it any longer: this leader takes proposals again.
+            // Abort a transfer that did not finish within an election timeout, so that this leader
+            // accepts proposals again.
             self.own.transfer = None;
-            // The others had as long to learn of the removal. Who has not is down or cut off,
-            // and a leader that does not count must not lead for ever.
+            // The voters had an election timeout to learn of the removal. The rest are down or
+            // partitioned, and a removed leader must not lead indefinitely.
             if self.own.removal.is_some() {
                 return self.resign();
             }
@@ -159,9 +166,10 @@ impl Leader<'_> {
         Outlook::Leads
     }
 
-    /// Steps down if no majority was heard of since the last check. Cut off from the others, this
-    /// leader can commit nothing, and they may have elected another one: clients that wait here
-    /// should find it.
+    /// Returns `Outlook::StepsDown` unless a majority was active since the last check.
+    ///
+    /// A partitioned leader cannot commit, and the others may have elected a new leader. Stepping
+    /// down lets its clients find that leader.
     fn check_quorum(&mut self) -> Outlook {
         let id = self.config.id;
         let progress = &self.own.progress;
@@ -172,7 +180,7 @@ impl Leader<'_> {
             self.outbox.notice(Notice::QuorumLost);
             return Outlook::StepsDown;
         }
-        // Each check asks for a new sign of life.
+        // Reset the flags, so that the next check requires new activity.
         for (&node, progress) in &mut self.own.progress {
             progress.set_recently_active(node == id);
         }
@@ -183,12 +191,12 @@ impl Leader<'_> {
         self.outbox.send(to, self.term, body);
     }
 
-    /// Returns all members but this node.
+    /// Returns the IDs of all members except this node.
     fn others(&self) -> Vec<NodeId> {
         self.own.progress.keys().copied().filter(|&node| node != self.config.id).collect()
     }
 
-    /// Returns what is known of another member.
+    /// Returns the progress of `node`, or `None` if it is this node or not a member.
     fn follower_mut(&mut self, node: NodeId) -> Option<&mut Progress> {
         self.own.progress.get_mut(&node).filter(|_| node != self.config.id)
     }

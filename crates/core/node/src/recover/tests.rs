@@ -1,4 +1,5 @@
-//! Data-dirs as etcd leaves them, built from a log and a store that stands where a database stood.
+//! Tests importing etcd data directories, which are built from a WAL and a store exported as a
+//! database.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,12 +44,12 @@ fn member(id: u64) -> Member {
     Member { id, peer_urls: vec![format!("http://h{id}:1")], ..Member::default() }
 }
 
-/// Two members, a cluster version or not, and puts.
+/// Returns entries that add two members, optionally set the cluster version, and put keys.
 pub(crate) fn entries(version: Option<&str>, puts: u64) -> Vec<Entry> {
     entries_of(version, puts, 0)
 }
 
-/// The same with values of at least so many bytes.
+/// Like `entries`, with values padded to at least `value_bytes`.
 fn entries_of(version: Option<&str>, puts: u64, value_bytes: usize) -> Vec<Entry> {
     let mut payloads = vec![
         (EntryKind::ConfChange, addition(&member(1))),
@@ -91,13 +92,13 @@ fn write(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) {
 }
 
 pub(crate) fn write_database(fs: &dyn FileSystem, path: &Path, store: &Store) {
-    // What it says of votes is wrong, as after a restored backup.
+    // Write an empty `ConfState`, which is wrong, as it is after restoring a backup.
     let export =
         quoin_store::DbExport::new(store.view(), &quoin_store::ConfState::default()).unwrap();
     write(fs, path, &export.map(Result::unwrap).collect::<Vec<_>>().concat());
 }
 
-/// Writes a log with these entries, of which `commit` are known to be committed.
+/// Writes a WAL with `entries` and the commit index `commit`.
 pub(crate) fn write_log(fs: &Arc<dyn FileSystem>, entries: &[Entry], commit: u64) {
     let mut wal = Wal::create(Arc::clone(fs), &dir().wal(), &METADATA, &OPTIONS).unwrap();
     let state = HardState { term: TERM, vote: NodeId(1), commit: Index(commit) };
@@ -112,7 +113,8 @@ fn add_snapshot_record(fs: &Arc<dyn FileSystem>, index: u64) {
     wal.sync().unwrap();
 }
 
-/// Takes over, and returns the state that later starts begin with.
+/// Imports the database, checks the resulting checkpoint against `expected`, and returns its
+/// voters.
 #[track_caller]
 fn check_taken_over(fs: &Arc<dyn FileSystem>, expected: &Store) -> Vec<u64> {
     let imported = import(fs, &dir()).unwrap().expect("there is a database");
@@ -132,26 +134,26 @@ pub(crate) fn check_same(found: &View, expected: &View) {
 }
 
 #[test]
-fn a_database_that_knows_its_members() {
+fn imports_database_with_membership() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     write_log(&fs, &entries, 20);
     write_database(fs.as_ref(), &database(), &store_at(&entries, 15));
     assert_eq!(check_taken_over(&fs, &store_at(&entries, 15)), [1, 2]);
 }
 
-/// etcd writes its commit index later than its database: a kill leaves a log that says less is
-/// committed than was applied.
+/// etcd writes its commit index later than its database, so a kill can leave the commit index below
+/// the applied index.
 #[test]
-fn a_database_ahead_of_the_commit_index() {
+fn imports_database_ahead_of_commit_index() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     write_log(&fs, &entries, 12);
     write_database(fs.as_ref(), &database(), &store_at(&entries, 15));
     check_taken_over(&fs, &store_at(&entries, 15));
 }
 
-/// etcd before 3.6 keeps its members in the log and in snapshot files.
+/// etcd before 3.6 keeps its membership in the WAL and in `.snap` files.
 #[test]
-fn members_come_from_the_log_or_a_snapshot_file() {
+fn membership_comes_from_wal_or_snap_file() {
     for with_snap_file in [false, true] {
         let (fs, entries) = (fs(), entries(None, 20));
         write_log(&fs, &entries, 20);
@@ -168,10 +170,11 @@ fn members_come_from_the_log_or_a_snapshot_file() {
     }
 }
 
-/// The rows of members of a 3.4 database are ahead of its index: one that is added by an entry
-/// to come must not be taken for one that is there, or the entry is refused and never votes.
+/// The member rows of a 3.4 database can be ahead of its applied index. If the import kept a member
+/// that a later entry adds, apply would reject that entry and the member would never become a
+/// voter.
 #[test]
-fn members_are_not_ahead_of_the_index() {
+fn imported_membership_is_not_ahead_of_applied_index() {
     let (fs, mut entries) = (fs(), entries(None, 3));
     let data = addition(&member(3));
     let index = Index(entries.len() as u64 + 1);
@@ -180,7 +183,7 @@ fn members_are_not_ahead_of_the_index() {
     let expected = store_at(&entries, index.0 - 1);
     let mut ahead = Store::new();
     let mut last = 0;
-    // The index stays behind by the added member.
+    // Skip one entry, so that the database has the added member but not its index.
     for entry in entries.iter().filter(|entry| entry.index.0 != 2) {
         last += 1;
         let data = match entry.kind {
@@ -194,10 +197,10 @@ fn members_are_not_ahead_of_the_index() {
     assert_eq!(check_taken_over(&fs, &expected), [1, 2]);
 }
 
-/// A cluster moved to new machines with `--max-learners=3`. A restart without the flag replayed the
-/// log under the default limit, dropped two voters and elected a second leader.
+/// A cluster adds learners under `--max-learners=3` and restarts without the flag. Replaying under
+/// the default limit would drop two voters and allow a second leader.
 #[test]
-fn replay_keeps_every_learner_that_was_promoted() {
+fn replay_keeps_every_promoted_learner() {
     // etcd and older releases write the first form.
     for add in [MemberChange::Add, MemberChange::AddCheckedLearner] {
         let adds = (2..=4).map(|id| add(learner(id)));
@@ -207,7 +210,7 @@ fn replay_keeps_every_learner_that_was_promoted() {
 
 /// etcd accepted two learners, and rejected a voter at the URL of the second.
 #[test]
-fn replay_drops_a_voter_that_lost_its_url_to_a_deferred_learner() {
+fn replay_drops_voter_whose_url_belongs_to_deferred_learner() {
     let rival = Member { id: 4, name: String::new(), ..member(3) };
     let adds = [learner(2), learner(3), rival].map(MemberChange::Add);
     for (last, voters) in [(MemberChange::Remove(3), &[1][..]), (MemberChange::Promote(3), &[1, 3])]
@@ -241,9 +244,10 @@ fn voters_after(changes: impl Iterator<Item = MemberChange>) -> Vec<u64> {
     voters
 }
 
-/// Most members are lost. What the log has is kept, also where nobody knows that it is committed.
+/// After losing quorum, a forced startup keeps all entries, including those not known to be
+/// committed.
 #[test]
-fn a_member_goes_on_without_the_others() {
+fn force_new_cluster_removes_other_members() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 5));
     write_log(&fs, &entries, 4);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
@@ -261,9 +265,9 @@ fn a_member_goes_on_without_the_others() {
     }
 }
 
-/// A learner has all data and no vote, and somebody must have one.
+/// The remaining member must become a voter, even if it was a learner.
 #[test]
-fn a_learner_that_goes_on_alone_votes() {
+fn force_new_cluster_promotes_learner() {
     let fs = fs();
     let context = Member { is_learner: true, ..member(1) }.to_json(Some(false));
     let r#type = raftpb::ConfChangeType::ConfChangeAddLearnerNode.into();
@@ -281,9 +285,9 @@ fn a_learner_that_goes_on_alone_votes() {
     assert_eq!(members, [member(1)]);
 }
 
-/// A kill between the arrival of the leader's database and its installation.
+/// etcd was killed after receiving the leader's database but before installing it.
 #[test]
-fn a_database_that_was_received() {
+fn imports_received_snapshot_database() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     write_log(&fs, &entries, 20);
     write_database(fs.as_ref(), &database(), &store_at(&entries, 5));
@@ -296,7 +300,7 @@ fn a_database_that_was_received() {
 }
 
 #[test]
-fn what_etcd_only_began_is_left_to_the_log() {
+fn empty_database_is_not_imported() {
     let fs = fs();
     write_database(fs.as_ref(), &database(), &Store::new());
     assert_eq!(import(&fs, &dir()).unwrap(), None);
@@ -305,7 +309,7 @@ fn what_etcd_only_began_is_left_to_the_log() {
 }
 
 #[test]
-fn what_does_not_fit_together_is_refused() {
+fn inconsistent_files_are_rejected() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     write_database(fs.as_ref(), &database(), &store_at(&entries, 15));
     let refused = import(&fs, &dir()).unwrap_err();
@@ -319,10 +323,10 @@ fn what_does_not_fit_together_is_refused() {
     assert!(fs.list(&dir().store()).unwrap().is_empty(), "nothing was written");
 }
 
-/// A page that is wrong may come after many that are right. Values have no checksum in bbolt, so
-/// where a page goes on nothing is found out.
+/// A corrupt page can follow many valid ones. bbolt has no checksums for values, so corruption in
+/// overflow pages goes undetected.
 #[test]
-fn a_damaged_database_leaves_nothing_that_counts() {
+fn corrupt_database_leaves_no_checkpoint() {
     const PAGE: usize = 4096;
     let entries = entries_of(Some("3.7.0"), 20, 5000);
     let expected = store_at(&entries, 15);
@@ -342,28 +346,32 @@ fn a_damaged_database_leaves_nothing_that_counts() {
             let Err(error) = import(&fs, &dir()) else { continue };
             let expected_text = format!("\"/d/member/snap/db\" {what}");
             assert!(error.to_string().starts_with(&expected_text), "{error}");
-            assert!(fs.list(&dir().store()).unwrap().is_empty(), "page {page} left something");
+            assert!(
+                fs.list(&dir().store()).unwrap().is_empty(),
+                "page {page}: the failed import left files behind"
+            );
             write(fs.as_ref(), &database(), &right);
             check_taken_over(&fs, &expected);
             refused += 1;
         }
     }
-    assert!(refused > right.len() / PAGE, "{refused} files were refused");
+    assert!(refused > right.len() / PAGE, "only {refused} files were rejected");
 }
 
-/// Wherever the first start is cut off, the next one finds either the database or the checkpoint.
+/// After a crash at any point of the import, the next startup finds either the database or the
+/// checkpoint.
 #[test]
-fn a_takeover_that_is_cut_off_is_made_again() {
+fn interrupted_import_is_repeated() {
     check_cut_off(0, 5);
 }
 
-/// Here the values alone are many writes of the copy.
+/// The values are large enough that copying them takes many writes.
 #[test]
-fn a_takeover_of_large_values_that_is_cut_off_is_made_again() {
+fn interrupted_import_of_large_values_is_repeated() {
     check_cut_off(60_000, 12);
 }
 
-/// A log and a database that no crash takes away.
+/// Returns a disk with a fully synced WAL and database.
 fn prepared(entries: &[Entry], database_of: &Store) -> MemFs {
     let fs = MemFs::new();
     let shared: Arc<dyn FileSystem> = Arc::new(fs.clone());
@@ -392,10 +400,14 @@ fn check_cut_off(value_bytes: usize, cuts_min: u64) {
             let loaded = Checkpoint::load_newest(after.as_ref(), &dir().store()).unwrap().unwrap();
             check_same(&loaded.store.view(), &expected.view());
             let names = after.list(&dir().store()).unwrap();
-            assert_eq!(names.len(), 1 + loaded.store.segments().files, "cut at {cut}: {names:?}");
+            assert_eq!(
+                names.len(),
+                1 + loaded.store.segments().files,
+                "crash at operation {cut}: {names:?}"
+            );
         }
         if done {
-            assert!(cut >= cuts_min, "the takeover takes {cut} operations");
+            assert!(cut >= cuts_min, "the import took only {cut} operations");
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! A leader whose other members are messages.
+//! Tests log retention on a leader whose followers are simulated by injected messages.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use super::*;
 use crate::recover::{Bootstrap, recover};
 use crate::{DataDir, Event, Node, Options, Urgency};
 
-/// Entries that members may lag behind, in these tests.
+/// The `catchup_entries` setting for these tests.
 const CATCHUP: u64 = 10;
 
-/// The leader of a new cluster, and what it sent since that was looked at last.
+/// The leader of a new cluster, with a record of the messages and events that it produced.
 struct World {
     node: Node<()>,
     wal: Wal,
     appends: Vec<(NodeId, Index, usize)>,
-    /// The receivers of states, with their index.
+    /// The recipient and index of each snapshot sent.
     states: Vec<(NodeId, Index)>,
     spans: Vec<Span>,
     fs: Arc<dyn FileSystem>,
@@ -45,7 +45,7 @@ impl World {
             Options { catchup_entries: CATCHUP, memory_budget, ..crate::tests::options() };
         let dir = DataDir::new(Path::new("/data"));
         let recovered = recover(&fs, &dir, &quoin_wal::Options::default(), options, &bootstrap);
-        let recovered = recovered.expect("an empty directory");
+        let recovered = recovered.expect("an empty directory can be bootstrapped");
         let (node, wal) = (recovered.node, recovered.wal);
         let (appends, states) = (Vec::new(), Vec::new());
         let mut world = Self { node, wal, appends, states, spans: Vec::new(), fs, puts: 0 };
@@ -59,17 +59,18 @@ impl World {
         world
     }
 
-    /// Has another member say something, if it is one.
+    /// Delivers a message from `from`, if that node is a member, and runs the leader until it is
+    /// idle.
     fn says(&mut self, from: u64, term: Term, body: Body) {
         let from = NodeId(from);
         if self.node.raft().conf().contains(from) {
             let message = Message { from, to: NodeId(1), term, body };
-            self.node.step(message).expect("it makes sense");
+            self.node.step(message).expect("the message is valid");
         }
         self.settle();
     }
 
-    /// Has another member hold everything up to an index.
+    /// Makes member `from` acknowledge all entries up to `index`.
     fn holds(&mut self, from: u64, index: Index) {
         let term = self.node.raft().term();
         self.says(from, term, Body::AppendResponse { index, reject: None });
@@ -78,7 +79,7 @@ impl World {
     fn settle(&mut self) {
         for _ in 0..100 {
             let turn = self.node.turn();
-            turn.log.append_to(&mut self.wal).expect("memory takes every write");
+            turn.log.append_to(&mut self.wal).expect("in-memory writes succeed");
             if let Some(ready) = turn.log.ready {
                 self.node.persisted(ready);
             }
@@ -98,10 +99,10 @@ impl World {
                 return;
             }
         }
-        panic!("the node does not come to rest");
+        panic!("the node does not become idle");
     }
 
-    /// Writes, and has member 2 keep up.
+    /// Proposes `times` puts, each acknowledged by member 2.
     fn write(&mut self, times: u64) {
         for _ in 0..times {
             self.puts += 1;
@@ -116,20 +117,20 @@ impl World {
         }
     }
 
-    /// Lets time pass; member 2 is there.
+    /// Advances one tick and delivers a heartbeat response from member 2.
     fn tick(&mut self) {
         self.node.tick();
         let term = self.node.raft().term();
         self.says(2, term, Body::HeartbeatResponse { context: Bytes::new() });
     }
 
-    /// Entries that were applied and are in memory.
+    /// Returns the number of applied entries that are still in memory.
     fn kept(&self) -> u64 {
         let raft = self.node.raft();
         (self.node.status().applied.0 + 1).saturating_sub(raft.first_index().0)
     }
 
-    /// Has member 3 come back, after the log went on without it.
+    /// Writes past the catch-up window, then reconnects member 3.
     fn third_comes_back(&mut self) {
         self.write(5 * CATCHUP);
         self.states.clear();
@@ -137,7 +138,7 @@ impl World {
         let hint_index = Index(3);
         let reject = Some(quoin_raft::Rejection { hint_index, hint_term: Term(1) });
         let asked = self.appends.iter().rfind(|(to, ..)| *to == NodeId(3));
-        let index = asked.expect("the leader asks where it is").1;
+        let index = asked.expect("the leader probed member 3").1;
         self.says(3, term, Body::AppendResponse { index, reject });
         self.third_is_there();
     }
@@ -147,7 +148,7 @@ impl World {
         self.says(3, term, Body::HeartbeatResponse { context: Bytes::new() });
     }
 
-    /// The same; it is sent the state.
+    /// Reconnects member 3 and returns the index of the snapshot that the leader sends it.
     fn third_needs_the_state(&mut self) -> Index {
         self.third_comes_back();
         let [(to, index)] = self.states[..] else { panic!("{:?}", self.states) };
@@ -156,35 +157,34 @@ impl World {
     }
 }
 
-/// A member that was down for a few seconds was sent two or three states, one after the other: the
-/// log that follows a state was kept until the state had been sent, and trimmed while it was
-/// installed, so the member was behind the log again when it asked for what follows.
+/// The entries after a snapshot must be retained while the follower installs it, not only while it
+/// is sent. Otherwise the follower falls behind again and needs one snapshot after another.
 #[test]
-fn what_follows_a_state_that_was_sent_is_kept_until_it_is_taken() {
+fn entries_after_snapshot_are_retained_until_acknowledged() {
     let mut world = World::new(3);
     let index = world.third_needs_the_state();
     world.write(3 * CATCHUP);
     world.node.report_snapshot(NodeId(3), true);
-    // It installs the state.
+    // Writes continue while the follower installs the snapshot.
     world.write(3 * CATCHUP);
     world.appends.clear();
     world.holds(3, index);
-    assert_eq!(world.states.len(), 1, "it needs no other state");
+    assert_eq!(world.states.len(), 1, "no second snapshot is needed");
     let sent = world.appends.iter().filter(|(to, ..)| *to == NodeId(3));
     let sent: Vec<_> = sent.map(|(_, after, count)| (*after, *count)).collect();
     let missing = world.node.raft().last_entry().index - index;
-    assert_eq!(sent, [(index, usize::try_from(missing).expect("it is short"))]);
-    // It has caught up, and is no reason to keep more than for others.
+    assert_eq!(sent, [(index, usize::try_from(missing).expect("the count fits in usize"))]);
+    // Once the follower catches up, retention returns to the normal window.
     world.holds(3, world.node.raft().last_entry().index);
     world.tick();
     world.write(1);
     assert_eq!(world.kept(), CATCHUP);
 }
 
-/// An append that reached a member before the state did was refused, and sent back a second state,
-/// although the member acknowledged the first one in the same turn.
+/// The follower rejects an append that overtook the snapshot, then acknowledges the snapshot in the
+/// same turn. The rejection must not cause a second snapshot.
 #[test]
-fn a_state_that_is_needed_no_more_when_the_turn_ends_is_not_sent() {
+fn snapshot_is_not_sent_if_obsolete_by_end_of_turn() {
     let mut world = World::new(3);
     let index = world.third_needs_the_state();
     world.node.report_snapshot(NodeId(3), true);
@@ -196,15 +196,15 @@ fn a_state_that_is_needed_no_more_when_the_turn_ends_is_not_sent() {
         Body::HeartbeatResponse { context: Bytes::new() },
         Body::AppendResponse { index, reject: None },
     ] {
-        world.node.step(Message { from, to, term, body }).expect("it makes sense");
+        world.node.step(Message { from, to, term, body }).expect("the message is valid");
     }
     world.settle();
-    assert_eq!(world.states.len(), 1, "it has taken the first one");
+    assert_eq!(world.states.len(), 1, "the follower acknowledged the first snapshot");
 }
 
-/// A receiver that never says anything must not have the log kept for ever.
+/// An unresponsive snapshot recipient must not pin the log forever.
 #[test]
-fn a_receiver_that_is_silent_is_given_up() {
+fn retention_for_silent_follower_expires() {
     let mut world = World::new(3);
     let index = world.third_needs_the_state();
     world.node.report_snapshot(NodeId(3), true);
@@ -217,32 +217,30 @@ fn a_receiver_that_is_silent_is_given_up() {
     assert_eq!(world.kept(), CATCHUP);
 }
 
-/// 100 entries more than the setting said stayed in memory.
 #[test]
-fn as_many_entries_are_kept_as_the_setting_says() {
+fn retains_exactly_catchup_entries() {
     let mut world = World::new(3);
     world.write(30 * CATCHUP);
     assert_eq!(world.kept(), CATCHUP);
 }
 
-/// A cluster of one kept 5,000 entries of any size, 316 MB in a store that was idle, for followers
-/// that it did not have.
+/// Retained entries can use hundreds of megabytes, which is wasted without followers.
 #[test]
-fn a_member_that_is_alone_keeps_nothing() {
+fn sole_member_retains_no_entries() {
     let mut world = World::new(1);
     world.write(3 * CATCHUP);
     assert_eq!(world.kept(), 0);
 }
 
 #[test]
-fn entries_that_were_read_back_are_sent_and_then_forgotten() {
+fn backfilled_entries_are_sent_then_discarded() {
     let mut world = World::with_budget(3, 0);
     world.third_comes_back();
-    // Writes go on while they are read.
+    // Writes continue during the backfill read.
     world.write(3 * CATCHUP);
     world.third_is_there();
     let [span] = world.spans[..] else { panic!("{:?}", world.spans) };
-    world.wal.flush().expect("memory takes every write");
+    world.wal.flush().expect("in-memory writes succeed");
     let span = Span { max_bytes: usize::MAX, ..span };
     world.node.backfilled(span.read(world.fs.as_ref(), world.wal.dir()));
     world.write(1);
@@ -257,7 +255,7 @@ fn entries_that_were_read_back_are_sent_and_then_forgotten() {
 }
 
 #[test]
-fn the_state_is_sent_if_the_entries_cannot_be_read_back() {
+fn snapshot_is_sent_if_backfill_fails() {
     let mut world = World::with_budget(3, 0);
     world.third_comes_back();
     assert_eq!((world.spans.len(), world.states.len()), (1, 0));

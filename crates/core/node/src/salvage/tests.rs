@@ -1,4 +1,4 @@
-//! Each kind of file is corrupted or removed, and the result is compared with the intact state.
+//! Corrupts or removes each kind of file, and compares the salvaged data with the original.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ fn put_if(target: CompareTarget, operand: TargetUnion, put: PutRequest) -> Inter
     InternalRaftRequest { txn, ..Default::default() }
 }
 
-/// The requests before the checkpoint, and those after it.
+/// Returns the requests before the checkpoint and the requests after it.
 fn requests(filler_keys: usize) -> [Vec<InternalRaftRequest>; 2] {
     let none = InternalRaftRequest::default;
     let write =
@@ -133,7 +133,7 @@ impl Member {
         self.flip(&path, at);
     }
 
-    /// Salvages on a file system that refuses every change, and passes the result through a
+    /// Runs salvage on a file system that fails every write, and round-trips the result through a
     /// database file.
     fn salvage(&self) -> (Store, Report) {
         let fs = FaultFs::new(Arc::clone(&self.fs));
@@ -174,7 +174,7 @@ fn listed(report: &Report, loss: KeyLoss) -> Vec<&str> {
 }
 
 #[test]
-fn an_intact_member_keeps_its_history() {
+fn intact_member_keeps_its_history() {
     let member = Member::new(false, 0);
     let (store, report) = member.salvage();
     assert_eq!(report, Report::default());
@@ -183,7 +183,7 @@ fn an_intact_member_keeps_its_history() {
 }
 
 #[test]
-fn a_corrupt_value_costs_its_key_and_an_old_one_only_the_history() {
+fn corrupt_value_loses_its_key_and_old_value_only_history() {
     for (text, lost) in [("value of b", &["b"][..]), ("old value", &[])] {
         let member = Member::new(false, 0);
         member.corrupt("segment", text);
@@ -195,7 +195,7 @@ fn a_corrupt_value_costs_its_key_and_an_old_one_only_the_history() {
 }
 
 #[test]
-fn an_entry_that_needs_a_lost_value_is_skipped() {
+fn entry_that_needs_lost_value_is_skipped() {
     let member = Member::new(false, 0);
     member.corrupt("segment", "value of c");
     let (store, report) = member.salvage();
@@ -205,7 +205,7 @@ fn an_entry_that_needs_a_lost_value_is_skipped() {
 }
 
 #[test]
-fn a_missing_segment_costs_the_keys_in_it() {
+fn missing_segment_loses_only_its_keys() {
     let member = Member::new(false, 0);
     member.fs.remove(&member.file("segment")).unwrap();
     let (store, report) = member.salvage();
@@ -215,7 +215,7 @@ fn a_missing_segment_costs_the_keys_in_it() {
 }
 
 #[test]
-fn a_complete_log_replaces_checkpoint_and_segments() {
+fn complete_log_replaces_checkpoint_and_segments() {
     for prefixes in [&["segment"][..], &["checkpoint"], &["segment", "checkpoint"]] {
         let member = Member::new(true, 0);
         prefixes.iter().for_each(|prefix| member.fs.remove(&member.file(prefix)).unwrap());
@@ -226,7 +226,7 @@ fn a_complete_log_replaces_checkpoint_and_segments() {
 }
 
 #[test]
-fn segments_replace_a_missing_checkpoint_and_the_database_its_users() {
+fn missing_checkpoint_is_replaced_by_segments_and_database() {
     let member = Member::new(false, 0);
     member.fs.remove(&member.file("checkpoint")).unwrap();
     let (store, report) = member.salvage();
@@ -248,7 +248,7 @@ fn segments_replace_a_missing_checkpoint_and_the_database_its_users() {
 }
 
 #[test]
-fn v2_keys_come_from_the_snapshot_file_when_the_checkpoint_is_lost() {
+fn v2_keys_come_from_snap_file_when_checkpoint_is_lost() {
     let member = Member::new(false, 0);
     member.fs.remove(&member.file("checkpoint")).unwrap();
     let mut store = store_at(&member.entries, member.index as u64 - 1);
@@ -269,7 +269,7 @@ fn v2_keys_come_from_the_snapshot_file_when_the_checkpoint_is_lost() {
 }
 
 #[test]
-fn a_newer_database_replaces_a_missing_log_unless_its_values_differ() {
+fn newer_database_replaces_missing_log_unless_values_differ() {
     let member = Member::new(false, 0);
     member.fs.rename(&dir().wal(), Path::new("/elsewhere")).unwrap();
     member.fs.create_dir_all(&dir().snap()).unwrap();
@@ -281,7 +281,8 @@ fn a_newer_database_replaces_a_missing_log_unless_its_values_differ() {
     assert_eq!(keys(&member.salvage().0), keys(&store_at(&member.entries, member.index as u64)));
 }
 
-/// A member whose log was replaced by its first `length` entries, beside a database at `index`.
+/// Returns a member whose log is truncated to its first `length` entries, with a database at
+/// `index`.
 fn rolled_back(length: usize, index: u64) -> Member {
     let member = Member::new(true, 0);
     member.fs.rename(&dir().wal(), Path::new("/elsewhere")).unwrap();
@@ -291,9 +292,10 @@ fn rolled_back(length: usize, index: u64) -> Member {
     member
 }
 
-/// The short log was intact, so the result counted as complete without the database's keys.
+/// The truncated log is intact, but the result must not count as complete without the database's
+/// newer keys.
 #[test]
-fn a_database_beyond_an_intact_log_is_used_and_its_own_keys_are_uncertain() {
+fn database_ahead_of_log_is_used_with_keys_marked_uncertain() {
     for has_checkpoint in [true, false] {
         let member = rolled_back(12, u64::MAX);
         if !has_checkpoint {
@@ -306,9 +308,10 @@ fn a_database_beyond_an_intact_log_is_used_and_its_own_keys_are_uncertain() {
     }
 }
 
-/// After a rollback to etcd, the leftover checkpoint brought the discarded history back.
+/// After a rollback to etcd, the leftover checkpoint must not silently restore the discarded
+/// history.
 #[test]
-fn the_operator_chooses_between_etcds_history_and_the_checkpoint() {
+fn operator_must_choose_between_etcd_history_and_checkpoint() {
     let member = rolled_back(8, 8);
     let refused = salvage(member.fs.as_ref(), &dir());
     assert!(matches!(refused, Err(SalvageError::TwoHistories { .. })), "{refused:?}");
@@ -317,7 +320,7 @@ fn the_operator_chooses_between_etcds_history_and_the_checkpoint() {
 }
 
 #[test]
-fn users_and_leases_survive_corruption_among_the_keys_of_a_checkpoint() {
+fn users_and_leases_survive_corrupt_checkpoint_keys() {
     let member = Member::new(false, 200);
     member.corrupt("checkpoint", "leased");
     let (store, report) = member.salvage();
@@ -327,7 +330,7 @@ fn users_and_leases_survive_corruption_among_the_keys_of_a_checkpoint() {
 }
 
 #[test]
-fn entries_after_a_corrupt_one_are_applied() {
+fn entries_after_corrupt_entry_are_applied() {
     let member = Member::new(false, 0);
     member.corrupt("0", "first late value");
     let (store, report) = member.salvage();
@@ -337,7 +340,7 @@ fn entries_after_a_corrupt_one_are_applied() {
 }
 
 #[test]
-fn a_missing_log_costs_the_writes_after_the_checkpoint() {
+fn missing_log_loses_writes_after_checkpoint() {
     let member = Member::new(false, 0);
     member.fs.rename(&dir().wal(), Path::new("/elsewhere")).unwrap();
     let (store, report) = member.salvage();
@@ -346,7 +349,7 @@ fn a_missing_log_costs_the_writes_after_the_checkpoint() {
 }
 
 #[test]
-fn a_log_of_another_history_is_not_applied_to_the_checkpoint() {
+fn log_of_another_history_is_not_applied() {
     let member = Member::new(true, 0);
     let (wal, _) = Wal::open(Arc::clone(&member.fs), &dir().wal(), None, &OPTIONS).unwrap();
     let own = wal.position();
@@ -362,7 +365,7 @@ fn a_log_of_another_history_is_not_applied_to_the_checkpoint() {
 
 /// The log of a restored cluster is intact from its first entry, but has none of the keys.
 #[test]
-fn the_log_of_a_restored_cluster_is_not_taken_for_its_state() {
+fn log_of_restored_cluster_is_not_treated_as_complete() {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let entries = entries(None, 1);
     fs.create_dir_all(&dir().store()).unwrap();
@@ -379,7 +382,7 @@ fn the_log_of_a_restored_cluster_is_not_taken_for_its_state() {
 }
 
 #[test]
-fn no_flipped_bit_changes_a_key_silently_or_costs_more_than_one() {
+fn bit_flip_is_reported_and_affects_at_most_one_key() {
     let member = Member::new(false, 0);
     let expected = member.expected();
     for path in ["segment", "checkpoint", "0"].map(|prefix| member.file(prefix)) {
@@ -401,7 +404,7 @@ fn no_flipped_bit_changes_a_key_silently_or_costs_more_than_one() {
 }
 
 #[test]
-fn a_read_that_fails_with_eio_is_corruption() {
+fn eio_on_read_is_treated_as_corruption() {
     let member = Member::new(false, 0);
     for nth in 1..40 {
         let fs = FaultFs::new(Arc::clone(&member.fs));

@@ -1,4 +1,4 @@
-//! Writes that come faster than a checkpoint is written.
+//! Tests backpressure when clients write faster than checkpoints can flush.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use crate::machine::{Machine, Observer, Settings};
 
 const VALUE_BYTES: usize = 1 << 20;
 const WRITES: u64 = 300;
-/// Writes that wait when the slow disk has done its work at last.
+/// Number of blocked writes at which the slow disk finishes its checkpoint.
 const WAITING: u64 = 20;
-/// What makes a checkpoint due with so small a budget: the least there is.
+/// The checkpoint threshold with a zero memory budget, which is the minimum threshold.
 const DUE_BYTES: usize = 8 << 20;
 
-/// A disk that is slow: whatever is to be written waits until somebody lets it.
+/// Simulates a slow disk by holding each checkpoint until the test calls `finish`.
 #[derive(Default)]
 struct SlowDisk {
     waiting: Option<(SnapshotMeta, Checkpoint)>,
@@ -39,11 +39,10 @@ impl Observer for SlowDisk {
     }
 }
 
-/// At 290 MB/s of writes the memory of a member grew by 1.5 GB in four seconds with a budget of 32
-/// MB: nothing held the writes back while a checkpoint was written at its own pace, and the next
-/// one began two seconds after it.
+/// Without backpressure, unflushed records would accumulate in memory at the client write rate
+/// while a checkpoint is being written.
 #[test]
-fn memory_does_not_follow_the_write_rate() {
+fn memory_is_bounded_regardless_of_write_rate() {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let root = Path::new("/data");
     let settings = Settings {
@@ -66,30 +65,30 @@ fn memory_does_not_follow_the_write_rate() {
         machine.node.propose(id, Bytes::from(request.encode_to_vec()), Urgency::Usual, ());
         machine.settle(&mut disk);
         peak = peak.max(machine.node.backlog().bytes);
-        // The disk is done when that many clients wait.
+        // Finish the checkpoint once enough clients are blocked.
         if disk.answered + WAITING < id {
             held = true;
             finish(&fs, root, &mut machine, &mut disk);
         }
     }
-    assert!(held, "proposals wait for the disk");
-    // What waited goes on together.
+    assert!(held, "proposals were never held back");
+    // The blocked writes are released as one batch, which can overshoot the limit.
     let max = 8 * DUE_BYTES + (WAITING as usize + 2) * VALUE_BYTES;
-    assert!(peak <= max, "{} MiB are in no file", peak >> 20);
+    assert!(peak <= max, "{} MiB are unflushed", peak >> 20);
     while disk.answered < WRITES {
         finish(&fs, root, &mut machine, &mut disk);
     }
-    assert_eq!(machine.node.store().view().keys() as u64, WRITES, "what was held is not lost");
+    assert_eq!(machine.node.store().view().keys() as u64, WRITES, "no held write is lost");
 }
 
-/// Lets the checkpoint that waits be written, and takes over its work.
+/// Writes the pending checkpoint and lets the node process the result.
 fn finish(fs: &Arc<dyn FileSystem>, root: &Path, machine: &mut Machine, disk: &mut SlowDisk) {
-    let (meta, checkpoint) = disk.waiting.take().expect("what is held waits for a checkpoint");
+    let (meta, checkpoint) = disk.waiting.take().expect("held writes imply a pending checkpoint");
     let dir = DataDir::new(root).store();
     let written = checkpoint.write_paced(fs.as_ref(), &dir, &WriteOptions::default(), &mut |_| ());
-    machine.node.checkpointed(Some((meta, written.expect("memory is not full"))));
+    machine.node.checkpointed(Some((meta, written.expect("in-memory writes succeed"))));
     machine.settle(disk);
-    // The rest is done between ticks.
+    // A tick lets the background work finish.
     machine.node.tick();
     machine.settle(disk);
 }

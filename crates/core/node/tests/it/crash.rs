@@ -1,9 +1,10 @@
-//! A member is cut off before each operation on its disk while it runs a script of requests with
-//! checkpoints, compactions and rewriting of segments. Whatever is left of what was not synced, it
-//! must start again, have everything that was acknowledged, and be in the state that its log makes
-//! of an empty store.
+//! Crash test that simulates a crash before every disk operation of a running member.
 //!
-//! `SLOW_TESTS=1` runs the script of 2,000 requests; without it, a short one.
+//! The member runs random requests with checkpoints, compactions and segment rewrites. Whichever
+//! unsynced data survives, the member must restart, keep every acknowledged write, and match the
+//! state obtained by replaying its log on an empty store.
+//!
+//! `SLOW_TESTS=1` runs 2,000 requests instead of 200.
 
 mod damage;
 mod hook;
@@ -32,12 +33,12 @@ const SETTINGS: Settings = Settings {
     memory_budget: 0,
 };
 const SEGMENTS: WriteOptions = WriteOptions { segment_bytes: 8 * 1024 };
-/// Of what was left, this many random choices are tried at each operation.
+/// Number of random subsets of unsynced data to try at each crash point.
 const SUBSETS: u64 = 3;
-/// Every so many recoveries the member goes on for a while, and is started once more.
+/// Once per this many recoveries, the member serves more requests and is restarted a second time.
 const GOES_ON: u64 = 29;
 
-/// What must be the same after a start: all that a client can see.
+/// The client-visible state, which must be identical after a restart.
 #[derive(Clone, Debug, PartialEq)]
 struct Seen {
     revision: i64,
@@ -52,17 +53,18 @@ fn seen(view: &View) -> Seen {
     Seen {
         revision: view.revision(),
         compacted: view.compact_revision(),
-        hash: view.hash_kv(0).expect("the store can be read").hash,
+        hash: view.hash_kv(0).expect("the store is readable").hash,
         leases: leases.collect(),
         members: view.membership().members().count(),
     }
 }
 
-/// What the log makes of an empty store, and what was said.
+/// The reference model: the log replayed on an empty store, the last acknowledged index, and test
+/// statistics.
 #[derive(Default)]
 struct Ledger {
     store: Store,
-    /// By index.
+    /// The expected state after each entry, starting at index 1.
     states: Vec<Seen>,
     acknowledged: u64,
     seed: u64,
@@ -74,34 +76,39 @@ struct Ledger {
 
 impl Ledger {
     fn append(&mut self, entry: &Entry) {
-        assert_eq!(entry.index.0, self.store.applied().0 + 1, "one member never takes back");
+        assert_eq!(
+            entry.index.0,
+            self.store.applied().0 + 1,
+            "a sole member never truncates its log"
+        );
         let data = match entry.kind {
             EntryKind::Normal => EntryData::Normal(&entry.data),
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => EntryData::ConfChange(&entry.data),
         };
         let applied = self.store.apply(entry.index.0, entry.term.0, data);
-        applied.expect("the script has only requests that are understood");
+        applied.expect("the script has only valid requests");
         self.states.push(seen(&self.store.view()));
     }
 
-    /// The state after the entry with an index.
+    /// Returns the expected state after the entry at `index`.
     fn state(&self, index: u64) -> &Seen {
         &self.states[usize::try_from(index - 1).expect("the script is short")]
     }
 }
 
 fn lock(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
-    ledger.lock().expect("a test that failed is over")
+    ledger.lock().expect("the ledger lock is not poisoned")
 }
 
-/// A member on its disk, and its job that writes checkpoints.
+/// The member under test, with its disk and its checkpoint job.
 struct Subject<'a> {
     fs: Arc<dyn FileSystem>,
     machine: Machine,
     job: Job<'a>,
 }
 
-/// The job, and who is told what the member says.
+/// A simulated background checkpoint job, which also records entries and acknowledgments in the
+/// ledger.
 struct Job<'a> {
     ledger: Option<&'a Mutex<Ledger>>,
     taken: Option<(SnapshotMeta, Checkpoint)>,
@@ -129,7 +136,7 @@ impl Observer for Job<'_> {
 }
 
 impl<'a> Subject<'a> {
-    /// Starts the member, which it must whatever a crash has left.
+    /// Starts the member. Panics if recovery fails, because it must succeed after any crash.
     fn begin(fs: Arc<dyn FileSystem>, ledger: Option<&'a Mutex<Ledger>>) -> Self {
         let machine = Machine::start(&fs, Path::new(ROOT), &SETTINGS);
         let job = Job { ledger, taken: None, written: None, checkpoints: 0 };
@@ -148,7 +155,7 @@ impl<'a> Subject<'a> {
         self.machine.lead(&mut self.job);
     }
 
-    /// One request, and perhaps a step of the job that writes checkpoints.
+    /// Runs one request, and randomly a tick and one step of the checkpoint job.
     fn step(&mut self, requests: &mut Requests, id: u64) {
         let data = requests.request(id, self.node().store().view().revision());
         self.machine.node.propose(id, data, Urgency::Usual, ());
@@ -166,13 +173,13 @@ impl<'a> Subject<'a> {
         } else if let Some((meta, checkpoint)) = self.job.taken.take() {
             let (fs, dir) = (self.fs.as_ref(), DataDir::new(Path::new(ROOT)));
             let written = write_checkpoint(fs, &dir, &checkpoint, &SEGMENTS, &mut |_| ());
-            self.job.written = Some((meta, written.expect("memory takes every change")));
+            self.job.written = Some((meta, written.expect("in-memory writes succeed")));
             self.job.checkpoints += 1;
         }
     }
 }
 
-/// Starts the member from what a crash now would leave, and looks at what it has.
+/// Simulates a crash of `disk` now, restarts the member, and checks its state against the ledger.
 fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode) {
     let mut ledger = lock(ledger);
     ledger.recoveries += 1;
@@ -189,7 +196,10 @@ fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode) {
         assert_eq!(&found, ledger.state(begun), "{what}: the checkpoint of entry {begun}");
     }
     subject.lead();
-    assert!(subject.node().status().applied.0 > last, "{what}: it leads and applies");
+    assert!(
+        subject.node().status().applied.0 > last,
+        "{what}: the member becomes leader and applies entries"
+    );
     assert_eq!(&seen(&subject.node().store().view()), ledger.state(last), "{what}: entry {last}");
     if ledger.recoveries.is_multiple_of(GOES_ON) {
         let mut requests = Requests::new(ledger.recoveries);
@@ -210,7 +220,7 @@ fn run(seed: u64, requests: u64) {
         let operations = {
             let mut ledger = lock(&hooked);
             ledger.operations += 1;
-            // A member that is cut off before it exists begins anew, which has its own test.
+            // Skip crashes during bootstrap, which have their own test.
             if ledger.acknowledged == 0 {
                 return;
             }
@@ -246,7 +256,7 @@ fn run(seed: u64, requests: u64) {
 }
 
 #[test]
-fn a_crash_at_any_operation_loses_nothing() {
+fn crash_at_any_operation_loses_nothing() {
     let slow = std::env::var_os("SLOW_TESTS").is_some();
     let requests = if slow { 2_000 } else { 200 };
     run(7, requests);

@@ -1,6 +1,6 @@
-//! A member with its log, driven as the server drives it, in one thread.
+//! A single-threaded test harness that drives a node and its WAL as the server does.
 //!
-//! Not here: what becomes of a checkpoint, and what a test makes of entries and answers.
+//! Each test supplies an `Observer` to write checkpoints and inspect entries and results.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -17,44 +17,45 @@ use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_store::{Checkpoint, Member, V2Changes};
 use quoin_vfs::FileSystem;
 
-/// What distinguishes the members of the tests.
+/// The member settings that vary between tests.
 pub(crate) struct Settings {
     pub(crate) wal: wal::Options,
-    /// Whether the log is synced, or only written.
+    /// Whether the WAL is synced, or only flushed.
     pub(crate) syncs: bool,
     pub(crate) snapshot_count: u64,
     pub(crate) catchup_entries: u64,
     pub(crate) memory_budget: usize,
 }
 
-/// The member.
+/// A node and its WAL.
 pub(crate) struct Machine {
     pub(crate) node: Node<()>,
     wal: Wal,
     syncs: bool,
-    /// The last work for the log that was done.
+    /// Sequence number of the last completed log work.
     durable: u64,
 }
 
-/// Who looks at the turns of a member.
+/// Test callbacks for the effects of a turn.
 pub(crate) trait Observer {
-    /// Entries are about to be written to the log.
+    /// Called before entries are written to the WAL.
     fn entries(&mut self, _entries: &[Entry]) {}
 
-    /// A request was answered.
+    /// Called when a request completes.
     fn answer(&mut self, _node: &Node<()>, _answer: Answer<()>) {}
 
-    /// A checkpoint is to be written; the node hears of it now or later.
+    /// Called when a checkpoint is due. The observer may report the result to the node now or
+    /// later.
     fn checkpoint(&mut self, node: &mut Node<()>, meta: SnapshotMeta, checkpoint: Checkpoint);
 }
 
 impl Machine {
-    /// Starts the only member of a cluster from what its directory has.
+    /// Starts the only member of a cluster from the data directory `root`.
     pub(crate) fn start(fs: &Arc<dyn FileSystem>, root: &Path, settings: &Settings) -> Self {
         Self::try_start(fs, root, settings).expect("the member starts")
     }
 
-    /// The same, or why it does not start.
+    /// Like `start`, but returns recovery errors instead of panicking.
     pub(crate) fn try_start(
         fs: &Arc<dyn FileSystem>,
         root: &Path,
@@ -85,7 +86,7 @@ impl Machine {
         Ok(Self { node, wal, syncs: settings.syncs, durable: 0 })
     }
 
-    /// Runs turns until nothing moves.
+    /// Runs turns until the node is idle.
     pub(crate) fn settle(&mut self, observer: &mut impl Observer) {
         let mut world = World { machine: self, observer };
         loop {
@@ -96,7 +97,7 @@ impl Machine {
         }
     }
 
-    /// Lets the member be elected.
+    /// Elects the member as leader.
     pub(crate) fn lead(&mut self, observer: &mut impl Observer) {
         self.settle(observer);
         self.node.campaign();
@@ -104,7 +105,7 @@ impl Machine {
     }
 }
 
-/// The world around the member: a disk that is never busy, and nobody else.
+/// An `Environment` with synchronous WAL writes and no peers.
 struct World<'a, O> {
     machine: &'a mut Machine,
     observer: &'a mut O,
@@ -147,7 +148,7 @@ impl<O: Observer> Environment for World<'_, O> {
             synced.expect("the log can be written");
         }
         if let Some(release) = work.release {
-            wal.release_to(release).expect("the log can be cut");
+            wal.release_to(release).expect("old WAL segments can be released");
         }
         *durable = work.ready.unwrap_or(*durable);
         Ok(())
@@ -176,7 +177,7 @@ impl<O: Observer> Environment for World<'_, O> {
     }
 
     fn ask_about(&mut self, sender: NodeId) {
-        panic!("nobody else is there: {sender}");
+        panic!("unexpected sender: {sender}");
     }
 
     fn refused(&mut self, error: StepError) {

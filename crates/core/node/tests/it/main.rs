@@ -1,4 +1,4 @@
-//! One member driven by hand, without the simulator: what crashes leave of it, and what it costs.
+//! Tests of a single member without the simulator: crash recovery, corruption and resource use.
 
 mod backlog;
 mod crash;

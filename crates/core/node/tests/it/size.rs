@@ -1,8 +1,8 @@
-//! What a store costs: memory, disk and the time of a start, with values in files.
+//! Measures the memory, disk space and startup time of a store whose values are on disk.
 //!
-//! `SLOW_TESTS=1` takes a million keys of 256 bytes on the real file system; without it, a few
-//! thousand in memory. The figures are printed; what must hold of them whatever the machine is
-//! asserted. Those of memory are of the whole process: run this test alone for them.
+//! `SLOW_TESTS=1` uses a million 256-byte values on the real file system. The default is 40,000
+//! values in memory. The test prints all figures and asserts only the machine-independent ones.
+//! Memory figures cover the whole process, so run this test alone to get meaningful values.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,17 +24,17 @@ use quoin_vfs::{FileSystem, MemFs, OpenMode, OsFs};
 use crate::machine::{Machine, Observer, Settings};
 
 const VALUE_BYTES: usize = 256;
-/// Puts in one entry, to be done sooner.
+/// Puts per entry, batched to speed up the test.
 const PUTS: u64 = 100;
 
-/// A member whose checkpoints are written at once.
+/// A member whose checkpoints are written synchronously.
 struct Subject {
     machine: Machine,
     disk: Disk,
     next_id: u64,
 }
 
-/// Where the files are, and how large a segment of the history is.
+/// The member's file system, data directory and history segment size.
 struct Disk {
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
@@ -82,7 +82,7 @@ impl Subject {
 
     fn fill(&mut self, keys: u64, letter: u8) {
         let value = Bytes::from(vec![letter; VALUE_BYTES]);
-        for first in (0..keys).step_by(usize::try_from(PUTS).expect("it is small")) {
+        for first in (0..keys).step_by(usize::try_from(PUTS).expect("the constant fits in usize")) {
             let put = |nth: u64| {
                 let key = Bytes::from(format!("/registry/pods/{nth:08}"));
                 let put = PutRequest { key, value: value.clone(), ..PutRequest::default() };
@@ -94,7 +94,8 @@ impl Subject {
         }
     }
 
-    /// Ticks of an idle member until nothing is left to be done, and how many they were.
+    /// Ticks the idle member until its background work is done, and returns the number of ticks
+    /// needed.
     fn rest(&mut self) -> u64 {
         let mut quiet = 0;
         for ticks in 0.. {
@@ -107,7 +108,7 @@ impl Subject {
                 return ticks + 1 - quiet;
             }
         }
-        unreachable!("ticks do not end")
+        unreachable!("the tick range is unbounded")
     }
 
     fn files(&self) -> Vec<String> {
@@ -117,20 +118,20 @@ impl Subject {
     fn disk_bytes(&self) -> u64 {
         let length = |name: &String| {
             let file = self.disk.fs.open(&self.disk.dir.store().join(name), OpenMode::Read);
-            file.and_then(|file| file.len()).expect("a file can be measured")
+            file.and_then(|file| file.len()).expect("the file length is readable")
         };
         self.files().iter().map(length).sum()
     }
 }
 
-/// Anonymous memory of this process, in MiB.
+/// Returns the anonymous resident memory of this process, in MiB.
 fn memory_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap_or_default();
     line.split_whitespace().nth(1).and_then(|kib| kib.parse().ok()).unwrap_or(0_u64) / 1024
 }
 
-#[expect(clippy::disallowed_methods, reason = "what is measured here is time, too")]
+#[expect(clippy::disallowed_methods, reason = "this test also measures elapsed time")]
 fn measure(fs: &Arc<dyn FileSystem>, root: &Path, keys: u64, budget: usize, segment_bytes: u64) {
     let idle = memory_mib();
     let mut subject = Subject::start(Arc::clone(fs), root, budget, segment_bytes);
@@ -155,7 +156,7 @@ fn measure(fs: &Arc<dyn FileSystem>, root: &Path, keys: u64, budget: usize, segm
     let range = RangeRequest { key, range_end, limit: 10_000, ..RangeRequest::default() };
     let (begun, response) = (Instant::now(), view.range(&range).expect("records can be read"));
     println!("range of {} keys in files in {:.1?}", response.kvs.len(), begun.elapsed());
-    assert_eq!(response.count, i64::try_from(keys).expect("it is small"));
+    assert_eq!(response.count, i64::try_from(keys).expect("the key count fits in i64"));
 
     subject.fill(keys, b'b');
     let revision = subject.store().view().revision();
@@ -177,7 +178,7 @@ fn measure(fs: &Arc<dyn FileSystem>, root: &Path, keys: u64, budget: usize, segm
 }
 
 #[test]
-fn memory_and_disk_follow_what_is_live() {
+fn memory_and_disk_usage_track_live_data() {
     if std::env::var_os("SLOW_TESTS").is_some() {
         let root = std::env::temp_dir().join(format!("quoin-size-{}", std::process::id()));
         measure(&(Arc::new(OsFs) as Arc<dyn FileSystem>), &root, 1_000_000, 64 << 20, 32 << 20);

@@ -1,13 +1,13 @@
-//! How a leader follows changes of the membership, above all its own removal.
+//! Handles membership changes on the leader, including the leader's own removal.
 //!
-//! A leader that applies its own removal stays until a majority of the remaining voters knows
-//! that the removal is committed, and then tells the best of them to take over. If it stopped
-//! at once and its last messages were lost, the others could be left with an election that
-//! needs the vote of the node that was removed.
+//! A leader that applies its own removal stays in place until a majority of the remaining voters
+//! knows that the removal is committed. It then sends `TimeoutNow` to the most up-to-date voter. If
+//! it stopped immediately and its last messages were lost, the others might still need its vote to
+//! elect a leader.
 //!
-//! One case remains, as in etcd: if the leader of a group of two voters removes itself and
-//! crashes after it has applied that and before the other one knows, the other one waits until
-//! the crashed node is back. An operator who removes a leader should transfer the leadership first.
+//! One case remains, as in etcd. If the leader of a two-voter group applies its own removal and
+//! crashes before the other voter learns of the commit, that voter is stuck until the crashed node
+//! returns. Operators should transfer leadership before removing a leader.
 
 use super::removal::Removal;
 use super::{Leader, Outlook};
@@ -17,25 +17,26 @@ use crate::quorum::{self, VoteResult};
 use crate::types::NodeId;
 
 impl Leader<'_> {
-    /// Brings the leader in line with a membership change that is applied: `node` was added,
-    /// removed, promoted or demoted.
+    /// Updates the leader's state after applying a membership change that added, removed, promoted
+    /// or demoted `node`.
     pub(crate) fn adapt_to_members(&mut self, node: NodeId) {
         self.track(node);
         if !self.conf.is_voter(self.own.transferee()) {
             self.own.transfer = None;
         }
-        // With fewer voters a smaller majority may already hold entries, or have answered reads.
+        // With fewer voters, the smaller quorum may already have acknowledged entries or read
+        // rounds.
         self.advance_commit();
         self.confirm_reads();
         if !self.conf.is_voter(self.config.id) && self.own.removal.is_none() {
             self.own.removal = Some(Removal::new(self.log.commit()));
-            // The others have an election timeout from now on to learn it.
+            // Give the voters a full election timeout to learn of the removal.
             self.own.check_elapsed = 0;
             self.broadcast_heartbeat();
         }
     }
 
-    /// Brings the progress of a node in line with its membership.
+    /// Adds, updates or removes the progress of `node` to match the membership.
     fn track(&mut self, node: NodeId) {
         if !self.conf.contains(node) {
             self.own.progress.remove(&node);
@@ -46,14 +47,16 @@ impl Leader<'_> {
         let max_inflight = self.config.max_inflight_messages;
         let progress = self.own.progress.entry(node).or_insert_with(|| {
             let mut progress = Progress::new(next, is_learner, max_inflight);
-            // It had no chance to be heard of; the quorum check gives it one.
+            // Count a new member as active, because it has had no chance to respond before the next
+            // quorum check.
             progress.set_recently_active(true);
             progress
         });
         progress.set_learner(is_learner);
     }
 
-    /// Handles the response to a heartbeat round, and resigns if a majority knows of the removal.
+    /// Records that `from` acknowledged heartbeat `round`, and resigns if a majority now knows of
+    /// this leader's removal.
     pub(super) fn resign_if_removal_is_known(&mut self, from: NodeId, round: u64) -> Outlook {
         let Some(removal) = &mut self.own.removal else { return Outlook::Leads };
         removal.answered(from, round);
@@ -64,10 +67,10 @@ impl Leader<'_> {
         self.resign()
     }
 
-    /// Hands over to the voter that has the most of this leader's log, and steps down.
+    /// Sends `TimeoutNow` to the most up-to-date voter and steps down.
     pub(super) fn resign(&mut self) -> Outlook {
         let voters = self.own.progress.iter().filter(|(_, progress)| !progress.is_learner());
-        // Without this the others would be without a leader for a whole election timeout.
+        // Without this, the group would have no leader for a full election timeout.
         if let Some((&best, _)) = voters.max_by_key(|(_, progress)| progress.match_index()) {
             self.send(best, Body::TimeoutNow);
         }

@@ -1,6 +1,6 @@
-//! How payloads become entries of the leader's log.
+//! Appends proposals to the leader's log.
 //!
-//! Not here: how entries get to the followers.
+//! See `replication` for how the entries reach the followers.
 
 use bytes::Bytes;
 
@@ -10,32 +10,32 @@ use crate::message::Proposal;
 use crate::types::{Entry, EntryKind};
 
 impl Leader<'_> {
-    /// Makes the first entry of this leader's term.
+    /// Appends the empty entry that starts this leader's term.
     pub(crate) fn begin_term(&mut self) {
         self.acknowledge_own_log();
-        // Entries of earlier terms are committed only together with one of this term (Raft paper,
-        // 5.4.2). Without an empty one they would wait for the next client.
+        // Entries from earlier terms commit only together with an entry from this term (Raft paper,
+        // 5.4.2). Without the empty entry, they would wait for the next proposal.
         self.append(Proposal { kind: EntryKind::Normal, data: Bytes::new() });
-        // Nobody knows which membership changes the earlier entries hold. They are applied before
-        // the next one is taken, or two could be pending, with majorities that do not overlap.
+        // Assume that the existing entries contain a membership change, and accept no other until
+        // they are applied. Two pending changes could have disjoint majorities.
         self.own.pending_conf_index = self.log.last_index();
     }
 
-    /// Appends a batch, all of it or nothing.
+    /// Appends a batch of proposals, either all of them or none.
     pub(crate) fn propose(&mut self, proposals: Vec<Proposal>) -> Result<(), ProposalDropped> {
         if self.own.removal.is_some() {
             return Err(ProposalDropped::Removed);
         }
-        // The transferee must catch up with the whole log before it campaigns. It never would if
-        // the log went on growing.
+        // The transferee must have the whole log before it campaigns, and might never catch up if
+        // the log kept growing.
         if self.own.transfer.is_some() {
             return Err(ProposalDropped::Transferring);
         }
         let bytes: u64 = proposals.iter().map(|it| it.data.len() as u64).sum();
         let waiting = self.own.uncommitted_bytes;
         let total = waiting.saturating_add(bytes);
-        // Without a quorum nothing is committed, and the log would grow until memory ends. With
-        // nothing waiting any size is taken, or a large batch could never be proposed.
+        // Without a quorum, nothing commits and the log would grow without bound. Accept any size
+        // when nothing is uncommitted, or a large batch could never be proposed.
         if waiting > 0 && bytes > 0 && total > self.config.max_uncommitted_bytes {
             return Err(ProposalDropped::Full);
         }
@@ -46,23 +46,23 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Gives back the room of entries that were committed.
+    /// Subtracts newly committed entries from the uncommitted byte count.
     pub(crate) fn release_uncommitted(&mut self, entries: &[Entry]) {
         let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
-        // Entries of earlier terms were never charged.
+        // Saturate, because entries from earlier terms were never counted.
         self.own.uncommitted_bytes = self.own.uncommitted_bytes.saturating_sub(bytes);
     }
 
-    /// Appends one entry to the log of this leader. Followers get it with the next messages; it
-    /// counts as this node's own copy once it is durable.
+    /// Appends one entry to the leader's log. The next `Ready` sends it to the followers, and the
+    /// leader's own copy counts toward the quorum once it is durable.
     fn append(&mut self, proposal: Proposal) {
         let Proposal { mut kind, mut data } = proposal;
         let index = self.log.last_index().next();
         match kind {
             EntryKind::Normal => {}
-            // Majorities before and after one change of one node overlap; before and after two they
-            // may not. An empty entry takes the place of the second, because the rest of the batch
-            // is taken already.
+            // Majorities are guaranteed to overlap across one single-node change, but not across
+            // two. Replace a second pending change with an empty entry, because the batch has
+            // already been accepted.
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => {
                 if self.own.pending_conf_index > self.log.applied() {
                     (kind, data) = (EntryKind::Normal, Bytes::new());

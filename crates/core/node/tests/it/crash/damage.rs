@@ -1,7 +1,7 @@
-//! One fault of a disk at a time, in every kind of file that a member has. What is damaged must be
-//! found before anybody is told of it, and enough must be left to rebuild the member from others.
+//! Injects one disk fault at a time into each kind of member file. The member must detect the
+//! corruption before serving it, and keep enough information to rebuild from its peers.
 //!
-//! 10,000 faults with `SLOW_TESTS=1`, and some hundred without.
+//! `SLOW_TESTS=1` injects 10,000 faults instead of 400.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -14,36 +14,36 @@ use super::*;
 
 const SECTOR: usize = 512;
 
-/// What a disk can do to a file that was sound.
+/// A way in which a disk can corrupt a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
-    /// A bit is another one.
+    /// One bit is flipped.
     Flipped,
-    /// A sector was never written, or its write was torn.
+    /// A sector is zeroed, as after a lost or torn write.
     Lost,
-    /// A sector has what was there some time ago.
+    /// A sector reverts to its earlier contents.
     Stale,
-    /// A sector has what belongs elsewhere.
+    /// A sector is overwritten with data from another location.
     Misdirected,
-    /// The end of the file is gone.
+    /// The file is truncated.
     Short,
 }
 
 const FAULTS: [Fault; 5] =
     [Fault::Flipped, Fault::Lost, Fault::Stale, Fault::Misdirected, Fault::Short];
 
-/// What becomes of a member after a fault.
+/// The effect of a fault on the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// It has everything that it had.
+    /// The member still has all its data.
     Harmless,
-    /// The damage is found, and the member knows whom to ask.
+    /// The member detects the corruption and knows enough to rebuild from its peers.
     Rebuilt,
-    /// The damage is found, and that is all.
+    /// The member detects the corruption but needs an operator.
     Refused,
 }
 
-/// A member that was killed, and its disk of some time before.
+/// The disk of a killed member, an earlier copy of that disk, and the expected state.
 struct Victim {
     disk: MemFs,
     before: MemFs,
@@ -67,7 +67,7 @@ impl Victim {
         Self { disk, before, seen, last }
     }
 
-    /// Returns the files with the part of their names that says what they are.
+    /// Returns the kind and path of each file that can be corrupted.
     fn files(&self) -> Vec<(&'static str, PathBuf)> {
         let dir = DataDir::new(Path::new(ROOT));
         let mut files = Vec::new();
@@ -75,7 +75,7 @@ impl Victim {
             (dir.wal(), ["wal", "synced"].as_slice()),
             (dir.store(), ["checkpoint", "segment"].as_slice()),
         ] {
-            for name in self.disk.list(&dir).expect("it was made") {
+            for name in self.disk.list(&dir).expect("the directory exists") {
                 let kind = kinds.iter().find(|kind| name.contains(**kind));
                 files.extend(kind.map(|kind| (*kind, dir.join(&name))));
             }
@@ -91,10 +91,10 @@ fn read(fs: &MemFs, path: &Path) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Damages one place of a file. Returns false if that has changed nothing.
+/// Injects `fault` at a random offset of a file. Returns false if the contents did not change.
 fn strike(victim: &Victim, fs: &MemFs, path: &Path, fault: Fault, random: &mut Rng) -> bool {
-    let before = read(fs, path).expect("it is there");
-    // A log ends in zeros, where nothing can be damaged that matters.
+    let before = read(fs, path).expect("the file exists");
+    // Skip the zero padding at the end of a WAL segment, where corruption is harmless.
     let end = before.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     if end == 0 {
         return false;
@@ -114,7 +114,7 @@ fn strike(victim: &Victim, fs: &MemFs, path: &Path, fault: Fault, random: &mut R
         Fault::Misdirected => {
             let files = victim.files();
             let (_, other) = &files[random.usize(..files.len())];
-            let other = read(fs, other).expect("it is there");
+            let other = read(fs, other).expect("the file exists");
             let from = random.usize(..other.len().div_ceil(SECTOR)) * SECTOR;
             let length = sector.len().min(other.len() - from);
             bytes[start..start + length].copy_from_slice(&other[from..from + length]);
@@ -124,12 +124,12 @@ fn strike(victim: &Victim, fs: &MemFs, path: &Path, fault: Fault, random: &mut R
     if bytes == before {
         return false;
     }
-    let file = fs.create(path).expect("memory takes every change");
-    file.write_at(&bytes, 0).expect("memory takes every change");
+    let file = fs.create(path).expect("in-memory writes succeed");
+    file.write_at(&bytes, 0).expect("in-memory writes succeed");
     true
 }
 
-/// Starts the member and reads all that it has.
+/// Starts the member, reads all its data, and classifies the effect of the fault.
 fn outcome(victim: &Victim, fs: &MemFs, what: &str) -> Outcome {
     let shared: Arc<dyn FileSystem> = Arc::new(fs.clone());
     let machine = match Machine::try_start(&shared, Path::new(ROOT), &SETTINGS) {
@@ -146,28 +146,31 @@ fn outcome(victim: &Victim, fs: &MemFs, what: &str) -> Outcome {
     let job = Job { ledger: None, taken: None, written: None, checkpoints: 0 };
     let mut subject = Subject { fs: shared, machine, job };
     let last = subject.node().raft().last_entry().index.0;
-    assert!(last >= victim.last, "{what}: acknowledged entries are gone without a word");
-    // An entry that needs what is damaged ends the member.
+    assert!(last >= victim.last, "{what}: acknowledged entries were silently lost");
+    // Replaying an entry that needs a corrupt value stops the member.
     let led = catch_unwind(AssertUnwindSafe(|| subject.lead()));
     let store = subject.node().store();
     if led.is_err() {
-        assert!(store.damage().is_some(), "{what}: it stops for no reason");
+        assert!(
+            store.damage().is_some(),
+            "{what}: the member stopped without reporting corruption"
+        );
         return Outcome::Rebuilt;
     }
     match store.view().hash_kv(0) {
         Ok(_) => {
-            assert_eq!(seen(&store.view()), victim.seen, "{what}: it serves what is damaged");
+            assert_eq!(seen(&store.view()), victim.seen, "{what}: the member serves corrupt data");
             Outcome::Harmless
         }
         Err(_) => {
-            assert!(store.damage().is_some(), "{what}: the damage is not reported");
+            assert!(store.damage().is_some(), "{what}: the corruption is not reported");
             Outcome::Rebuilt
         }
     }
 }
 
 #[test]
-fn damage_is_found_and_leaves_enough_to_be_rebuilt() {
+fn corruption_is_detected_and_member_can_be_rebuilt() {
     let slow = std::env::var_os("SLOW_TESTS").is_some();
     let faults: u64 = if slow { 10_000 } else { 400 };
     let victim = Victim::new(11);
@@ -192,6 +195,6 @@ fn damage_is_found_and_leaves_enough_to_be_rebuilt() {
     println!("{outcomes:#?}");
     let refused = outcomes.iter().filter(|((outcome, ..), _)| *outcome == Outcome::Refused);
     let refused: u64 = refused.map(|(_, count)| count).sum();
-    println!("{faults} faults, {refused} of them for an operator, 0 served");
+    println!("{faults} faults, {refused} needed an operator, 0 served corrupt data");
     assert!(refused * 100 <= faults, "{refused} of {faults} need an operator");
 }

@@ -1,4 +1,4 @@
-//! A file system in memory that calls somebody before each operation that changes something.
+//! An in-memory file system that calls a hook before every mutating operation.
 
 use std::fmt;
 use std::io;
@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use quoin_vfs::{File, FileSystem, Lock, MemFs, OpenMode};
 
-/// Told before each operation that changes something.
+/// Callback invoked before every mutating operation.
 pub(crate) type Hook = Arc<dyn Fn(&MemFs) + Send + Sync>;
 
-/// The file system.
 #[derive(Clone)]
 pub(crate) struct HookFs {
     pub(crate) disk: MemFs,

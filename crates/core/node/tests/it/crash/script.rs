@@ -1,4 +1,4 @@
-//! Random requests that depend on a seed alone.
+//! Generates deterministic random requests from a seed.
 
 use bytes::Bytes;
 use fastrand::Rng;
@@ -10,7 +10,7 @@ use quoin_api::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RequestHeader, RequestOp, TxnRequest,
 };
 
-/// The requests of a run, drawn one after the other.
+/// A seeded generator of requests.
 pub(crate) struct Requests {
     pub(crate) random: Rng,
 }
@@ -27,7 +27,8 @@ impl Requests {
     fn put(&mut self) -> PutRequest {
         let length = if self.random.u64(..10) == 0 { 2000 } else { self.random.u64(..200) };
         let letter = u8::try_from(self.random.u64(..26)).expect("a letter") + b'a';
-        let value = Bytes::from(vec![letter; usize::try_from(length).expect("it is small")]);
+        let value =
+            Bytes::from(vec![letter; usize::try_from(length).expect("the length fits in usize")]);
         let lease = if self.random.u64(..5) == 0 { self.lease() } else { 0 };
         let prev_kv = self.random.u64(..2) == 0;
         PutRequest { key: self.key(), value, lease, prev_kv, ..PutRequest::default() }
@@ -37,7 +38,7 @@ impl Requests {
         1 + i64::from(self.random.u64(..4) > 1)
     }
 
-    /// The bytes of a request with an ID. Some are refused when they are applied.
+    /// Returns a random encoded request with request ID `id`. Apply rejects some of these requests.
     pub(crate) fn request(&mut self, id: u64, revision: i64) -> Bytes {
         let header = Some(RequestHeader { id, ..RequestHeader::default() });
         let mut request = InternalRaftRequest { header, ..InternalRaftRequest::default() };
@@ -52,7 +53,7 @@ impl Requests {
             85..88 => request.lease_grant = Some(LeaseGrantRequest { id: self.lease(), ttl: 60 }),
             88..90 => request.lease_revoke = Some(LeaseRevokeRequest { id: self.lease() }),
             _ => {
-                let back = i64::try_from(self.random.u64(..40)).expect("it is small");
+                let back = i64::try_from(self.random.u64(..40)).expect("the value fits in i64");
                 let compaction = CompactionRequest { revision: revision - back, physical: false };
                 request.compaction = Some(compaction);
             }
@@ -60,7 +61,7 @@ impl Requests {
         Bytes::from(request.encode_to_vec())
     }
 
-    /// Compares a value that may be in a file.
+    /// Returns a transaction that compares a value, which may require a read from disk.
     fn txn(&mut self) -> TxnRequest {
         let compare = Compare {
             key: self.key(),
