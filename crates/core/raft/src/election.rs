@@ -1,16 +1,15 @@
-//! Who leads: ticks, campaigns, votes, and changes of role.
+//! Elections: ticks, campaigns, votes and role changes.
 //!
 //! Invariants:
-//! - A vote counts, for this node as for others, only once it is durable: a candidate counts
-//!   its own vote when storage has acknowledged it, and asks for votes not before that either.
-//!   Otherwise a candidate that forgets its campaign in a crash, and part of its log with it,
-//!   could win with votes that were given to the longer log.
-//! - Pre-votes change no state, so they need no storage.
-//! - While its own write hangs, a node starts no election: it could not vote for itself.
-//! - A node that has lost its log neither votes nor campaigns until the log is there again; see
+//! - A vote counts only once it is durable. A candidate neither counts its own vote nor requests
+//!   votes until storage acknowledges the write. Otherwise a candidate that crashed, losing its
+//!   campaign and part of its log, could win with votes granted to the longer log.
+//! - Pre-votes change no durable state, so they need no storage.
+//! - A node with a stalled disk starts no election, because it could not persist its own vote.
+//! - A node that lost its log neither votes nor campaigns until the log is refilled. See
 //!   [`lost_log`](crate::lost_log).
 //!
-//! Not here: what a leader does with its followers.
+//! See `leader` for the behavior of an elected leader.
 
 use crate::error::StepError;
 use crate::leader::{Leadership, Outlook};
@@ -23,14 +22,14 @@ use crate::status::Role;
 use crate::types::{EntryId, NodeId, Term};
 use crate::validate;
 
-/// Why a node campaigns.
+/// The kind of campaign to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Campaign {
-    /// It asks whether it would win.
+    /// A pre-vote.
     Pre,
-    /// It has waited long enough.
+    /// A real election, without a pre-vote.
     Real,
-    /// The leader told it to.
+    /// An election that the leader requested with `TimeoutNow`.
     Transfer,
 }
 
@@ -45,23 +44,25 @@ impl Raft {
         }
         self.timer.tick();
         if self.is_promotable() && self.timer.is_timed_out() {
-            // The campaign gets a whole timeout too. Without that a candidate whose messages were
-            // lost would campaign again with every tick.
+            // Restart the timer, or a candidate whose messages were lost would campaign on every
+            // tick.
             self.timer.restart();
             self.campaign();
         }
     }
 
-    /// Starts an election (or asks for one, with pre-vote), unless this node leads already, is
-    /// no voter, has a membership change to apply first, or a disk that hangs. A group of one voter
-    /// elects its leader as soon as the campaign is durable.
+    /// Starts an election, or a pre-vote if enabled.
+    ///
+    /// Does nothing if this node is the leader, is not a voter, has an unapplied membership change
+    /// or has a stalled disk. A sole voter becomes the leader as soon as its vote is durable.
     pub fn campaign(&mut self) {
         self.start_campaign(if self.config.pre_vote { Campaign::Pre } else { Campaign::Real });
     }
 
-    /// Asks the leader to hand over to a voter, or hands over if this node leads. The leader
-    /// takes no proposals until that has happened or `election_ticks` have passed. Without a
-    /// leader, or to a node that is no voter, nothing happens.
+    /// Transfers leadership to the voter `to`. A follower forwards the request to the leader.
+    ///
+    /// The leader rejects proposals until the transfer completes or `election_ticks` elapse. Does
+    /// nothing if there is no known leader or `to` is not a voter.
     pub fn transfer_leader(&mut self, to: NodeId) {
         if let Some(mut leader) = self.as_leader() {
             leader.transfer_to(to);
@@ -71,7 +72,8 @@ impl Raft {
         }
     }
 
-    /// Enters a term, or starts over in the present one, as a follower.
+    /// Becomes a follower of `leader` in `term`, which may be the current term, and resets the
+    /// election timer.
     pub(crate) fn become_follower(&mut self, term: Term, leader: NodeId) {
         self.ballot.enter(term);
         self.timer.reset();
@@ -79,10 +81,11 @@ impl Raft {
         self.outbox.notice(Notice::Became { role: Role::Follower, term });
     }
 
-    /// Acknowledges that `from` leads this term.
+    /// Accepts `from` as the leader of the current term and restarts the election timer.
     pub(crate) fn follow(&mut self, from: NodeId) -> Result<(), StepError> {
         match self.role() {
-            // There is one leader in a term. This message, or this node's own election, is a lie.
+            // A term has only one leader, so either this message or this node's election is
+            // invalid.
             Role::Leader => Err(StepError::Malformed("another node claims to lead this term")),
             Role::PreCandidate | Role::Candidate => {
                 self.become_follower(self.ballot.term(), from);
@@ -96,26 +99,27 @@ impl Raft {
         }
     }
 
-    /// Returns true if a leader was heard of so recently that nobody should depose it.
+    /// Returns true if the leader lease is active: `check_quorum` is enabled and the last contact
+    /// with a leader was within one election timeout.
     pub(crate) fn is_in_lease(&self) -> bool {
         self.config.check_quorum
             && !self.leader().is_none()
             && self.ticks_since_leader() < self.config.election_ticks
     }
 
-    /// Returns the ticks since the last sign of a leader. A leader was last sure of itself when it
-    /// heard of a quorum.
+    /// Returns the ticks since the last contact with the leader. On the leader itself, returns the
+    /// ticks since its last quorum check.
     pub(crate) fn ticks_since_leader(&self) -> u32 {
         self.role.leadership().map_or(self.timer.elapsed(), Leadership::check_elapsed)
     }
 
-    /// Responds to a request for this node's vote in its present term.
+    /// Responds to a vote request in the current term.
     pub(crate) fn handle_vote(&mut self, from: NodeId, last: EntryId) {
         let grant = self.can_vote() && self.is_free_to_vote(from) && self.log.is_up_to_date(last);
         self.notice_vote(Poll::Real, from, last, answer_of(grant));
         if grant {
-            // The candidate gets time to win. A refusal gives none: this node may have the longer
-            // log, and be the only one that can be elected.
+            // Give the candidate time to win. A rejection does not restart the timer, because this
+            // node may have the longer log and be the only electable one.
             self.timer.restart();
             self.ballot.vote_for(from);
         }
@@ -123,27 +127,27 @@ impl Raft {
         self.outbox.send_after_sync(from, self.ballot.term(), body);
     }
 
-    /// Answers the question whether this node would vote for `from` in `term`. Learners answer,
-    /// too: the candidate may know that they have been promoted before they know it themselves.
+    /// Responds to a pre-vote request from `from` for `term`. Learners respond too, because the
+    /// candidate may know of their promotion before they do.
     pub(crate) fn handle_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
         let own_term = self.ballot.term();
-        // In a later term the vote of this one does not bind.
+        // A vote in the current term does not restrict a later term.
         let is_free = term > own_term || self.is_free_to_vote(from);
         let grant = self.can_vote() && is_free && self.log.is_up_to_date(last);
         self.notice_vote(Poll::Pre, from, last, answer_of(grant));
-        // Two that ask at the same moment would both get consent, split the vote, and wait for
-        // another timeout. So the lower ID gives way. Its timer runs on: the other may never win.
+        // Two simultaneous pre-candidates would both succeed and then split the real vote, so the
+        // lower ID yields. Its timer keeps running in case the other never wins.
         if grant && term > own_term && self.role() == Role::PreCandidate && from > self.config.id {
             self.role.become_follower(NodeId::NONE);
             self.outbox.notice(Notice::Became { role: Role::Follower, term: own_term });
         }
-        // Consent names the term it is for; a refusal names this node's own, from which a candidate
-        // that is behind learns.
+        // A grant echoes the requested term. A rejection carries this node's term, so that a
+        // lagging candidate catches up.
         let term = if grant { term } else { own_term };
         self.outbox.send_after_sync(from, term, Body::PreVoteResponse { reject: !grant });
     }
 
-    /// Handles the response to a vote request of this term.
+    /// Handles a vote response in the current term.
     pub(crate) fn handle_vote_response(&mut self, from: NodeId, granted: bool) {
         if self.role() == Role::Candidate {
             self.count_vote(from, granted);
@@ -152,7 +156,7 @@ impl Raft {
 
     /// Handles the response to a pre-vote request.
     pub(crate) fn handle_pre_vote_response(&mut self, from: NodeId, term: Term, granted: bool) {
-        // A response to an earlier question says nothing about this one.
+        // Ignore responses to an earlier pre-vote.
         let own_term = self.ballot.term();
         let asked = if granted { own_term.next() } else { own_term };
         if self.role() == Role::PreCandidate && term == asked {
@@ -160,7 +164,7 @@ impl Raft {
         }
     }
 
-    /// Campaigns because the leader said so. There is no need to ask first.
+    /// Starts an election immediately at the leader's request, skipping the pre-vote.
     pub(crate) fn handle_timeout_now(&mut self, from: NodeId) {
         if self.role() == Role::Follower {
             self.outbox.notice(Notice::TimeoutNowReceived { from, term: self.ballot.term() });
@@ -168,7 +172,7 @@ impl Raft {
         }
     }
 
-    /// Handles the response to a heartbeat, after which a removed leader may go.
+    /// Handles a heartbeat response, which may let a removed leader step down.
     pub(crate) fn handle_heartbeat_response(&mut self, from: NodeId, context: &[u8]) {
         if let Some(mut leader) = self.as_leader() {
             let outlook = leader.handle_heartbeat_response(from, context);
@@ -176,7 +180,7 @@ impl Raft {
         }
     }
 
-    /// Counts this candidate's vote for itself, now that it is durable.
+    /// Counts a candidate's own vote if it has become durable.
     pub(crate) fn count_durable_vote(&mut self) {
         let (id, durable) = (self.config.id, self.writes.durable());
         let is_durable = durable.term == self.ballot.term() && durable.vote == id;
@@ -185,7 +189,8 @@ impl Raft {
         }
     }
 
-    /// Records the response to a request for a vote, before the vote is cast.
+    /// Emits a notice of the decision on a vote request. Call this before casting the vote, because
+    /// the notice reports the previous vote.
     pub(crate) fn notice_vote(
         &mut self,
         poll: Poll,
@@ -211,8 +216,8 @@ impl Raft {
         }
     }
 
-    /// Returns true if the vote of this term can go to `node`. Who knows the leader of the term
-    /// needs no other one, even if it has not voted.
+    /// Returns true if this node may vote for `node` in the current term. A node that knows the
+    /// term's leader grants no new vote, even if it has not voted.
     fn is_free_to_vote(&self, node: NodeId) -> bool {
         let vote = self.ballot.vote();
         (vote.is_none() && self.leader().is_none()) || vote == node
@@ -223,15 +228,15 @@ impl Raft {
         is_voter && self.can_vote() && !self.log.is_installing() && !self.writes.is_stalled()
     }
 
-    /// Returns true if the log holds whatever this node has ever acknowledged.
+    /// Returns true unless this node is recovering from a lost log.
     fn can_vote(&self) -> bool {
         self.lost_log == LostLog::No
     }
 
     fn start_campaign(&mut self, campaign: Campaign) {
         let term = self.ballot.term();
-        // A committed membership change that is not applied yet may add or remove voters. Counting
-        // those of before, two nodes could each find a majority.
+        // An unapplied, committed membership change may alter the voters. With an outdated voter
+        // set, two nodes could each win a majority.
         let can_campaign = self.role() != Role::Leader
             && self.is_promotable()
             && !self.log.has_unapplied_conf_change()
@@ -247,8 +252,8 @@ impl Raft {
         }
     }
 
-    /// Asks whether an election would be won. The term stays until then: a node that is cut off
-    /// would otherwise come back with a high term, and depose a working leader (Raft thesis, 9.6).
+    /// Starts a pre-vote. The term is not incremented, so a partitioned node does not return with a
+    /// high term and depose a healthy leader (Raft thesis, 9.6).
     fn ask_whether_to_campaign(&mut self) {
         let term = self.ballot.term();
         self.role.become_pre_candidate();
@@ -260,7 +265,7 @@ impl Raft {
             self.outbox.notice(Notice::VoteRequested { poll: Poll::Pre, to, last, term });
             self.outbox.send(to, term.next(), Body::PreVote { last_index, last_term });
         }
-        // This node's own consent promises nothing, so it counts at once.
+        // A pre-vote needs no storage, so this node's own counts immediately.
         self.count_vote(self.config.id, true);
     }
 
@@ -278,10 +283,10 @@ impl Raft {
             let body = Body::Vote { last_index, last_term, transfer };
             self.outbox.send_after_sync(to, term, body);
         }
-        // Its own vote is counted when it is durable: see `count_durable_vote`.
+        // The candidate's own vote counts only once it is durable. See `count_durable_vote`.
     }
 
-    /// Records the first response of a node and acts when the election is decided.
+    /// Records a node's vote, and changes role if that decides the election.
     fn count_vote(&mut self, from: NodeId, granted: bool) {
         let (role, term) = (self.role(), self.ballot.term());
         let poll = if role == Role::PreCandidate { Poll::Pre } else { Poll::Real };
@@ -299,7 +304,7 @@ impl Raft {
     }
 
     fn become_leader(&mut self) {
-        // If it steps down later, it waits with a timeout of its own like all others.
+        // Draw a new timeout for use after this leader steps down.
         self.timer.reset();
         let next = self.log.last_index().next();
         let max_inflight = self.config.max_inflight_messages;

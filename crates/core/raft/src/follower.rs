@@ -1,10 +1,10 @@
-//! What a node does with what the leader of its term sends.
+//! Handles appends, heartbeats and snapshots from the leader of the current term.
+//!
+//! `election` has already accepted the sender as the leader.
 //!
 //! Invariants:
-//! - An acknowledgement leaves only after what it acknowledges is durable.
-//! - What is committed is never replaced. A leader that asks for it is reported, not obeyed.
-//!
-//! Not here: whether the sender leads at all, which `election` has checked.
+//! - An acknowledgment is sent only after the acknowledged entries are durable.
+//! - Committed entries are never replaced. An attempt to replace one is a fatal error.
 
 use bytes::Bytes;
 
@@ -19,7 +19,7 @@ use crate::status::Role;
 use crate::types::{Entry, EntryId, Index, NodeId, Snapshot, Term};
 
 impl Raft {
-    /// Takes entries from the leader, or responds where the logs might match.
+    /// Appends entries from the leader, or rejects them with a hint of where the logs might match.
     pub(crate) fn handle_append(
         &mut self,
         from: NodeId,
@@ -31,27 +31,26 @@ impl Raft {
         if prev.index <= committed && self.log.term(prev.index).is_some_and(|it| it != prev.term) {
             return Err(StepError::CommittedConflict { index: prev.index });
         }
-        // An old append, or a leader that does not know this node's log yet. All of it up to the
-        // commit index is the leader's log too, so that says more than the append asked for.
+        // The append is stale, or the leader does not know this log yet. All committed entries
+        // match the leader's, so acknowledge the commit index.
         if prev.index < committed {
             self.acknowledge(from, committed);
             return Ok(());
         }
-        // What follows a snapshot is taken when the snapshot is installed; until then the
-        // append is as good as lost.
+        // Drop entries while a snapshot is being installed, as if the append had been lost.
         if self.log.is_installing() && !entries.is_empty() {
             return Ok(());
         }
         match self.log.try_append(prev, entries) {
             Appended::Matched(last) => {
-                // Beyond `last` this log may hold entries of an earlier leader, which the commit
-                // index does not mean (Raft paper, figure 2).
+                // Entries after `last` may be from an earlier leader and must not be committed
+                // (Raft paper, figure 2).
                 self.log.commit_to(commit.min(last));
                 self.acknowledge(from, last);
             }
             Appended::Mismatch => {
-                // The hint skips what cannot match, so that the leader finds the place in a few
-                // messages and not in one for each entry.
+                // The hint skips entries that cannot match, so the leader needs a few probes
+                // instead of one per entry.
                 let known = prev.index.min(self.log.last_index());
                 let (hint_index, hint_term) = self.log.find_conflict_by_term(known, prev.term);
                 let hint_term = hint_term.unwrap_or(Term::ZERO);
@@ -64,7 +63,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Takes a sign of life from the leader.
+    /// Handles a heartbeat from the leader: advances the commit index and responds.
     pub(crate) fn handle_heartbeat(
         &mut self,
         from: NodeId,
@@ -72,16 +71,16 @@ impl Raft {
         context: Bytes,
     ) -> Result<(), StepError> {
         let last_index = self.log.last_index();
-        // The leader names no index that this node has not acknowledged, and it acknowledges only
-        // what is durable. So the disk has lost entries, and this node's votes can no longer be
-        // trusted.
+        // The leader sends only indexes that this node acknowledged as durable. So the disk has
+        // lost entries, and this node's votes can no longer be trusted.
         if commit > last_index {
             return Err(StepError::LogLost { commit, last_index });
         }
         self.log.commit_to(commit);
         let (term, body) = (self.ballot.term(), Body::HeartbeatResponse { context });
-        // A leader that was removed goes when enough of the others have answered. If a crash took
-        // the news away again, they would need its vote for ever.
+        // Persist a commit index that covers a membership change before responding. A removed
+        // leader exits once a majority responds, and a follower that lost the commit in a crash
+        // would wait for that leader's vote forever.
         if self.log.has_conf_change(self.writes.durable().commit, self.log.commit()) {
             self.outbox.send_after_sync(from, term, body);
         } else {
@@ -90,12 +89,12 @@ impl Raft {
         Ok(())
     }
 
-    /// Takes a snapshot from the leader, unless the log holds it already.
+    /// Installs a snapshot from the leader, unless the log already contains its last entry.
     pub(crate) fn handle_snapshot(&mut self, from: NodeId, mut snapshot: Snapshot) {
         snapshot.meta.conf.normalize();
         let meta = &snapshot.meta;
-        // A second snapshot can wait for the first; and one that does not know this node as a
-        // member was not meant for it.
+        // Ignore a snapshot that is stale, omits this node from its membership, or arrives while
+        // another is being installed.
         let is_usable = meta.index > self.log.commit()
             && meta.conf.contains(self.config.id)
             && !self.log.is_installing();
@@ -105,8 +104,8 @@ impl Raft {
             self.log.install(snapshot);
             self.notice_members();
         } else if is_usable {
-            // The log is there, so the state machine can get there by itself. The snapshot proves
-            // only that the entries up to it are committed.
+            // The log already has these entries, so the snapshot only proves that they are
+            // committed.
             self.log.commit_to(id.index);
         }
         let commit = self.log.commit();
@@ -121,27 +120,28 @@ impl Raft {
         }
     }
 
-    /// Enters the first term after the loss of the log, if the message comes from a leader.
+    /// Starts refilling a lost log by entering a new, higher term, if `body` is a message from a
+    /// leader.
     pub(crate) fn begin_refilling(&mut self, known: Term, from: NodeId, term: Term, body: &Body) {
-        // A candidate must not learn of this node before it can refuse its vote, and the others
-        // have nothing to say to it yet.
+        // Ignore other messages. In particular, do not respond to a candidate before entering a
+        // term in which this node can safely reject its request.
         if !matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_)) {
             return;
         }
         let term = LostLog::first_term(known, term);
         self.lost_log = LostLog::Refilling;
         self.become_follower(term, NodeId::NONE);
-        // The leader believes that this node holds what it acknowledged, and would never send that
-        // again. The next one assumes nothing.
+        // Depose the leader, which would never resend entries that this node had acknowledged. The
+        // next leader probes from scratch.
         let body = Body::AppendResponse { index: Index::ZERO, reject: None };
         self.outbox.send_after_sync(from, term, body);
     }
 
-    /// Ends the time in which this node gives no vote, if its log is complete again.
+    /// Completes the refill and enables voting again if the durable log has caught up.
     pub(crate) fn end_refilling_if_due(&mut self) {
         let is_durable = self.writes.durable().term == self.ballot.term();
-        // An entry of this term comes from a leader that was elected without this node, and stands
-        // behind everything that this leader held before.
+        // An entry of the current term comes from a leader elected without this node, and follows
+        // all entries that the leader had at its election.
         let reaches = self.log.term(self.log.persisted()) == Some(self.ballot.term());
         if self.lost_log == LostLog::Refilling && is_durable && reaches && !self.log.is_installing()
         {
@@ -150,7 +150,7 @@ impl Raft {
         }
     }
 
-    /// Records the members that count now.
+    /// Emits a notice with the current membership.
     pub(crate) fn notice_members(&mut self) {
         let conf = self.membership.conf();
         let (voters, learners) = (conf.voters.clone(), conf.learners.clone());

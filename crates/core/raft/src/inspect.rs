@@ -1,4 +1,4 @@
-//! What a node reports about itself. Nothing here changes anything.
+//! Read-only accessors for a node's state.
 
 use std::collections::BTreeMap;
 
@@ -24,20 +24,20 @@ impl Raft {
         self.ballot.term()
     }
 
-    /// Returns true if this node leads and is transferring leadership.
+    /// Returns true if this node is the leader and is transferring leadership.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         self.role.leadership().is_some_and(|own| !own.transferee().is_none())
     }
 
-    /// Returns the part that the node plays in its term.
+    /// Returns the node's current role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role.role()
     }
 
-    /// Returns true if the node has lost its log and does not hold again what it acknowledged
-    /// before that. It gives no vote then.
+    /// Returns true if the node lost its log and has not yet recovered the entries that it had
+    /// acknowledged. It does not vote in this state.
     #[must_use]
     pub fn is_refilling(&self) -> bool {
         self.lost_log != LostLog::No
@@ -49,58 +49,58 @@ impl Raft {
         self.log.commit()
     }
 
-    /// Returns the members that count now: those as of the last membership change that was
-    /// applied or the last snapshot that was received.
+    /// Returns the membership in effect, as of the last applied membership change or the last
+    /// accepted snapshot.
     #[must_use]
     pub fn conf(&self) -> &ConfState {
         self.membership.conf()
     }
 
-    /// Returns the first index that the log holds, or would hold: the one after what was
-    /// compacted.
+    /// Returns the index that follows the last compacted entry, even if the log is empty.
     #[must_use]
     pub fn first_index(&self) -> Index {
         self.log.first_index()
     }
 
-    /// Returns the entry before the first one that the log holds.
+    /// Returns the ID of the last compacted entry, which precedes the first entry in the log.
     #[must_use]
     pub fn last_compacted(&self) -> EntryId {
         self.log.base()
     }
 
-    /// Returns where the log of a follower that waits for a snapshot probably ends.
+    /// Returns the estimated last index of `follower`, if this node is the leader and that follower
+    /// is waiting for a snapshot.
     #[must_use]
     pub fn stalled_at(&self, follower: NodeId) -> Option<Index> {
         self.role.leadership()?.progress().get(&follower)?.stalled_at()
     }
 
-    /// Returns the last entry of the log.
+    /// Returns the ID of the last log entry.
     #[must_use]
     pub fn last_entry(&self) -> EntryId {
         self.log.last()
     }
 
-    /// Returns the term of the entry at `index`, if the log holds it or has just compacted it.
+    /// Returns the term at `index`, if that entry is in the log or is the last compacted entry.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term(index)
     }
 
-    /// Returns entries of the log from `from` on, at least one if there is one, then up to
-    /// `max_bytes`. What was compacted is skipped.
+    /// Returns the entries starting at `from`, skipping compacted ones, up to `max_bytes` in total.
+    /// The first entry is included regardless of its size.
     #[must_use]
     pub fn entries_from(&self, from: Index, max_bytes: u64) -> Vec<Entry> {
         self.log.slice(from.max(self.log.first_index()), max_bytes)
     }
 
-    /// Iterates over the membership changes in the log that are not applied, committed or not.
+    /// Iterates over the unapplied membership changes in the log, whether committed or not.
     pub fn unapplied_conf_changes(&self) -> impl Iterator<Item = &Entry> {
         self.log.conf_changes(self.log.applied(), self.log.last_index())
     }
 
-    /// Returns true if a membership change may be pending, as far as this node knows. Another one
-    /// would become an empty entry now.
+    /// Returns true if a membership change may be pending, as far as this node knows. A new change
+    /// proposed now would be replaced by an empty entry.
     #[must_use]
     pub fn is_conf_change_pending(&self) -> bool {
         match self.role.leadership() {
@@ -109,7 +109,7 @@ impl Raft {
         }
     }
 
-    /// Returns a picture of the node's state.
+    /// Returns a copy of the node's current status.
     #[must_use]
     pub fn status(&self) -> Status {
         let (transferee, progress) = match self.role.leadership() {

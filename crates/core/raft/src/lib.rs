@@ -1,10 +1,13 @@
-//! Consensus as a value: a Raft core without input or output.
+//! A deterministic Raft core that performs no I/O.
 //!
-//! Ticks, messages, proposals and a seed come in; [`Ready`] values go out and say what must be
-//! durable before what may be sent or applied. The same inputs give the same outputs, always.
-//! The semantics are those of etcd's raft, so that nodes of both can form one group: pre-vote,
-//! quorum checks, learners, membership changes of one node that are active when applied, reads
-//! confirmed by a majority, leadership transfer, and storage writes that overlap.
+//! The inputs are ticks, messages, proposals and a seed. The outputs are [`Ready`] values, which
+//! list the entries to write and apply, the messages to send, and the order that durability
+//! requires. The same inputs always produce the same outputs. The crate uses no files, sockets,
+//! clocks, threads or global randomness, and treats entry payloads as opaque.
+//!
+//! The semantics match etcd's raft, so nodes of both implementations can form one group. This
+//! includes pre-vote, quorum checks, learners, single-node membership changes that take effect when
+//! applied, read index, leadership transfer and pipelined storage writes.
 //!
 //! ```text
 //! tick, step, propose, read_index ... -> Raft -> Ready { write, send, send after sync, apply }
@@ -12,7 +15,7 @@
 //!     persisted(number), set_applied(index), report_snapshot(id, ok) ...
 //! ```
 //!
-//! A group of one, whose driver has a perfect disk:
+//! A single-node group, with a driver that treats every write as instantly durable:
 //!
 //! ```
 //! use quoin_raft::{Config, ConfState, NodeId, Raft, Restored, Role};
@@ -54,27 +57,25 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # Who may change what
+//! # State ownership
 //!
-//! The state is grouped by owner. Fields are private, so these modules are the only ones that can
-//! break the promise of their group:
+//! Each part of the state belongs to one module, which keeps its fields private and enforces its
+//! invariant:
 //!
-//! | group | owner | promise |
+//! | state | module | invariant |
 //! |---|---|---|
-//! | term and vote | `ballot` | the term never goes back, one vote in a term |
-//! | role | `role` | only a candidate is elected; only a leader has followers to look after |
-//! | entries and their fate | `log` | what is committed never changes |
-//! | members | `membership` | there is always a voter |
-//! | writes in flight | `write_queue` | durable in order |
-//! | promises that were lost | `lost_log` | no vote before the log is there again |
-//! | messages | `outbox` | sent once, in order, promises after the sync |
-//! | leadership | `leader` | cannot touch term, vote or role |
+//! | term and vote | `ballot` | the term never decreases; one vote per term |
+//! | role | `role` | only a candidate becomes leader; only a leader tracks followers |
+//! | entries and their progress | `log` | committed entries never change |
+//! | membership | `membership` | there is always a voter |
+//! | in-flight writes | `write_queue` | writes become durable in order |
+//! | recovery from a lost log | `lost_log` | no voting until the log is refilled |
+//! | outgoing messages | `outbox` | sent once, in order; votes and acks only after the sync |
+//! | leader state | `leader` | cannot change the term, vote or role |
 //!
-//! The rules are in `raft::election` (who leads), `raft::follower` (what a leader's messages do)
-//! and below `leader` (replication, reads, transfer, the leader's own removal). No two modules need
-//! each other: everything points from the rules to the groups.
-//!
-//! Not here: files, sockets, clocks, threads, ambient randomness, the meaning of an entry's bytes.
+//! The protocol logic is in `raft::election` (elections), `raft::follower` (handling a leader's
+//! messages) and the submodules of `leader` (replication, reads, transfer and the leader's own
+//! removal). The logic modules depend on the state modules, never the reverse.
 
 mod ballot;
 mod config;

@@ -1,79 +1,79 @@
-//! The log in memory: a compacted prefix, the entries after it, and how far they are written,
-//! committed and applied.
+//! The in-memory log: a compacted prefix, the entries after it, and cursors for the written,
+//! committed and applied indexes.
 //!
-//! Storage is written in order by numbered writes, of which several may be in flight. A write makes
-//! the log durable up to its last index. Replacing entries lowers that index in the writes in
-//! flight, so an old write never makes newer entries with the same indexes count as durable, not
-//! even if the replacement is replaced back by the original entries.
+//! Storage writes are numbered and complete in order, and several may be in flight. Each write
+//! makes the log durable up to its last index. Truncating the log lowers that index in all
+//! in-flight writes. An old write therefore never marks newer entries at the same indexes as
+//! durable, even if the original entries are later restored.
 //!
 //! Invariants:
-//! - `base <= applied <= applying <= commit <= last`, and `applying <= persisted` unless a
-//!   snapshot is being installed.
+//! - `base <= applied <= applying <= commit <= last`, and `applying <= persisted` unless a snapshot
+//!   is being installed.
 //! - `persisted <= writing <= last`.
 //! - Entries up to `commit` never change.
 //!
-//! Not here: who may append, when something is committed.
+//! The callers decide when to append and commit.
 
 use std::collections::VecDeque;
 
 use crate::types::{Entry, EntryId, EntryKind, Index, Snapshot, Term};
 
-/// A write to storage that has been handed out and not yet been acknowledged.
+/// A storage write that was issued to the driver but is not yet acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct Write {
     number: u64,
-    /// The log is durable up to here once the write and all before it are.
+    /// The log is durable up to this index once this write and all earlier writes complete.
     durable_to: Index,
     installs_snapshot: bool,
 }
 
-/// A received snapshot on its way to storage and state machine.
+/// A received snapshot that storage and the state machine have not installed yet.
 #[derive(Clone, Debug)]
 struct Install {
     snapshot: Snapshot,
     is_handed_out: bool,
 }
 
-/// Entries handed out to be applied, with their size.
+/// A batch of committed entries delivered to the driver: its last index and its size.
 #[derive(Clone, Copy, Debug)]
 struct Batch {
     last: Index,
     bytes: u64,
 }
 
-/// What an append from a leader came to.
+/// The result of appending entries from a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Appended {
-    /// The logs are equal up to this index.
+    /// The log matches the leader's up to this index.
     Matched(Index),
-    /// The entry before the new ones is missing or another one.
+    /// The entry preceding the new entries is missing or has a different term.
     Mismatch,
-    /// An entry contradicts a committed one. Nothing was changed.
+    /// The entry at this index conflicts with a committed entry. The log is unchanged.
     Contradiction(Index),
 }
 
-/// The log of one node.
+/// A node's in-memory log.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
     /// The last compacted entry.
     base: EntryId,
     entries: VecDeque<Entry>,
-    /// The last index handed out to be written.
+    /// The last index issued to the driver for writing.
     writing: Index,
-    /// The last index up to which storage is known to hold this very log.
+    /// Storage is known to match this log up to this index.
     persisted: Index,
     writes: VecDeque<Write>,
     commit: Index,
-    /// The last index handed out to be applied.
+    /// The last index delivered to the driver for applying.
     applying: Index,
-    /// The entries after `applied` up to `applying`, as they were handed out.
+    /// The delivered batches that cover the entries after `applied`, up to `applying`.
     batches: VecDeque<Batch>,
     applied: Index,
     install: Option<Install>,
 }
 
 impl Log {
-    /// Takes over a durable log. The caller has checked it.
+    /// Creates a log from durable entries that the caller has validated.
     pub(crate) fn new(base: EntryId, entries: Vec<Entry>, commit: Index, applied: Index) -> Self {
         let last = base.index + entries.len() as u64;
         assert!(base.index <= applied && applied <= commit && commit <= last);
@@ -96,22 +96,20 @@ impl Log {
         self.base
     }
 
-    /// Returns the first index that can be read.
+    /// Returns the index that follows the last compacted entry.
     pub(crate) fn first_index(&self) -> Index {
         self.base.index.next()
     }
 
-    /// Returns the last entry, or the compacted one before an empty log.
+    /// Returns the ID of the last entry, or of the last compacted entry if the log is empty.
     pub(crate) fn last(&self) -> EntryId {
         self.entries.back().map_or(self.base, Entry::id)
     }
 
-    /// Returns the index of the last entry.
     pub(crate) fn last_index(&self) -> Index {
         self.base.index + self.entries.len() as u64
     }
 
-    /// Returns the commit index.
     pub(crate) fn commit(&self) -> Index {
         self.commit
     }
@@ -121,7 +119,7 @@ impl Log {
         self.applied
     }
 
-    /// Returns the index up to which storage is known to hold this very log.
+    /// Returns the index up to which storage is known to match this log.
     pub(crate) fn persisted(&self) -> Index {
         self.persisted
     }
@@ -131,7 +129,7 @@ impl Log {
         self.install.is_some()
     }
 
-    /// Returns the term of the entry at `index`, also of the last compacted one.
+    /// Returns the term at `index`, if that entry is in the log or is the last compacted entry.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -139,26 +137,28 @@ impl Log {
         self.get(index).map(|entry| entry.term)
     }
 
-    /// Returns true if the log holds this entry, or has just compacted it.
+    /// Returns true if the log's term at `id.index` equals `id.term`. The last compacted entry
+    /// counts.
     pub(crate) fn match_term(&self, id: EntryId) -> bool {
         self.term(id.index) == Some(id.term)
     }
 
-    /// Returns true if a log that ends with `last` is at least as up to date as this one.
+    /// Returns true if a log whose last entry is `last` is at least as up to date as this log.
     pub(crate) fn is_up_to_date(&self, last: EntryId) -> bool {
         let own = self.last();
-        // The term goes before the length (Raft paper, 5.4.1): a long log from an old term may
-        // lack what a shorter one from a later term has committed.
+        // Compare terms before lengths (Raft paper, 5.4.1): a long log from an old term may lack
+        // entries committed in a later term.
         (last.term, last.index) >= (own.term, own.index)
     }
 
-    /// Returns entries from `from` on, at least one if there is one, then up to `max_bytes`.
+    /// Returns the entries starting at `from`, up to `max_bytes` in total. The first entry is
+    /// included regardless of its size.
     pub(crate) fn slice(&self, from: Index, max_bytes: u64) -> Vec<Entry> {
         let mut bytes = 0u64;
         let mut taken = Vec::new();
         for entry in self.range(from, self.last_index()) {
             bytes = bytes.saturating_add(entry.size());
-            // One entry always goes, or one that is larger than the bound would block the follower.
+            // Always include one entry, or an oversized entry would block the follower forever.
             if bytes > max_bytes && !taken.is_empty() {
                 break;
             }
@@ -167,14 +167,15 @@ impl Log {
         taken
     }
 
-    /// Guesses where this log and another one part, when all that is known of the other is that
-    /// it holds `term` at `index`: returns the last index up to there with at most that term,
-    /// and its term, or no term where this log cannot tell.
+    /// Finds the last index at which this log could match another log that has `term` at `index`.
+    ///
+    /// Returns the highest index up to `index` whose term is at most `term`, and that entry's term.
+    /// The term is `None` if the index is compacted or beyond the end of this log.
     pub(crate) fn find_conflict_by_term(&self, index: Index, term: Term) -> (Index, Option<Term>) {
         let mut guess = index;
-        // Terms never decrease along a log, so the other log has no entry of a later term than
-        // `term` up to `index`. One response skips whole terms, where the paper goes back by
-        // entries.
+        // Terms never decrease along a log, so the other log has no term above `term` up to
+        // `index`. This skips whole terms per round trip, whereas the Raft paper backs up one entry
+        // at a time.
         loop {
             match self.term(guess) {
                 Some(own) if own > term && guess > Index::ZERO => guess = guess.prev(),
@@ -183,29 +184,29 @@ impl Log {
         }
     }
 
-    /// Appends entries of the leader that this node is.
+    /// Appends an entry created by this node as the leader.
     pub(crate) fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index().next(), "a log has no gaps");
         self.entries.push_back(entry);
     }
 
-    /// Takes entries after `prev` from a leader. What is there already stays; what contradicts
-    /// is replaced, with everything after it. The entries are consecutive.
+    /// Appends consecutive entries from a leader after `prev`. Matching entries are kept. The first
+    /// conflicting entry and all entries after it are replaced.
     pub(crate) fn try_append(&mut self, prev: EntryId, mut entries: Vec<Entry>) -> Appended {
-        // The consistency check of the paper (5.3): by induction, logs that agree here agree on
-        // everything before.
+        // The consistency check (Raft paper, 5.3): by induction, logs that match at `prev` match on
+        // all earlier entries.
         if !self.match_term(prev) {
             return Appended::Mismatch;
         }
         let last = prev.index + entries.len() as u64;
-        // Appends are delayed and repeated. Cutting the log off at `prev` for an old one would lose
-        // entries that this node has acknowledged since, so only a real conflict truncates.
+        // Truncate only on a real conflict. Appends can be delayed or duplicated, and truncating at
+        // `prev` for a stale one would drop entries that this node has since acknowledged.
         let Some(known) = entries.iter().position(|entry| !self.match_term(entry.id())) else {
             return Appended::Matched(last);
         };
         let from = prev.index + known as u64 + 1;
-        // A correct leader holds every committed entry. If this one does not, a disk has lost or
-        // changed something, and following it would spread the damage.
+        // A correct leader has every committed entry. A conflict here means that a disk lost or
+        // changed data, and obeying the leader would spread the corruption.
         if from <= self.commit {
             return Appended::Contradiction(from);
         }
@@ -214,17 +215,17 @@ impl Log {
         Appended::Matched(last)
     }
 
-    /// Raises the commit index.
+    /// Advances the commit index to `index`. Never lowers it.
     pub(crate) fn commit_to(&mut self, index: Index) {
-        assert!(index <= self.last_index(), "nothing is committed that is not in the log");
+        assert!(index <= self.last_index(), "the commit index must be within the log");
         self.commit = self.commit.max(index);
     }
 
-    /// Replaces the whole log by a snapshot, which is then to be handed out and installed.
+    /// Replaces the whole log with a snapshot, which the next `Ready` delivers for installation.
     pub(crate) fn install(&mut self, snapshot: Snapshot) {
         assert!(snapshot.meta.index > self.commit, "a snapshot must not lose committed entries");
-        // Up to the commit index the old log is a prefix of what the snapshot stands for. What is
-        // beyond may differ from it, and so may whatever the writes in flight still bring.
+        // The old log is a prefix of the snapshot only up to the commit index. Later entries,
+        // including those in in-flight writes, may conflict with it.
         self.persisted = self.persisted.min(self.commit);
         for write in &mut self.writes {
             write.durable_to = Index::ZERO;
@@ -236,13 +237,14 @@ impl Log {
         self.install = Some(Install { snapshot, is_handed_out: false });
     }
 
-    /// Returns true if there is something to write.
+    /// Returns true if there are entries or a snapshot that have not been issued for writing.
     pub(crate) fn has_unwritten(&self) -> bool {
         self.writing < self.last_index()
             || self.install.as_ref().is_some_and(|it| !it.is_handed_out)
     }
 
-    /// Hands out what is to be written: a snapshot, then the entries after it.
+    /// Issues write `number` and returns its contents: the pending snapshot, if any, and the
+    /// unwritten entries.
     pub(crate) fn next_unwritten(&mut self, number: u64) -> (Option<Snapshot>, Vec<Entry>) {
         let snapshot = self.install.as_mut().filter(|it| !it.is_handed_out).map(|it| {
             it.is_handed_out = true;
@@ -256,13 +258,13 @@ impl Log {
         (snapshot, entries)
     }
 
-    /// Takes the news that the writes up to `number` are durable.
+    /// Records that all writes up to `number` are durable.
     pub(crate) fn written_to(&mut self, number: u64) {
         while let Some(write) = self.writes.front().copied().filter(|it| it.number <= number) {
             self.writes.pop_front();
             self.persisted = self.persisted.max(write.durable_to);
-            // Only now has the state machine taken the snapshot over; entries that were handed out
-            // before it are part of it.
+            // The state machine has now installed the snapshot, which supersedes all entries
+            // delivered before it.
             if write.installs_snapshot {
                 self.install = None;
                 self.applying = self.base.index;
@@ -272,8 +274,8 @@ impl Log {
         }
     }
 
-    /// Hands out entries to be applied: committed, durable here, each once, while less than
-    /// `max_bytes` wait to be applied.
+    /// Returns the next entries to apply, which are both committed and locally durable. Each entry
+    /// is returned once, and at most `max_bytes` are outstanding at a time.
     pub(crate) fn next_committed(&mut self, max_bytes: u64) -> Vec<Entry> {
         let Some(batch) = self.next_batch(max_bytes) else { return Vec::new() };
         let entries = self.range(self.applying.next(), batch.last).cloned().collect();
@@ -282,31 +284,31 @@ impl Log {
         entries
     }
 
-    /// Records that the state machine has applied the log up to `index`. News that a snapshot
-    /// has overtaken are ignored.
+    /// Records that the state machine has applied the log up to `index`. Ignores an index that is
+    /// stale or superseded by a snapshot.
     pub(crate) fn applied_to(&mut self, index: Index) {
         if index <= self.applied || self.is_installing() {
             return;
         }
-        assert!(index <= self.applying, "{index} was applied, but not handed out");
+        assert!(index <= self.applying, "index {index} was applied but never delivered");
         self.applied = index;
         while self.batches.front().is_some_and(|it| it.last <= index) {
             self.batches.pop_front();
         }
     }
 
-    /// Returns true if a committed membership change waits to be applied, or if a snapshot that
-    /// may contain one does.
+    /// Returns true if a committed membership change is unapplied, or if a snapshot that may
+    /// contain one is being installed.
     pub(crate) fn has_unapplied_conf_change(&self) -> bool {
         self.is_installing() || self.has_conf_change(self.applied, self.commit)
     }
 
-    /// Returns true if there is a membership change after `after` up to `to`.
+    /// Returns true if there is a membership change in the index range `(after, to]`.
     pub(crate) fn has_conf_change(&self, after: Index, to: Index) -> bool {
         self.conf_changes(after, to).next().is_some()
     }
 
-    /// Iterates over the membership changes after `after` up to `to`.
+    /// Iterates over the membership changes in the index range `(after, to]`.
     pub(crate) fn conf_changes(&self, after: Index, to: Index) -> impl Iterator<Item = &Entry> {
         let from = after.max(self.base.index).next();
         self.range(from, to.max(self.base.index)).filter(|entry| match entry.kind {
@@ -315,24 +317,26 @@ impl Log {
         })
     }
 
-    /// Forgets the entries up to `to`, which must have been applied.
+    /// Discards the entries up to and including `to`, which must have been applied.
     pub(crate) fn compact(&mut self, to: Index) {
         if to <= self.base.index {
             return;
         }
         assert!(to <= self.applied, "compaction to {to} beyond applied index {}", self.applied);
-        // The term of the last compacted entry stays: the next append is checked against it.
+        // Keep the last compacted entry's term for the consistency check of the next append.
         let term = self.term(to).expect("an applied entry after the base is in the log");
         self.entries.drain(..self.offset(to.next()));
         self.base = EntryId { index: to, term };
     }
 
-    /// Takes compacted entries back; the first one becomes the base. Returns false, and changes
-    /// nothing, unless they are consecutive and end with the present base.
+    /// Restores compacted entries to the front of the log. The first entry becomes the new base.
+    ///
+    /// Returns false and changes nothing unless the entries are consecutive and the last one is the
+    /// current base.
     pub(crate) fn prepend(&mut self, entries: Vec<Entry>) -> bool {
         let is_consecutive = entries.windows(2).all(|pair| pair[1].index == pair[0].index.next());
         let joins = entries.last().map(Entry::id) == Some(self.base);
-        // While a snapshot is installed the base says where applying continues.
+        // During a snapshot installation, the base marks where applying resumes and must not move.
         if !is_consecutive || !joins || self.is_installing() {
             return false;
         }
@@ -347,7 +351,7 @@ impl Log {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Iterates over the entries from `from` to `to`, both included. All of them must exist.
+    /// Iterates over the entries in `from..=to`, all of which must exist.
     fn range(&self, from: Index, to: Index) -> impl Iterator<Item = &Entry> {
         let end = self.offset(to.next());
         self.entries.range(self.offset(from).min(end)..end)
@@ -362,16 +366,16 @@ impl Log {
         self.entries.truncate(self.offset(from));
         self.writing = self.writing.min(kept);
         self.persisted = self.persisted.min(kept);
-        // The writes in flight carry the replaced entries. Their acknowledgement must not count for
-        // the new ones at the same indexes: this node would vouch for entries it can still lose.
+        // In-flight writes contain the truncated entries. Their completion must not mark the
+        // replacements as durable, or this node would acknowledge entries that it can still lose.
         for write in &mut self.writes {
             write.durable_to = write.durable_to.min(kept);
         }
     }
 
     fn next_batch(&self, max_bytes: u64) -> Option<Batch> {
-        // Others may have committed what this disk has not taken yet. If it were applied now, a
-        // crash would leave a state machine that is ahead of its own log.
+        // A quorum may commit entries that are not yet durable here. Applying them now could leave
+        // the state machine ahead of its own log after a crash.
         let end = self.commit.min(self.persisted);
         if self.is_installing() || end <= self.applying {
             return None;
@@ -380,7 +384,8 @@ impl Log {
         let mut batch = Batch { last: self.applying, bytes: 0 };
         for entry in self.range(self.applying.next(), end) {
             let bytes = batch.bytes.saturating_add(entry.size());
-            // With nothing under way one entry always goes, or a large one would never be applied.
+            // If nothing is outstanding, always deliver one entry, or an oversized entry would
+            // never be applied.
             let is_first = waiting == 0 && batch.bytes == 0;
             if waiting.saturating_add(bytes) > max_bytes && !is_first {
                 break;

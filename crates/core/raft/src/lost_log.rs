@@ -1,45 +1,47 @@
-//! How a node comes back whose disk has lost the log.
+//! Lets a node rejoin its group safely after losing its log.
 //!
-//! It does not know any more which term it was in, whom it voted for, and what it acknowledged. A
-//! second vote in a term could elect a second leader; a vote that is given with a shorter log could
-//! elect a leader that lacks committed entries; and a leader that counts on what was lost here
-//! would never send it again. So the node comes back in three steps:
+//! The node no longer knows its term, its vote or which entries it acknowledged. That creates three
+//! risks. A second vote in one term could elect a second leader. A vote based on the shorter log
+//! could elect a leader that lacks committed entries. And the current leader would never resend the
+//! entries that the node had acknowledged. The node therefore rejoins in three steps:
 //!
-//! 1. *Listening*: it answers nobody until it hears from a leader. Then it enters a term that is
-//!    later than any in which it can have voted, and says so, which deposes that leader.
-//! 2. *Refilling*: it takes and acknowledges entries, but gives no vote and never campaigns. So the
-//!    next leader is elected by a majority without this node. In that majority is another holder of
-//!    each entry that was committed with the help of this one.
-//! 3. Its log is durable up to an entry of its present term: it holds all that this leader held
-//!    when it was elected. From then on the node is like any other.
+//! 1. *Listening*: it ignores all messages until it hears from a leader. It then enters a term
+//!    higher than any in which it could have voted, and responds with that term, which deposes the
+//!    leader.
+//! 2. *Refilling*: it accepts and acknowledges entries, but neither votes nor campaigns. The next
+//!    leader is thus elected by a majority that excludes this node. For every entry committed with
+//!    this node's help, that majority includes another node that has the entry.
+//! 3. Once its log is durable up to an entry of its current term, it has every entry that the
+//!    leader had when elected. It then behaves like any other node.
 //!
-//! A group that has no majority without this node stays without a leader. Before a driver gives up
-//! a log, it must know that there is one, and until it is refilled no other voter should be
-//! removed.
+//! A group that has no majority without this node cannot elect a leader. The driver must verify
+//! that such a majority exists before discarding a log, and no other voter should be removed until
+//! the refill completes.
 //!
-//! Not here: how damage is found, and who decides that the log is lost.
+//! Detecting corruption and deciding to discard the log are the driver's job.
 
 use crate::types::Term;
 use crate::validate;
 
-/// By how many terms the first one after a loss is later than the latest that is known. The node
-/// may have voted in a term of which nobody else has heard; with pre-vote, that is the next one.
+/// Number of terms to skip past the latest known term after losing the log. The node may have voted
+/// in a term that no other node has seen. With pre-vote, that can only be the next term.
 const TERMS_SKIPPED: u64 = 100;
 
-/// What a node remembers of its promises.
+/// A node's progress in recovering from a lost log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LostLog {
-    /// All of them.
+    /// The log is intact or fully refilled.
     No,
-    /// Nothing but that it has been in this term.
+    /// The node is waiting to hear from a leader. `known` is its latest known term from before the
+    /// loss.
     Listening { known: Term },
-    /// That all of them were made in earlier terms.
+    /// The node has entered a term above all its lost votes and is receiving the log.
     Refilling,
 }
 
 impl LostLog {
-    /// Continues with what was restored: the latest term before the loss that is known, if there
-    /// was one, and the term that is durable since.
+    /// Derives the state at startup. `before` is the latest known term before the loss, or `None`
+    /// if the log was not lost. `since` is the term in the current hard state.
     pub(crate) fn restored(before: Option<Term>, since: Term) -> Self {
         match before {
             None => Self::No,
@@ -48,7 +50,7 @@ impl LostLog {
         }
     }
 
-    /// Returns the term to enter when a leader of `heard` is heard of.
+    /// Returns the term to enter on first hearing from a leader in term `heard`.
     pub(crate) fn first_term(known: Term, heard: Term) -> Term {
         Term(known.max(heard).0.saturating_add(TERMS_SKIPPED).min(validate::LIMIT))
     }

@@ -1,62 +1,63 @@
-//! Who counts: membership changes of one node, active when they are applied.
+//! The group's membership. Changes affect one node at a time and take effect when applied.
 //!
-//! Invariant: there is always a voter, once there was one.
+//! Invariant: once the group has a voter, it always has at least one.
 
 use crate::types::{ConfChange, ConfChangeKind, ConfState};
 
-/// The members that count now.
+/// The membership currently in effect.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     conf: ConfState,
-    /// While a snapshot waits to be installed: the members as of the entries applied so far.
+    /// While a snapshot is being installed, the older membership as of the last applied entry.
     overtaken: Option<ConfState>,
 }
 
 impl Membership {
-    /// Starts with the members as of the applied index.
+    /// Creates the membership from its state at the applied index.
     pub(crate) fn new(mut conf: ConfState) -> Self {
         conf.normalize();
         Self { conf, overtaken: None }
     }
 
-    /// Returns the members that count.
+    /// Returns the membership currently in effect.
     pub(crate) fn conf(&self) -> &ConfState {
         &self.conf
     }
 
-    /// Returns true while the state machine still applies what a snapshot has overtaken.
+    /// Returns true while a snapshot is being installed and the state machine may still apply older
+    /// entries.
     pub(crate) fn is_overtaken(&self) -> bool {
         self.overtaken.is_some()
     }
 
-    /// Applies a change and returns the members as of its entry.
+    /// Applies a change and returns the membership as of that change's entry.
     pub(crate) fn apply(&mut self, change: ConfChange) -> &ConfState {
         let conf = self.overtaken.as_mut().unwrap_or(&mut self.conf);
         *conf = changed(conf, change);
         conf
     }
 
-    /// Takes over the members of a snapshot that is to be installed.
+    /// Adopts the membership of a snapshot that is about to be installed.
     pub(crate) fn install(&mut self, conf: ConfState) {
-        // The members of the snapshot count at once: the leader counts them already. But entries
-        // that were handed out before are still applied, to the members of their own time.
+        // The snapshot's membership takes effect immediately, because the leader already uses it.
+        // Entries delivered earlier are still applied, so keep the old membership for them.
         self.overtaken = Some(std::mem::replace(&mut self.conf, conf));
     }
 
-    /// Ends the installation: nothing older than the snapshot is applied any more.
+    /// Completes the snapshot installation. No older entries are applied after this.
     pub(crate) fn installed(&mut self) {
         self.overtaken = None;
     }
 }
 
-/// Returns the members after a change, or the same members if it changes nothing.
+/// Returns the membership that results from applying `change` to `conf`.
 fn changed(conf: &ConfState, change: ConfChange) -> ConfState {
     let ConfChange { kind, node } = change;
     let mut after = conf.clone();
     if node.is_none() || kind == ConfChangeKind::Update {
         return after;
     }
-    // Whatever it was before: that makes promotion and demotion the same as addition.
+    // Remove the node from both lists first, so that promotion and demotion work like an addition.
     after.voters.retain(|&voter| voter != node);
     after.learners.retain(|&learner| learner != node);
     match kind {
@@ -65,7 +66,8 @@ fn changed(conf: &ConfState, change: ConfChange) -> ConfState {
         ConfChangeKind::Remove | ConfChangeKind::Update => {}
     }
     after.normalize();
-    // Without voters nothing could ever be committed again, not even the way back.
+    // Ignore a change that removes the last voter: the group could never commit again, not even a
+    // change that undoes it.
     if after.voters.is_empty() && !conf.voters.is_empty() { conf.clone() } else { after }
 }
 
@@ -86,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_moves_one_node() {
+    fn change_affects_one_node() {
         check(ConfChangeKind::AddVoter, 4, &conf(&[1, 2, 4], &[3]));
         check(ConfChangeKind::AddVoter, 3, &conf(&[1, 2, 3], &[]));
         check(ConfChangeKind::AddLearner, 2, &conf(&[1], &[2, 3]));
@@ -96,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_voter_stays() {
+    fn last_voter_is_never_removed() {
         let mut membership = Membership::new(conf(&[1], &[2]));
         let change = |kind| ConfChange { kind, node: NodeId(1) };
         assert_eq!(membership.apply(change(ConfChangeKind::Remove)), &conf(&[1], &[2]));
@@ -104,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_a_snapshot_has_overtaken_do_not_touch_its_members() {
+    fn changes_older_than_snapshot_do_not_affect_its_membership() {
         let mut membership = Membership::new(conf(&[1, 2], &[]));
         membership.install(conf(&[1, 2, 3, 4], &[]));
         let change = ConfChange { kind: ConfChangeKind::AddVoter, node: NodeId(3) };

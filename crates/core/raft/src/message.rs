@@ -1,7 +1,7 @@
-//! What nodes say to each other: one message type, one variant per kind, each with its own fields.
+//! The messages that nodes exchange, with one `Body` variant per kind.
 //!
-//! Every kind that etcd's raft sends over the network is here, with everything raftpb carries for
-//! it. The requests that raft sends to itself (campaign, beat, storage) are methods instead.
+//! This covers every message that etcd's raft sends over the network, with all of its raftpb
+//! fields. etcd's local messages (campaign, beat, storage) are methods here instead.
 
 use bytes::Bytes;
 
@@ -12,20 +12,20 @@ use crate::types::{Entry, EntryKind, Index, NodeId, Snapshot, Term};
 pub struct Message {
     /// The receiver.
     pub to: NodeId,
-    /// The sender. (On the wire a [`Body::TransferLeader`] names the transferee here.)
+    /// The sender. On the wire, a [`Body::TransferLeader`] uses this field for the transferee.
     pub from: NodeId,
-    /// The sender's term; 0 for forwarded proposals and read requests. A pre-vote carries the
-    /// term that its sender would campaign for, a granted pre-vote response repeats it.
+    /// The sender's term, or 0 for forwarded proposals and read requests. A pre-vote carries the
+    /// term that its sender would campaign in, and a granted pre-vote response echoes that term.
     pub term: Term,
-    /// What is said.
+    /// The message kind and its fields.
     pub body: Body,
 }
 
 /// The content of a [`Message`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// A leader's entries after (`prev_index`, `prev_term`). Without entries it is a probe, or
-    /// the news of a commit index.
+    /// The leader's entries after (`prev_index`, `prev_term`). An empty append is a probe or a
+    /// commit index update.
     Append {
         /// The index before the first entry.
         prev_index: Index,
@@ -38,17 +38,17 @@ pub enum Body {
     },
     /// The response to an append or a snapshot.
     AppendResponse {
-        /// If accepted: the last index up to which the logs are known to match and the sender's
-        /// log is durable. If rejected: the `prev_index` that did not match.
+        /// If accepted, the last index up to which the follower's log is durable and matches the
+        /// leader's. If rejected, the `prev_index` that did not match.
         index: Index,
-        /// Present if the append did not fit.
+        /// Set if the append failed the log consistency check.
         reject: Option<Rejection>,
     },
-    /// A leader's sign of life.
+    /// A leader's heartbeat.
     Heartbeat {
-        /// The commit index, at most what the receiver is known to hold.
+        /// The leader's commit index, capped at the receiver's match index.
         commit: Index,
-        /// Bytes to be returned unchanged: they identify a read round.
+        /// Identifies a read round. The receiver echoes it unchanged.
         context: Bytes,
     },
     /// The response to a heartbeat.
@@ -62,15 +62,17 @@ pub enum Body {
         last_index: Index,
         /// The term of the candidate's last entry.
         last_term: Term,
-        /// Set if the leader asked for this election: voters then ignore the leader's lease.
+        /// Set if a leadership transfer triggered this election. Voters then ignore the leader
+        /// lease.
         transfer: bool,
     },
     /// The response to a vote request.
     VoteResponse {
-        /// Set if the vote was refused.
+        /// Set if the vote was rejected.
         reject: bool,
     },
-    /// A question: would you vote for me in this term? Nobody changes state over it.
+    /// Asks whether the receiver would vote for the sender in the message's term. Does not change
+    /// any node's term or vote.
     PreVote {
         /// The candidate's last index.
         last_index: Index,
@@ -79,40 +81,41 @@ pub enum Body {
     },
     /// The response to a pre-vote.
     PreVoteResponse {
-        /// Set if the vote would be refused.
+        /// Set if the vote would be rejected.
         reject: bool,
     },
-    /// State in place of entries that the leader has dropped. A core sends it without data: the
-    /// sender fills [`Snapshot::data`] and may take any later index, with its term and members.
+    /// A snapshot that replaces entries the leader has compacted. The core emits it without data.
+    /// The driver fills in [`Snapshot::data`], and may substitute a later index with its term and
+    /// membership.
     Snapshot(Snapshot),
     /// Proposals forwarded to the leader.
     Propose {
-        /// The kinds and payloads, appended together or not at all.
+        /// The proposals, which the leader appends all together or not at all.
         entries: Vec<Proposal>,
     },
-    /// The wish that leadership moves; followers forward it to the leader.
+    /// A request to transfer leadership. Followers forward it to the leader.
     TransferLeader {
-        /// The node that shall lead.
+        /// The node that should become the leader.
         transferee: NodeId,
     },
-    /// The leader tells a caught-up node to campaign at once.
+    /// The leader's instruction to a caught-up transferee to campaign immediately.
     TimeoutNow,
     /// A read request forwarded to the leader.
     ReadIndex {
-        /// The requester's identification of the read.
+        /// An opaque ID that the requester chose for the read.
         context: Bytes,
     },
     /// The leader's response to a forwarded read request.
     ReadIndexResponse {
         /// The index that must be applied before the read is served.
         index: Index,
-        /// The requester's identification of the read.
+        /// The context from the request.
         context: Bytes,
     },
 }
 
 impl Body {
-    /// Returns the name that etcd gives to this kind of message.
+    /// Returns etcd's name for this kind of message, such as `MsgApp`.
     pub(crate) fn etcd_name(&self) -> &'static str {
         match self {
             Self::Append { .. } => "MsgApp",
@@ -133,16 +136,16 @@ impl Body {
     }
 }
 
-/// What becomes an entry once a leader has given it a term and an index.
+/// An entry to append, before the leader assigns its term and index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// What the payload is for.
+    /// The type of the payload.
     pub kind: EntryKind,
     /// The payload, opaque to this crate.
     pub data: Bytes,
 }
 
-/// What a follower that could not take an append knows about its own log.
+/// A follower's hint about its log, sent when it rejects an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejection {
     /// The highest index at which the logs might match.

@@ -1,188 +1,187 @@
-//! What happened to a node that an operator wants to read about: elections, votes, who was notified
-//! of what.
+//! Events for the operator's log, such as elections, votes and leadership transfers.
 //!
-//! They are values, because this crate writes no log. They change nothing, so a driver that does
-//! not want them may leave them: a node keeps at most [`NOTICES_MAX`] and drops what comes after.
-//!
-//! Not here: the texts, which are the server's.
+//! This crate does no logging, so it returns events as values and the server formats them. They do
+//! not affect behavior, and a driver may ignore them: a node buffers at most [`NOTICES_MAX`] and
+//! drops the rest.
 
 use crate::status::Role;
 use crate::types::{EntryId, Index, NodeId, Term};
 
-/// Notices that are kept for who takes them. A turn makes a handful; only a flood of messages with
-/// terms that have passed makes more, and nobody misses the rest of that.
+/// Maximum number of buffered notices. A turn normally produces only a few. Only a flood of
+/// messages from old terms exceeds the limit, and dropping those notices is harmless.
 pub const NOTICES_MAX: usize = 256;
 
-/// Something that happened to a node.
+/// An event on this node that an operator may want logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// The node began, as a follower in this term.
+    /// The node started as a follower.
     Started {
-        /// The members as of the entries that were applied.
+        /// The members as of the applied index.
         peers: Vec<NodeId>,
-        /// The term it restored.
+        /// The restored term.
         term: Term,
-        /// The highest index it knows to be committed.
+        /// The commit index.
         commit: Index,
-        /// The highest index that is applied.
+        /// The applied index.
         applied: Index,
-        /// The last entry of its log.
+        /// The last log entry.
         last: EntryId,
     },
-    /// It campaigns, or asks first whether it should; the term is the one before.
+    /// The node started an election or a pre-vote.
     ElectionStarted {
-        /// The term in which nobody led.
+        /// The node's term before the election.
         term: Term,
     },
-    /// It plays another part, or the same part in another term.
+    /// The node changed its role, or entered a new term in the same role.
     Became {
-        /// The part.
+        /// The new role.
         role: Role,
-        /// Its term.
+        /// The node's term.
         term: Term,
     },
-    /// It asked for a vote.
+    /// The node sent a vote or pre-vote request.
     VoteRequested {
-        /// What was asked.
+        /// Whether this is a pre-vote or a real vote.
         poll: Poll,
-        /// Who was asked.
+        /// The voter that the request was sent to.
         to: NodeId,
-        /// The last entry of its log.
+        /// The node's last log entry.
         last: EntryId,
-        /// Its term.
+        /// The node's term.
         term: Term,
     },
-    /// It got an answer to such a request, its own included.
+    /// The node received a vote or pre-vote response, or counted its own vote.
     VoteReceived {
-        /// What was asked.
+        /// Whether this is a pre-vote or a real vote.
         poll: Poll,
-        /// Who answered.
+        /// The voter that responded.
         from: NodeId,
-        /// Whether the vote is for this node.
+        /// Whether the vote was granted.
         granted: bool,
-        /// Its term.
+        /// The node's term.
         term: Term,
     },
-    /// It counted the answers.
+    /// The node tallied the votes received so far.
     VotesCounted {
-        /// What was asked.
+        /// Whether this is a pre-vote or a real vote.
         poll: Poll,
-        /// Votes for this node.
+        /// Number of votes granted.
         granted: usize,
-        /// Votes against it.
+        /// Number of votes rejected.
         rejected: usize,
     },
-    /// Another node asked for its vote.
+    /// The node handled a vote or pre-vote request from a candidate.
     VoteAnswered {
-        /// What was asked.
+        /// Whether this is a pre-vote or a real vote.
         poll: Poll,
-        /// What it answered.
+        /// The node's decision.
         answer: VoteAnswer,
-        /// Who asked.
+        /// The candidate that requested the vote.
         candidate: NodeId,
         /// The last entry of the candidate's log.
         candidate_last: EntryId,
-        /// The last entry of its own log.
+        /// This node's last log entry.
         last: EntryId,
-        /// Whom it had voted for, or none.
+        /// This node's vote before the request, or `NodeId::NONE`.
         vote: NodeId,
-        /// Its term.
+        /// The node's term.
         term: Term,
     },
-    /// A message told it that its term has passed.
+    /// The node received a message with a higher term.
     LaterTerm {
-        /// The message in etcd's words.
+        /// etcd's name for the message type.
         kind: &'static str,
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
         /// The term of the message.
         message_term: Term,
-        /// The term it was in until then.
+        /// The node's term before the message.
         term: Term,
     },
-    /// A message from a term that has passed was dropped.
+    /// The node dropped a message with a lower term.
     EarlierTerm {
-        /// The message in etcd's words.
+        /// etcd's name for the message type.
         kind: &'static str,
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
         /// The term of the message.
         message_term: Term,
-        /// Its term.
+        /// The node's term.
         term: Term,
     },
-    /// As the leader it has not heard of a majority, so it does not lead any more.
+    /// The leader stepped down because it lost contact with a majority.
     QuorumLost,
-    /// Other members count from now on.
+    /// A new membership took effect.
     Configured {
-        /// Those who vote.
+        /// The new voters.
         voters: Vec<NodeId>,
-        /// Those who learn.
+        /// The new learners.
         learners: Vec<NodeId>,
     },
-    /// As the leader it began to hand over.
+    /// The leader started a leadership transfer.
     TransferStarted {
-        /// To whom.
+        /// The transferee.
         to: NodeId,
-        /// Its term.
+        /// The node's term.
         term: Term,
     },
-    /// As the leader it takes no more proposals, because its disk hangs, and hands over.
+    /// The leader's disk stalled, so the leader stops accepting proposals and transfers leadership.
     DiskStalled {
-        /// To whom.
+        /// The transferee.
         to: NodeId,
-        /// Its term.
+        /// The node's term.
         term: Term,
     },
-    /// It told the next leader to campaign.
+    /// The leader sent `TimeoutNow` to the transferee.
     TimeoutNowSent {
-        /// The next leader.
+        /// The transferee.
         to: NodeId,
-        /// Whether the next leader had the whole log from the start.
+        /// Whether the transferee already had the whole log when the transfer started.
         at_once: bool,
     },
-    /// The leader told it to campaign.
+    /// The node received `TimeoutNow` from the leader.
     TimeoutNowReceived {
         /// The leader.
         from: NodeId,
-        /// Its term.
+        /// The node's term.
         term: Term,
     },
-    /// The log that it had lost is there again: it votes from now on.
+    /// The node finished refilling its lost log and can vote again.
     Refilled {
-        /// The last entry of its log.
+        /// The node's last log entry.
         last: EntryId,
     },
-    /// A snapshot came from the leader.
+    /// The node received a snapshot from the leader.
     SnapshotReceived {
-        /// Whether it is taken. If not, the log holds it already.
+        /// Whether the node accepted the snapshot. It usually declines because its log already
+        /// covers it.
         taken: bool,
         /// The last entry that the snapshot contains.
         id: EntryId,
-        /// The commit index afterwards.
+        /// The commit index after handling the snapshot.
         commit: Index,
     },
 }
 
-/// What a candidate asks.
+/// The kind of a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Poll {
-    /// Whether the other one would vote for it.
+    /// A pre-vote, which asks whether the voter would grant its vote.
     Pre,
-    /// For the vote.
+    /// A real, binding vote.
     Real,
 }
 
-/// What became of a request for a vote.
+/// A node's decision on a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteAnswer {
-    /// The candidate got it.
+    /// The vote was granted.
     Cast,
-    /// The candidate did not get it.
+    /// The vote was rejected.
     Rejected,
-    /// There is a leader, which was heard of so recently that nobody should depose it.
+    /// The request was ignored because the current leader's lease has not expired.
     InLease {
-        /// Ticks until that is long ago.
+        /// Ticks until the leader lease expires.
         remaining_ticks: u32,
     },
 }

@@ -1,9 +1,9 @@
-//! What a node has to say since its last Ready.
+//! Buffers a node's output between two `Ready` values.
 //!
-//! Invariant: nobody but the driver takes anything out, so what was said once is sent once, in
-//! order.
+//! The caller decides whether a message must wait for a sync, by choosing `send` or
+//! `send_after_sync`.
 //!
-//! Not here: which messages may leave before a sync. Who sends one decides that, by the method.
+//! Invariant: only the driver drains the outbox, so each message is sent once, in order.
 
 use std::mem;
 
@@ -12,10 +12,10 @@ use crate::notice::{NOTICES_MAX, Notice};
 use crate::ready::{ReadState, Ready};
 use crate::types::{NodeId, Term};
 
-/// Messages, confirmed reads and notices that wait for the driver.
+/// Messages, confirmed reads and notices that the driver has not taken yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Outbox {
-    /// This node, the sender.
+    /// This node's ID, used as the sender.
     id: NodeId,
     messages: Vec<Message>,
     messages_after_sync: Vec<Message>,
@@ -24,7 +24,6 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Creates the empty outbox of a node.
     pub(crate) fn new(id: NodeId) -> Self {
         Self {
             id,
@@ -35,35 +34,36 @@ impl Outbox {
         }
     }
 
-    /// Sends a message that depends on nothing that must be durable.
+    /// Queues a message that can be sent without waiting for storage.
     pub(crate) fn send(&mut self, to: NodeId, term: Term, body: Body) {
         self.messages.push(Message { to, from: self.id, term, body });
     }
 
-    /// Sends a message that is a promise: it leaves when everything before it is durable.
+    /// Queues a message that may be sent only after all earlier writes are durable.
     pub(crate) fn send_after_sync(&mut self, to: NodeId, term: Term, body: Body) {
         self.messages_after_sync.push(Message { to, from: self.id, term, body });
     }
 
-    /// Forwards a request to the leader in the name of who made it. It has no term: whoever leads
-    /// when it arrives may take it.
+    /// Forwards a request to the leader on behalf of `from`. The message has no term, so any node
+    /// that is the leader when it arrives may accept it.
     pub(crate) fn forward(&mut self, leader: NodeId, from: NodeId, body: Body) {
         self.messages.push(Message { to: leader, from, term: Term::ZERO, body });
     }
 
-    /// Tells the driver at which index a read of this node may be served.
+    /// Reports the read index for one of this node's own reads to the driver.
     pub(crate) fn confirm_read(&mut self, read: ReadState) {
         self.read_states.push(read);
     }
 
-    /// Records something for operators. Beyond [`NOTICES_MAX`] it is dropped.
+    /// Buffers a notice for the operator's log, or drops it if [`NOTICES_MAX`] are already
+    /// buffered.
     pub(crate) fn notice(&mut self, notice: Notice) {
         if self.notices.len() < NOTICES_MAX {
             self.notices.push(notice);
         }
     }
 
-    /// Moves messages and reads into a Ready.
+    /// Moves the queued messages and confirmed reads into `ready`.
     pub(crate) fn empty_into(&mut self, ready: &mut Ready) {
         ready.messages = mem::take(&mut self.messages);
         ready.messages_after_sync = mem::take(&mut self.messages_after_sync);

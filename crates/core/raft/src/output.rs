@@ -1,6 +1,6 @@
-//! What a node hands out, and how it learns that it was written.
+//! Builds `Ready` values and processes the driver's reports of durable writes.
 //!
-//! Not here: what the parts of a [`Ready`] oblige the driver to, which its fields say.
+//! See the fields of [`Ready`] for the driver's obligations.
 
 use crate::notice::Notice;
 use crate::raft::Raft;
@@ -8,11 +8,11 @@ use crate::ready::{Ready, SoftState};
 use crate::types::HardState;
 
 impl Raft {
-    /// Returns the next batch of work, or `None` if there is none until the next input. What it
-    /// contains counts as handed out: it is not repeated.
+    /// Returns the next batch of work, or `None` if there is none until the next input. Each item
+    /// is returned only once.
     pub fn ready(&mut self) -> Option<Ready> {
-        // Appends are composed this late so that all proposals and commits since the last Ready
-        // share one message for each follower, and all reads one round of heartbeats.
+        // Build appends only now, so that all proposals and commits since the last `Ready` share
+        // one message per follower, and all reads share one heartbeat round.
         if let Some(mut leader) = self.as_leader() {
             leader.send_appends();
             leader.send_due_round();
@@ -36,8 +36,8 @@ impl Raft {
         if ready.is_empty() {
             return None;
         }
-        // A commit index that is lost in a crash is learned again from the leader, so it is not
-        // worth a sync, with the one exception that `Ready::must_sync` explains.
+        // A commit index lost in a crash is relearned from the leader, so it needs no sync. See
+        // `Ready::must_sync` for the one exception.
         ready.must_sync = !ready.entries.is_empty()
             || ready.snapshot.is_some()
             || (term, vote) != (previous.term, previous.vote)
@@ -50,13 +50,13 @@ impl Raft {
         Some(ready)
     }
 
-    /// Reports that everything that the Readys up to `number` asked to be written is durable
-    /// (or written, where [`Ready::must_sync`] was not set). Readys without a write may be
-    /// reported or skipped. It is then that a candidate counts its own vote and a leader its
-    /// own copy of the log.
+    /// Reports that the writes of all `Ready` values up to `number` are durable, or just written if
+    /// [`Ready::must_sync`] was false. Reporting a `Ready` without writes is optional.
+    ///
+    /// Only now does a candidate count its own vote, and a leader its own copy of the entries.
     ///
     /// # Panics
-    /// If no such Ready was handed out.
+    /// Panics if no `Ready` with this number was returned.
     pub fn persisted(&mut self, number: u64) {
         self.writes.persisted(number);
         self.log.written_to(number);
@@ -65,8 +65,7 @@ impl Raft {
         }
         self.end_refilling_if_due();
         self.count_durable_vote();
-        // After the vote, because that may have made this node the leader, whose log counts at
-        // once.
+        // Do this after counting the vote, which may have just made this node the leader.
         if let Some(mut leader) = self.as_leader() {
             leader.end_stall();
             leader.acknowledge_own_log();
@@ -74,7 +73,7 @@ impl Raft {
         }
     }
 
-    /// Returns what happened since the last call, in order.
+    /// Returns the notices produced since the last call, in order.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         self.outbox.take_notices()
     }

@@ -1,62 +1,62 @@
-//! What a leader knows about one follower's log, and how fast it may send to it.
+//! Tracks one follower's replication progress and flow control on the leader.
 //!
-//! - Probe: one append per heartbeat until the follower's position is known.
-//! - Replicate: entries are sent ahead of acknowledgements, up to a window of messages.
-//! - Snapshot: nothing is sent until the snapshot's fate is known.
+//! - Probe: one append per heartbeat, until the follower's position is known.
+//! - Replicate: appends are pipelined, up to a window of unacknowledged messages.
+//! - Snapshot: no appends are sent until the snapshot transfer succeeds or fails.
 //!
-//! Invariant: `match_index < next_index`; the entries between them are on their way.
+//! Invariant: `match_index < next_index`. The entries between them are in flight.
 
 use std::collections::VecDeque;
 
 use crate::types::Index;
 
-/// How a leader sends to a follower.
+/// The mode in which a leader replicates to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProgressState {
-    /// The follower's position is a guess; appends are sent one at a time.
+    /// The follower's position is unknown, so appends are sent one at a time.
     Probe,
-    /// The follower keeps up; appends are sent ahead of acknowledgements.
+    /// The follower's position is known, so appends are pipelined.
     Replicate,
-    /// The follower needs a snapshot, which is on its way.
+    /// A snapshot is being sent to the follower.
     Snapshot,
 }
 
 #[derive(Clone, Debug)]
 enum Flow {
     Probe,
-    /// The last indexes of the appends in flight, in order.
+    /// `inflight` holds the last index of each unacknowledged append, in order.
     Replicate {
         inflight: VecDeque<Index>,
     },
     Snapshot {
-        /// The index of the snapshot on its way.
+        /// The index of the snapshot being sent.
         pending: Index,
-        /// The index after which an append would have been sent instead.
+        /// The `prev_index` of the append that the snapshot replaced.
         stalled_at: Index,
     },
 }
 
-/// A leader's view of one follower.
+/// The leader's replication state for one follower.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    /// The follower's log is durable and equal to ours up to here.
+    /// The follower's log is durable and matches the leader's up to this index.
     match_index: Index,
     /// The next index to send.
     next_index: Index,
-    /// Something was heard from the follower since the last quorum check.
+    /// Whether the follower has responded since the last quorum check.
     recent_active: bool,
-    /// The follower receives the log but does not count.
+    /// Whether the follower is a learner, which does not count toward the quorum.
     is_learner: bool,
-    /// The highest commit index sent, unless it was probably lost.
+    /// The highest commit index sent to the follower. Lowered when messages were probably lost.
     sent_commit: Index,
-    /// No append until the follower is heard of again.
+    /// Whether appends are paused until the follower responds again.
     paused: bool,
     flow: Flow,
     max_inflight: usize,
 }
 
 impl Progress {
-    /// Starts with a probe at `next`.
+    /// Creates the progress in the probe state, with `next` as the next index to send.
     pub(crate) fn new(next: Index, is_learner: bool, max_inflight: usize) -> Self {
         Self {
             match_index: Index::ZERO,
@@ -70,27 +70,25 @@ impl Progress {
         }
     }
 
-    /// Returns the index up to which the follower's log is durable and equal to the leader's.
+    /// Returns the index up to which the follower's log is durable and matches the leader's.
     pub(crate) fn match_index(&self) -> Index {
         self.match_index
     }
 
-    /// Returns the next index to send.
     pub(crate) fn next_index(&self) -> Index {
         self.next_index
     }
 
-    /// Returns true if the follower was heard of since the last quorum check.
+    /// Returns true if the follower has responded since the last quorum check.
     pub(crate) fn is_recently_active(&self) -> bool {
         self.recent_active
     }
 
-    /// Records that the follower was heard of, or begins to wait for that.
+    /// Marks the follower as active, or clears the mark for the next quorum check.
     pub(crate) fn set_recently_active(&mut self, is_active: bool) {
         self.recent_active = is_active;
     }
 
-    /// Returns true if the follower receives the log but does not count.
     pub(crate) fn is_learner(&self) -> bool {
         self.is_learner
     }
@@ -100,8 +98,8 @@ impl Progress {
         self.is_learner = is_learner;
     }
 
-    /// Records how far the leader's own log is durable. Nothing is sent to the leader itself, so
-    /// that the rest only keeps the status true.
+    /// Updates the leader's own progress with its durable index. Only the match index affects
+    /// replication. The other fields are set for status reports.
     pub(crate) fn acknowledge_own(&mut self, persisted: Index, last_index: Index) {
         self.match_index = persisted;
         self.become_replicate();
@@ -109,7 +107,7 @@ impl Progress {
         self.recent_active = true;
     }
 
-    /// Returns how the leader sends.
+    /// Returns the replication mode.
     pub(crate) fn state(&self) -> ProgressState {
         match self.flow {
             Flow::Probe => ProgressState::Probe,
@@ -118,7 +116,7 @@ impl Progress {
         }
     }
 
-    /// Returns true while no append may be sent at all.
+    /// Returns true if no append may be sent, not even an empty one.
     pub(crate) fn is_paused(&self) -> bool {
         match self.flow {
             Flow::Probe | Flow::Replicate { .. } => self.paused,
@@ -126,8 +124,10 @@ impl Progress {
         }
     }
 
-    /// Returns true if an append may carry entries. With a full window it may only be empty: if
-    /// everything in flight was lost, its response is what restarts the flow.
+    /// Returns true if an append may carry entries.
+    ///
+    /// With a full window, only empty appends are allowed. Their responses restart replication if
+    /// all in-flight appends were lost.
     pub(crate) fn has_room(&self) -> bool {
         match &self.flow {
             Flow::Probe => true,
@@ -136,26 +136,26 @@ impl Progress {
         }
     }
 
-    /// Falls back to guessing, from the pending snapshot if there is one.
+    /// Switches to probing after the match index, or after the pending snapshot if that is later.
     pub(crate) fn become_probe(&mut self) {
         self.next_index = match self.flow {
             Flow::Snapshot { pending, .. } => self.match_index.max(pending).next(),
             Flow::Probe | Flow::Replicate { .. } => self.match_index.next(),
         };
-        // What was sent ahead may be lost, and with it the news of later commits.
+        // In-flight appends may be lost, along with the commit indexes that they carried.
         self.sent_commit = self.sent_commit.min(self.next_index.prev());
         self.paused = false;
         self.flow = Flow::Probe;
     }
 
-    /// Starts to send ahead, from the first entry that is not known to match.
+    /// Switches to pipelined replication, starting after the match index.
     pub(crate) fn become_replicate(&mut self) {
         self.next_index = self.match_index.next();
         self.paused = false;
         self.flow = Flow::Replicate { inflight: VecDeque::new() };
     }
 
-    /// Stops sending until the snapshot at `index` has arrived or failed.
+    /// Pauses appends until the transfer of the snapshot at `index` succeeds or fails.
     pub(crate) fn become_snapshot(&mut self, index: Index) {
         self.flow = Flow::Snapshot { pending: index, stalled_at: self.next_index.prev() };
         self.next_index = index.next();
@@ -163,7 +163,8 @@ impl Progress {
         self.paused = false;
     }
 
-    /// Returns where the follower's log probably ends, while it waits for a snapshot.
+    /// Returns the estimated last index of the follower's log if it is waiting for a snapshot, and
+    /// `None` otherwise.
     pub(crate) fn stalled_at(&self) -> Option<Index> {
         match self.flow {
             Flow::Snapshot { stalled_at, .. } => Some(stalled_at.max(self.match_index)),
@@ -171,8 +172,10 @@ impl Progress {
         }
     }
 
-    /// Ends waiting for a snapshot that was never sent. Unlike a failure, this keeps the guess: a
-    /// new leader knows of no match to fall back to.
+    /// Returns to probing after a snapshot that was never sent.
+    ///
+    /// Unlike a failed transfer, this keeps the estimated position, because a new leader has no
+    /// match index to fall back to.
     pub(crate) fn defer_snapshot(&mut self) {
         if let Some(stalled_at) = self.stalled_at() {
             self.snapshot_ended(false);
@@ -180,25 +183,27 @@ impl Progress {
         }
     }
 
-    /// Ends waiting for a snapshot. Sending continues after the next sign of life.
+    /// Returns to probing after a snapshot transfer. Appends resume when the follower next
+    /// responds.
     pub(crate) fn snapshot_ended(&mut self, arrived: bool) {
         if let Flow::Snapshot { pending, .. } = &mut self.flow {
-            // A snapshot that failed proves nothing about the follower's log.
+            // After a failure, probe from the match index instead of the snapshot index.
             if !arrived {
                 *pending = Index::ZERO;
             }
             self.become_probe();
-            // The report may be faster than the follower, which would refuse an append until it has
-            // installed the snapshot.
+            // The report can arrive before the follower has installed the snapshot, and it cannot
+            // accept entries until then.
             self.paused = true;
         }
     }
 
-    /// Records an append with `count` entries and a commit index.
+    /// Records that an append with `count` entries and the commit index `commit` was sent.
     pub(crate) fn sent_append(&mut self, count: u64, commit: Index) {
         self.sent_commit = commit;
         match &mut self.flow {
-            // The guess may be wrong, and then each entry sent now would be sent again.
+            // Wait for the response: if the probe position is wrong, further entries would be
+            // wasted.
             Flow::Probe => self.paused |= count > 0,
             Flow::Replicate { inflight } => {
                 if count > 0 {
@@ -207,32 +212,31 @@ impl Progress {
                 }
                 self.paused = inflight.len() >= self.max_inflight;
             }
-            Flow::Snapshot { .. } => unreachable!("nothing is sent beside a snapshot"),
+            Flow::Snapshot { .. } => unreachable!("no append is sent during a snapshot transfer"),
         }
     }
 
-    /// Records a heartbeat with a commit index.
+    /// Records that a heartbeat with the commit index `commit` was sent.
     pub(crate) fn sent_heartbeat(&mut self, commit: Index) {
         self.sent_commit = self.sent_commit.max(commit);
     }
 
-    /// Returns true if an append without entries would tell the follower to commit more.
+    /// Returns true if an empty append would advance the follower's commit index.
     pub(crate) fn can_bump_commit(&self, commit: Index) -> bool {
         commit > self.sent_commit && self.sent_commit < self.next_index.prev()
     }
 
-    /// Records the response to a heartbeat: one append may be sent even if the flow was paused.
+    /// Records a heartbeat response, which allows one more append even if the follower was paused.
     pub(crate) fn record_heartbeat_response(&mut self) {
         self.recent_active = true;
         self.paused = false;
     }
 
-    /// Takes an acknowledgement up to `index`. `available` is the first index that our log can
-    /// still send. Returns false if it says nothing new.
+    /// Handles an acknowledgment up to `index`. `available` is the first index still in the
+    /// leader's log. Returns false if the acknowledgment is stale.
     pub(crate) fn accept(&mut self, index: Index, available: Index) -> bool {
         let news = index > self.match_index;
-        // The probe went right after what was known to match, so it teaches no index, but it proves
-        // that the guess was right.
+        // A probe at the match index does not advance it, but confirms the follower's position.
         let probe_succeeded = index == self.match_index && matches!(self.flow, Flow::Probe);
         if news {
             self.match_index = index;
@@ -241,9 +245,10 @@ impl Progress {
         }
         match &mut self.flow {
             Flow::Probe if news || probe_succeeded => self.become_replicate(),
-            // Wherever the snapshot came from: if the log can continue from here, it does.
+            // Resume if the log can continue from `index`, regardless of how the follower got
+            // there.
             Flow::Snapshot { .. } if news && index.next() >= available => self.become_replicate(),
-            // Acknowledgements are cumulative: one frees the window of all appends before it.
+            // Acknowledgments are cumulative, so free the window slots of all earlier appends.
             Flow::Replicate { inflight } => {
                 while inflight.front().is_some_and(|&last| last <= index) {
                     inflight.pop_front();
@@ -255,23 +260,23 @@ impl Progress {
         news || probe_succeeded
     }
 
-    /// Takes the refusal of an append after `rejected`; the logs might match at `hint`. Returns
-    /// false if the refusal is out of date.
+    /// Handles the rejection of an append whose `prev_index` was `rejected`. `hint` is the highest
+    /// index at which the logs might match. Returns false if the rejection is stale.
     pub(crate) fn reject(&mut self, rejected: Index, hint: Index) -> bool {
         match self.flow {
             Flow::Replicate { .. } => {
-                // What matched once matches for ever, so this refusal was overtaken.
+                // Matched entries stay matched, so this rejection is stale.
                 if rejected <= self.match_index {
                     return false;
                 }
                 self.become_probe();
             }
             Flow::Probe => {
-                // There is one probe at a time; any other refusal answers an older one.
+                // Only one probe is current. Any other rejection is for an older probe.
                 if self.next_index.prev() != rejected {
                     return false;
                 }
-                // At least one step back, whatever the follower says, or probing might never end.
+                // Move back at least one entry regardless of the hint, so that probing terminates.
                 let guess = Index(hint.0.saturating_add(1)).min(rejected);
                 self.next_index = guess.max(self.match_index.next());
                 self.sent_commit = self.sent_commit.min(self.next_index.prev());
@@ -296,10 +301,10 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_waits_for_its_answer() {
+    fn probe_waits_for_response() {
         let mut progress = Progress::new(Index(6), false, 4);
         progress.sent_append(0, Index(0));
-        assert!(!progress.is_paused(), "an empty probe costs nothing");
+        assert!(!progress.is_paused(), "an empty probe does not pause");
         progress.sent_append(3, Index(0));
         assert!(progress.is_paused());
         progress.record_heartbeat_response();
@@ -310,14 +315,14 @@ mod tests {
     }
 
     #[test]
-    fn the_window_bounds_the_messages_in_flight() {
+    fn window_bounds_inflight_messages() {
         let mut progress = replicating(5, 2);
         progress.sent_append(1, Index(5));
         assert!(progress.has_room() && !progress.is_paused());
         progress.sent_append(2, Index(5));
         assert!(!progress.has_room() && progress.is_paused());
         progress.record_heartbeat_response();
-        assert!(!progress.has_room() && !progress.is_paused(), "only an empty append may go");
+        assert!(!progress.has_room() && !progress.is_paused(), "only an empty append is allowed");
         progress.sent_append(0, Index(5));
         assert!(progress.is_paused());
         assert!(progress.accept(Index(6), Index(1)));
@@ -326,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duplicated_acknowledgement_changes_nothing() {
+    fn duplicate_ack_is_ignored() {
         let mut progress = replicating(5, 2);
         progress.sent_append(3, Index(5));
         assert!(!progress.accept(Index(5), Index(1)));
@@ -335,9 +340,9 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_lowers_the_guess_but_never_below_what_matched() {
+    fn rejection_lowers_next_index_but_not_below_match() {
         let mut progress = Progress::new(Index(10), false, 4);
-        assert!(!progress.reject(Index(7), Index(3)), "it refuses another append");
+        assert!(!progress.reject(Index(7), Index(3)), "the rejection is for another append");
         assert!(progress.reject(Index(9), Index(5)));
         assert_eq!(progress.next_index, Index(6));
         assert!(progress.reject(Index(5), Index(u64::MAX)));
@@ -348,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_ends_replication_unless_it_is_old() {
+    fn rejection_starts_probing_unless_stale() {
         let mut progress = replicating(5, 4);
         progress.sent_append(4, Index(5));
         assert!(!progress.reject(Index(5), Index(2)));
@@ -358,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_blocks_until_its_fate_is_known() {
+    fn snapshot_pauses_appends_until_reported() {
         let mut progress = Progress::new(Index(3), false, 4);
         progress.become_snapshot(Index(20));
         progress.record_heartbeat_response();
@@ -366,7 +371,7 @@ mod tests {
         assert!(!progress.reject(Index(20), Index(2)));
         let mut failed = progress.clone();
         failed.snapshot_ended(false);
-        assert!(failed.is_paused(), "not before the next sign of life");
+        assert!(failed.is_paused(), "paused until the follower responds");
         assert_eq!((failed.state(), failed.next_index), (ProgressState::Probe, Index(1)));
         let mut deferred = progress.clone();
         deferred.defer_snapshot();
@@ -375,14 +380,17 @@ mod tests {
         let mut arrived = progress.clone();
         arrived.snapshot_ended(true);
         assert_eq!((arrived.state(), arrived.next_index), (ProgressState::Probe, Index(21)));
-        assert!(progress.accept(Index(10), Index(15)), "too old a snapshot");
+        assert!(
+            progress.accept(Index(10), Index(15)),
+            "the acknowledged index is already compacted"
+        );
         assert_eq!(progress.state(), ProgressState::Snapshot);
         assert!(progress.accept(Index(22), Index(15)));
         assert_eq!((progress.state(), progress.next_index), (ProgressState::Replicate, Index(23)));
     }
 
     #[test]
-    fn the_commit_index_is_announced_once() {
+    fn commit_index_is_sent_once() {
         let mut progress = replicating(5, 4);
         assert!(progress.can_bump_commit(Index(5)));
         progress.sent_append(0, Index(5));

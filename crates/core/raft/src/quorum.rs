@@ -1,6 +1,6 @@
-//! Majority arithmetic: what a set of voters has agreed on.
+//! Majority calculations over a set of voters.
 //!
-//! Configurations are small, so counting beats sorting and needs no memory.
+//! Groups are small, so these functions count instead of sorting and do not allocate.
 
 use std::collections::BTreeMap;
 
@@ -11,44 +11,45 @@ use crate::types::NodeId;
 pub(crate) struct Votes(BTreeMap<NodeId, bool>);
 
 impl Votes {
-    /// Records the first response of a node. Later ones are repetitions, or from before a crash.
+    /// Records a node's first response. Later responses are duplicates or predate a crash, and are
+    /// ignored.
     pub(crate) fn record(&mut self, node: NodeId, granted: bool) {
         self.0.entry(node).or_insert(granted);
     }
 
-    /// Returns the number of votes for the candidate.
+    /// Returns the number of votes granted.
     pub(crate) fn granted(&self) -> usize {
         self.0.values().filter(|granted| **granted).count()
     }
 
-    /// Returns the number of votes against it.
+    /// Returns the number of votes rejected.
     pub(crate) fn rejected(&self) -> usize {
         self.0.len() - self.granted()
     }
 
-    /// Returns how the election stands among the voters.
+    /// Returns the election result so far, counting only `voters`.
     pub(crate) fn result(&self, voters: &[NodeId]) -> VoteResult {
         vote_result(voters, |voter| self.0.get(&voter).copied())
     }
 }
 
-/// How an election stands.
+/// The current result of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VoteResult {
     /// A majority voted yes.
     Won,
     /// A majority can no longer be reached.
     Lost,
-    /// The missing votes decide.
+    /// The result depends on votes that have not arrived yet.
     Pending,
 }
 
-/// Returns how many of `count` voters decide. Nobody decides where there are no voters.
+/// Returns the quorum size for `count` voters. With no voters, the quorum is unreachable.
 pub(crate) fn majority(count: usize) -> usize {
     count / 2 + 1
 }
 
-/// Counts the votes of the voters; others do not count, whatever they said.
+/// Tallies the votes of `voters`. `vote` returns `None` for a voter that has not responded.
 pub(crate) fn vote_result(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     let (mut granted, mut missing) = (0, 0);
     for &voter in voters {
@@ -58,8 +59,8 @@ pub(crate) fn vote_result(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<boo
             None => missing += 1,
         }
     }
-    // Decided as early as the missing votes allow: a candidate that can no longer win does not wait
-    // for a node that is down.
+    // Decide as early as possible, so that a candidate that can no longer win does not wait for a
+    // node that is down.
     let needed = majority(voters.len());
     if granted >= needed {
         VoteResult::Won
@@ -70,13 +71,14 @@ pub(crate) fn vote_result(voters: &[NodeId], vote: impl Fn(NodeId) -> Option<boo
     }
 }
 
-/// Returns the greatest value that a majority of the voters has reached, if there are voters.
+/// Returns the highest value that a majority of `voters` has reached, or `None` if there are no
+/// voters.
 pub(crate) fn reached_by_majority<T: Copy + Ord>(
     voters: &[NodeId],
     value: impl Fn(NodeId) -> T,
 ) -> Option<T> {
-    // What a majority has reached, every later majority knows of, because two always overlap. That
-    // is all that commits and confirmed reads rest on.
+    // Any two majorities overlap, so every later majority includes a voter that reached this value.
+    // Commits and read confirmations both rely on that.
     let needed = majority(voters.len());
     let reached = |level: T| voters.iter().filter(|&&voter| value(voter) >= level).count();
     voters.iter().map(|&voter| value(voter)).filter(|&level| reached(level) >= needed).max()
@@ -99,7 +101,7 @@ mod tests {
         }
     }
 
-    /// `+` is a yes, `-` a no, `.` a missing vote.
+    /// In `votes`, `+` is granted, `-` is rejected and `.` is missing.
     fn check_votes(votes: &str, expected: VoteResult) {
         let result = vote_result(&voters(votes.len() as u64), |NodeId(node)| {
             match votes.as_bytes()[node as usize - 1] {
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn elections_end_as_soon_as_they_are_decided() {
+    fn election_is_decided_as_early_as_possible() {
         check_votes("+", VoteResult::Won);
         check_votes(".", VoteResult::Pending);
         check_votes("-", VoteResult::Lost);
@@ -127,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn nobody_wins_without_voters() {
+    fn no_majority_without_voters() {
         assert_eq!(vote_result(&[], |_| Some(true)), VoteResult::Lost);
         assert_eq!(reached_by_majority(&[], |_| 1), None);
     }
 
-    /// All vectors over a small range, against the definition by sorting.
+    /// Exhaustively compares small inputs with a reference implementation that sorts.
     #[test]
-    fn the_agreed_value_is_the_median_from_below() {
+    fn majority_value_is_lower_median() {
         for count in 1..=5u32 {
             for code in 0..4u64.pow(count) {
                 let value = |NodeId(node): NodeId| (code / 4u64.pow(node as u32 - 1)) % 4;

@@ -1,16 +1,15 @@
-//! One node of a Raft group: its state, its construction, and the dispatch of messages.
+//! The `Raft` type: its state, its construction and message dispatch.
 //!
-//! The state is grouped by who may change it. Every group keeps its fields to itself and offers
-//! only the changes that are legal, so a rule cannot break the promise of a group that it does not
-//! own.
+//! Each part of the state is a separate type that keeps its fields private and exposes only legal
+//! transitions, so protocol code cannot break that type's invariants.
 //!
-//! The rules are in the modules below, and nothing outside of them can reach the fields: `election`
-//! decides who leads, `follower` takes what a leader sends, `output` hands out the results. What a
-//! leader does is in [`leader`](crate::leader).
+//! Only the submodules can access the fields of `Raft`. `election` runs elections, `follower`
+//! handles a leader's messages, and `output` builds `Ready` values. See [`leader`](crate::leader)
+//! for the leader's logic.
 //!
 //! Invariants:
-//! - A leader appends to its log and never changes what is there.
-//! - Nothing that this module does depends on anything but its inputs and the seed.
+//! - A leader only appends to its log and never modifies existing entries.
+//! - Behavior depends only on the inputs and the seed.
 
 use bytes::Bytes;
 
@@ -33,50 +32,51 @@ use crate::write_queue::WriteQueue;
 
 /// One node of a Raft group.
 ///
-/// Feed it ticks, messages and proposals; after each batch of them take [`Ready`](crate::Ready)
-/// values until there is none, and report what became of them with [`Raft::persisted`] and
+/// Feed it ticks, messages and proposals. After each batch of inputs, take [`Ready`](crate::Ready)
+/// values until there are none, and report progress with [`Raft::persisted`] and
 /// [`Raft::set_applied`].
 #[derive(Clone, Debug)]
 pub struct Raft {
     pub(crate) config: Config,
-    /// Term and vote.
+    /// The current term and vote.
     pub(crate) ballot: Ballot,
-    /// How long this node has waited for a leader.
     pub(crate) timer: ElectionTimer,
-    /// Follower, candidate or leader, with the state that only this role has.
+    /// The current role and its role-specific state.
     pub(crate) role: RoleState,
     pub(crate) log: Log,
     pub(crate) membership: Membership,
-    /// Whether the node has forgotten what it promised.
+    /// Progress in recovering from a lost log, if any.
     pub(crate) lost_log: LostLog,
-    /// What is on its way to the disk.
+    /// Storage writes in flight.
     pub(crate) writes: WriteQueue,
-    /// What waits to be sent.
+    /// Output that the driver has not taken yet.
     pub(crate) outbox: Outbox,
-    /// Leader and role as they were handed out last.
+    /// The soft state as of the previous `Ready`.
     pub(crate) last_soft_state: SoftState,
 }
 
 impl Raft {
-    /// Starts a node, as a follower that knows no leader.
+    /// Starts a node as a follower with no known leader.
     ///
-    /// A commit index that lags behind the applied or compacted index, or behind what the entries
-    /// prove, is raised to it, and a term that lags behind the last entry's is raised without a
-    /// vote: both may be left by a crash between two writes of one batch.
+    /// A crash between two writes of one batch can leave the hard state behind the log, so this
+    /// repairs two cases:
+    /// - The commit index is raised to the applied index, the compacted index and the index that
+    ///   the entries prove to be committed.
+    /// - The term is raised to the last entry's term, with no vote.
     ///
     /// # Errors
-    /// The settings make no sense, or what was restored contradicts itself: entries that must
-    /// be durable are missing.
+    /// Fails if `config` is invalid, or if `restored` is inconsistent or lacks entries that must be
+    /// durable.
     pub fn new(config: Config, restored: Restored) -> Result<Self, RestoreError> {
         let Restored { hard_state, conf, first, entries, applied, lost_log } = restored;
         validate::config(&config)?;
         validate::restored(&hard_state, first, &entries, applied)?;
-        // Entries are written before the hard state of the same batch. What is applied or compacted
-        // was committed, whatever the older hard state says.
+        // Entries are written before the hard state of the same batch, so the stored commit index
+        // may lag. Applied and compacted entries were committed regardless.
         let commit = hard_state.commit.max(applied).max(first.index).max(proven_commit(&entries));
         let log = Log::new(first, entries, commit, applied);
-        // A lost hard state cannot have carried a vote that anybody knows of: votes leave after it
-        // is durable.
+        // Clearing the vote is safe: votes are sent only after their hard state is durable, so no
+        // other node saw a vote from a lost hard state.
         let (term, vote) = match log.last().term {
             last_term if last_term > hard_state.term => (last_term, NodeId::NONE),
             _ => (hard_state.term, hard_state.vote),
@@ -96,17 +96,17 @@ impl Raft {
         raft.become_follower(term, NodeId::NONE);
         let (peers, last) = (raft.conf().members(), raft.log.last());
         raft.outbox.notice(Notice::Started { peers, term, commit, applied, last });
-        // A crash may have come between the last entry that was missing and the news of it.
+        // The node may have crashed after the refill completed but before the driver recorded that.
         raft.end_refilling_if_due();
         Ok(raft)
     }
 
-    /// Processes a message from another node. Messages that are merely out of date are ignored,
-    /// as are responses from nodes that are not members.
+    /// Processes a message from another node. Stale messages and responses from non-members are
+    /// ignored.
     ///
     /// # Errors
-    /// The message was refused; see [`StepError`] for what that means and
-    /// [`StepError::is_fatal`] for the cases in which the node must stop.
+    /// Fails if the message is rejected; see [`StepError`]. The node must stop if
+    /// [`StepError::is_fatal`] returns true.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         validate::message(&message, self.config.id)?;
         let Message { to: _, from, term, body } = message;
@@ -114,9 +114,9 @@ impl Raft {
             self.begin_refilling(known, from, term, &body);
             return Ok(());
         }
-        // Requests are taken from strangers: a new member may hear from a leader before it has
-        // applied the entry that names either of them. Responses count, so only members may give
-        // them.
+        // Accept requests from non-members, because a new member can hear from a leader before
+        // applying the entry that adds either of them. Responses count toward quorums, so they must
+        // come from members.
         if is_response(&body) && !self.conf().contains(from) {
             return Ok(());
         }
@@ -127,36 +127,37 @@ impl Raft {
         self.dispatch(from, term, body)
     }
 
-    /// Proposes payloads, to be appended together or not at all. That they are taken does not
-    /// mean that they will be committed: the only proof of that is [`Ready::committed`].
+    /// Proposes payloads to be appended all together or not at all. Success does not guarantee that
+    /// they commit. Only their appearance in [`Ready::committed`] does.
     ///
     /// [`Ready::committed`]: crate::Ready::committed
     ///
     /// # Errors
-    /// Nothing was appended or forwarded.
+    /// Fails if the proposals were dropped. Nothing was appended or forwarded.
     pub fn propose(&mut self, payloads: Vec<Bytes>) -> Result<(), ProposalDropped> {
         let kind = EntryKind::Normal;
         let proposals = payloads.into_iter().map(|data| Proposal { kind, data }).collect();
         self.propose_or_forward(self.config.id, proposals)
     }
 
-    /// Proposes a membership change. If another one may still be pending, the leader appends an
-    /// empty entry in its place.
+    /// Proposes a membership change. If another change may still be pending, the leader appends an
+    /// empty entry instead.
     ///
     /// # Errors
-    /// Nothing was appended or forwarded.
+    /// Fails if the proposal was dropped. Nothing was appended or forwarded.
     pub fn propose_conf_change(&mut self, data: Bytes) -> Result<(), ProposalDropped> {
         let proposal = Proposal { kind: EntryKind::ConfChange, data };
         self.propose_or_forward(self.config.id, vec![proposal])
     }
 
-    /// Applies a committed membership change and returns the members as of that entry. Call it
-    /// for every entry of kind [`EntryKind::ConfChange`] when it
-    /// is applied, before [`Raft::set_applied`]; give it [`NodeId::NONE`] to refuse the change.
+    /// Applies a committed membership change and returns the membership as of its entry.
     ///
-    /// A change that would remove the last voter is refused. A change that was handed out
-    /// before a snapshot arrived, and is applied while the snapshot waits to be installed,
-    /// yields the members as of that entry, but those that count are the snapshot's already.
+    /// Call this when applying each entry of kind [`EntryKind::ConfChange`], before
+    /// [`Raft::set_applied`]. To reject the change, pass [`NodeId::NONE`] as its node. A change
+    /// that would remove the last voter is ignored.
+    ///
+    /// While a snapshot is being installed, a change delivered before that snapshot still returns
+    /// the membership as of its entry, but the snapshot's membership stays in effect.
     pub fn apply_conf_change(&mut self, change: ConfChange) -> ConfState {
         if self.membership.is_overtaken() {
             return self.membership.apply(change).clone();
@@ -172,70 +173,76 @@ impl Raft {
         after
     }
 
-    /// Asks for an index that, once applied here, makes reads reflect everything that was
-    /// committed before this call. The answer is a [`ReadState`](crate::ReadState) with the same
-    /// context in some later [`Ready`](crate::Ready), or nothing: repeat the request with a new
-    /// context after a while. All requests between two calls of [`Raft::ready`] share one round of
-    /// heartbeats.
+    /// Requests a read index for a linearizable read. Once that index is applied locally, the state
+    /// reflects everything committed before this call.
+    ///
+    /// The result is a [`ReadState`](crate::ReadState) with the same `context` in a later
+    /// [`Ready`](crate::Ready). The request can be lost, so retry with a new context after a
+    /// timeout. All requests between two calls to [`Raft::ready`] share one heartbeat round.
     ///
     /// # Errors
-    /// The request was dropped and will not be answered.
+    /// Fails if the request was dropped. No result will follow.
     pub fn read_index(&mut self, context: Bytes) -> Result<(), ReadDropped> {
         self.read_or_forward(self.config.id, context)
     }
 
-    /// Forgets the log up to `to`, which must have been applied and be contained in a snapshot
-    /// or in the durable state of the state machine. A follower that still needs those entries
-    /// gets a snapshot.
+    /// Discards the log up to and including `to`. Those entries must be applied, and contained in a
+    /// snapshot or in the state machine's durable state. A follower that still needs them receives
+    /// a snapshot.
     ///
     /// # Panics
-    /// If `to` has not been applied.
+    /// Panics if `to` has not been applied.
     pub fn compact(&mut self, to: Index) {
         self.log.compact(to);
     }
 
-    /// Undoes [`Self::compact`] with entries that were read from storage: a follower that holds
-    /// the first one can be sent the others. Returns false, and changes nothing, unless they are
-    /// consecutive and end with [`Self::last_compacted`].
+    /// Undoes [`Self::compact`] with entries read from storage, so that a follower that has the
+    /// first entry can be sent the rest.
+    ///
+    /// Returns false and changes nothing unless the entries are consecutive and the last one is
+    /// [`Self::last_compacted`].
     pub fn prepend(&mut self, entries: Vec<Entry>) -> bool {
         self.log.prepend(entries)
     }
 
-    /// Reports that the state machine has applied the log up to `index`. News that are older
-    /// than what is known are ignored. Until it is called, no more than
-    /// [`Config::max_committed_bytes_per_ready`] are handed out.
+    /// Reports that the state machine has applied the log up to `index`. A stale index is ignored.
+    ///
+    /// At most [`Config::max_committed_bytes_per_ready`] bytes of entries are delivered ahead of
+    /// this index.
     ///
     /// # Panics
-    /// If `index` was not handed out in [`Ready::committed`](crate::Ready::committed).
+    /// Panics if `index` was not delivered in [`Ready::committed`](crate::Ready::committed).
     pub fn set_applied(&mut self, index: Index) {
         self.log.applied_to(index);
     }
 
-    /// Reports that messages to a follower are being lost, so that the leader stops sending
-    /// ahead.
+    /// Reports that the follower `id` is unreachable, so that the leader stops pipelining appends
+    /// to it.
     pub fn report_unreachable(&mut self, id: NodeId) {
         if let Some(mut leader) = self.as_leader() {
             leader.handle_unreachable(id);
         }
     }
 
-    /// Reports what became of a [`Body::Snapshot`] for a follower. Every one must be reported,
-    /// because the leader sends nothing else to that follower until it knows.
+    /// Reports whether a [`Body::Snapshot`] reached the follower `id`. The driver must report every
+    /// snapshot, because the leader sends that follower no appends until then.
     pub fn report_snapshot(&mut self, id: NodeId, ok: bool) {
         if let Some(mut leader) = self.as_leader() {
             leader.handle_snapshot_report(id, ok);
         }
     }
 
-    /// Reports, instead of [`Self::report_snapshot`], that a [`Body::Snapshot`] was not sent. After
-    /// the follower's next sign of life the leader tries the log again from [`Self::stalled_at`].
+    /// Reports that a [`Body::Snapshot`] was not sent. Call this instead of
+    /// [`Self::report_snapshot`].
+    ///
+    /// When the follower next responds, the leader retries appending from [`Self::stalled_at`].
     pub fn defer_snapshot(&mut self, id: NodeId) {
         if let Some(mut leader) = self.as_leader() {
             leader.handle_deferred_snapshot(id);
         }
     }
 
-    /// Returns the leader that this node is, if it is one.
+    /// Borrows this node as a `Leader`, or returns `None` if it is not the leader.
     pub(crate) fn as_leader(&mut self) -> Option<Leader<'_>> {
         Some(Leader {
             config: &self.config,
@@ -279,7 +286,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Applies the rules on terms. Returns false if that was all there was to do.
+    /// Compares a message's term with the current term, stepping down if necessary. Returns false
+    /// if the message needs no further processing.
     fn check_term(&mut self, from: NodeId, message_term: Term, body: &Body) -> bool {
         let term = self.ballot.term();
         if message_term > term {
@@ -289,9 +297,9 @@ impl Raft {
             return true;
         }
         match body {
-            // A leader of the past will not hear that it is deposed if nobody answers it, and a
-            // node that comes back with a later term could neither win nor be reached. One that has
-            // lost its log is sent nothing before that leader has gone.
+            // Respond so that the stale leader learns the new term. Otherwise a node that rejoins
+            // with a higher term could neither win an election nor follow that leader. A node that
+            // lost its log likewise receives no entries until that leader steps down.
             Body::Append { .. } | Body::Heartbeat { .. } => {
                 let has_lost_log = self.lost_log != LostLog::No;
                 if self.config.check_quorum || self.config.pre_vote || has_lost_log {
@@ -299,8 +307,8 @@ impl Raft {
                     self.outbox.send_after_sync(from, term, body);
                 }
             }
-            // The refusal carries the term: a pre-candidate that is behind would otherwise ask with
-            // its old term for ever.
+            // Reject with the current term, or a lagging pre-candidate would retry with its old
+            // term forever.
             Body::PreVote { last_index, last_term } => {
                 let last = EntryId { index: *last_index, term: *last_term };
                 self.notice_vote(Poll::Pre, from, last, VoteAnswer::Rejected);
@@ -326,8 +334,8 @@ impl Raft {
 
     fn check_later_term(&mut self, from: NodeId, message_term: Term, body: &Body) -> bool {
         let leader = match body {
-            // A node that has just heard from a leader does not help to depose it, unless the
-            // leader itself asks for it.
+            // Ignore vote requests during the leader lease, unless they come from a leadership
+            // transfer.
             Body::Vote { transfer: false, last_index, last_term }
             | Body::PreVote { last_index, last_term }
                 if self.is_in_lease() =>
@@ -338,7 +346,7 @@ impl Raft {
                 self.notice_vote(poll, from, last, VoteAnswer::InLease { remaining_ticks });
                 return false;
             }
-            // A pre-vote is about a term that nobody has entered yet.
+            // These carry a future term that no node has entered yet, so keep the current term.
             Body::PreVote { .. } | Body::PreVoteResponse { reject: false } => return true,
             // Only a leader sends these.
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => from,
@@ -375,7 +383,7 @@ impl Raft {
                 self.handle_snapshot(from, snapshot);
             }
             Body::AppendResponse { index, reject } => {
-                // Believed, it would commit entries that do not exist.
+                // Accepting this could commit entries that do not exist.
                 if reject.is_none() && index > self.log.last_index() {
                     let reason = "it acknowledges entries that were never sent";
                     return Err(StepError::Malformed(reason));
@@ -409,12 +417,12 @@ impl Raft {
     }
 }
 
-/// Returns the highest index that the entries alone prove to be committed. A leader appends no
-/// change of members before it has applied the one before.
+/// Returns the index of the second-to-last membership change, or zero. That entry must be
+/// committed, because a leader appends a change only after applying the previous one.
 ///
-/// A crash can keep the entries of a write and lose the commit index that came with them. A node
-/// that then counted voters of two changes ago could be elected by a majority of those, while a
-/// majority of the present ones follows another leader.
+/// A crash can persist the entries of a write but lose its commit index. A node that then used the
+/// voters from two changes ago could win a majority of them, while a majority of the current voters
+/// follows another leader.
 fn proven_commit(entries: &[Entry]) -> Index {
     let is_change = |entry: &&Entry| match entry.kind {
         EntryKind::Normal => false,
@@ -423,7 +431,7 @@ fn proven_commit(entries: &[Entry]) -> Index {
     entries.iter().rev().filter(is_change).nth(1).map_or(Index::ZERO, |entry| entry.index)
 }
 
-/// Returns true for messages that only make sense if this node has asked for them.
+/// Returns true if `body` is a response to a request from this node.
 fn is_response(body: &Body) -> bool {
     match body {
         Body::AppendResponse { .. }

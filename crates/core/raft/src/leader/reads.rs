@@ -1,8 +1,8 @@
-//! How a leader serves reads without writing to the log (Raft thesis, 6.4).
+//! Serves linearizable reads on the leader without a log entry (read index; Raft thesis, 6.4).
 //!
-//! A deposed leader that does not know it yet would return stale values. So a read takes the commit
-//! index, and then waits until a majority has confirmed that this leader still led after the read
-//! had arrived.
+//! A leader that was deposed without noticing would return stale data. So each read records the
+//! commit index, then waits until a majority confirms that this node was still the leader after the
+//! read arrived.
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::ready::ReadState;
 use crate::types::NodeId;
 
 impl Leader<'_> {
-    /// Takes a read request of this node or of a follower.
+    /// Queues a read index request from this node or from a follower.
     pub(crate) fn request_read(&mut self, from: NodeId, context: Bytes) -> Result<(), ReadDropped> {
         if self.own.reads.is_full() {
             return Err(ReadDropped::Full);
@@ -24,27 +24,28 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Starts the reads that wait for the first commit in this term, if it has happened.
+    /// Starts a round for the postponed reads, if the leader has committed an entry in its term.
     pub(crate) fn start_postponed_reads(&mut self) {
         let index = self.log.commit();
-        // Before that, the leader may not know how far its predecessors have committed, and the
-        // read could miss a write that was acknowledged.
+        // Until then, the leader's commit index may lag behind its predecessor's, and a read could
+        // miss an acknowledged write.
         if !self.own.reads.has_postponed() || self.log.term(index) != Some(self.term) {
             return;
         }
         self.own.reads.start_postponed(index);
-        // A leader alone is its own majority.
+        // A sole voter is its own majority, so its reads are confirmed immediately.
         self.confirm_reads();
     }
 
-    /// Sends the heartbeats of a round that was started.
+    /// Broadcasts heartbeats if a read round has started but has not been sent.
     pub(crate) fn send_due_round(&mut self) {
         if self.own.reads.is_due() {
             self.broadcast_heartbeat();
         }
     }
 
-    /// Answers the reads whose round a majority has answered. This node answers itself.
+    /// Responds to the reads whose round a majority has acknowledged. The leader counts as one
+    /// acknowledgment.
     pub(crate) fn confirm_reads(&mut self) {
         for read in self.own.reads.take_confirmed(&self.conf.voters, self.config.id) {
             let (index, Request { from, context }) = (read.index, read.request);

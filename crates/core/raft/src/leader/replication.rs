@@ -1,10 +1,10 @@
-//! How the leader's log gets to the followers and becomes committed.
+//! Replicates the leader's log to the followers and advances the commit index.
 //!
-//! A leader composes its appends when messages are collected, so that everything proposed and
-//! committed since the last time travels in one message per follower.
+//! The leader builds append messages when the driver takes a `Ready`, so all proposals and commits
+//! since the previous `Ready` share one message per follower.
 //!
-//! Invariant: only entries of the leader's own term are committed by counting copies; the entries
-//! before them follow.
+//! Invariant: only entries from the leader's own term are committed by counting replicas. Earlier
+//! entries are committed along with them.
 
 use bytes::Bytes;
 
@@ -15,12 +15,12 @@ use crate::quorum;
 use crate::types::{Index, NodeId, Snapshot, SnapshotMeta, Term};
 
 impl Leader<'_> {
-    /// Sends to every follower what it lacks and may get.
+    /// Sends each follower its missing entries, as far as flow control allows.
     pub(crate) fn send_appends(&mut self) {
         let commit = self.log.commit();
         for node in self.others() {
-            // A commit index that the follower can use is worth an empty append, but only one: the
-            // others go only with entries, or this loop would not end.
+            // Only the first append may be empty, to deliver a new commit index. Later ones need
+            // entries, or this loop would never terminate.
             let progress = self.own.progress.get(&node);
             let bump = progress.is_some_and(|it| it.can_bump_commit(commit));
             let mut sent = self.send_append(node, bump);
@@ -30,10 +30,10 @@ impl Leader<'_> {
         }
     }
 
-    /// Sends a heartbeat to every follower, with the latest read round if reads wait.
+    /// Sends a heartbeat to every follower. It carries the latest read round if reads are pending.
     pub(crate) fn broadcast_heartbeat(&mut self) {
-        // A removed leader counts who has answered a heartbeat that told of the removal, so that
-        // each of them needs a round of its own.
+        // A removed leader must know which heartbeat each follower acknowledged, so give every
+        // broadcast its own round.
         if self.own.removal.is_some() {
             self.own.reads.start_round();
         }
@@ -43,8 +43,8 @@ impl Leader<'_> {
             if is_wanted { Bytes::copy_from_slice(&round.to_le_bytes()) } else { Bytes::new() };
         for node in self.others() {
             let Some(progress) = self.own.progress.get_mut(&node) else { continue };
-            // Unlike an append a heartbeat does not check that the logs match. Beyond what is known
-            // to match, the follower may hold other entries, and would commit those.
+            // A heartbeat has no log consistency check, so cap the commit index at the match index.
+            // Beyond it, the follower may hold conflicting entries and would commit them.
             let commit = progress.match_index().min(self.log.commit());
             progress.sent_heartbeat(commit);
             if let Some(removal) = &mut self.own.removal {
@@ -65,13 +65,13 @@ impl Leader<'_> {
         let hint = reject.map(|it| self.probe_hint(it));
         let available = self.log.first_index();
         let Some(progress) = self.follower_mut(from) else { return };
-        // Also a refusal, also an old one, is a sign of life.
+        // Any response shows that the follower is active, even a stale rejection.
         progress.set_recently_active(true);
         if let Some(hint) = hint {
             progress.reject(index, hint);
         } else if progress.accept(index, available) {
             self.advance_commit();
-            // It may have been the last entry that the next leader lacked.
+            // The transferee may now be caught up.
             self.hand_over_if_caught_up(from, false);
         }
     }
@@ -81,8 +81,8 @@ impl Leader<'_> {
         let last_index = self.log.last_index();
         let Some(progress) = self.follower_mut(from) else { return Outlook::Leads };
         progress.record_heartbeat_response();
-        // Nobody reports a lost append. An append now, even an empty one, finds out: if an earlier
-        // one was lost, the follower refuses this one and says where its log ends.
+        // Lost appends are not reported, so send another, even if it is empty. If an earlier one
+        // was lost, the follower rejects this one with a hint.
         if progress.match_index() < last_index || progress.state() == ProgressState::Probe {
             self.send_append(from, true);
         }
@@ -91,9 +91,9 @@ impl Leader<'_> {
         self.resign_if_removal_is_known(from, round)
     }
 
-    /// Stops sending ahead to a follower that loses messages.
+    /// Switches an unreachable follower from pipelined replication to probing.
     pub(crate) fn handle_unreachable(&mut self, node: NodeId) {
-        // What was sent ahead is probably lost. A probe costs one message until one arrives.
+        // The in-flight appends are probably lost. Probing sends only one message at a time.
         if let Some(progress) = self.follower_mut(node)
             && progress.state() == ProgressState::Replicate
         {
@@ -101,29 +101,29 @@ impl Leader<'_> {
         }
     }
 
-    /// Resumes sending to a follower whose snapshot has arrived or failed.
+    /// Resumes probing a follower after its snapshot transfer succeeded or failed.
     pub(crate) fn handle_snapshot_report(&mut self, node: NodeId, ok: bool) {
         if let Some(progress) = self.follower_mut(node) {
             progress.snapshot_ended(ok);
         }
     }
 
-    /// Goes back to the log for a follower whose snapshot was not sent.
+    /// Resumes probing a follower whose snapshot the driver chose not to send.
     pub(crate) fn handle_deferred_snapshot(&mut self, node: NodeId) {
         if let Some(progress) = self.follower_mut(node) {
             progress.defer_snapshot();
         }
     }
 
-    /// Counts this leader's own durable log.
+    /// Sets the leader's own match index to its last durable entry.
     pub(crate) fn acknowledge_own_log(&mut self) {
         let persisted = self.log.persisted();
-        // A leader that was removed still leads for a while, but has no copy that counts.
+        // A removed leader has no progress entry, and its log no longer counts toward the quorum.
         let Some(own) = self.own.progress.get_mut(&self.config.id) else { return };
         own.acknowledge_own(persisted, self.log.last_index());
     }
 
-    /// Commits what a majority holds, if it ends with an entry of this term.
+    /// Commits up to the highest index replicated on a majority, if that entry is from this term.
     pub(crate) fn advance_commit(&mut self) {
         let progress = &self.own.progress;
         let match_index =
@@ -131,16 +131,18 @@ impl Leader<'_> {
         let Some(index) = quorum::reached_by_majority(&self.conf.voters, match_index) else {
             return;
         };
-        // An entry of an earlier term can be on a majority and still be replaced, by a leader whose
-        // last entry has a later term (Raft paper, figure 8).
+        // An entry from an earlier term can be on a majority and still be overwritten by a leader
+        // whose last entry has a higher term (Raft paper, figure 8).
         if index > self.log.commit() && self.log.term(index) == Some(self.term) {
             self.log.commit_to(index);
             self.start_postponed_reads();
         }
     }
 
-    /// Returns where to probe next. The follower's entry at the hint has a certain term; our
-    /// entries with later terms cannot be in its log at or before the hint, so they are skipped.
+    /// Returns the highest index at which the logs might match, given a follower's rejection.
+    ///
+    /// The follower's terms up to the hint index are at most the hint term, so the leader's entries
+    /// with higher terms cannot match and are skipped.
     fn probe_hint(&self, rejection: Rejection) -> Index {
         let Rejection { hint_index, hint_term } = rejection;
         if hint_term == Term::ZERO {
@@ -149,14 +151,16 @@ impl Leader<'_> {
         self.log.find_conflict_by_term(hint_index, hint_term).0
     }
 
-    /// Sends one append, or a snapshot if the log no longer holds what the follower needs.
-    /// Returns false if nothing was sent: the flow is paused, or there is no entry to send and
-    /// `may_be_empty` is not set.
+    /// Sends one append, or a snapshot if the entries that the follower needs are compacted.
+    ///
+    /// Returns false if nothing was sent, for example because the follower is paused, or because
+    /// there are no entries to send and `may_be_empty` is false.
     fn send_append(&mut self, to: NodeId, may_be_empty: bool) -> bool {
         let progress = self.own.progress.get_mut(&to);
         let Some(progress) = progress.filter(|it| !it.is_paused()) else { return false };
         let prev_index = progress.next_index().prev();
-        // Without the term of the entry before, the follower could not check that the logs match.
+        // The follower's consistency check needs the previous entry's term. If that entry is
+        // compacted, send a snapshot.
         let Some(prev_term) = self.log.term(prev_index) else { return self.send_snapshot(to) };
         let entries = if progress.has_room() {
             self.log.slice(progress.next_index(), self.config.max_size_per_message)
@@ -173,13 +177,13 @@ impl Leader<'_> {
     }
 
     fn send_snapshot(&mut self, to: NodeId) -> bool {
-        // The driver makes the state from what is applied, and can make no earlier one.
+        // The driver builds the snapshot from the applied state, and cannot build an older one.
         let index = self.log.applied();
         let (Some(progress), Some(term)) = (self.own.progress.get_mut(&to), self.log.term(index))
         else {
             return false;
         };
-        // A snapshot is large, and wasted on a node that is down.
+        // Do not waste a large snapshot on a node that is down.
         if !progress.is_recently_active() {
             return false;
         }

@@ -1,14 +1,13 @@
-//! How a leader hands over: because it was asked to, or because its disk hangs.
+//! Transfers leadership, either on request or because the leader's disk has stalled.
 //!
-//! Heartbeats and commits need no disk of the leader, so nobody would notice a disk that hangs: the
-//! others commit what the leader sends, and it continues to lead although it can apply nothing and
-//! answer no client. It is the one that knows, so it hands over to a voter that is ahead of its
-//! disk.
+//! Heartbeats and commits do not depend on the leader's disk, so followers cannot detect a stall.
+//! They keep committing while the leader can neither apply entries nor respond to clients. Only the
+//! leader can detect this, so it transfers leadership to a voter that is ahead of its disk.
 //!
 //! Invariants:
-//! - Nothing is decided here: the next leader is elected by the rules, with votes of a majority.
-//! - A leader whose disk hangs hands over only while a majority without it holds more than its disk
-//!   has taken. If all disks are slow, or the others are gone, it continues.
+//! - A transfer only triggers an election. The new leader still needs a majority of votes.
+//! - A stalled leader transfers only while a majority, excluding itself, has durable entries beyond
+//!   its own. If all disks are slow or the other voters are down, it remains the leader.
 
 use super::{Leader, Transfer, TransferReason};
 use crate::message::Body;
@@ -17,7 +16,8 @@ use crate::quorum::{self, VoteResult};
 use crate::types::{Index, NodeId};
 
 impl Leader<'_> {
-    /// Hands over to a voter. This node as the target ends a transfer that is under way.
+    /// Starts a leadership transfer to the voter `to`. Passing this node's own ID aborts a transfer
+    /// in progress.
     pub(crate) fn transfer_to(&mut self, to: NodeId) {
         let is_under_way = self.own.transfer.is_some_and(|it| it.to == to);
         if !self.conf.is_voter(to) || self.own.removal.is_some() || is_under_way {
@@ -30,15 +30,15 @@ impl Leader<'_> {
     }
 
     fn start_transfer(&mut self, to: NodeId, reason: TransferReason) {
-        // The transferee gets a whole election timeout from now on.
+        // Give the transferee a full election timeout.
         self.own.check_elapsed = 0;
         self.own.transfer = Some(Transfer { to, reason });
         self.outbox.notice(Notice::TransferStarted { to, term: self.term });
         self.hand_over_if_caught_up(to, true);
     }
 
-    /// Sends the transferee the order to campaign as soon as it holds everything this leader holds.
-    /// With less, it would lose the election, and the group its leader.
+    /// Sends `TimeoutNow` to `node` if it is the transferee and has the leader's whole log. With a
+    /// shorter log it could lose the election and leave the group without a leader.
     pub(super) fn hand_over_if_caught_up(&mut self, node: NodeId, at_once: bool) {
         let Some(progress) = self.own.progress.get(&node) else { return };
         let is_transferee = self.own.transfer.is_some_and(|it| it.to == node);
@@ -48,8 +48,8 @@ impl Leader<'_> {
         }
     }
 
-    /// If the disk hangs, hands over to the voter that has the most of what the disk has not taken.
-    /// It is tried again every election timeout.
+    /// If the leader's disk has stalled, starts a transfer to the most up-to-date voter. A failed
+    /// transfer is retried every election timeout.
     pub(super) fn hand_over_if_stalled(&mut self) {
         let is_busy = self.own.transfer.is_some() || self.own.removal.is_some();
         if is_busy || !self.writes.is_stalled() {
@@ -60,7 +60,7 @@ impl Leader<'_> {
         self.start_transfer(to, TransferReason::Stall);
     }
 
-    /// Ends a transfer that has lost its reason, because the disk no longer hangs.
+    /// Aborts a transfer caused by a disk stall if the disk has recovered.
     pub(crate) fn end_stall(&mut self) {
         let is_stall = self.own.transfer.is_some_and(|it| it.reason == TransferReason::Stall);
         if is_stall && !self.writes.is_stalled() {
@@ -68,8 +68,8 @@ impl Leader<'_> {
         }
     }
 
-    /// Returns the voter to hand over to, if a majority without this node holds durably what this
-    /// node does not. The first of equals is taken.
+    /// Returns the voter with the highest match index, if a majority excluding this node is ahead
+    /// of this node's durable log. Ties go to the lowest ID.
     fn successor(&self) -> Option<NodeId> {
         let persisted = self.log.persisted();
         let held_by = |node: NodeId| -> Option<Index> {
@@ -77,13 +77,13 @@ impl Leader<'_> {
             let is_ahead = progress.is_recently_active() && progress.match_index() > persisted;
             is_ahead.then_some(progress.match_index())
         };
-        // If only a minority is ahead, the disks of the others hang as well, and the next leader
-        // would be no better off.
+        // If only a minority is ahead, the other disks are stalled too, and a new leader would not
+        // help.
         let is_ahead = |node: NodeId| Some(held_by(node).is_some());
         if quorum::vote_result(&self.conf.voters, is_ahead) != VoteResult::Won {
             return None;
         }
-        // Who holds the most needs the least to catch up before it may campaign.
+        // The most up-to-date voter catches up soonest.
         let most = self.conf.voters.iter().filter_map(|&voter| held_by(voter)).max()?;
         self.conf.voters.iter().copied().find(|&voter| held_by(voter) == Some(most))
     }

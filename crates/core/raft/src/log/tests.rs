@@ -8,7 +8,7 @@ fn id(index: u64, term: u64) -> EntryId {
     EntryId { index: Index(index), term: Term(term) }
 }
 
-/// Entries from `first` on with the given terms.
+/// Returns entries with the given terms, starting at index `first`.
 fn entries(first: u64, terms: &[u64]) -> Vec<Entry> {
     (first..)
         .zip(terms)
@@ -42,7 +42,7 @@ fn check_append(own: &[u64], prev: EntryId, sent: &[u64], expected: Appended, af
 }
 
 #[test]
-fn an_append_keeps_what_matches_and_replaces_what_does_not() {
+fn append_keeps_matching_entries_and_replaces_conflicts() {
     let matched = |index| Appended::Matched(Index(index));
     check_append(&[], id(0, 0), &[1], matched(1), &[1]);
     check_append(&[1, 1, 2], id(3, 2), &[2, 2], matched(5), &[1, 1, 2, 2, 2]);
@@ -53,10 +53,10 @@ fn an_append_keeps_what_matches_and_replaces_what_does_not() {
     check_append(&[1, 1, 2], id(2, 1), &[], matched(2), &[1, 1, 2]);
 }
 
-/// A late, shorter append must not cut off entries that were acknowledged since; a follower that
-/// truncates a matching tail loses committed entries when it crashes.
+/// A delayed, shorter append must not truncate entries acknowledged since, which may already be
+/// committed.
 #[test]
-fn an_old_append_does_not_truncate_a_matching_tail() {
+fn stale_append_does_not_truncate_matching_tail() {
     check_append(&[1, 1, 1, 1], id(0, 0), &[1, 1], Appended::Matched(Index(2)), &[1, 1, 1, 1]);
 }
 
@@ -69,18 +69,18 @@ fn committed_entries_are_never_replaced() {
 }
 
 #[test]
-fn the_guess_where_two_logs_part_skips_whole_terms() {
+fn find_conflict_skips_whole_terms() {
     let log = log(&[1, 3, 3, 4, 4, 5, 5, 5, 6]);
     let guess = |index, term| log.find_conflict_by_term(Index(index), Term(term));
     assert_eq!(guess(8, 3), (Index(3), Some(Term(3))));
     assert_eq!(guess(9, 2), (Index(1), Some(Term(1))));
     assert_eq!(guess(9, 6), (Index(9), Some(Term(6))));
     assert_eq!(guess(9, 0), (Index(0), Some(Term(0))));
-    assert_eq!(guess(12, 1), (Index(12), None), "beyond the log nothing is known");
+    assert_eq!(guess(12, 1), (Index(12), None), "the term beyond the log is unknown");
 }
 
 #[test]
-fn the_guess_stops_where_the_log_was_compacted() {
+fn find_conflict_stops_at_compacted_prefix() {
     let log = Log::new(id(5, 4), entries(6, &[4, 6]), Index(5), Index(5));
     assert_eq!(log.find_conflict_by_term(Index(7), Term(1)), (Index(4), None));
 }
@@ -94,11 +94,10 @@ fn slices_are_bounded_but_never_empty() {
     assert_eq!(log.slice(Index(5), u64::MAX).len(), 0);
 }
 
-/// Entries A are being written, B replaces them, then A comes back: the end of the first write
-/// must not make the log count as durable, because the write of B is still to come and would
-/// leave B in storage if it were the last one.
+/// Entries A are being written, B replaces them, and then A replaces B. The first write must not
+/// mark A as durable, because the pending write of B will overwrite A in storage.
 #[test]
-fn a_write_does_not_vouch_for_entries_that_were_replaced_back() {
+fn old_write_does_not_persist_restored_entries() {
     let mut log = log(&[1]);
     let take = |log: &mut Log, term| log.try_append(id(1, 1), entries(2, &[term, term]));
     take(&mut log, 2);
@@ -116,7 +115,7 @@ fn a_write_does_not_vouch_for_entries_that_were_replaced_back() {
 }
 
 #[test]
-fn nothing_is_delivered_before_it_is_durable_here() {
+fn entries_are_delivered_only_when_locally_durable() {
     let mut log = log(&[1]);
     log.try_append(id(1, 1), entries(2, &[1, 1]));
     log.commit_to(Index(3));
@@ -137,7 +136,7 @@ fn delivery_waits_for_the_state_machine() {
     assert_eq!(log.next_committed(3 * size).len(), 1);
     assert_eq!(log.next_committed(3 * size).len(), 0);
     log.applied_to(Index(1));
-    assert_eq!(log.next_committed(3 * size).len(), 0, "a batch counts until it is done");
+    assert_eq!(log.next_committed(3 * size).len(), 0, "a batch counts until it is fully applied");
     log.applied_to(Index(2));
     assert_eq!(log.next_committed(3 * size).len(), 2);
     log.applied_to(Index(5));
@@ -145,7 +144,7 @@ fn delivery_waits_for_the_state_machine() {
 }
 
 #[test]
-fn a_snapshot_replaces_the_log_and_blocks_delivery_until_it_is_installed() {
+fn snapshot_replaces_log_and_blocks_delivery_until_installed() {
     let mut log = log(&[1, 1, 1]);
     log.commit_to(Index(2));
     log.next_committed(u64::MAX);
@@ -157,7 +156,7 @@ fn a_snapshot_replaces_the_log_and_blocks_delivery_until_it_is_installed() {
     let (handed, rest) = log.next_unwritten(2);
     assert_eq!((handed.map(|it| it.meta.index), rest.len()), (Some(Index(10)), 0));
     log.written_to(1);
-    assert!(log.is_installing(), "the first write is not the snapshot's");
+    assert!(log.is_installing(), "the first write does not contain the snapshot");
     log.applied_to(Index(2));
     log.written_to(2);
     assert!(!log.is_installing());
@@ -167,7 +166,7 @@ fn a_snapshot_replaces_the_log_and_blocks_delivery_until_it_is_installed() {
 }
 
 #[test]
-fn compaction_keeps_the_term_of_the_last_entry_it_drops() {
+fn compaction_keeps_term_of_last_compacted_entry() {
     let mut log = log(&[1, 2, 3]);
     log.commit_to(Index(3));
     log.next_committed(u64::MAX);
@@ -178,7 +177,7 @@ fn compaction_keeps_the_term_of_the_last_entry_it_drops() {
     assert_eq!((log.term(Index(1)), terms(&log)), (None, vec![3]));
 }
 
-/// What storage would hold: a log that is written and truncated in the order of the writes.
+/// A model of storage that applies writes in order, truncating on overwrite.
 #[derive(Default)]
 struct Disk {
     terms: Vec<u64>,
@@ -194,10 +193,10 @@ impl Disk {
 }
 
 proptest! {
-    /// Appends and replacements race with writes in flight: whenever the log claims that a
-    /// prefix is durable, storage holds that very prefix, and when all is written, all of it.
+    /// Appends and truncations race with in-flight writes. Storage must always hold the prefix that
+    /// the log reports as durable, and the whole log once all writes complete.
     #[test]
-    fn what_counts_as_persisted_is_in_storage(
+    fn persisted_prefix_is_in_storage(
         steps in prop::collection::vec((0u8..4, 0u64..8, 1usize..4), 1..60)
     ) {
         let (mut log, mut disk) = (log(&[]), Disk::default());
