@@ -1,11 +1,10 @@
-//! Reads that wait until a majority has confirmed that this leader still leads.
+//! Tracks read index requests until a majority confirms this node's leadership.
 //!
-//! A confirmation round has a number that is used once in the life of a node. Heartbeats carry
-//! the number of the latest round, followers return it, and a read is confirmed by responses to
-//! the round it started or to a later one: never by a response to a heartbeat that was sent
-//! before the read arrived.
+//! Each confirmation round has a number that is never reused while the node runs. Heartbeats carry
+//! the latest round number, and followers echo it. A read is confirmed only by responses to its own
+//! round or a later one, never by a response to a heartbeat sent before the read arrived.
 //!
-//! Not here: what a confirmed read does next.
+//! See `leader::reads` for how confirmed reads are delivered.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -15,45 +14,46 @@ use bytes::Bytes;
 use crate::quorum;
 use crate::types::{Index, NodeId};
 
-/// How many reads may wait on a leader. Callers gather reads into rounds, so that few suffice.
+/// Maximum pending read requests on a leader. Callers batch their reads, so a small limit is
+/// enough.
 const MAX_WAITING_READS: usize = 4096;
 
-/// A read request of this node or of another one.
+/// A read index request from this node or a follower.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
-    /// Who asked.
+    /// The requesting node.
     pub(crate) from: NodeId,
-    /// The requester's identification of the read.
+    /// An opaque ID that the requester chose for the read.
     pub(crate) context: Bytes,
 }
 
-/// A read that waits for its round.
+/// A read waiting for its round to be confirmed.
 #[derive(Clone, Debug)]
 pub(crate) struct Read {
     round: u64,
-    /// The commit index when the read arrived.
+    /// The commit index when the read's round started.
     pub(crate) index: Index,
-    /// What was asked.
     pub(crate) request: Request,
 }
 
-/// The reads that wait on a leader.
+/// A leader's pending read index requests.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadOnly {
-    /// The latest round.
+    /// The number of the latest round.
     round: u64,
-    /// The round has been started, but its heartbeats have not been sent.
+    /// Whether the latest round has started but its heartbeats have not been sent.
     is_round_due: bool,
-    /// Reads that wait for confirmation, by round.
+    /// Reads waiting for confirmation, in round order.
     unconfirmed: VecDeque<Read>,
-    /// Requests that wait for the first commit in this term.
+    /// Requests waiting for the leader's first commit in this term.
     postponed: Vec<Request>,
-    /// The latest round that each follower has answered.
+    /// The latest round that each follower has acknowledged.
     answered: BTreeMap<NodeId, u64>,
 }
 
 impl ReadOnly {
-    /// Starts without reads, after the last round of earlier leaderships.
+    /// Creates an empty tracker whose round numbers continue after `last_round`, from this node's
+    /// previous term as leader.
     pub(crate) fn new(last_round: u64) -> Self {
         Self {
             round: last_round,
@@ -70,56 +70,56 @@ impl ReadOnly {
         self.is_round_due = true;
     }
 
-    /// Returns the latest round.
+    /// Returns the number of the latest round.
     pub(crate) fn round(&self) -> u64 {
         self.round
     }
 
-    /// Returns true if reads wait for a round whose heartbeats have not been sent.
+    /// Returns true if reads are waiting for a round whose heartbeats have not been sent.
     pub(crate) fn is_due(&self) -> bool {
         self.is_round_due && self.is_waiting()
     }
 
-    /// Returns true if reads wait for confirmation.
+    /// Returns true if any read is waiting for confirmation.
     pub(crate) fn is_waiting(&self) -> bool {
         !self.unconfirmed.is_empty()
     }
 
-    /// Records that heartbeats with the latest round are on their way to everybody.
+    /// Records that heartbeats for the latest round were sent to all followers.
     pub(crate) fn round_sent(&mut self) {
         self.is_round_due = false;
     }
 
-    /// Records a response and returns its round. Contexts that this node cannot have sent are
-    /// ignored.
+    /// Records a heartbeat response and returns the round in its `context`. Returns `None` for a
+    /// context that this node cannot have sent.
     pub(crate) fn answered(&mut self, from: NodeId, context: &[u8]) -> Option<u64> {
         let round = u64::from_le_bytes(context.try_into().ok()?);
-        // A round from the future would confirm reads that have not even arrived.
+        // A future round would confirm reads that have not arrived yet.
         if round > self.round {
             return None;
         }
-        // Responses overtake each other; the latest counts for all rounds before it.
+        // Responses can be reordered. The highest round also acknowledges all earlier rounds.
         let latest = self.answered.entry(from).or_default();
         *latest = round.max(*latest);
         Some(round)
     }
 
-    /// Returns true if no more reads are taken.
+    /// Returns true if the limit on pending reads is reached.
     pub(crate) fn is_full(&self) -> bool {
         self.unconfirmed.len() + self.postponed.len() >= MAX_WAITING_READS
     }
 
-    /// Keeps a request until it can be [started](Self::start_postponed).
+    /// Queues a request until it can be [started](Self::start_postponed).
     pub(crate) fn postpone(&mut self, request: Request) {
         self.postponed.push(request);
     }
 
-    /// Returns true if requests wait to be started.
+    /// Returns true if any request is waiting to be started.
     pub(crate) fn has_postponed(&self) -> bool {
         !self.postponed.is_empty()
     }
 
-    /// Starts a round for all postponed requests, which are to be served at `index`.
+    /// Starts one round for all postponed requests, with `index` as their read index.
     pub(crate) fn start_postponed(&mut self, index: Index) {
         self.start_round();
         let round = self.round;
@@ -127,13 +127,14 @@ impl ReadOnly {
         self.unconfirmed.extend(requests.into_iter().map(|request| Read { round, index, request }));
     }
 
-    /// Takes out the reads whose round a majority has answered. The leader answers itself.
+    /// Removes and returns the reads whose round a majority has acknowledged. The leader implicitly
+    /// acknowledges every round.
     pub(crate) fn take_confirmed(&mut self, voters: &[NodeId], leader: NodeId) -> Vec<Read> {
         let answered = |node: NodeId| {
             if node == leader { self.round } else { self.answered.get(&node).copied().unwrap_or(0) }
         };
         let confirmed = quorum::reached_by_majority(voters, answered).unwrap_or(0);
-        // Rounds start at 1 and only grow, so the confirmed ones are at the front.
+        // Rounds start at 1 and only increase, so the confirmed reads form a prefix.
         let count = self.unconfirmed.partition_point(|read| read.round <= confirmed);
         self.unconfirmed.drain(..count).collect()
     }

@@ -1,8 +1,8 @@
-//! What a node wants done: the contract between the core and its driver.
+//! The `Ready` type, which is the contract between the core and its driver.
 //!
-//! The driver takes [`Ready`] values one after the other and may take the next before it has
-//! written the last: writes stay in order, but several can be in flight, while messages that
-//! need no storage go out at once.
+//! The driver may take the next [`Ready`] before the previous one is written. Several writes can be
+//! in flight as long as they stay in order, and messages that do not depend on storage are sent
+//! immediately.
 
 use crate::message::Message;
 use crate::status::Role;
@@ -11,70 +11,73 @@ use crate::types::{Entry, HardState, Index, NodeId, Snapshot};
 /// The index at which a read may be served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadState {
-    /// Once this index is applied here, the read reflects all that was committed before it was
-    /// requested.
+    /// Once this index is applied locally, the state reflects everything committed before the read
+    /// was requested.
     pub index: Index,
     /// The context of the request.
     pub context: bytes::Bytes,
 }
 
-/// Who leads, and which part this node plays. It needs no storage.
+/// The current leader and this node's role. This state is not persisted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SoftState {
-    /// The leader that this node knows of, or none.
+    /// The known leader, or `NodeId::NONE`.
     pub leader: NodeId,
-    /// The part that this node plays.
+    /// This node's role.
     pub role: Role,
 }
 
 /// One batch of work for the driver.
 ///
-/// Order of durability: what a Ready asks to be written is written after what earlier ones have
-/// asked for. Within a Ready the order is snapshot, entries, hard state; a crash may keep any
-/// prefix of it.
+/// The driver must write batches in order. Within a batch, the order is snapshot, entries, hard
+/// state. A crash may preserve any prefix of that sequence.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ready {
-    /// Counts the Readys of this node from 1. Acknowledge it with
-    /// [`Raft::persisted`](crate::Raft::persisted).
+    /// The sequence number of this batch, starting at 1. Pass it to
+    /// [`Raft::persisted`](crate::Raft::persisted) once the writes are durable.
     pub number: u64,
     /// The hard state, if it has changed. Write it after `entries`.
     pub hard_state: Option<HardState>,
-    /// Entries to append to storage. An entry with an index that storage already holds replaces
-    /// it *and everything after it*. They follow `snapshot`, if there is one.
+    /// Entries to append to storage, after `snapshot` if there is one. An entry whose index is
+    /// already in storage replaces that entry *and all later ones*.
     pub entries: Vec<Entry>,
-    /// A snapshot that replaces the whole log in storage and the whole state machine. First apply
-    /// or discard what earlier Readys have handed out as `committed`, then install it. The restore
-    /// is finished by [`Raft::persisted`](crate::Raft::persisted) for this Ready, which must not be
-    /// called before log *and* state machine have durably taken the snapshot over; it also sets the
-    /// applied index. Until then nothing is handed out in `committed`.
+    /// A snapshot that replaces the whole stored log and the state machine.
+    ///
+    /// Before installing it, apply or discard the `committed` entries of earlier batches. Call
+    /// [`Raft::persisted`](crate::Raft::persisted) for this batch only after both the log *and* the
+    /// state machine have durably installed it. That call also sets the applied index. No further
+    /// `committed` entries are delivered until then.
     pub snapshot: Option<Snapshot>,
-    /// Set if the write must be synced to the device before it is acknowledged. If it is not
-    /// set, only the commit index has changed, and not past a membership change: the hard state
-    /// is still to be written, before anything of later Readys, but may be acknowledged without
-    /// a sync of its own. (A node that forgot that a membership change is committed could wait
-    /// for the vote of a node that is gone.)
+    /// Whether the write must be synced before it is acknowledged.
+    ///
+    /// If false, only the commit index changed, and it did not pass a membership change. The driver
+    /// must still write the hard state before any later batch, but need not sync it. Committing a
+    /// membership change needs a sync, because a node that forgot the commit could wait for the
+    /// vote of a removed node.
     pub must_sync: bool,
-    /// Messages that depend on nothing and may be sent at once: a leader's appends and
-    /// heartbeats, heartbeat responses, forwarded requests. Order per receiver should be kept.
-    /// A [`Body::Snapshot`](crate::Body::Snapshot) among them lacks its data, which the driver
-    /// adds, for the same or a later index; its fate must be reported with
+    /// Messages that may be sent immediately: a leader's appends and heartbeats, heartbeat
+    /// responses and forwarded requests. The driver should preserve their order per receiver.
+    ///
+    /// A [`Body::Snapshot`](crate::Body::Snapshot) has no data. The driver adds it, for the same or
+    /// a later index, and must report the result with
     /// [`Raft::report_snapshot`](crate::Raft::report_snapshot).
     pub messages: Vec<Message>,
-    /// Messages that may be sent only when everything that *this and all earlier Readys* asked
-    /// to be written is durable: vote requests, votes, acknowledgements of appends.
+    /// Messages that may be sent only after the writes of *this and all earlier batches* are
+    /// durable: vote requests, votes and append responses.
     pub messages_after_sync: Vec<Message>,
-    /// Entries to be applied, in order, each once. They are committed, and durable on this node
-    /// since an earlier [`Raft::persisted`](crate::Raft::persisted). Report progress with
-    /// [`Raft::set_applied`](crate::Raft::set_applied).
+    /// Entries to apply, in order and exactly once. They are committed, and were reported as
+    /// locally durable by an earlier [`Raft::persisted`](crate::Raft::persisted). Report progress
+    /// with [`Raft::set_applied`](crate::Raft::set_applied).
     pub committed: Vec<Entry>,
-    /// Reads that may be served once their index is applied. They need no storage.
+    /// Reads that may be served once their index is applied. They do not depend on this batch's
+    /// writes.
     pub read_states: Vec<ReadState>,
-    /// Leader and role, if either has changed since the last Ready.
+    /// The leader and role, if either changed since the previous batch.
     pub soft_state: Option<SoftState>,
 }
 
 impl Ready {
-    /// Returns true if there is something to write, so that the Ready must be acknowledged.
+    /// Returns true if the batch contains a write, which the driver must acknowledge.
     #[must_use]
     pub fn needs_write(&self) -> bool {
         self.hard_state.is_some() || !self.entries.is_empty() || self.snapshot.is_some()

@@ -1,16 +1,17 @@
-//! The part that a node plays in its term, with the state that only this part has.
+//! A node's role, together with the state specific to that role.
 //!
-//! A follower has no votes to count and no followers to look after: there is no field for them.
-//! State of a role ends with the role, so nothing of an old leadership can leak into the next.
+//! Votes exist only in the candidate variants, and follower progress only in the leader variant.
+//! That state is dropped on a role change, so nothing leaks from one term of leadership into the
+//! next.
 //!
-//! Not here: when a role changes (`raft::election`).
+//! See `raft::election` for when the role changes.
 
 use crate::leader::Leadership;
 use crate::quorum::Votes;
 use crate::status::Role;
 use crate::types::{ConfState, Index, NodeId};
 
-/// The role and what belongs to it.
+/// The role and its role-specific state.
 #[derive(Clone, Debug)]
 enum State {
     Follower { leader: NodeId },
@@ -19,22 +20,22 @@ enum State {
     Leader(Box<Leadership>),
 }
 
-/// A node's role. It changes only by the methods that start with `become`.
+/// A node's role. Only the `become_*` methods change it.
 #[derive(Clone, Debug)]
 pub(crate) struct RoleState {
     state: State,
-    /// The last read round of this node's latest leadership. The next one continues from there, or
-    /// an old response to a heartbeat could confirm a new read.
+    /// The last read round from this node's previous term as leader. The next term continues from
+    /// it, so that an old heartbeat response cannot confirm a new read.
     last_read_round: u64,
 }
 
 impl RoleState {
-    /// Starts as a follower that knows no leader.
+    /// Starts as a follower with no known leader.
     pub(crate) fn new() -> Self {
         Self { state: State::Follower { leader: NodeId::NONE }, last_read_round: 0 }
     }
 
-    /// Returns the role alone.
+    /// Returns the role without its state.
     pub(crate) fn role(&self) -> Role {
         match self.state {
             State::Follower { .. } => Role::Follower,
@@ -44,7 +45,7 @@ impl RoleState {
         }
     }
 
-    /// Returns the leader that a follower knows of.
+    /// Returns a follower's known leader, or `NodeId::NONE` in any other role.
     pub(crate) fn followed(&self) -> NodeId {
         match self.state {
             State::Follower { leader } => leader,
@@ -52,7 +53,7 @@ impl RoleState {
         }
     }
 
-    /// Returns the votes for a candidate of either kind.
+    /// Returns the votes received, if this node is a candidate or pre-candidate.
     pub(crate) fn votes_mut(&mut self) -> Option<&mut Votes> {
         match &mut self.state {
             State::PreCandidate(votes) | State::Candidate(votes) => Some(votes),
@@ -60,7 +61,7 @@ impl RoleState {
         }
     }
 
-    /// Returns the state of a leader.
+    /// Returns the leader state, if this node is the leader.
     pub(crate) fn leadership(&self) -> Option<&Leadership> {
         match &self.state {
             State::Leader(leadership) => Some(leadership),
@@ -68,7 +69,7 @@ impl RoleState {
         }
     }
 
-    /// Returns the state of a leader, to be changed by its rules.
+    /// Returns the mutable leader state, if this node is the leader.
     pub(crate) fn leadership_mut(&mut self) -> Option<&mut Leadership> {
         match &mut self.state {
             State::Leader(leadership) => Some(leadership),
@@ -76,29 +77,29 @@ impl RoleState {
         }
     }
 
-    /// Follows a leader, or waits for one.
+    /// Becomes a follower of `leader`, which may be `NodeId::NONE`.
     pub(crate) fn become_follower(&mut self, leader: NodeId) {
-        // Everything else of a leadership ends here: clients repeat the reads that wait, and the
-        // next leader finds out by itself what the followers hold.
+        // Drop all other leader state. Clients retry pending reads, and the next leader probes the
+        // followers itself.
         if let State::Leader(leadership) = &self.state {
             self.last_read_round = leadership.read_round();
         }
         self.state = State::Follower { leader };
     }
 
-    /// Begins to ask whether an election would be won.
+    /// Becomes a pre-candidate with no votes.
     pub(crate) fn become_pre_candidate(&mut self) {
-        assert_ne!(self.role(), Role::Leader, "a leader has no need to campaign");
+        assert_ne!(self.role(), Role::Leader, "a leader does not campaign");
         self.state = State::PreCandidate(Votes::default());
     }
 
-    /// Begins to ask for votes.
+    /// Becomes a candidate with no votes.
     pub(crate) fn become_candidate(&mut self) {
-        assert_ne!(self.role(), Role::Leader, "a leader has no need to campaign");
+        assert_ne!(self.role(), Role::Leader, "a leader does not campaign");
         self.state = State::Candidate(Votes::default());
     }
 
-    /// Begins to lead the members, whose logs are unknown yet.
+    /// Becomes the leader, and starts probing every member in `conf` at index `next`.
     pub(crate) fn become_leader(&mut self, conf: &ConfState, next: Index, max_inflight: usize) {
         assert_eq!(self.role(), Role::Candidate, "only a candidate is elected");
         let leadership = Leadership::new(conf, next, max_inflight, self.last_read_round);

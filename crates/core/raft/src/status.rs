@@ -1,4 +1,4 @@
-//! What a node is doing, for operators, metrics and tests.
+//! Status types for operators, metrics and tests.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,17 +6,17 @@ use std::fmt;
 use crate::progress::ProgressState;
 use crate::types::{Index, NodeId, Term};
 
-/// The part that a node plays in its term.
+/// A node's role in its current term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// It follows a leader, or waits for one.
+    /// Follows a leader, or waits for one.
     #[default]
     Follower,
-    /// It asks whether it would be elected.
+    /// Runs a pre-vote to check whether it could win an election.
     PreCandidate,
-    /// It asks for votes.
+    /// Requests votes in an election.
     Candidate,
-    /// It leads.
+    /// Accepts proposals and replicates the log.
     Leader,
 }
 
@@ -31,48 +31,49 @@ impl fmt::Display for Role {
     }
 }
 
-/// A picture of a node's consensus state.
+/// A point-in-time copy of a node's Raft state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The node.
+    /// The node's ID.
     pub id: NodeId,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// Whom it voted for in this term.
+    /// The node voted for in this term, or `NodeId::NONE`.
     pub vote: NodeId,
-    /// The part it plays.
+    /// The current role.
     pub role: Role,
-    /// The leader it knows of.
+    /// The known leader, or `NodeId::NONE`.
     pub leader: NodeId,
     /// The highest index known to be committed.
     pub commit: Index,
     /// The highest index that the state machine has applied.
     pub applied: Index,
-    /// The last index that was dropped from the front of the log.
+    /// The index of the last compacted entry.
     pub compacted: Index,
     /// The last index of the log.
     pub last_index: Index,
-    /// The last index that is durable here.
+    /// The last index that is locally durable.
     pub persisted: Index,
-    /// The node to which this leader is handing over.
+    /// The target of the leadership transfer in progress, or `NodeId::NONE`.
     pub transferee: NodeId,
-    /// What this leader knows of every member, itself included; empty unless it leads.
+    /// Replication progress of every member, including this node. Empty unless this node is the
+    /// leader.
     pub progress: BTreeMap<NodeId, PeerStatus>,
 }
 
-/// What a leader knows of one member.
+/// One member's replication progress, as tracked by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// The member's log is durable and equal to the leader's up to here.
+    /// The member's log is durable and matches the leader's up to this index.
     pub match_index: Index,
     /// The next index to send.
     pub next_index: Index,
-    /// How the leader sends to it.
+    /// The replication mode.
     pub state: ProgressState,
-    /// Nothing is sent until it is heard of again.
+    /// Whether appends are paused until the member responds again.
     pub paused: bool,
-    /// It was heard of since the last quorum check.
+    /// Whether the member has responded since the last quorum check.
     pub recent_active: bool,
-    /// It receives the log but does not count.
+    /// Whether the member is a learner, which does not count toward the quorum.
     pub is_learner: bool,
 }

@@ -1,14 +1,14 @@
-//! The nouns of consensus: terms, indexes, nodes, entries, hard state, configuration, snapshots.
+//! Basic Raft types: terms, indexes, node IDs, entries, hard state, membership and snapshots.
 //!
-//! They mirror raftpb field by field, so that another crate can map them to bytes without loss.
-//! Not here: any rule about how they change.
+//! They mirror raftpb field by field, so another crate can serialize them without loss.
 
 use std::fmt;
 use std::ops::{Add, Sub};
 
 use bytes::Bytes;
 
-/// A period with at most one leader. Terms only grow; 0 is before the first election.
+/// An election term, which has at most one leader. Terms only increase, and 0 precedes the first
+/// election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);
 
@@ -16,10 +16,10 @@ impl Term {
     /// The term before any election.
     pub const ZERO: Self = Self(0);
 
-    /// Returns the following term.
+    /// Returns the next term.
     ///
     /// # Panics
-    /// After 2^64 - 1 elections. Terms of messages are checked before they are adopted.
+    /// Panics on overflow. Terms from messages are range-checked before they are adopted.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.checked_add(1).expect("terms are exhausted"))
@@ -40,16 +40,16 @@ impl Index {
     /// The position before the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// Returns the following position.
+    /// Returns the next index.
     ///
     /// # Panics
-    /// At the end of the number range. Indexes of messages are checked before they are used.
+    /// Panics on overflow. Indexes from messages are range-checked before they are used.
     #[must_use]
     pub fn next(self) -> Self {
         self + 1
     }
 
-    /// Returns the preceding position, or 0 at 0.
+    /// Returns the previous index, saturating at 0.
     #[must_use]
     pub fn prev(self) -> Self {
         Self(self.0.saturating_sub(1))
@@ -67,7 +67,7 @@ impl Add<u64> for Index {
 impl Sub for Index {
     type Output = u64;
 
-    /// Returns the distance between two positions; the right one must not be the later one.
+    /// Returns the distance between two indexes. Panics if `earlier` is greater than `self`.
     fn sub(self, earlier: Self) -> u64 {
         assert!(self >= earlier, "index {self} is before {earlier}");
         self.0 - earlier.0
@@ -80,15 +80,15 @@ impl fmt::Display for Index {
     }
 }
 
-/// The identity of a node in the Raft group (a member ID), printed in lower-case hexadecimal.
+/// A node's ID in the Raft group, which is its member ID. Displayed in lowercase hexadecimal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// No node: an unknown leader, a vote not cast.
+    /// The absence of a node, such as an unknown leader or a vote that was not cast.
     pub const NONE: Self = Self(0);
 
-    /// Returns true if this names no node.
+    /// Returns true if this is `NodeId::NONE`.
     #[must_use]
     pub fn is_none(self) -> bool {
         self == Self::NONE
@@ -101,22 +101,22 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// What an entry is for. The discriminants are raftpb's numbers.
+/// The type of an entry. The discriminants match raftpb.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EntryKind {
-    /// A payload for the state machine, or nothing if empty.
+    /// A payload for the state machine, or a no-op if empty.
     #[default]
     Normal = 0,
-    /// A membership change of one node, active when it is applied.
+    /// A single-node membership change, which takes effect when applied.
     ConfChange = 1,
-    /// A membership change of the second version. It is carried, but never proposed here.
+    /// A raftpb `ConfChangeV2`. This crate replicates such entries but never proposes them.
     ConfChangeV2 = 2,
 }
 
 /// One entry of the replicated log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// What the payload is for.
+    /// The type of the payload.
     pub kind: EntryKind,
     /// The term of the leader that appended the entry.
     pub term: Term,
@@ -127,23 +127,24 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// What an entry costs beside its payload, so that empty entries are bounded too.
+    /// Bytes counted per entry in addition to its payload, so that size limits also bound empty
+    /// entries.
     const OVERHEAD: u64 = 24;
 
-    /// Returns the position and the term.
+    /// Returns the entry's index and term.
     #[must_use]
     pub fn id(&self) -> EntryId {
         EntryId { index: self.index, term: self.term }
     }
 
-    /// Returns the bytes that count against the bounds on messages and batches.
+    /// Returns the size that counts against the message and batch limits.
     #[must_use]
     pub fn size(&self) -> u64 {
         Self::OVERHEAD + self.data.len() as u64
     }
 }
 
-/// The identity of an entry: two logs that share one share everything before it.
+/// An entry's index and term. Two logs that share an `EntryId` are identical up to that entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryId {
     /// The position in the log.
@@ -152,7 +153,7 @@ pub struct EntryId {
     pub term: Term,
 }
 
-/// The little state that must be durable for a node to keep its promises after a restart.
+/// The term, vote and commit index, which a node must persist across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term seen.
@@ -163,13 +164,13 @@ pub struct HardState {
     pub commit: Index,
 }
 
-/// The members of the group. Both lists are sorted and disjoint. Joint configurations are not
-/// represented, because only changes of one node at a time are supported.
+/// The members of the group. Both lists are sorted and disjoint. There is no joint configuration,
+/// because only single-node changes are supported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
-    /// The nodes whose majority decides.
+    /// The nodes that count toward the quorum.
     pub voters: Vec<NodeId>,
-    /// The nodes that receive the log but do not count.
+    /// The nodes that receive the log but do not count toward the quorum.
     pub learners: Vec<NodeId>,
 }
 
@@ -193,7 +194,7 @@ impl ConfState {
         members
     }
 
-    /// Sorts and removes duplicates; a node in both lists is a voter.
+    /// Sorts and deduplicates both lists. A node in both lists becomes a voter.
     pub(crate) fn normalize(&mut self) {
         self.voters.sort_unstable();
         self.voters.dedup();
@@ -204,7 +205,7 @@ impl ConfState {
     }
 }
 
-/// What a snapshot replaces: the log up to an index, and the members at that index.
+/// Describes a snapshot: the last entry that it covers, and the membership at that entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// The last index that the snapshot covers.
@@ -216,41 +217,41 @@ pub struct SnapshotMeta {
 }
 
 impl SnapshotMeta {
-    /// Returns the identity of the last entry that the snapshot covers.
+    /// Returns the ID of the last entry that the snapshot covers.
     #[must_use]
     pub fn id(&self) -> EntryId {
         EntryId { index: self.index, term: self.term }
     }
 }
 
-/// A state of the state machine that replaces a prefix of the log.
+/// A copy of the state machine that replaces a prefix of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// What the snapshot covers.
+    /// The snapshot's index, term and membership.
     pub meta: SnapshotMeta,
-    /// The state itself, opaque to this crate.
+    /// The serialized state, opaque to this crate.
     pub data: Bytes,
 }
 
-/// How a configuration change alters the membership. The discriminants are raftpb's numbers.
+/// The type of a membership change. The discriminants match raftpb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConfChangeKind {
     /// Add a voter, or promote a learner.
     AddVoter = 0,
     /// Remove a voter or a learner.
     Remove = 1,
-    /// Change nothing that consensus knows of.
+    /// Update member attributes. This is a no-op for Raft.
     Update = 2,
     /// Add a learner, or demote a voter.
     AddLearner = 3,
 }
 
-/// A membership change of one node. With [`NodeId::NONE`] it changes nothing, which is how an
-/// application applies a change that it refuses.
+/// A single-node membership change. With [`NodeId::NONE`] it is a no-op, which is how the
+/// application applies a change that it rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfChange {
-    /// What happens to the node.
+    /// The type of the change.
     pub kind: ConfChangeKind,
-    /// The node, or none.
+    /// The affected node, or `NodeId::NONE`.
     pub node: NodeId,
 }

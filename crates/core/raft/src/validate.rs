@@ -1,23 +1,23 @@
-//! What a message or a restored log must look like before any rule is applied to it.
+//! Validates messages, settings and restored logs before the protocol code sees them.
 //!
-//! The rules behind this door may rely on it: indexes and terms are far from the end of the
-//! number range, entries are consecutive, terms do not decrease.
+//! The rest of the crate can therefore assume that indexes and terms are far from overflowing, that
+//! entries are consecutive, and that their terms never decrease.
 
 use crate::config::Config;
 use crate::error::{RestoreError, StepError};
 use crate::message::{Body, Message};
 use crate::types::{Entry, EntryId, EntryKind, HardState, Index, NodeId, Term};
 
-/// The highest term and index that are believed. A group that elects a million leaders and
-/// commits a million entries per second for 250000 years stays below it.
+/// The highest accepted term or index. A group that elects a million leaders and commits a million
+/// entries per second stays below it for 250,000 years.
 pub(crate) const LIMIT: u64 = u64::MAX / 2;
 
 /// Checks the settings of a node.
 pub(crate) fn config(config: &Config) -> Result<(), RestoreError> {
     let reason = if config.id.is_none() {
-        "a node needs an identity"
+        "the node ID must not be zero"
     } else if config.heartbeat_ticks == 0 {
-        "heartbeats need an interval"
+        "the heartbeat interval must not be zero"
     } else if config.election_ticks <= config.heartbeat_ticks {
         "the election timeout must be longer than the heartbeat interval"
     } else if config.max_inflight_messages == 0 {
@@ -28,7 +28,7 @@ pub(crate) fn config(config: &Config) -> Result<(), RestoreError> {
     Err(RestoreError::Config(reason))
 }
 
-/// Checks that what was restored contradicts neither itself nor what was promised.
+/// Checks that the restored state is consistent and contains all committed and unapplied entries.
 pub(crate) fn restored(
     hard_state: &HardState,
     first: EntryId,
@@ -40,8 +40,8 @@ pub(crate) fn restored(
     }
     let last_index = consecutive(first, entries, Term(LIMIT))
         .map_err(|index| RestoreError::Entries { index })?;
-    // A node without entries that it knows to be committed would vote for a leader that lacks them
-    // too, and they would be lost for all.
+    // A node that lacks committed entries could vote for a leader that lacks them too, and the
+    // entries would be lost everywhere.
     if hard_state.commit > last_index {
         return Err(RestoreError::CommitBeyondLog { commit: hard_state.commit, last_index });
     }
@@ -51,7 +51,7 @@ pub(crate) fn restored(
     Ok(())
 }
 
-/// Checks a message that has arrived at the node `id`.
+/// Validates a message received by node `id`.
 pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
     let malformed = |reason| Err(StepError::Malformed(reason));
     let Message { to, from, term, body } = message;
@@ -64,8 +64,8 @@ pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
     if term.0 > LIMIT {
         return malformed("its term is out of range");
     }
-    // Forwarded requests are for whoever leads when they arrive, so they have no term. A transfer
-    // names the transferee as its sender, which may be the very leader that receives it.
+    // Forwarded requests have no term, because any current leader may handle them. A transfer
+    // request has the transferee as its sender, which may be the receiving leader itself.
     let (may_lack_term, may_name_self) = match body {
         Body::Propose { .. } | Body::ReadIndex { .. } => (true, false),
         Body::TransferLeader { .. } => (true, true),
@@ -82,7 +82,7 @@ pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
         | Body::ReadIndexResponse { .. } => (false, false),
     };
     if *from == id && !may_name_self {
-        return malformed("it comes from its receiver");
+        return malformed("its sender and receiver are the same node");
     }
     if *term == Term::ZERO && !may_lack_term {
         return malformed("it has no term");
@@ -90,16 +90,16 @@ pub(crate) fn message(message: &Message, id: NodeId) -> Result<(), StepError> {
     self::body(body, *term).map_or(Ok(()), malformed)
 }
 
-/// Returns what is wrong with the content of a message.
+/// Returns the reason why a message body is invalid, if it is.
 fn body(body: &Body, term: Term) -> Option<&'static str> {
     match body {
         Body::Append { prev_index, prev_term, entries, commit: _ } => {
             let prev = EntryId { index: *prev_index, term: *prev_term };
             if prev_index.0 > LIMIT || *prev_term > term {
-                return Some("it continues an impossible entry");
+                return Some("its previous index or term is out of range");
             }
-            // A leader has no entries of later terms than its own. Taken over, one would win
-            // elections that its holder must lose.
+            // A leader has no entries from terms after its own. Accepting one would let this node
+            // win elections that it should lose.
             let fits = consecutive(prev, entries, term).is_ok();
             (!fits).then_some("its entries are not consecutive, or from a later term")
         }
@@ -109,7 +109,7 @@ fn body(body: &Body, term: Term) -> Option<&'static str> {
                 && index.0 <= LIMIT
                 && entry_term > Term::ZERO
                 && entry_term <= term;
-            (!fits).then_some("its snapshot is of an impossible entry")
+            (!fits).then_some("its snapshot index or term is out of range")
         }
         Body::Propose { entries } if entries.is_empty() => Some("it proposes nothing"),
         Body::Propose { entries } => entries
@@ -130,13 +130,13 @@ fn body(body: &Body, term: Term) -> Option<&'static str> {
     }
 }
 
-/// Returns the last index of entries that follow `prev` one by one with terms that do not
-/// decrease, or the first index that does not fit.
+/// Checks that `entries` follow `prev` consecutively, with nondecreasing terms up to `max_term`.
+/// Returns the last index, or the index of the first invalid entry as the error.
 fn consecutive(prev: EntryId, entries: &[Entry], max_term: Term) -> Result<Index, Index> {
     let mut last = prev;
     for entry in entries {
-        // A gap would shift every later entry to a wrong place. The limit is checked first, because
-        // the next index of the last one does not exist.
+        // A gap would shift all later entries to the wrong index. Check the limit first, so that
+        // computing the next index cannot overflow.
         let follows = last.index.0 < LIMIT && entry.index == last.index.next();
         let in_order = entry.term >= last.term.max(Term(1)) && entry.term <= max_term;
         if !follows || !in_order {

@@ -1,42 +1,41 @@
-//! What the driver was asked to write, and what of it is durable.
+//! Tracks the storage writes issued to the driver, and which hard state is durable.
 //!
-//! Writes are numbered by their Ready and become durable in order. Several may be in flight.
-//!
-//! Not here: which entries a write makes durable, which the log knows.
+//! Each write has the number of its `Ready`. Several may be in flight, and they become durable in
+//! order. See `log` for which entries a write makes durable.
 
 use std::collections::VecDeque;
 
 use crate::types::HardState;
 
-/// A write that was handed out and is not durable yet.
+/// A write that was issued but is not durable yet.
 #[derive(Clone, Copy, Debug)]
 struct WriteInFlight {
-    /// The number of its Ready.
+    /// The number of the write's `Ready`.
     number: u64,
     /// The hard state as of this write.
     hard_state: HardState,
-    /// The tick at which it was handed out.
+    /// The tick at which the write was issued.
     started_at: u64,
 }
 
-/// The hard states and writes on their way to the disk.
+/// The in-flight storage writes and their hard states.
 #[derive(Clone, Debug)]
 pub(crate) struct WriteQueue {
-    /// The number of the last Ready.
+    /// The number of the last `Ready`.
     last_number: u64,
-    /// The hard state handed out last.
+    /// The hard state as of the last `Ready`.
     last: HardState,
     /// The latest hard state known to be durable.
     durable: HardState,
     in_flight: VecDeque<WriteInFlight>,
-    /// Ticks since the start.
+    /// Ticks since the node started.
     ticks: u64,
-    /// Ticks after which a write counts as hanging.
+    /// Ticks after which an unfinished write counts as stalled.
     stall_ticks: u32,
 }
 
 impl WriteQueue {
-    /// Starts with the hard state that was restored.
+    /// Creates an empty queue with the restored hard state.
     pub(crate) fn new(durable: HardState, stall_ticks: u32) -> Self {
         Self {
             last_number: 0,
@@ -48,17 +47,16 @@ impl WriteQueue {
         }
     }
 
-    /// Counts a tick.
     pub(crate) fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
     }
 
-    /// Returns the number of the next Ready.
+    /// Returns the number of the next `Ready`.
     pub(crate) fn next_number(&self) -> u64 {
         self.last_number + 1
     }
 
-    /// Returns the hard state handed out last.
+    /// Returns the hard state as of the last `Ready`.
     pub(crate) fn last(&self) -> HardState {
         self.last
     }
@@ -68,13 +66,13 @@ impl WriteQueue {
         self.durable
     }
 
-    /// Records that the next Ready asks for a write.
+    /// Records that the next `Ready` contains a write.
     pub(crate) fn push(&mut self, hard_state: HardState) {
         let (number, started_at) = (self.next_number(), self.ticks);
         self.in_flight.push_back(WriteInFlight { number, hard_state, started_at });
     }
 
-    /// Records that the next Ready was handed out, with or without a write.
+    /// Records that the next `Ready` was issued, with or without a write.
     pub(crate) fn hand_out(&mut self, hard_state: HardState) {
         self.last_number = self.next_number();
         self.last = hard_state;
@@ -82,8 +80,8 @@ impl WriteQueue {
 
     /// Records that the writes up to `number` are durable.
     pub(crate) fn persisted(&mut self, number: u64) {
-        assert!(number <= self.last_number, "ready {number} was never handed out");
-        // Storage takes writes in order, so one acknowledgement stands for all before it.
+        assert!(number <= self.last_number, "ready {number} was never issued");
+        // Storage completes writes in order, so one acknowledgment covers all earlier writes.
         while let Some(oldest) = self.in_flight.front()
             && oldest.number <= number
         {
@@ -92,10 +90,10 @@ impl WriteQueue {
         }
     }
 
-    /// Returns true if the oldest write has not become durable within an election timeout: the
-    /// disk hangs.
+    /// Returns true if the disk has stalled: the oldest write has been in flight for at least an
+    /// election timeout.
     pub(crate) fn is_stalled(&self) -> bool {
-        // The oldest alone says it: the others wait behind it, however young they are.
+        // Checking the oldest write is enough, because all others queue behind it.
         self.in_flight.front().is_some_and(|oldest| {
             self.ticks.saturating_sub(oldest.started_at) >= u64::from(self.stall_ticks)
         })

@@ -22,8 +22,8 @@ fn check(body: Body, expected: Result<(), StepError>) {
 }
 
 #[test]
-fn appends_must_be_consecutive_and_of_no_later_term() {
-    let impossible = Err(StepError::Malformed("it continues an impossible entry"));
+fn appends_must_be_consecutive_and_not_from_later_term() {
+    let impossible = Err(StepError::Malformed("its previous index or term is out of range"));
     let torn = Err(StepError::Malformed("its entries are not consecutive, or from a later term"));
     check(append(0, 0, vec![entry(1, 1), entry(2, 3)]), Ok(()));
     check(append(u64::MAX, 1, vec![]), impossible);
@@ -38,8 +38,8 @@ fn appends_must_be_consecutive_and_of_no_later_term() {
 }
 
 #[test]
-fn snapshots_must_be_of_possible_entries() {
-    let impossible = Err(StepError::Malformed("its snapshot is of an impossible entry"));
+fn snapshot_index_and_term_must_be_in_range() {
+    let impossible = Err(StepError::Malformed("its snapshot index or term is out of range"));
     let snapshot = |index, term| {
         let meta = SnapshotMeta { index: Index(index), term: Term(term), ..Default::default() };
         Body::Snapshot(Snapshot { meta, data: Bytes::new() })
@@ -52,7 +52,7 @@ fn snapshots_must_be_of_possible_entries() {
 }
 
 #[test]
-fn proposals_must_propose_something_that_can_be_applied() {
+fn proposals_must_be_nonempty_and_supported() {
     let propose = |kinds: &[EntryKind]| Body::Propose {
         entries: kinds.iter().map(|&kind| Proposal { kind, data: Bytes::new() }).collect(),
     };
@@ -65,7 +65,7 @@ fn proposals_must_propose_something_that_can_be_applied() {
 }
 
 #[test]
-fn envelopes_must_make_sense() {
+fn sender_receiver_and_term_are_validated() {
     let check = |to, from, term, body: Body, expected: Option<&'static str>| {
         let envelope = Message { to: NodeId(to), from: NodeId(from), term: Term(term), body };
         let expected = expected.map_or(Ok(()), |reason| Err(StepError::Malformed(reason)));
@@ -75,7 +75,7 @@ fn envelopes_must_make_sense() {
     let transfer = || Body::TransferLeader { transferee: NodeId(1) };
     check(2, 3, 1, Body::TimeoutNow, Some("it is addressed to another node"));
     check(1, 0, 1, Body::TimeoutNow, Some("it has no sender"));
-    check(1, 1, 1, Body::TimeoutNow, Some("it comes from its receiver"));
+    check(1, 1, 1, Body::TimeoutNow, Some("its sender and receiver are the same node"));
     check(1, 1, 1, transfer(), None);
     check(1, 2, 0, Body::TimeoutNow, Some("it has no term"));
     check(1, 2, 0, read(), None);
@@ -95,7 +95,7 @@ fn check_restored(
 }
 
 #[test]
-fn a_restored_log_must_hold_what_was_promised() {
+fn restored_log_must_contain_commit_and_applied_index() {
     let entries = [entry(6, 2), entry(7, 3)];
     check_restored(7, (5, 2), &entries, 5, Ok(()));
     check_restored(0, (5, 2), &entries, 7, Ok(()));

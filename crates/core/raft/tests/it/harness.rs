@@ -1,5 +1,5 @@
-//! A driver for one node, as small as a driver can be: storage that can lose what was not
-//! synced, a state machine that is a hash, and a mailbox.
+//! A minimal test driver for one node: storage that can lose unsynced writes, a hash as the state
+//! machine, and an outbox.
 
 use std::collections::VecDeque;
 
@@ -25,7 +25,8 @@ pub(crate) fn config(id: u64) -> Config {
     }
 }
 
-/// The state machine: the last applied entry, a hash over all applied entries, the members.
+/// The test state machine: the last applied entry, a hash of all applied entries, and the
+/// membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct App {
     pub(crate) applied: EntryId,
@@ -56,16 +57,16 @@ impl App {
     }
 }
 
-/// What survives a crash.
+/// Simulated storage that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
-    /// Written without a sync: a crash may lose it.
+    /// A hard state written without a sync, which a crash may lose.
     pub(crate) unsynced: Option<HardState>,
     pub(crate) first: EntryId,
     pub(crate) entries: Vec<Entry>,
     pub(crate) checkpoint: App,
-    /// An earlier log was lost, and this one is not known to be complete.
+    /// Whether an earlier log was lost and this log is not yet known to be complete.
     pub(crate) has_lost_log: bool,
 }
 
@@ -125,25 +126,25 @@ impl Disk {
     }
 }
 
-/// A node with everything around it.
+/// A node with its simulated storage, state machine and queues.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) config: Config,
     pub(crate) raft: Raft,
     pub(crate) disk: Disk,
     pub(crate) app: App,
-    /// Readys that are not durable yet.
+    /// `Ready` batches that are not durable yet.
     pub(crate) writes: VecDeque<Ready>,
     pub(crate) to_apply: VecDeque<Entry>,
     pub(crate) outbox: Vec<Message>,
     pub(crate) reads: Vec<ReadState>,
     pub(crate) soft_states: Vec<SoftState>,
-    /// The application refuses changes that leave fewer voters.
+    /// The state machine rejects changes that would leave fewer voters than this.
     pub(crate) min_voters: usize,
 }
 
 impl Member {
-    /// Starts a member of a new group, or with an empty configuration one that is to join.
+    /// Starts a member of a new group, or a joining member if `conf` is empty.
     pub(crate) fn new(config: Config, conf: ConfState) -> Self {
         let app = App { conf, ..App::default() };
         let disk = Disk { checkpoint: app.clone(), ..Disk::default() };
@@ -162,8 +163,8 @@ impl Member {
         }
     }
 
-    /// Loses everything but the disk, where up to `kept` pieces of the writes in flight have
-    /// arrived, and starts again.
+    /// Simulates a crash and restart. Up to `kept` pieces (snapshots, entries and hard states) of
+    /// the in-flight writes reach the disk.
     pub(crate) fn crash(&mut self, kept: usize) {
         let mut left = kept;
         let mut arrives = || {
@@ -192,7 +193,7 @@ impl Member {
         self.restart();
     }
 
-    /// Loses everything but the disk and starts again.
+    /// Restarts the node from the synced contents of its disk.
     pub(crate) fn restart(&mut self) {
         self.disk.unsynced = None;
         let raft = Raft::new(self.config, self.disk.restored());
@@ -206,20 +207,21 @@ impl Member {
         self.soft_states.clear();
     }
 
-    /// Loses the disk, too, and starts again with an empty one in a group that began with `conf`.
+    /// Restarts the node with an empty disk, in a group whose initial membership was `conf`.
     pub(crate) fn lose_disk(&mut self, conf: ConfState) {
         let checkpoint = App { conf, ..App::default() };
         self.disk = Disk { has_lost_log: true, checkpoint, ..Disk::default() };
         self.restart();
     }
 
-    /// Takes all Readys. What need not wait for storage happens at once.
+    /// Takes all `Ready` batches, and immediately performs the work that does not wait for a sync.
     pub(crate) fn drive(&mut self) {
         while let Some(mut ready) = self.raft.ready() {
             assert!(ready.must_sync || ready.entries.is_empty());
             for mut message in ready.messages.drain(..) {
                 if let Body::Snapshot(snapshot) = &mut message.body {
-                    // A driver sends what it has, which may be later than what was asked for.
+                    // Like a real driver, send the current state, which may be newer than
+                    // requested.
                     *snapshot = self.app.to_snapshot();
                 }
                 self.outbox.push(message);
@@ -266,7 +268,7 @@ impl Member {
         Some(entry)
     }
 
-    /// Saves the state machine and forgets the log up to `to`.
+    /// Saves the state machine and compacts the log up to `to`.
     pub(crate) fn checkpoint(&mut self, to: Index) {
         self.disk.checkpoint = self.app.clone();
         self.disk.compact(to);

@@ -1,4 +1,5 @@
-//! Whatever arrives, nothing panics and no promise is broken: any message, well formed or not.
+//! Feeds a node arbitrary and malformed messages, and checks that it never panics or breaks an
+//! invariant.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -10,7 +11,7 @@ use quoin_raft::{
 
 use crate::harness::{Member, conf, config, encode_conf_change};
 
-/// Small numbers, which make sense together, and the ends of the range, which do not.
+/// Generates mostly small numbers, which combine into plausible messages, and some extreme values.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![8 => 0..6u64, 1 => Just(u64::MAX), 1 => Just(u64::MAX / 2), 1 => any::<u64>()]
 }
@@ -43,7 +44,7 @@ fn bytes() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..10).prop_map(Bytes::from)
 }
 
-/// Entries, mostly consecutive ones after the previous one.
+/// Generates entries that usually follow `prev_index` consecutively.
 fn entries(prev_index: Index, prev_term: Term) -> impl Strategy<Value = Vec<Entry>> {
     let consecutive = prop::collection::vec((0..2u64, bytes()), 0..4).prop_map(move |steps| {
         let (mut index, mut term) = (prev_index.0, prev_term.0);
@@ -134,7 +135,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn nothing_that_arrives_panics(voters in 1..4usize, inputs in prop::collection::vec(input(), 1..40)) {
+    fn arbitrary_input_never_panics(voters in 1..4usize, inputs in prop::collection::vec(input(), 1..40)) {
         let voters: Vec<u64> = (1..=voters as u64).collect();
         let mut member = Member::new(config(1), conf(&voters, &[5]));
         let (mut term, mut commit) = (Term::ZERO, Index::ZERO);
@@ -145,7 +146,7 @@ proptest! {
                 Input::Campaign => member.raft.campaign(),
                 Input::Persist => drop(member.persist()),
             }
-            // The application is not what is tested: payloads of changes are arbitrary bytes.
+            // Skip the state machine, because the membership change payloads are arbitrary bytes.
             while let Some(ready) = member.raft.ready() {
                 if let Some(last) = ready.committed.last() {
                     member.raft.set_applied(last.index);
@@ -175,10 +176,10 @@ fn append_one(prev: EntryId, entry: EntryId) -> Body {
     Body::Append { prev_index, prev_term, entries: vec![entry], commit: index }
 }
 
-/// A follower whose disk came back without entries that it had acknowledged must not go on, or
-/// it would help to elect a leader that lacks them, too.
+/// A follower that lost acknowledged entries must stop, or it could help elect a leader that also
+/// lacks them.
 #[test]
-fn a_leader_that_knows_more_of_our_log_than_we_do_is_reported() {
+fn heartbeat_commit_beyond_log_is_fatal() {
     let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
     let heartbeat = Body::Heartbeat { commit: Index(7), context: Bytes::new() };
     let error = member.raft.step(message(1, heartbeat)).unwrap_err();
@@ -188,7 +189,7 @@ fn a_leader_that_knows_more_of_our_log_than_we_do_is_reported() {
 }
 
 #[test]
-fn a_leader_that_contradicts_a_committed_entry_is_reported() {
+fn conflict_with_committed_entry_is_fatal() {
     let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
     member.raft.step(message(1, append_one(id(0, 0), id(1, 1)))).unwrap();
     assert_eq!(member.raft.commit(), Index(1));
@@ -198,15 +199,15 @@ fn a_leader_that_contradicts_a_committed_entry_is_reported() {
 }
 
 #[test]
-fn responses_from_strangers_are_ignored() {
+fn responses_from_non_members_are_ignored() {
     let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
     let from_stranger = |body| Message { from: NodeId(9), ..message(5, body) };
     member.raft.step(from_stranger(Body::VoteResponse { reject: true })).unwrap();
     member.raft.step(from_stranger(Body::HeartbeatResponse { context: Bytes::new() })).unwrap();
-    assert_eq!(member.raft.term(), Term(0), "not even their term counts");
+    assert_eq!(member.raft.term(), Term(0), "their term is ignored too");
 }
 
-/// Contexts of other implementations may have any length; they are returned as they are.
+/// Other implementations may send contexts of any length, which must be echoed unchanged.
 #[test]
 fn heartbeat_contexts_are_returned_byte_for_byte() {
     for context in ["", "x", "12345678", "a longer one than ours"] {
@@ -248,9 +249,9 @@ fn settle(raft: &mut Raft) {
     }
 }
 
-/// The end of an older write says nothing about a vote that was given later.
+/// The completion of an older write must not mark a later vote as durable.
 #[test]
-fn a_vote_counts_when_its_own_write_is_durable() {
+fn vote_counts_only_when_its_write_is_durable() {
     let mut member = Member::new(config(1), conf(&[1], &[]));
     let raft = &mut member.raft;
     let heartbeat = Body::Heartbeat { commit: Index(0), context: Bytes::new() };
@@ -264,11 +265,11 @@ fn a_vote_counts_when_its_own_write_is_durable() {
     assert_eq!(raft.role(), Role::Leader);
 }
 
-/// A change that was handed out before a snapshot came is older than the members that the
-/// snapshot names: applied on top of them, it could bring a removed node back. Yet whoever
-/// stores the members as of the applied index must get those of that index.
+/// A change delivered before a snapshot is older than the snapshot's membership, and applying it on
+/// top could restore a removed node. The caller must still get the membership as of that change's
+/// index.
 #[test]
-fn a_change_that_a_snapshot_has_overtaken_does_not_count() {
+fn change_superseded_by_snapshot_has_no_effect() {
     let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
     let meta = SnapshotMeta { index: Index(9), term: Term(1), conf: conf(&[1, 2], &[]) };
     let snapshot = Body::Snapshot(Snapshot { meta, data: Bytes::new() });
@@ -283,7 +284,7 @@ fn a_change_that_a_snapshot_has_overtaken_does_not_count() {
 }
 
 #[test]
-fn the_last_voter_cannot_be_removed() {
+fn last_voter_cannot_be_removed() {
     let mut raft = single(config(1));
     for kind in [ConfChangeKind::Remove, ConfChangeKind::AddLearner] {
         assert_eq!(raft.apply_conf_change(ConfChange { kind, node: NodeId(1) }), conf(&[1], &[]));
@@ -292,7 +293,7 @@ fn the_last_voter_cannot_be_removed() {
 }
 
 #[test]
-fn proposals_beyond_the_bound_are_dropped_until_others_are_committed() {
+fn proposals_over_uncommitted_limit_are_dropped() {
     let mut raft = single(Config { max_uncommitted_bytes: 10, ..config(1) });
     let payload = |length| vec![Bytes::from(vec![0; length])];
     raft.propose(payload(50)).unwrap();
@@ -304,11 +305,11 @@ fn proposals_beyond_the_bound_are_dropped_until_others_are_committed() {
     assert_eq!(raft.propose(payload(1)), Err(ProposalDropped::Full));
 }
 
-/// Node 1 took two changes of members in one append, and a crash kept them without the commit index
-/// that came with them. Members 1 and 2 of the first three could then elect it, while 3, 4 and 5 of
-/// five had another leader.
+/// Node 1 receives two membership changes in one append, and a crash loses the accompanying commit
+/// index. With the original three voters, nodes 1 and 2 could elect node 1 while nodes 3, 4 and 5
+/// follow another leader.
 #[test]
-fn a_change_of_members_proves_that_the_one_before_is_committed() {
+fn membership_change_proves_previous_change_is_committed() {
     let change = |index, node| Entry {
         kind: EntryKind::ConfChange,
         data: encode_conf_change(ConfChangeKind::AddVoter, node),
@@ -329,9 +330,9 @@ fn a_change_of_members_proves_that_the_one_before_is_committed() {
     assert_eq!(raft.role(), Role::Follower, "the change is not applied yet");
 }
 
-/// A crash may leave a snapshot or entries without the hard state that was to follow them.
+/// A crash can persist a snapshot or entries but not the hard state that follows them.
 #[test]
-fn a_hard_state_that_lags_behind_the_log_is_raised() {
+fn hard_state_behind_log_is_raised() {
     let entry = |index, term| Entry { index: Index(index), term: Term(term), ..Entry::default() };
     let restored = Restored {
         hard_state: HardState { term: Term(1), vote: NodeId(2), commit: Index(1) },

@@ -1,4 +1,4 @@
-//! Tests of the Raft core from outside: golden scripts and a random network.
+//! Black-box tests of the Raft core: golden scripts, malformed input and a randomized network.
 
 #[cfg(test)]
 mod harness;

@@ -1,9 +1,11 @@
-//! A random network: messages are lost, duplicated and reordered, links fail, disks lag, nodes
-//! crash and lose what was not synced, the membership changes. The promises of Raft are checked
-//! after every step, and in the end, with all faults healed, everything must commit.
+//! A randomized cluster simulation.
 //!
-//! A failure names its seed; `SEED=n cargo test -p quoin-raft random` runs that one alone, and
-//! `SEEDS=n` runs more of them.
+//! Messages are lost, duplicated and reordered, links fail, disks lag, nodes crash and lose
+//! unsynced writes, and the membership changes. Raft's safety properties are checked after every
+//! step. Finally all faults are healed, and every entry must commit.
+//!
+//! A failure prints its seed. `SEED=n cargo test -p quoin-raft random` reruns that seed, and
+//! `SEEDS=n` sets the number of seeds.
 
 mod checks;
 
@@ -20,7 +22,7 @@ const STEPS: usize = 1000;
 const MAX_MESSAGES: usize = 150;
 
 #[test]
-fn random_networks_keep_the_promises_of_raft() {
+fn random_networks_preserve_raft_invariants() {
     let number = |name| Some(std::env::var_os(name)?.to_str()?.parse::<u64>().expect(name));
     let (seed, seeds) = (number("SEED"), number("SEEDS").unwrap_or(SEEDS));
     let mut counts = BTreeMap::new();
@@ -39,9 +41,9 @@ fn random_networks_keep_the_promises_of_raft() {
     }
 }
 
-/// One seed must give one run, or a failure could not be repeated.
+/// Runs must be deterministic, or failures could not be reproduced.
 #[test]
-fn a_seed_gives_one_run() {
+fn same_seed_gives_same_run() {
     let run = |seed| {
         let mut sim = Simulation::new(seed);
         (0..STEPS).for_each(|_| sim.step());
@@ -52,7 +54,7 @@ fn a_seed_gives_one_run() {
     assert_ne!(run(7), run(8));
 }
 
-/// A run in which nothing happened proves nothing.
+/// Checks that every kind of event occurred often enough for the runs to be meaningful.
 fn check_coverage(counts: &BTreeMap<&'static str, u64>) {
     println!("{counts:?}");
     for event in [
@@ -71,11 +73,11 @@ fn check_coverage(counts: &BTreeMap<&'static str, u64>) {
         "transfers",
     ] {
         let count = counts.get(event).copied().unwrap_or(0);
-        assert!(count >= SEEDS / 8, "only {count} {event}: the test is blind to them");
+        assert!(count >= SEEDS / 8, "only {count} {event}: too few to exercise them");
     }
 }
 
-/// Prints the seed if a panic drops it.
+/// Prints the seed when dropped during a panic.
 struct FailureNote {
     seed: u64,
 }
@@ -86,7 +88,7 @@ impl Drop for FailureNote {
     }
 }
 
-/// The choices of a run.
+/// The source of all random choices in a run.
 #[derive(Clone, Debug)]
 struct Dice(fastrand::Rng);
 
@@ -104,7 +106,7 @@ struct Simulation {
     dice: Dice,
     members: BTreeMap<u64, Member>,
     network: Vec<Message>,
-    /// Links that lose everything, by sender and receiver.
+    /// Links that drop all messages, as `(sender, receiver)` pairs.
     cut: BTreeSet<(u64, u64)>,
     first_conf: ConfState,
     changes_members: bool,
@@ -120,7 +122,7 @@ impl Simulation {
         let changes_members = seed % 3 == 2;
         let voters: &[u64] = if seed.is_multiple_of(2) { &[1, 2, 3] } else { &[1, 2, 3, 4, 5] };
         let nodes = if changes_members { 5 } else { voters.len() as u64 };
-        // Without both safeguards a removed node may depose leaders for ever.
+        // Without pre-vote and quorum checks, a removed node can depose leaders forever.
         let is_safe = changes_members || dice.percent(50);
         let settings = Config {
             seed,
@@ -136,8 +138,8 @@ impl Simulation {
         let first_conf = conf(voters, &[]);
         let member = |id| {
             let config = Config { id: NodeId(id), ..settings };
-            // A group of two that removes its leader depends on that leader until the other one
-            // knows, however long it is down. Scripts cover that; here everything must go on.
+            // A two-voter group that removes its leader is stuck if that leader crashes too early.
+            // The scripts cover that case. This test requires progress, so keep two voters.
             (id, Member { min_voters: 2, ..Member::new(config, first_conf.clone()) })
         };
         Self {
@@ -185,7 +187,7 @@ impl Simulation {
         }
     }
 
-    /// Lets a node do something, takes what it has to say, and checks it.
+    /// Runs `act` on node `id`, collects the node's output, and checks the invariants.
     fn with<R>(&mut self, id: u64, act: impl FnOnce(&mut Member) -> R) -> R {
         let member = self.members.get_mut(&id).unwrap();
         let last = member.raft.last_entry();
@@ -222,7 +224,7 @@ impl Simulation {
         if self.network.is_empty() {
             return;
         }
-        // Mostly in order, sometimes anything.
+        // Usually deliver the oldest message, and sometimes a random one.
         let reach = if self.dice.percent(80) { 1 } else { self.network.len() };
         let at = self.dice.below(reach);
         let message = &self.network[at];
@@ -299,12 +301,12 @@ impl Simulation {
         self.with(id, |member| member.crash(kept));
     }
 
-    /// Loses everything that a node ever wrote. A driver does that only if the others have a leader
-    /// without it, so one node at a time.
+    /// Wipes a node's disk. A driver discards a log only if the other nodes can elect a leader, so
+    /// at most one node is refilling at a time.
     fn lose_disk(&mut self, id: u64) {
         let is_refilling = |member: &Member| member.raft.is_refilling();
         let voters = self.leader().map_or(0, |(_, conf)| conf.voters.len());
-        // Whoever removes members meanwhile can leave too few of those that vote.
+        // Membership changes during a refill could leave too few nodes able to vote.
         if voters < 3
             || self.changes_members
             || self.members.values().any(is_refilling)
@@ -318,7 +320,7 @@ impl Simulation {
         self.with(id, |member| member.lose_disk(conf));
     }
 
-    /// Cuts a random group off from the rest, sometimes in one direction only.
+    /// Partitions a random group from the rest, sometimes in one direction only.
     fn partition(&mut self) {
         self.count("partitions");
         let both_ways = self.dice.percent(70);
@@ -341,7 +343,7 @@ impl Simulation {
     fn checkpoint(&mut self, id: u64) {
         let behind = self.dice.below(2) as u64;
         self.with(id, |member| {
-            // A driver does not save the old state while a snapshot waits to replace it.
+            // A driver does not save its old state while a snapshot is waiting to replace it.
             if member.writes.iter().all(|ready| ready.snapshot.is_none()) {
                 let applied = member.app.applied.index;
                 member.checkpoint(Index(applied.0.saturating_sub(behind)));
@@ -364,7 +366,7 @@ impl Simulation {
         self.with(id, |member| member.raft.propose_conf_change(data).is_ok());
     }
 
-    /// Ends all faults: a leader must emerge, and what it then takes must be applied by all.
+    /// Heals all faults, then checks that a leader is elected and all members apply its entries.
     fn heal(&mut self) {
         self.cut.clear();
         let ids: Vec<u64> = self.members.keys().copied().collect();
@@ -400,7 +402,7 @@ impl Simulation {
             let message = self.network.remove(0);
             self.deliver(message);
         }
-        panic!("the network does not come to rest");
+        panic!("the network does not become idle");
     }
 
     fn leader(&self) -> Option<(u64, ConfState)> {

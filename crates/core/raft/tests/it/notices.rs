@@ -1,4 +1,4 @@
-//! What a node tells operators, and how much of it.
+//! Tests the notices that a node emits, and their limit.
 
 use quoin_raft::{
     Body, ConfState, Config, EntryId, Index, Message, NOTICES_MAX, NodeId, Notice, Poll, Raft,
@@ -23,7 +23,7 @@ fn raft() -> Raft {
     };
     let conf = ConfState { voters: vec![ID, OTHER], learners: vec![] };
     let restored = Restored { conf, ..Restored::default() };
-    Raft::new(config, restored).expect("nothing contradicts itself")
+    Raft::new(config, restored).expect("the initial state is valid")
 }
 
 fn step(raft: &mut Raft, term: u64, body: Body) {
@@ -32,7 +32,7 @@ fn step(raft: &mut Raft, term: u64, body: Body) {
 }
 
 #[test]
-fn a_start_and_a_lonely_campaign_are_told_in_order() {
+fn startup_and_campaign_notices_are_in_order() {
     let mut raft = raft();
     let (term, last) = (Term::ZERO, EntryId { index: Index::ZERO, term: Term::ZERO });
     let peers = vec![ID, OTHER];
@@ -60,7 +60,7 @@ fn a_start_and_a_lonely_campaign_are_told_in_order() {
 }
 
 #[test]
-fn appends_and_heartbeats_in_the_present_term_make_no_notices() {
+fn heartbeats_in_current_term_emit_no_notices() {
     let mut raft = raft();
     step(&mut raft, 1, Body::Heartbeat { commit: Index::ZERO, context: Default::default() });
     raft.take_notices();
@@ -71,7 +71,7 @@ fn appends_and_heartbeats_in_the_present_term_make_no_notices() {
 }
 
 #[test]
-fn a_flood_of_old_messages_takes_no_memory() {
+fn notices_are_bounded_under_stale_message_flood() {
     let mut raft = raft();
     step(&mut raft, 5, Body::Heartbeat { commit: Index::ZERO, context: Default::default() });
     for _ in 0..10 * NOTICES_MAX {

@@ -1,6 +1,8 @@
-//! Golden scripts: commands above `---`, what happens below, until a blank line.
+//! Golden script tests. Each block has commands, a `---` line, and the expected output up to a
+//! blank line.
 //!
-//! `UPDATE_SCRIPTS=1 cargo test -p quoin-raft` rewrites what happens; read the difference.
+//! `UPDATE_SCRIPTS=1 cargo test -p quoin-raft` overwrites the expected output. Review the diff
+//! afterward.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -19,7 +21,7 @@ fn scripts() {
     let mut paths: Vec<PathBuf> =
         std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
-    assert!(paths.len() >= 12, "the scripts are there");
+    assert!(paths.len() >= 12, "the scripts exist");
     let update = std::env::var_os("UPDATE_SCRIPTS").is_some();
     let mut failed = Vec::new();
     for path in paths {
@@ -35,7 +37,7 @@ fn scripts() {
     assert!(failed.is_empty(), "scripts differ: {failed:?}");
 }
 
-/// Returns the script with what really happens.
+/// Runs `script` and returns it with the actual output in place of the expected output.
 fn run(script: &str) -> String {
     let mut world = World::default();
     let mut output = String::new();
@@ -74,15 +76,15 @@ fn difference(expected: &str, actual: &str) -> String {
     format!("at line {}, expected:\n{}actual:\n{}", from + 4, show(expected), show(actual))
 }
 
-/// A few nodes whose network and storage a script controls.
+/// A small cluster whose network and storage are controlled by a script.
 #[derive(Default)]
 struct World {
     members: BTreeMap<u64, Member>,
     first_conf: ConfState,
     network: Vec<Message>,
-    /// Nodes whose storage waits for `persist`.
+    /// Nodes whose writes wait for a `persist` command.
     slow_disk: BTreeSet<u64>,
-    /// Nodes whose state machine waits for `apply`.
+    /// Nodes whose committed entries wait for an `apply` command.
     slow_apply: BTreeSet<u64>,
     down: BTreeSet<u64>,
     output: String,
@@ -93,7 +95,7 @@ impl World {
         let (verb, arguments) = (words[0], &words[1..]);
         let number = |at: usize| -> u64 {
             let word: &str = arguments.get(at).unwrap_or_else(|| panic!("{words:?}"));
-            word.parse().unwrap_or_else(|_| panic!("no number: {words:?}"))
+            word.parse().unwrap_or_else(|_| panic!("not a number: {words:?}"))
         };
         match verb {
             "nodes" => self.start(number(0), &arguments[1..]),
@@ -213,7 +215,7 @@ impl World {
         self.members.get_mut(&id).unwrap_or_else(|| panic!("no node {id}"))
     }
 
-    /// Takes what a node has to say, and lets its disk and state machine work unless they are
+    /// Collects a node's output, and runs its storage and state machine unless they are marked as
     /// slow.
     fn drive(&mut self, id: u64) {
         loop {
@@ -260,7 +262,7 @@ impl World {
         true
     }
 
-    /// Delivers the messages that are on their way now, in order; what they cause waits.
+    /// Delivers the matching in-flight messages in order. Messages sent in response stay queued.
     fn deliver(&mut self, between: &[&str]) {
         for message in self.take_messages(between) {
             writeln!(self.output, "{}", describe(&message)).unwrap();
@@ -284,7 +286,7 @@ impl World {
         }
     }
 
-    /// Delivers everything until nothing is on its way, without a word about messages.
+    /// Delivers messages without printing them until none are in flight.
     fn settle(&mut self) {
         for _ in 0..10_000 {
             if self.network.is_empty() {
@@ -293,7 +295,7 @@ impl World {
             let message = self.network.remove(0);
             self.deliver_one(message);
         }
-        panic!("the network does not come to rest");
+        panic!("the network does not become idle");
     }
 
     fn tamper(&mut self, verb: &str, between: &[&str]) {
@@ -307,7 +309,8 @@ impl World {
         }
     }
 
-    /// Takes the messages that match `FROM TO`, where `*` or nothing is everybody.
+    /// Removes and returns the messages that match `FROM TO`. A `*` or an omitted argument matches
+    /// any node.
     fn take_messages(&mut self, between: &[&str]) -> Vec<Message> {
         let matches = |at: usize, node: NodeId| {
             between.get(at).is_none_or(|word| *word == "*" || word.parse() == Ok(node.0))

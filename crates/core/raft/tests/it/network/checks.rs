@@ -1,4 +1,4 @@
-//! What must be true of every run, seen from above: the checker knows all nodes and all disks.
+//! Global invariant checks for the simulation, with access to all nodes and disks.
 
 use std::collections::BTreeMap;
 
@@ -7,29 +7,29 @@ use quoin_raft::{Body, ConfState, Index, Message, NodeId, ReadState, Role, Term}
 
 use crate::harness::{Disk, Member};
 
-/// All that has ever been promised.
+/// The leaders, votes, commits and reads observed so far in a run.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct History {
     leaders: BTreeMap<Term, NodeId>,
-    /// Whom a node has voted for in a term.
+    /// The vote of each node in each term.
     votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// The committed log.
+    /// The term of each committed entry.
     committed: BTreeMap<Index, Term>,
-    /// The state after an index, the same everywhere.
+    /// The state hash and membership after each index, which must be identical on all nodes.
     states: BTreeMap<Index, (u64, ConfState)>,
-    /// What has been checked of each node.
+    /// The highest commit index checked on each node.
     checked: BTreeMap<NodeId, Index>,
-    /// The committed index when a read was requested.
+    /// For each read, the global commit index at the time of its request.
     reads: Vec<Index>,
 }
 
 impl History {
-    /// A node has crashed: it starts to prove itself again.
+    /// Resets the checked index of a crashed node, so that its log is verified again.
     pub(crate) fn forget(&mut self, id: u64) {
         self.checked.remove(&NodeId(id));
     }
 
-    /// A message that promises something leaves only when its sender's disk can keep it.
+    /// Checks that a vote or acknowledgment is sent only when it is durable on the sender's disk.
     pub(crate) fn check_promise(&mut self, message: &Message, sender: &Member) {
         let Message { to, from, term, body } = message;
         let durable = sender.disk.hard_state;
@@ -67,7 +67,8 @@ impl History {
         }
     }
 
-    /// A term has one leader, whose log holds all that is committed. Returns true for a new one.
+    /// Checks that each term has one leader, whose log has all committed entries. Returns true if
+    /// `member` is a newly elected leader.
     pub(crate) fn check_leader(&mut self, member: &Member) -> bool {
         let (id, term) = (member.config.id, member.raft.term());
         if member.raft.role() != Role::Leader {
@@ -86,8 +87,8 @@ impl History {
         true
     }
 
-    /// What one node takes for committed is committed for all, and on the disks of a majority.
-    /// Returns how many entries are newly committed.
+    /// Checks that the entries that `member` has committed agree with all other nodes and are on
+    /// the disks of a majority. Returns the number of newly committed entries.
     pub(crate) fn check_commit(&mut self, member: &Member, all: &BTreeMap<u64, Member>) -> u64 {
         let mut news = 0;
         let compacted = member.raft.first_index().prev();
@@ -107,7 +108,7 @@ impl History {
         news
     }
 
-    /// The same log gives the same state.
+    /// Checks that all nodes reach the same state at the same applied index.
     pub(crate) fn check_applied(&mut self, member: &Member) {
         let app = &member.app;
         let state = || (app.hash, app.conf.clone());
@@ -116,13 +117,13 @@ impl History {
         assert_eq!(*conf, app.conf, "{} differs at {:?}", member.config.id, app.applied);
     }
 
-    /// Notes what a read that is requested now must reflect, and names the read.
+    /// Records the minimum read index for a read requested now, and returns its context.
     pub(crate) fn expect_read(&mut self) -> Bytes {
         self.reads.push(self.committed.keys().next_back().copied().unwrap_or_default());
         Bytes::copy_from_slice(&(self.reads.len() as u64 - 1).to_be_bytes())
     }
 
-    /// A read reflects everything that was committed when it was requested.
+    /// Checks that a read covers everything committed before it was requested.
     pub(crate) fn check_read(&self, read: &ReadState) {
         let number = u64::from_be_bytes(read.context[..].try_into().unwrap());
         let expected = self.reads[number as usize];
@@ -130,7 +131,7 @@ impl History {
     }
 }
 
-/// Logs that share an entry share everything before it.
+/// Checks the log matching property: logs that share an entry share all earlier entries.
 pub(crate) fn logs_match(disks: &[&Disk]) {
     for (at, left) in disks.iter().enumerate() {
         for right in &disks[at + 1..] {
@@ -138,19 +139,21 @@ pub(crate) fn logs_match(disks: &[&Disk]) {
             for entry in left.entries.iter().rev() {
                 let Some(term) = right.term_at(entry.index) else { continue };
                 shared |= term == entry.term;
-                assert!(!shared || term == entry.term, "logs part below a shared entry");
+                assert!(!shared || term == entry.term, "logs diverge before a shared entry");
             }
         }
     }
 }
 
-/// Whoever commits first must be the leader, with copies on the disks of a majority.
+/// Checks that the first node to commit an entry is the leader, and that a majority has the entry
+/// on disk.
 fn check_majority(member: &Member, index: Index, term: Term, all: &BTreeMap<u64, Member>) {
     let voters = &member.raft.conf().voters;
     let holds = |node: &NodeId| {
         let other = &all[&node.0];
         let disk = &other.disk;
-        // It did hold the entry when it said so. The leader does not know of the loss yet.
+        // The node had the entry when it acknowledged it, and the leader does not know of the loss
+        // yet.
         let has_lost = other.raft.is_refilling()
             && (disk.hard_state.term == Term::ZERO || disk.hard_state.term > member.raft.term());
         has_lost || index <= disk.first.index || disk.term_at(index) == Some(term)
