@@ -23,7 +23,7 @@ const REQUESTS_MAX: usize = 8;
 static REQUESTS: Semaphore = Semaphore::const_new(REQUESTS_MAX);
 static DECODER: Semaphore = Semaphore::const_new(1);
 
-/// A response that counts towards [`REQUESTS_MAX`] until it has been sent.
+/// A response body that counts toward [`REQUESTS_MAX`] until it has been sent.
 struct Counted {
     yaml: String,
     _permit: SemaphorePermit<'static>,
