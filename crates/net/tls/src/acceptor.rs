@@ -1,10 +1,10 @@
-//! The handshake of a connection.
+//! The server side of the TLS handshake.
 //!
-//! Handshakes run on the event loop of their connection, beside others that are served. So:
-//! - A client that says nothing costs its socket.
-//! - A handshake has a limited time, and a limited number are under way (`places`).
-//! - The signature, which can take a millisecond, is made for one client in each round of an event
-//!   loop. Others are served between two of them, however many clients connect at once.
+//! Handshakes run on the same event loop as established connections, so their cost is limited:
+//! - A client that sends nothing holds only its socket.
+//! - Each handshake has a timeout, and the number of concurrent handshakes is bounded (`places`).
+//! - Signing can take a millisecond, so each event loop signs for one client per scheduler round.
+//!   Other tasks run in between, however many clients connect at once.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,55 +28,56 @@ use crate::socket::Socket;
 use crate::stream::Stream;
 use crate::{config, odd_sni};
 
-/// How long a handshake may take, as in etcd.
+/// Timeout of a TLS handshake, as in etcd.
 pub(crate) const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-/// Handshakes that may be under way. Each can hold [`HELLO_BYTES_MAX`] of what its client sends.
+/// Maximum number of concurrent handshakes. Each can buffer [`HELLO_BYTES_MAX`] of client input.
 const HANDSHAKES_MAX: usize = 16_384;
-/// Bytes in which a client must say what it speaks. Most need a few hundred.
+/// Maximum size of a ClientHello. Most are a few hundred bytes.
 const HELLO_BYTES_MAX: usize = 16 << 10;
-/// Bytes that are read at once.
+/// Size of each read while receiving the ClientHello.
 const READ_BYTES: usize = 4096;
 
 thread_local! {
-    /// The turn to make a signature on this thread.
+    /// Allows one handshake signature at a time on this thread.
     static SIGNING: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 
-/// Takes connections over TLS.
+/// Accepts TLS connections for one listener.
 #[derive(Debug)]
 pub struct Acceptor {
     config: Reloaded<config::Configs>,
     places: Places,
 }
 
-/// A connection that failed in its handshake.
+/// Details of a connection whose handshake failed, for logging.
 #[derive(Debug)]
 pub struct Rejected {
-    /// The address of the client; a socket in the file system has none.
+    /// The client's address, or `None` for a Unix socket.
     pub remote: Option<SocketAddr>,
-    /// The host that the client wanted to reach, if it said so.
+    /// The SNI host name that the client sent, or empty.
     pub server_name: String,
-    /// What its certificate is valid for, if that is the reason.
+    /// The names in the client's certificate, if a trusted certificate was rejected.
     pub names: Names,
-    /// Why, in etcd's words.
+    /// The reason, in etcd's wording.
     pub reason: String,
-    /// Whether the client went away by itself.
+    /// Whether the client disconnected during the handshake.
     pub is_gone: bool,
 }
 
 impl Acceptor {
-    /// Reads the files that the settings name.
+    /// Creates an acceptor and loads the files that `settings` name.
     ///
     /// # Errors
-    /// Returns etcd's text if one of them cannot be used, or if the settings contradict each other.
+    /// Returns etcd's error message if a file is unusable or the settings are inconsistent.
     pub fn new(settings: Settings) -> Result<Self, String> {
         Ok(Self { config: config::listener(settings)?, places: Places::new(HANDSHAKES_MAX) })
     }
 
-    /// Makes the handshake with a client.
+    /// Performs the TLS handshake with a client.
     ///
     /// # Errors
-    /// Returns what is to be logged if it fails. The client has been told why.
+    /// Returns the details to log if the handshake fails. For a TLS error, the client has already
+    /// been sent an alert.
     pub async fn accept(&self, socket: Socket) -> Result<Stream, Rejected> {
         let remote = socket.peer_addr().ok();
         let mut server_name = String::new();
@@ -100,7 +101,7 @@ impl Acceptor {
         socket: Socket,
         server_name: &mut String,
     ) -> io::Result<TlsStream<Socket>> {
-        // A silent client must not take a place from one that speaks.
+        // Wait for data first, so that an idle client cannot evict an active handshake.
         socket.readable().await?;
         let mut place = self.places.take();
         tokio::select! {
@@ -121,13 +122,15 @@ impl Acceptor {
         let groups = hello.client_hello().named_groups().unwrap_or_default();
         let config = self.config.current().for_groups(groups);
         let rest = hello.into_stream(config);
-        // The next signature waits until the other tasks of this thread had their turn.
+        // Hold the permit across a yield, so that this thread's other tasks run before the next
+        // signature.
         tokio::task::yield_now().await;
         drop(turn);
         rest.await
     }
 
-    /// Refuses a client that is not where its certificate says, if the settings ask for that.
+    /// If `checks_address` is set, rejects a client whose IP address does not match its
+    /// certificate.
     async fn check_address(
         &self,
         stream: &TlsStream<Socket>,
@@ -146,7 +149,7 @@ impl Acceptor {
     }
 }
 
-/// Reads what a client speaks.
+/// Reads and parses the ClientHello.
 async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
     let mut records = Vec::new();
     while records.len() < HELLO_BYTES_MAX {
@@ -156,7 +159,7 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         records.extend_from_slice(&buffer[..count]);
-        // A hello almost always arrives at once, so it is parsed again after each read.
+        // A ClientHello almost always arrives in one read, so simply reparse it after each read.
         odd_sni::hide(&mut records);
         let (mut hello, mut unread) = (Hello::default(), records.as_slice());
         while !unread.is_empty() {
@@ -168,7 +171,7 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
             Err((error, mut alert)) => {
                 let mut said = Vec::new();
                 alert.write_all(&mut said)?;
-                // The client may have gone; then it need not know.
+                // Best effort: the client may have disconnected.
                 socket.write_all(&said).await.ok();
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
@@ -177,7 +180,7 @@ async fn read_hello(socket: &mut Socket) -> io::Result<Accepted> {
     Err(io::Error::other("tls: the client hello is too long"))
 }
 
-/// Why a connection is rejected.
+/// The cause of a failed handshake.
 struct Failure {
     names: Names,
     reason: String,
@@ -192,9 +195,9 @@ impl From<io::Error> for Failure {
 }
 
 impl Rejected {
-    /// Adds to a log line who was rejected and why.
+    /// Adds the client's address, its names and the rejection reason to a log record.
     pub fn describe(self, mut line: Record) -> Record {
-        // Probes of load balancers connect and go away.
+        // Load balancer health checks connect and disconnect, so log these at debug level.
         if self.is_gone {
             line.level = Level::Debug;
         }

@@ -1,16 +1,16 @@
-//! The fields of a certificate, whatever its version, and what it says about its holder.
+//! A minimal X.509 parser that accepts all certificate versions.
 //!
-//! | bytes | content |
+//! | structure | content |
 //! |---|---|
-//! | certificate | a sequence: what is signed, the algorithm, the signature |
-//! | what is signed | a sequence of fields |
-//! | fields | version, number, algorithm, issuer, two times, subject, key, extensions |
-//! | extension | a sequence: identifier, whether it is critical, value in a string of bytes |
+//! | Certificate | SEQUENCE of TBSCertificate, signature algorithm, signature |
+//! | TBSCertificate | SEQUENCE of the signed fields |
+//! | signed fields | version, serial, algorithm, issuer, validity, subject, key, extensions |
+//! | Extension | SEQUENCE of OID, critical flag, value as an OCTET STRING |
 //!
-//! Version 1 has no version field. Small tools still write it, some with extensions, which Go
-//! ignores.
+//! Version 1 has no version field. Some simple tools still produce it, occasionally with
+//! extensions, which Go ignores.
 //!
-//! Not here: signatures (`trust`), and names of hosts (`names`).
+//! See `trust` for signature verification and `names` for host names.
 
 use std::time::Duration;
 
@@ -22,26 +22,27 @@ use crate::constraints::NAME_CONSTRAINTS;
 use crate::der::{BOOLEAN, INTEGER, SEQUENCE, Value, next, take, values, write};
 use crate::policies::POLICY_EXTENSIONS;
 
-/// The marks of the version and of the extensions in what is signed.
+/// DER tags of the version and extensions fields of a TBSCertificate.
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
-/// The only version with extensions, and the only one that the library reads.
+/// The encoded version field of v3, the only version that has extensions and that webpki parses.
 const VERSION_3: &[u8] = &[VERSION, 3, INTEGER, 1, 2];
-/// Versions 1 and 2, spelled out.
+/// The explicitly encoded version fields of v1 and v2.
 const OLD_VERSIONS: [&[u8]; 2] = [&[VERSION, 3, INTEGER, 1, 0], &[VERSION, 3, INTEGER, 1, 1]];
-/// A time with two digits for its year; others have four.
+/// DER tag of UTCTime, which has a two-digit year. GeneralizedTime has four digits.
 const UTC_TIME: u8 = 0x17;
 
-/// Identifiers of extensions: 2.5.29.15, 17, 19 and 37.
+/// Extension OIDs: 2.5.29.15, 17, 19 and 37.
 const KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x0f];
 pub(crate) const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
 
-/// The algorithm of an RSA key, and the sizes that the crypto provider supports.
+/// The OID of RSA keys, and the key sizes that the crypto provider supports.
 const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
-/// The algorithms of the other supported keys end with these: P-256, P-384, P-521 and Ed25519.
+/// OIDs that terminate the algorithm identifiers of the other supported keys: P-256, P-384, P-521
+/// and Ed25519.
 const CURVES: [&[u8]; 4] = [
     b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07",
     b"\x06\x05\x2b\x81\x04\x00\x22",
@@ -49,52 +50,54 @@ const CURVES: [&[u8]; 4] = [
     b"\x06\x03\x2b\x65\x70",
 ];
 
-/// The bit among the usages of a key that lets it sign certificates.
+/// The `keyCertSign` bit of the key usage extension.
 const SIGNS_CERTIFICATES: u8 = 0x04;
 
-/// From when to when a certificate is valid.
+/// The validity period of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// Not before this time.
+    /// The start of the period.
     pub not_before: UnixTime,
-    /// Not after this time.
+    /// The expiry time.
     pub not_after: UnixTime,
 }
 
-/// A certificate whose fields have been found. Nothing of it is proved.
+/// A parsed but unverified certificate. The fields borrow from its DER encoding.
 pub(crate) struct Certificate<'a> {
-    /// What the signature is for.
+    /// The encoded TBSCertificate, which the signature covers.
     pub(crate) signed: &'a [u8],
-    /// The algorithm of the signature and the signature.
+    /// The encoded signature algorithm and signature.
     signature: &'a [u8],
-    /// From the number to the key, as they were found.
+    /// The encoded fields from the serial number through the public key.
     fields: &'a [u8],
-    /// The number that the issuer gave it.
+    /// The serial number.
     pub(crate) serial: &'a [u8],
     validity: &'a [u8],
     pub(crate) subject: &'a [u8],
     pub(crate) issuer: &'a [u8],
-    /// The content of the public key field.
+    /// The content of the SubjectPublicKeyInfo.
     pub(crate) key: &'a [u8],
     is_version_3: bool,
     extensions: &'a [u8],
 }
 
-/// Whether a certificate is an authority's, and how many authorities may stand between it and the
-/// certificate of a host.
+/// The basic constraints extension: the CA flag and the maximum number of intermediates below this
+/// certificate.
 struct BasicConstraints {
     is_authority: bool,
     authorities_max: Option<usize>,
 }
 
 impl<'a> Certificate<'a> {
-    /// Finds the fields. A number below zero is refused, as in Go.
+    /// Parses a DER certificate. Returns `None` if it is malformed or, as in Go, has a negative
+    /// serial number.
     pub(crate) fn read(mut bytes: &'a [u8]) -> Option<Self> {
         let mut whole = take(SEQUENCE, &mut bytes).filter(|_| bytes.is_empty())?.content;
         let signed = take(SEQUENCE, &mut whole)?;
         let mut rest = signed.content;
         let is_version_3 = rest.starts_with(VERSION_3);
-        // A misread version would drop the extensions, and with them every constraint.
+        // Reject unknown versions: treating one as v1 would ignore the extensions, and so every
+        // constraint.
         if rest.first() == Some(&VERSION) {
             next(&mut rest).filter(|it| is_version_3 || OLD_VERSIONS.contains(&it.encoded))?;
         }
@@ -133,17 +136,18 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// Returns the certificate in a form that webpki accepts, whose signature no longer fits.
+    /// Re-encodes the certificate in a form that webpki accepts. The signature does not match the
+    /// result.
     ///
-    /// It has version 3, and lacks what `constraints` checks instead of webpki. A leaf also lacks
-    /// its basic constraints, because webpki rejects a leaf that is a CA.
+    /// The result is v3 and omits the extensions that `constraints` checks instead of webpki. A
+    /// leaf also loses its basic constraints, because webpki rejects a leaf that is a CA.
     pub(crate) fn to_plain(&self, is_leaf: bool) -> Option<Vec<u8>> {
         let (mut rest, mut extensions, mut seen) = (self.extensions, Vec::new(), Vec::new());
         while let Some(mut extension) = next(&mut rest) {
             let id = next(&mut extension.content)?;
             let is_checked_here = POLICY_EXTENSIONS.contains(&id.content)
                 || [ALTERNATIVE_NAMES, NAME_CONSTRAINTS].contains(&id.content);
-            // Of two with one identifier only the first would be checked.
+            // Reject duplicate extensions, since only the first would be checked.
             if seen.contains(&id.content) {
                 return None;
             }
@@ -152,7 +156,7 @@ impl<'a> Certificate<'a> {
                 extensions.extend(extension.encoded);
             }
         }
-        // One that cannot be read may hide another.
+        // Reject a malformed extension, which could hide the ones after it.
         if !rest.is_empty() {
             return None;
         }
@@ -161,7 +165,7 @@ impl<'a> Certificate<'a> {
         write(SEQUENCE, &[&signed, self.signature])
     }
 
-    /// Returns why the crypto provider cannot use the key of this certificate, if it cannot.
+    /// Returns an error message if the crypto provider does not support this certificate's key.
     pub(crate) fn unsupported_key(&self) -> Option<String> {
         let mut parts = values(self.key);
         let (algorithm, key) = (parts.next()?.content, parts.next()?.content);
@@ -176,25 +180,25 @@ impl<'a> Certificate<'a> {
         (!RSA_BITS.contains(&bits)).then(reason)
     }
 
-    /// Returns the entries of the extension that lists alternative names.
+    /// Returns the entries of the subject alternative name extension.
     pub(crate) fn alternative_names(&self) -> impl Iterator<Item = Value<'a>> + use<'a> {
         self.list(ALTERNATIVE_NAMES)
     }
 
-    /// Returns the entries of an extension whose value is a sequence.
+    /// Returns the entries of an extension whose value is a SEQUENCE.
     pub(crate) fn list(&self, identifier: &[u8]) -> impl Iterator<Item = Value<'a>> + use<'a> {
         let list = values(self.extension(identifier).unwrap_or_default()).next();
         values(list.map(|list| list.content).unwrap_or_default())
     }
 
-    /// Returns from when to when it is valid; none if it does not say so in a known form.
+    /// Returns the validity period, or `None` if it is malformed.
     pub(crate) fn validity(&self) -> Option<Validity> {
         let mut times = self.validity;
         let mut next_time = || next(&mut times).as_ref().and_then(unix_time);
         Some(Validity { not_before: next_time()?, not_after: next_time()? })
     }
 
-    /// Refuses it if it is not valid at this time.
+    /// Returns an error if `time` is outside the validity period.
     pub(crate) fn check_time(&self, time: UnixTime) -> Result<(), Error> {
         let Validity { not_before, not_after } = self.validity().ok_or(Error::BadDerTime)?;
         if time < not_before {
@@ -203,30 +207,33 @@ impl<'a> Certificate<'a> {
         if time > not_after { Err(Error::CertExpired { time, not_after }) } else { Ok(()) }
     }
 
-    /// Whether it may sign others, as Go decides it. One of version 1 cannot say so, and may.
+    /// Returns whether this certificate may sign certificates, by Go's rules. A v1 certificate has
+    /// no basic constraints and is allowed to.
     pub(crate) fn may_sign(&self) -> bool {
         let constraints = self.basic_constraints();
         let usages = self.extension(KEY_USAGE).and_then(|mut value| next(&mut value));
-        // The first byte says how many bits the last one lacks.
+        // Skip the BIT STRING's first byte, which is the count of unused bits.
         let usages = usages.and_then(|bits| bits.content.get(1).copied()).unwrap_or_default();
         constraints.map_or(!self.is_version_3, |it| it.is_authority)
             && (usages == 0 || usages & SIGNS_CERTIFICATES != 0)
     }
 
-    /// Whether so many authorities may stand between it and the certificate of a host.
+    /// Returns whether the path length constraint allows `count` intermediates below this
+    /// certificate.
     pub(crate) fn admits_authorities(&self, count: usize) -> bool {
         let max = self.basic_constraints().and_then(|it| it.authorities_max);
         max.is_none_or(|max| count <= max)
     }
 
-    /// Whether its key may be used for one of these purposes. Without a list it serves all.
+    /// Returns whether the extended key usage includes one of `purposes`. A certificate without
+    /// that extension allows any purpose.
     pub(crate) fn serves(&self, purposes: &[&[u8]]) -> bool {
         let Some(mut value) = self.extension(EXTENDED_KEY_USAGE) else { return true };
         let mut listed = next(&mut value).map(|list| list.content).unwrap_or_default();
         std::iter::from_fn(|| next(&mut listed)).any(|it| purposes.contains(&it.content))
     }
 
-    /// Returns the identifiers of the critical extensions.
+    /// Returns the OIDs of the critical extensions.
     pub(crate) fn critical_extensions(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         values(self.extensions).filter_map(|extension| {
             let mut parts = values(extension.content);
@@ -235,13 +242,13 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// Returns the value of an extension.
+    /// Returns the value of the extension with the OID `identifier`, if present.
     pub(crate) fn extension(&self, identifier: &[u8]) -> Option<&'a [u8]> {
         let mut rest = self.extensions;
         while let Some(extension) = next(&mut rest) {
             let mut parts = extension.content;
             if next(&mut parts)?.content == identifier {
-                // Before the value may stand whether it is critical.
+                // The value comes last, after the optional critical flag.
                 return std::iter::from_fn(|| next(&mut parts)).last().map(|value| value.content);
             }
         }
@@ -266,12 +273,12 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// Returns the public key of a certificate in DER, or none if the bytes are not a certificate.
+/// Returns the DER public key of a certificate, or `None` if `der` is not a certificate.
 pub fn key_of_certificate(der: &[u8]) -> Option<&[u8]> {
     values(Certificate::read(der)?.fields).last().map(|key| key.encoded)
 }
 
-/// Reads `YYMMDDhhmmssZ`, or the same with four digits for the year.
+/// Parses `YYMMDDhhmmssZ`, or the same format with a four-digit year.
 fn unix_time(value: &Value<'_>) -> Option<UnixTime> {
     let digits = value.content.strip_suffix(b"Z")?;
     let mut numbers = digits.chunks(2).map(|pair| match pair {

@@ -1,4 +1,5 @@
-//! Which clients may connect: whose certificate is trusted, has an allowed name and is not revoked.
+//! Client certificate verification: the certificate must be trusted, have an allowed name, and not
+//! be revoked.
 
 use std::sync::Arc;
 
@@ -19,14 +20,14 @@ use crate::settings::Settings;
 use crate::subject::common_name;
 use crate::trust::{Purpose, Trusted};
 
-/// What a certificate must be besides trusted.
+/// The checks on a trusted certificate: allowed names and revocation.
 #[derive(Debug)]
 pub(crate) struct Rules {
     allowed: Allowed,
     revocations: Option<Revocations>,
 }
 
-/// The names that a certificate may have.
+/// The allowlist of certificate names.
 #[derive(Clone, Debug)]
 pub(crate) enum Allowed {
     All,
@@ -34,11 +35,11 @@ pub(crate) enum Allowed {
     HostNames(Vec<String>),
 }
 
-/// Checks certificates of clients.
+/// The rustls verifier for client certificates.
 #[derive(Debug)]
 struct Clients {
     trusted: Trusted,
-    /// Whom the client reads to be trusted, so that it can choose among its certificates.
+    /// The trusted CAs' subjects, sent to the client so that it can select a certificate.
     subjects: Vec<DistinguishedName>,
     rules: Rules,
 }
@@ -50,7 +51,7 @@ impl Rules {
         Ok(Self { allowed: Allowed::parse(settings)?, revocations })
     }
 
-    /// Checks a certificate that is trusted.
+    /// Checks an already trusted certificate against the name allowlist and the CRL.
     pub(crate) fn check(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -70,7 +71,7 @@ impl Rules {
 }
 
 impl Allowed {
-    /// Reads the names of the settings.
+    /// Builds the allowlist from `settings`. Fails if both common names and host names are set.
     pub(crate) fn parse(settings: &Settings) -> Result<Self, String> {
         let (common, hosts) = (&settings.allowed_common_names, &settings.allowed_host_names);
         match (common.is_empty(), hosts.is_empty()) {
@@ -96,18 +97,19 @@ impl Allowed {
     }
 }
 
-/// Whether a certificate names this host.
+/// Returns whether the certificate's alternative names cover `host`.
 pub(crate) fn is_valid_for(shown: &CertificateDer<'_>, host: &str) -> bool {
     Certificate::read(shown).is_some_and(|certificate| Names::of(&certificate).cover(host))
 }
 
-/// Writes a list as Go does.
+/// Formats a list of strings as Go's `%q` does.
 fn list(names: &[String]) -> String {
     let names: Vec<String> = names.iter().map(|name| quote(name).to_string()).collect();
     format!("[{}]", names.join(" "))
 }
 
-/// Returns what checks the certificates of clients. Where none is needed, none is asked for.
+/// Returns the client certificate verifier. Without a trusted CA file, no client certificate is
+/// requested.
 pub(crate) fn verifier(
     settings: &Settings,
     provider: &CryptoProvider,

@@ -1,4 +1,4 @@
-//! What a listener needs for a handshake.
+//! Builds the rustls server configuration of a listener.
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ use crate::odd_sni;
 use crate::reloaded::Reloaded;
 use crate::settings::Settings;
 
-/// The configurations of a listener.
+/// The two rustls configurations of a listener: without and with P-384.
 ///
-/// rustls chooses P-384 whenever both sides support it, and asks a client that sent another key
-/// share to try again. P-384 is therefore enabled only for clients that prefer it.
+/// rustls chooses P-384 whenever both sides support it, and sends a HelloRetryRequest to a client
+/// that offered another key share. P-384 is therefore enabled only for clients that prefer it.
 #[derive(Debug)]
 pub(crate) struct Configs {
     usual: Arc<ServerConfig>,
@@ -28,7 +28,7 @@ pub(crate) struct Configs {
 }
 
 impl Configs {
-    /// Returns the configuration for a client that supports these groups, best first.
+    /// Returns the configuration for a client that supports `groups`, given in order of preference.
     pub(crate) fn for_groups(&self, groups: &[NamedGroup]) -> Arc<ServerConfig> {
         let is_supported = |group: &&NamedGroup| {
             self.with_p384.crypto_provider().kx_groups.iter().any(|it| it.name() == **group)
@@ -38,13 +38,13 @@ impl Configs {
     }
 }
 
-/// Reads the files of a listener.
+/// Validates a listener's settings and loads its files.
 pub(crate) fn listener(settings: Settings) -> Result<Reloaded<Configs>, String> {
     check(&settings)?;
     Reloaded::new(settings, load)
 }
 
-/// Refuses a certificate without a key, and a key without a certificate.
+/// Returns an error unless both a certificate file and a key file are set.
 pub(crate) fn check_pair(settings: &Settings) -> Result<(), String> {
     let Settings { cert_file, key_file, .. } = settings;
     if cert_file.is_empty() || key_file.is_empty() {
@@ -55,17 +55,16 @@ pub(crate) fn check_pair(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// Refuses settings that contradict each other.
+/// Rejects inconsistent listener settings.
 fn check(settings: &Settings) -> Result<(), String> {
     check_pair(settings)?;
-    // They would let everybody in, or everybody whom any public authority knows.
+    // Without a trusted CA file, these restrictions would admit every client, or any client with a
+    // certificate from a public CA.
     let restricts = settings.client_cert_auth
         || !settings.crl_file.is_empty()
         || !matches!(Allowed::parse(settings)?, Allowed::All);
     if restricts && settings.trusted_ca_file.is_empty() {
-        return Err(
-            "certificates of clients cannot be checked without a trusted CA file".to_owned()
-        );
+        return Err("client certificates cannot be checked without a trusted CA file".to_owned());
     }
     Ok(())
 }
@@ -81,8 +80,8 @@ fn load(settings: &Settings) -> Result<Configs, String> {
         let builder = builder.with_client_cert_verifier(Arc::clone(&clients));
         let mut config = builder.with_cert_resolver(Arc::clone(&shown) as _);
         config.alpn_protocols = settings.protocols.names();
-        // A client that resumes a session shows no certificate, so one that was revoked meanwhile
-        // would pass. Clients of etcd keep their connections and resume none.
+        // Disable session resumption: a resumed session presents no certificate, so a revoked
+        // client would be accepted. etcd clients keep their connections open and do not resume.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok::<_, String>(Arc::new(config))
@@ -92,8 +91,8 @@ fn load(settings: &Settings) -> Result<Configs, String> {
     Ok(Configs { usual: build(provider)?, with_p384: build(Arc::new(with_p384))? })
 }
 
-/// Reads the certificate that the other side sees, and its key. The library would refuse one of an
-/// old version here, too.
+/// Loads the local certificate chain and private key, and checks that they match. Does not use
+/// rustls's own check, which rejects v1 certificates.
 pub(crate) fn shown(
     settings: &Settings,
     provider: &CryptoProvider,

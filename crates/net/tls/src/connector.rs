@@ -1,4 +1,4 @@
-//! The handshake of the side that connects.
+//! The client side of the TLS handshake.
 
 use std::io;
 use std::sync::Arc;
@@ -18,26 +18,27 @@ use crate::settings::{Protocols, Settings};
 use crate::socket::Socket;
 use crate::stream::Stream;
 
-/// Makes connections over TLS.
+/// Establishes outgoing TLS connections.
 #[derive(Debug)]
 pub struct Connector {
     config: Reloaded<ClientConfig>,
 }
 
 impl Connector {
-    /// Reads the files that the settings name.
+    /// Creates a connector and loads the files that `settings` name.
     ///
     /// # Errors
-    /// Returns etcd's text if one of them cannot be used, or if the settings contradict each other.
+    /// Returns etcd's error message if a file is unusable or the settings are inconsistent.
     pub fn new(settings: Settings) -> Result<Self, String> {
         Ok(Self { config: Reloaded::new(settings, load)? })
     }
 
-    /// Makes the handshake with `host`, a name or an address. A dot at its end is left out, as no
-    /// certificate has one.
+    /// Performs the TLS handshake with `host`, a DNS name or IP address. A trailing dot is ignored,
+    /// because certificates never include one.
     ///
     /// # Errors
-    /// If it fails, or takes too long. [`crate::reason()`] has etcd's words for it.
+    /// Fails if the handshake fails or times out. [`crate::reason()`] converts the error to etcd's
+    /// wording.
     pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<Stream> {
         let mut config = self.config.current();
         let name = odd_sni::server_name(host, &mut config);
@@ -61,11 +62,13 @@ fn load(settings: &Settings) -> Result<ClientConfig, String> {
     } else {
         builder.with_client_cert_resolver(shown(settings, &provider)?)
     };
-    // Who agrees on nothing speaks HTTP/1.1. Some servers of that know no such agreement.
+    // Omit ALPN for HTTP/1.1: it is the default, and some HTTP/1.1 servers do not accept it in
+    // ALPN.
     if settings.protocols != Protocols::Http1 {
         config.alpn_protocols = settings.protocols.names();
     }
-    // A server that was revoked meanwhile would pass with a session that is resumed.
+    // Disable session resumption, which would skip the revocation check of the server's
+    // certificate.
     config.resumption = Resumption::disabled();
     Ok(config)
 }

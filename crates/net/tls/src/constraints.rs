@@ -1,9 +1,10 @@
-//! Name constraints, by the rules of Go's `crypto/x509`.
+//! Checks X.509 name constraints by the rules of Go's `crypto/x509`.
 //!
-//! webpki knows no constraints on URIs (SPIFFE) or email addresses, and rejects DNS names such as
-//! `*.etcd`. It is therefore shown neither alternative names nor constraints.
+//! webpki does not support constraints on URIs (SPIFFE) or email addresses, and rejects DNS names
+//! such as `*.etcd`. Alternative names and name constraints are therefore stripped from the
+//! certificates that webpki sees, and checked here.
 //!
-//! Under any constraint, a name that cannot be parsed is a violation.
+//! If any constraint applies, a name that cannot be parsed is a violation.
 
 use std::net::IpAddr;
 
@@ -13,7 +14,7 @@ use crate::certificate::{ALTERNATIVE_NAMES, Certificate};
 use crate::der::{SEQUENCE, Value, only, values};
 use crate::policies;
 
-/// The tags of the names that Go handles, in alternative names and in constraints.
+/// DER tags of the name types that Go handles in alternative names and constraints.
 const EMAIL: u8 = 0x81;
 const DNS: u8 = 0x82;
 const URI: u8 = 0x86;
@@ -24,7 +25,8 @@ pub(crate) const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x1e];
 const PERMITTED: u8 = 0xa0;
 const EXCLUDED: u8 = 0xa1;
 
-/// Checks a chain, given from the leaf to the last intermediate, and its root.
+/// Checks the extensions, name constraints and policies of a chain. `chain` runs from the leaf to
+/// the last intermediate.
 pub(crate) fn check(chain: &[&Certificate<'_>], root: &Certificate<'_>) -> Result<(), Error> {
     chain.iter().chain([&root]).try_for_each(|certificate| check_extensions(certificate))?;
     for (position, holder) in chain.iter().enumerate() {
@@ -70,7 +72,7 @@ pub(crate) fn check_extensions(certificate: &Certificate<'_>) -> Result<(), Erro
     if is_understood { Ok(()) } else { Err(Error::UnsupportedCriticalExtension) }
 }
 
-/// Returns the names of the permitted or the excluded subtrees.
+/// Returns the base names of the issuer's permitted or excluded subtrees, as selected by `tag`.
 fn bases<'a>(issuer: &Certificate<'a>, tag: u8) -> impl Iterator<Item = Value<'a>> + use<'a> {
     let subtrees = issuer.list(NAME_CONSTRAINTS).filter(move |subtrees| subtrees.kind == tag);
     subtrees.flat_map(|it| values(it.content)).filter_map(|it| values(it.content).next())
@@ -140,20 +142,21 @@ fn host_of(uri: &str) -> Option<&str> {
     (is_valid && is_domain(host) && host.parse::<IpAddr>().is_err()).then_some(host)
 }
 
-/// Whether a domain is `base` or below it. A base with a leading dot matches only what is below it.
+/// Returns whether `domain` is `base` or one of its subdomains. A base with a leading dot matches
+/// only subdomains.
 fn is_in(domain: &str, base: &str) -> bool {
     let (domain, base) = (domain.to_ascii_lowercase(), base.to_ascii_lowercase());
     let is_whole = |rest: &str| rest.is_empty() || rest.ends_with('.') || base.starts_with('.');
     base.is_empty() || domain.strip_suffix(&base).is_some_and(is_whole)
 }
 
-/// Whether a wildcard name is also valid for the host `base`.
+/// Returns whether `domain` is a wildcard name that also covers the host `base`.
 fn may_cover(domain: &str, base: &str) -> bool {
     let parents = domain.split_once('.').zip(base.split_once('.'));
     domain.starts_with('*') && parents.is_some_and(|(a, b)| a.1.eq_ignore_ascii_case(b.1))
 }
 
-/// `network` is an address followed by its mask.
+/// Returns whether `address` is in `network`, which is an address followed by its mask.
 fn is_in_network(address: &[u8], network: &[u8]) -> bool {
     let (prefix, mask) = network.split_at(network.len() / 2);
     address.len() == prefix.len()
@@ -165,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_uri_matches_by_its_host() {
+    fn uri_constraint_matches_host() {
         let matches = |uri: &str, base: &str| host_of(uri).is_some_and(|host| is_in(host, base));
         assert!(matches("spiffe://A.test/x", "a.test"));
         assert!(matches("https://u@b.a.test:1", ".a.test"));

@@ -1,29 +1,30 @@
-//! Values in DER, the form of certificates.
+//! Minimal DER reader and writer for certificates.
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 1 | the kind |
-//! | 1 to 3 | the length |
-//! | the rest | the content, often values again |
+//! | 1 | tag |
+//! | 1 to 3 | length |
+//! | the rest | content, often nested values |
 
-/// The kinds that certificates are made of.
+/// The universal DER tags that the certificate parser needs.
 pub(crate) const BOOLEAN: u8 = 0x01;
 pub(crate) const INTEGER: u8 = 0x02;
 pub(crate) const SEQUENCE: u8 = 0x30;
 
-/// One value.
+/// A DER value: tag, length and content.
 pub(crate) struct Value<'a> {
     pub(crate) kind: u8,
     pub(crate) content: &'a [u8],
-    /// The value as it was found, with its kind and length.
+    /// The complete encoding, including tag and length.
     pub(crate) encoded: &'a [u8],
 }
 
-/// Takes the first value off `bytes`.
+/// Consumes the first value of `bytes`. Returns `None` if it is missing or malformed.
 pub(crate) fn next<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     let (&[kind, first], mut rest) = bytes.split_first_chunk()?;
     let mut length = usize::from(first);
-    // From 128 on, this byte says how many bytes the length has. A certificate has at most 64 KiB.
+    // Long form: the low bits count the length bytes. Two suffice, since a certificate is at most
+    // 64 KiB.
     if first >= 0x80 {
         let digits;
         (digits, rest) = rest.split_at_checked(length & 0x7f).filter(|(it, _)| it.len() <= 2)?;
@@ -40,15 +41,15 @@ pub(crate) fn values(mut bytes: &[u8]) -> impl Iterator<Item = Value<'_>> {
     std::iter::from_fn(move || next(&mut bytes))
 }
 
-/// Takes the first value off `bytes` if it is of this kind.
+/// Consumes the first value of `bytes`, and returns it if its tag is `kind`.
 pub(crate) fn take<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     next(bytes).filter(|value| value.kind == kind)
 }
 
-/// Returns the content of the only value in `bytes`, if it is of this kind. The content of a
-/// constructed value must consist of such values, so that no malformed one hides those after it.
+/// Returns the content of the single value in `bytes`, if its tag is `kind`. Also validates nested
+/// values, so that a malformed one cannot hide those after it.
 pub(crate) fn only(kind: u8, mut bytes: &[u8]) -> Option<&[u8]> {
-    /// Deeper values are names or qualifiers that nothing reads.
+    /// Deeper values are names or qualifiers that are never parsed.
     const DEPTH_MAX: usize = 3;
     let value = take(kind, &mut bytes)?;
     (bytes.is_empty() && is_whole(&value, DEPTH_MAX)).then_some(value.content)
@@ -63,7 +64,7 @@ fn is_whole(value: &Value<'_>, depth: usize) -> bool {
             && rest.is_empty()
 }
 
-/// Returns a value with this content, whose length must fit into two bytes.
+/// Encodes a value from the concatenated `content`. Returns `None` if the length exceeds 16 bits.
 pub(crate) fn write(kind: u8, content: &[&[u8]]) -> Option<Vec<u8>> {
     let length = u16::try_from(content.iter().map(|part| part.len()).sum::<usize>()).ok()?;
     let [high, low] = length.to_be_bytes();

@@ -1,7 +1,8 @@
-//! Outgoing TCP connections, made as Go makes them. Every program dials through this module.
+//! Outgoing TCP connections, with Go's dialing behavior. All quoin programs dial through this
+//! module.
 //!
-//! The addresses of a name are tried in turn, alternating between IPv6 and IPv4. An attempt that
-//! gets no response does not delay the next one for long (RFC 8305).
+//! A name's addresses are tried in turn, alternating between IPv6 and IPv4. An unresponsive address
+//! delays the next attempt only briefly (Happy Eyeballs, RFC 8305).
 
 use std::fmt;
 use std::io;
@@ -15,15 +16,15 @@ use tokio::task::JoinSet;
 use crate::listener::{keep_alive, split_host_port};
 use crate::proxy::{self, Route};
 
-/// How long an attempt runs alone before the next address is tried beside it.
+/// Delay before the next address is tried concurrently with a pending attempt.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Why there is no connection. The text is Go's, because operators search for it.
+/// An error in dialing. The messages match Go's, because operators search for them.
 #[derive(Debug)]
 pub enum DialError {
     /// The address has no valid port, or its host does not resolve.
     Lookup(String),
-    /// The first address that was tried, and why it failed.
+    /// The first address that failed, and its error.
     Connect(SocketAddr, io::Error),
     /// The proxy is unreachable, or refuses the connection.
     Proxy(String),
@@ -43,10 +44,10 @@ impl fmt::Display for DialError {
 
 impl std::error::Error for DialError {}
 
-/// Connects to `host:port`, from `local` if that is given. An empty host is this machine.
+/// Connects to `host:port`, binding to `local` if it is given. An empty host means localhost.
 ///
 /// # Errors
-/// If no address accepts. There is no timeout, other than the system's.
+/// Fails if no address accepts the connection. Only the OS's connect timeout applies.
 pub async fn dial(
     address: &str,
     route: Route,
@@ -112,7 +113,7 @@ async fn connect(remote: SocketAddr, local: Option<IpAddr>) -> io::Result<TcpStr
         socket.bind(SocketAddr::new(local, 0))?;
     }
     keep_alive(&socket)?;
-    // A heartbeat or a small request must not wait until a packet is full.
+    // Disable Nagle's algorithm, which would delay heartbeats and small requests.
     socket.set_nodelay(true)?;
     socket.connect(remote).await
 }
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_families_alternate() {
+    fn address_families_alternate() {
         let parse = |all: [&str; 4]| all.map(|it| it.parse::<SocketAddr>().unwrap()).to_vec();
         let sorted = interleave(parse(["[::2]:1", "[::1]:1", "[::3]:1", "10.0.0.1:1"]));
         assert_eq!(sorted, parse(["[::2]:1", "10.0.0.1:1", "[::1]:1", "[::3]:1"]));
@@ -130,7 +131,7 @@ mod tests {
 
     /// A listener whose accept queue is full drops every SYN.
     #[tokio::test]
-    async fn an_address_that_drops_packets_does_not_block_the_next() {
+    async fn unresponsive_address_does_not_block_next() {
         let silent = TcpSocket::new_v4().unwrap();
         silent.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let silent = silent.listen(0).unwrap();

@@ -1,4 +1,4 @@
-//! The files of a listener: what is in them, and whether they have changed. Errors are Go's texts.
+//! Reads certificate and key files, and detects changes to them. Error messages match Go's.
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -7,22 +7,22 @@ use rustls::pki_types::CertificateDer;
 
 use crate::certificate::Certificate;
 
-/// The largest file of keys or certificates.
+/// Maximum size of a key or certificate file.
 const PEM_BYTES_MAX: u64 = 16 << 20;
 
-/// Tells whether a file is the one that was read. It costs one system call.
+/// File metadata used to detect that a file has changed, at the cost of one `stat` call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     device: u64,
     inode: u64,
     bytes: u64,
-    /// The time of the last change of anything. Unlike that of the content, no program can set it.
+    /// The file's ctime. Unlike the mtime, programs cannot set it.
     changed_s: i64,
     changed_ns: i64,
 }
 
 impl Stamp {
-    /// Looks at a file; none if it cannot be found.
+    /// Returns the file's current stamp, or `None` if `stat` fails.
     pub(crate) fn of(path: &str) -> Option<Self> {
         let found = std::fs::metadata(path).ok()?;
         Some(Self {
@@ -35,7 +35,7 @@ impl Stamp {
     }
 }
 
-/// Reads a whole file.
+/// Reads an entire file of at most `bytes_max` bytes.
 pub(crate) fn read(path: &str, bytes_max: u64) -> Result<Vec<u8>, String> {
     read_file(path, bytes_max).map_err(|error| {
         let action = if error.kind() == std::io::ErrorKind::IsADirectory { "read" } else { "open" };
@@ -43,7 +43,7 @@ pub(crate) fn read(path: &str, bytes_max: u64) -> Result<Vec<u8>, String> {
     })
 }
 
-/// Reads the certificate that is shown and those behind it.
+/// Reads a certificate chain from a PEM file, leaf first.
 pub(crate) fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let blocks = pem_blocks(&read(path, PEM_BYTES_MAX)?);
     let has_key = blocks.iter().any(|block| is_key(&block.label));
@@ -61,7 +61,8 @@ pub(crate) fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, S
     Err(in_file(reason, path))
 }
 
-/// Reads a private key in DER. As in Go, its label need not name its format.
+/// Reads a private key from a PEM file and returns its DER bytes. As in Go, the PEM label need not
+/// match the key format.
 pub(crate) fn key(path: &str) -> Result<Vec<u8>, String> {
     let blocks = pem_blocks(&read(path, PEM_BYTES_MAX)?);
     let reason = match blocks.into_iter().find(|block| is_key(&block.label)) {
@@ -76,16 +77,17 @@ fn is_key(label: &str) -> bool {
     label == "PRIVATE KEY" || label.ends_with(" PRIVATE KEY")
 }
 
-/// Reads CA certificates. As in etcd, a certificate counts under any label.
+/// Reads CA certificates from a PEM file. As in etcd, a certificate is accepted under any PEM
+/// label.
 pub(crate) fn trusted_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let blocks = pem_blocks(&read(path, PEM_BYTES_MAX)?).into_iter();
     let trusted = blocks.filter(|block| Certificate::read(&block.der).is_some());
     let trusted: Vec<CertificateDer<'static>> = trusted.map(|block| block.der.into()).collect();
-    // Without any, no handshake could succeed.
+    // With no CA, every handshake would fail.
     if trusted.is_empty() { Err(format!("no certificate in {path}")) } else { Ok(trusted) }
 }
 
-/// Adds the file to Go's error text, which does not name it.
+/// Appends the file's path to a Go error message, which does not include it.
 pub(crate) fn in_file(reason: &str, path: &str) -> String {
     format!("{reason} ({path})")
 }

@@ -1,4 +1,4 @@
-//! For the fuzz target: the decoders that a handshake uses, without files, sockets or a clock.
+//! Entry point for the fuzz target: runs the handshake's parsers without files, sockets or a clock.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::settings::CipherSuites;
 use crate::subject::common_name;
 use crate::trust::{Purpose, Trusted};
 
-/// A day in 2033, since the epoch.
+/// A fixed Unix time in 2033.
 const NOW: Duration = Duration::from_secs(2_000_000_000);
 
-/// Reads a client's certificate, one between, a trusted one, and a list of revoked ones. Returns
-/// the signed part of the first if it is trusted and not on the list.
+/// Verifies `chain` (client certificate, intermediate, trusted CA) against the CRL `revoked`.
+/// Returns the client certificate's signed bytes if it is trusted and not revoked.
 ///
 /// # Panics
-/// If the form that the library is given says something else than the certificate.
+/// Panics if the re-encoded certificate that webpki sees differs in meaning from the original.
 pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
     let list = revocations::parse(revoked);
     let certificate = Certificate::read(chain[0])?;
@@ -29,7 +29,7 @@ pub fn accepted<'a>(chain: [&'a [u8]; 3], revoked: &[u8]) -> Option<&'a [u8]> {
     };
     let claimed = claims(&certificate);
     if let Some(plain) = certificate.to_plain(true) {
-        let plain = Certificate::read(&plain).expect("what was written is read");
+        let plain = Certificate::read(&plain).expect("a re-encoded certificate parses");
         assert_eq!(claims(&plain), claimed);
         assert_eq!(plain.alternative_names().count(), 0, "names are checked on the original");
     }

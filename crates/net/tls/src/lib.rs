@@ -1,17 +1,18 @@
-//! TLS of listeners and of connections to other members: certificates in files that may change
-//! meanwhile, who may connect, and handshakes that disturb nobody.
+//! Sockets and TLS for listeners and outgoing connections: certificate reloading, peer
+//! verification, and handshakes with bounded cost.
 //!
-//! In reading order: [`Settings`] (what the operator says), [`Acceptor`] (the handshake of a
-//! listener), [`Connector`] (that of the side which connects), [`Stream`] (a connection with or
-//! without TLS), [`Socket`] and [`BoundSocket`] (what is below it), [`self_signed()`] (a
-//! certificate for those who have none).
+//! In reading order:
+//!
+//! - [`Settings`]: the TLS configuration.
+//! - [`Acceptor`] and [`Connector`]: the server and client sides of the handshake.
+//! - [`Stream`]: a connection with or without TLS.
+//! - [`Socket`] and [`BoundSocket`]: the underlying TCP and Unix sockets.
+//! - [`self_signed()`]: automatically generated certificates.
 //!
 //! Invariants:
-//! - A client whose certificate cannot be checked is refused.
-//! - Once the files were read, one that is missing or damaged stops nothing: the certificate, its
-//!   key and the authorities that were read before stay in use.
-//!
-//! Not here: flags, what is said on a connection, who is a member.
+//! - A client whose certificate cannot be verified is rejected.
+//! - After the initial load, a missing or corrupt certificate, key or CA file causes no outage: the
+//!   previously loaded ones stay in use.
 
 mod acceptor;
 mod certificate;

@@ -1,7 +1,7 @@
-//! Sockets that take connections: of TCP, and in the file system.
+//! Listening sockets, for TCP and Unix domain connections.
 //!
-//! The file of a socket is there as long as somebody listens on it, as in etcd. One that a process
-//! left when it was killed is replaced.
+//! As in etcd, a Unix socket's file exists while it is being listened on. A stale file left by a
+//! killed process is replaced.
 
 use std::fs;
 use std::io;
@@ -19,34 +19,35 @@ use tokio::net::{TcpListener, UnixListener};
 
 use crate::socket::Socket;
 
-/// Connections that may wait to be accepted. The system may allow fewer.
+/// Length of the accept queue. The OS may cap it lower.
 const ACCEPT_BACKLOG: i32 = 4096;
 /// The idle time before a TCP keepalive probe, and between probes, as in etcd.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
-/// A socket that is bound, and of no event loop yet.
+/// A listening socket that is not yet registered with a Tokio runtime.
 #[derive(Debug)]
 pub enum BoundSocket {
-    /// Of TCP.
+    /// A TCP listener.
     Tcp(std::net::TcpListener),
-    /// In the file system.
+    /// A Unix socket listener and its file.
     Unix(unix::UnixListener, Arc<SocketFile>),
 }
 
 impl BoundSocket {
-    /// Listens on `host:port` as Go does: a name stands for its IPv4 address if it has one, and a
-    /// wildcard or empty host for all addresses of both families.
+    /// Listens on `host:port` as Go does: a name resolves to its IPv4 address if it has one, and a
+    /// wildcard or empty host binds all IPv4 and IPv6 addresses.
     ///
     /// # Errors
-    /// If the address is in use, or not of this machine.
+    /// Fails if the address is in use or not local.
     pub fn tcp(address: &str) -> io::Result<Self> {
         Self::tcp_with(address, false)
     }
 
-    /// As [`Self::tcp`]. With `shares_port`, other processes can listen on the same port.
+    /// Like [`Self::tcp`]. If `shares_port` is set, enables `SO_REUSEPORT`, so that other processes
+    /// can listen on the same port.
     ///
     /// # Errors
-    /// As [`Self::tcp`].
+    /// Same as [`Self::tcp`].
     pub fn tcp_with(address: &str, shares_port: bool) -> io::Result<Self> {
         let (host, port) = split_host_port(address).ok_or(io::ErrorKind::InvalidInput)?;
         let host = if host.is_empty() { "0.0.0.0" } else { &host };
@@ -56,7 +57,7 @@ impl BoundSocket {
             return Ok(listen(address, shares_port)?);
         }
         Ok(match listen((Ipv6Addr::UNSPECIFIED, port).into(), shares_port) {
-            // The kernel has no IPv6.
+            // The kernel does not support IPv6.
             Err(Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::ADDRNOTAVAIL) => {
                 listen((Ipv4Addr::UNSPECIFIED, port).into(), shares_port)
             }
@@ -64,10 +65,10 @@ impl BoundSocket {
         }?)
     }
 
-    /// Makes a socket in the file system.
+    /// Listens on a Unix socket at `path`, replacing any existing socket file.
     ///
     /// # Errors
-    /// If there is a file that is no socket, or the directory cannot be written.
+    /// Fails if `path` exists and is not a socket, or if its directory is not writable.
     pub fn unix(path: &str) -> io::Result<Self> {
         let path = Path::new(path);
         if fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket()) {
@@ -80,7 +81,7 @@ impl BoundSocket {
         Ok(Self::Unix(listener, file))
     }
 
-    /// Returns where it listens: an address with its port, or a path.
+    /// Returns the local address and port, or the socket's path.
     pub fn address(&self) -> String {
         match self {
             Self::Tcp(listener) => {
@@ -90,10 +91,10 @@ impl BoundSocket {
         }
     }
 
-    /// Returns the same socket once more.
+    /// Returns another handle to the same socket.
     ///
     /// # Errors
-    /// If no file descriptor is left.
+    /// Fails if file descriptors are exhausted.
     pub fn try_clone(&self) -> io::Result<Self> {
         Ok(match self {
             Self::Tcp(listener) => Self::Tcp(listener.try_clone()?),
@@ -101,10 +102,10 @@ impl BoundSocket {
         })
     }
 
-    /// As [`Self::attach`], for a socket of [`Self::tcp`].
+    /// Like [`Self::attach`], but returns a plain `TcpListener` for a socket from [`Self::tcp`].
     ///
     /// # Errors
-    /// If the system refuses it, or it is no TCP socket.
+    /// Fails if the registration fails or this is not a TCP socket.
     pub fn attach_tcp(self) -> io::Result<TcpListener> {
         match self {
             Self::Tcp(listener) => TcpListener::from_std(listener),
@@ -112,10 +113,10 @@ impl BoundSocket {
         }
     }
 
-    /// Gives the socket to the event loop that asks.
+    /// Registers the socket with the current Tokio runtime.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// Fails if the OS rejects the registration.
     pub fn attach(self) -> io::Result<SocketListener> {
         Ok(match self {
             Self::Tcp(listener) => SocketListener::Tcp(TcpListener::from_std(listener)?),
@@ -169,20 +170,21 @@ impl AsFd for BoundSocket {
     }
 }
 
-/// A socket of an event loop.
+/// A listening socket that is registered with a Tokio runtime.
 #[derive(Debug)]
 pub enum SocketListener {
-    /// Of TCP.
+    /// A TCP listener.
     Tcp(TcpListener),
-    /// In the file system.
+    /// A Unix socket listener and its file.
     Unix(UnixListener, Arc<SocketFile>),
 }
 
 impl SocketListener {
-    /// Waits for the next connection. Nothing is lost if the wait is given up.
+    /// Waits for the next connection. This method is cancel safe.
     ///
     /// # Errors
-    /// If the connection ended before it was taken, or no file descriptor is left.
+    /// Fails if the connection was aborted before it was accepted, or if file descriptors are
+    /// exhausted.
     pub async fn accept(&self) -> io::Result<Socket> {
         match self {
             Self::Tcp(listener) => Ok(Socket::Tcp(listener.accept().await?.0)),
@@ -191,13 +193,13 @@ impl SocketListener {
     }
 }
 
-/// The file of a socket. It is removed when nobody listens any more.
+/// Guard for a Unix socket's file, which is removed when the last listener is dropped.
 #[derive(Debug)]
 pub struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // One that stays is replaced by the next who listens here.
+        // If this fails, the next listener on this path replaces the file.
         fs::remove_file(&self.0).ok();
     }
 }

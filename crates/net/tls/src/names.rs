@@ -1,12 +1,9 @@
-//! The host names and addresses for which a certificate is valid, and whether the other side has
-//! one of them.
+//! Matches a certificate's subject alternative names (SANs) against host names and IP addresses.
 //!
-//! | bytes | content |
-//! |---|---|
-//! | alternative names, an extension | a sequence of names, each with a mark for its kind |
+//! The SAN extension is a DER sequence of names, each tagged with its type.
 //!
-//! The address is etcd's proof that a member is where its certificate says. A certificate without
-//! names proves nothing, and passes.
+//! etcd authenticates a connecting member by checking its source address against these names. A
+//! certificate without SANs passes that check.
 
 use std::net::IpAddr;
 
@@ -14,21 +11,21 @@ use quoin_gocompat::quote;
 
 use crate::certificate::Certificate;
 
-/// Marks of names: of a host, of an address.
+/// DER tags of DNS name and IP address SANs.
 const HOST: u8 = 0x82;
 const ADDRESS: u8 = 0x87;
 
-/// What a certificate is valid for.
+/// The DNS names and IP addresses for which a certificate is valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// Host names, which may begin with `*.`.
+    /// DNS names, which may start with `*.`.
     pub hosts: Vec<String>,
-    /// Addresses.
+    /// IP addresses.
     pub addresses: Vec<IpAddr>,
 }
 
 impl Names {
-    /// Reads the names of a certificate; none if it has none.
+    /// Extracts a certificate's SANs. The result is empty if it has none.
     pub(crate) fn of(certificate: &Certificate<'_>) -> Self {
         let mut names = Self::default();
         for name in certificate.alternative_names() {
@@ -41,9 +38,10 @@ impl Names {
         names
     }
 
-    /// Whether these names cover a host name or address, by the rules of Go's `VerifyHostname`.
+    /// Returns whether these names cover a host name or IP address, by the rules of Go's
+    /// `VerifyHostname`.
     pub(crate) fn cover(&self, host: &str) -> bool {
-        // A zone belongs to the route, not to the address.
+        // Ignore any IPv6 zone, which selects a route and is not part of the address.
         let address = host.trim_matches(['[', ']']).split('%').next().unwrap_or(host);
         if let Ok(address) = address.parse::<IpAddr>() {
             return self.addresses.iter().any(|it| it.to_canonical() == address.to_canonical());
@@ -56,11 +54,11 @@ impl Names {
         })
     }
 
-    /// Checks that a member which connects from `remote` is one of those in its certificate: by its
-    /// address, or by a host name that the system finds for one or the other.
+    /// Checks that the source address `remote` of a connecting member matches its certificate:
+    /// directly as an IP SAN, or through a reverse or forward DNS lookup.
     ///
     /// # Errors
-    /// Returns Go's text.
+    /// Returns Go's error message if no name matches.
     pub(crate) async fn check(&self, remote: IpAddr) -> Result<(), String> {
         let is_unnamed = self.hosts.is_empty() && self.addresses.is_empty();
         if is_unnamed || self.addresses.contains(&remote) {
@@ -90,7 +88,7 @@ impl Names {
         Err(format!("tls: {remote} does not match any of DNSNames [{hosts}]{failure}"))
     }
 
-    /// Returns Go's text for a certificate that is not valid for this host.
+    /// Returns Go's error message for a certificate that is not valid for `host`.
     pub(crate) fn mismatch(&self, host: &str) -> String {
         let is_address = host.parse::<IpAddr>().is_ok();
         let valid = if is_address { texts(&self.addresses) } else { self.hosts.clone() };
@@ -107,19 +105,20 @@ impl Names {
     }
 }
 
-/// Returns addresses as texts.
+/// Formats each address as a string.
 pub(crate) fn texts(addresses: &[IpAddr]) -> Vec<String> {
     addresses.iter().map(IpAddr::to_string).collect()
 }
 
-/// Returns the host name that the system knows for an address.
+/// Returns the host name of `address` by reverse DNS lookup.
 async fn name_of(address: IpAddr) -> Result<String, String> {
     let look = move || dns_lookup::lookup_addr(&address);
     let found = tokio::task::spawn_blocking(look).await.map_err(|error| error.to_string())?;
     found.map_err(|error| format!("lookup {address}: {error}"))
 }
 
-/// A wildcard stands for any number of labels here, as in etcd.
+/// Returns whether the resolved name `found` matches the SAN `valid`. As in etcd, a wildcard here
+/// matches any number of labels.
 fn is_same_host(valid: &str, found: &str) -> bool {
     let found = found.trim_end_matches('.').to_ascii_lowercase();
     let valid = valid.to_ascii_lowercase();
@@ -138,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wildcard_covers_exactly_one_label() {
+    fn wildcard_covers_exactly_one_label() {
         let hosts = vec!["*.etcd".to_owned(), "Node.1".to_owned(), "10.0.0.2".to_owned()];
         let names = Names { hosts, addresses: vec![[10, 0, 0, 1].into()] };
         for host in ["etcd-0.etcd", "A.ETCD.", "node.1", "10.0.0.1", "[::ffff:10.0.0.1]"] {
@@ -150,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_compared_as_etcd_does() {
+    fn reverse_lookup_names_match_as_in_etcd() {
         for (valid, found, expected) in [
             ("m1.example.com", "m1.example.com.", true),
             ("m1.example.com", "M1.example.com", true),

@@ -1,11 +1,12 @@
-//! Server names that Go accepts and rustls rejects, such as `localhost:2379` and `etcd.1`.
+//! Supports SNI names that Go accepts and rustls rejects, such as `localhost:2379` and `etcd.1`.
 //!
-//! A listener has one certificate and ignores the name, but rustls aborts a handshake over it. So
-//! the listener [hides](hide) the SNI extension under a private extension type before rustls parses
-//! the ClientHello. Both sides must hash the same transcript, so the hash functions of the
-//! [`provider`] put the type back. A ClientHello with a valid name is never changed.
+//! A listener has one certificate and ignores the name, but rustls aborts the handshake if it is
+//! invalid. The listener therefore [hides](hide) the SNI extension under a private extension type
+//! before rustls parses the ClientHello. Both sides must hash the same transcript, so the hash
+//! functions of the [`provider`] restore the original type. A ClientHello with a valid name is
+//! never modified.
 //!
-//! As a client, quoin sends no SNI for such a host, and still checks the certificate against it.
+//! As a client, quoin sends no SNI for such a host, but still verifies the certificate against it.
 
 use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};
@@ -21,10 +22,11 @@ const RECORD_HEADER_BYTES: usize = 5;
 const SNI: [u8; 2] = [0, 0];
 /// An extension type from the range for private use.
 const HIDDEN_SNI: [u8; 2] = [0xff, 0x71];
-/// Turns a host into a name that rustls accepts. RFC 2606 reserves it.
+/// Suffix that turns such a host into a name that rustls accepts. Reserved by RFC 2606.
 const SUFFIX: &str = ".invalid";
 
-/// Hides an invalid SNI in the first records of a connection, if they hold a whole ClientHello.
+/// Hides an invalid SNI extension in a connection's first TLS records, if they contain a complete
+/// ClientHello.
 pub(crate) fn hide(records: &mut [u8]) {
     // The offset in `records` of each byte of the message.
     let (mut offsets, mut at) = (Vec::new(), 0);
@@ -40,7 +42,7 @@ pub(crate) fn hide(records: &mut [u8]) {
     }
 }
 
-/// Returns handshake messages as the client sent them.
+/// Undoes `hide` on handshake messages, returning them as the client sent them.
 pub(crate) fn restore(messages: &[u8]) -> Cow<'_, [u8]> {
     let mut restored = Cow::Borrowed(messages);
     if let Some(at) = invalid_name(messages, HIDDEN_SNI) {
@@ -49,11 +51,12 @@ pub(crate) fn restore(messages: &[u8]) -> Cow<'_, [u8]> {
     restored
 }
 
-/// Returns the offset of an extension of this type in a ClientHello, if its name is invalid.
+/// Returns the offset of the extension of type `kind` in a ClientHello, if it holds an invalid
+/// server name.
 fn invalid_name(hello: &[u8], kind: [u8; 2]) -> Option<usize> {
     /// The type and length of the message, the version, and the random bytes.
     const FIXED_BYTES: usize = 4 + 2 + 32;
-    /// The length of the list of names, and the type and length of the first.
+    /// Size of the name list's length, plus the first name's type and length.
     const NAME_OFFSET: usize = 2 + 1 + 2;
     let vector = |at: usize, width: usize| {
         let digits = hello.get(at..at + width)?.iter();
@@ -86,7 +89,8 @@ pub(crate) fn provider(plain: &CryptoProvider) -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { cipher_suites, ..plain.clone() })
 }
 
-/// rustls needs suites that live forever. This runs once for each.
+/// Returns `suite` with a hash that restores the hidden SNI. Leaks it, because rustls needs
+/// `'static` suites; this runs once per suite.
 fn restoring(suite: &SupportedCipherSuite) -> SupportedCipherSuite {
     let wrap = |common: &CipherSuiteCommon| CipherSuiteCommon {
         hash_provider: Box::leak(Box::new(RestoringHash(common.hash_provider))),
@@ -124,7 +128,8 @@ impl Hash for RestoringHash {
     }
 }
 
-/// rustls hashes whole messages, so a ClientHello is always at the start of an update.
+/// A transcript hash that restores the hidden SNI. rustls hashes complete messages, so a
+/// ClientHello is always at the start of an update.
 struct RestoringContext(Box<dyn Context>);
 
 impl Context for RestoringContext {
@@ -145,7 +150,8 @@ impl Context for RestoringContext {
     }
 }
 
-/// Returns the name to connect to `host` under, and turns SNI off if that is not the host itself.
+/// Returns the rustls server name for `host`. If rustls rejects `host`, returns a substitute and
+/// disables SNI in `config`.
 pub(crate) fn server_name(
     host: &str,
     config: &mut Arc<ClientConfig>,
@@ -157,7 +163,7 @@ pub(crate) fn server_name(
     })
 }
 
-/// Returns the host that was given to [`server_name`].
+/// Returns the original host that was passed to [`server_name`].
 pub(crate) fn host_of(name: &ServerName<'_>) -> String {
     let name = name.to_str();
     let odd = name.strip_suffix(SUFFIX).filter(|host| ServerName::try_from(*host).is_err());

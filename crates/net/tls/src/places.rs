@@ -1,34 +1,34 @@
-//! Places for handshakes that are under way. The number is limited, and nobody waits for one: when
-//! all are taken, the oldest handshake is given up.
+//! Limits the number of concurrent handshakes. A new handshake never waits: at the limit, the
+//! oldest one is aborted.
 //!
-//! A client that is served needs its place for milliseconds. Those that begin a handshake and say
-//! no more would keep all places until their time is over, and nobody else would get in.
+//! A legitimate handshake takes milliseconds. Without eviction, clients that stall in the middle of
+//! a handshake could hold all permits until they time out and lock out every other client.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::oneshot::{Receiver, Sender, channel};
 
-/// The places of one listener.
+/// The handshake permits of one listener.
 #[derive(Debug)]
 pub(crate) struct Places {
     max: usize,
     taken: Mutex<Taken>,
 }
 
-/// Handshakes by their number, oldest first, each with what ends it.
+/// In-flight handshakes by sequence number, oldest first. Dropping a sender aborts its handshake.
 #[derive(Debug, Default)]
 struct Taken {
     next_number: u64,
     ends: BTreeMap<u64, Sender<()>>,
 }
 
-/// The place of one handshake. It is free again with the value.
+/// The permit of one handshake, released on drop.
 #[derive(Debug)]
 pub(crate) struct Place<'a> {
     places: &'a Places,
     number: u64,
-    /// Fails when another handshake has taken the place.
+    /// Completes with an error when a newer handshake evicts this one.
     pub(crate) lost: Receiver<()>,
 }
 
@@ -37,7 +37,7 @@ impl Places {
         Self { max, taken: Mutex::default() }
     }
 
-    /// Takes a place, if need be that of the oldest handshake.
+    /// Acquires a permit, evicting the oldest handshake if none is free.
     pub(crate) fn take(&self) -> Place<'_> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         if taken.ends.len() >= self.max {

@@ -1,4 +1,5 @@
-//! Certificate policies. etcd asks for none, so they matter only if a chain requires one.
+//! Checks X.509 certificate policies. etcd requests none, so they matter only if the chain itself
+//! requires one.
 
 use crate::certificate::Certificate;
 use crate::der::{INTEGER, SEQUENCE, only, values};
@@ -7,7 +8,7 @@ const POLICIES: &[u8] = &[0x55, 0x1d, 0x20];
 const POLICY_MAPPINGS: &[u8] = &[0x55, 0x1d, 0x21];
 const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x24];
 const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x36];
-/// The extensions about policies, which webpki rejects if they are critical.
+/// OIDs of the policy extensions, which webpki rejects if they are critical.
 pub(crate) const POLICY_EXTENSIONS: [&[u8]; 4] =
     [POLICIES, POLICY_MAPPINGS, POLICY_CONSTRAINTS, INHIBIT_ANY_POLICY];
 const ANY_POLICY: &[u8] = &[0x55, 0x1d, 0x20, 0x00];
@@ -23,10 +24,11 @@ pub(crate) fn are_well_formed(certificate: &Certificate<'_>) -> bool {
     POLICY_EXTENSIONS.iter().all(is_valid) && mapped.all(|policy| policy.content != ANY_POLICY)
 }
 
-/// Returns false if the chain requires a policy, and no policy of the leaf is valid for all of it.
+/// Returns false if the chain requires an explicit policy and none of the leaf's policies is valid
+/// for the entire chain.
 ///
-/// This is stricter than RFC 5280: it follows no mappings, and a constraint applies to the whole
-/// chain whatever its count is.
+/// This is stricter than RFC 5280: policy mappings are not followed, and a constraint applies to
+/// the entire chain regardless of its skip count.
 pub(crate) fn has_required_policy(chain: &[&Certificate<'_>]) -> bool {
     let requires = |it: &&Certificate<'_>| {
         it.list(POLICY_CONSTRAINTS).any(|constraint| constraint.kind == REQUIRE_EXPLICIT_POLICY)

@@ -1,4 +1,5 @@
-//! `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, with the rules of Go's `net/http` and grpc-go.
+//! HTTP proxy support: `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, with the rules of Go's
+//! `net/http` and grpc-go.
 
 use std::net::IpAddr;
 use std::sync::LazyLock;
@@ -11,10 +12,10 @@ use tokio::net::TcpStream;
 
 use crate::listener::split_host_port;
 
-/// The longest response to CONNECT.
+/// Maximum size of the response to a CONNECT request.
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
-/// The environment is read once, as in Go.
+/// The proxy settings. As in Go, the environment is read only once.
 static PROXIES: LazyLock<Proxies> = LazyLock::new(|| {
     let read = |name: &str| {
         let set = [name.to_owned(), name.to_lowercase()].map(|name| std::env::var(name).ok());
@@ -25,10 +26,10 @@ static PROXIES: LazyLock<Proxies> = LazyLock::new(|| {
     Proxies { http: proxy("HTTP_PROXY"), https: proxy("HTTPS_PROXY"), exempt }
 });
 
-/// Which proxy variable applies to a connection.
+/// Selects the proxy variable that applies to a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// None: raw TCP never uses a proxy.
+    /// No proxy. Used for raw TCP.
     Direct,
     /// `HTTP_PROXY`, for plain HTTP. Each request needs [`prepare_request`].
     Forward,
@@ -47,7 +48,8 @@ pub(crate) struct Proxy {
     authorization: Option<String>,
 }
 
-/// Returns the proxy for `host:port` if there is one, or why its variable is unusable.
+/// Returns the proxy to use for `host:port`, or `None` for a direct connection. The inner error
+/// means that the proxy variable is invalid.
 pub(crate) fn select(route: Route, address: &str) -> Option<&'static Result<Proxy, String>> {
     let proxy = match route {
         Route::Direct => None,
@@ -62,7 +64,8 @@ pub fn is_forwarded(address: &str) -> bool {
     select(Route::Forward, address).is_some()
 }
 
-/// Addresses a plain HTTP request for `host:port` to the proxy, if it goes through one.
+/// If requests for `host:port` go through an HTTP proxy, rewrites `request` to an absolute URI and
+/// adds the proxy credentials.
 pub fn prepare_request<B>(request: &mut http::Request<B>, address: &str) {
     let Some(Ok(proxy)) = select(Route::Forward, address) else { return };
     if let Ok(uri) = format!("http://{address}{}", request.uri()).parse() {
@@ -90,7 +93,7 @@ impl Proxy {
         Ok(Self { address, authorization })
     }
 
-    /// Asks the proxy behind `stream` to connect it to `address`.
+    /// Sends CONNECT on `stream`, a connection to this proxy, to open a tunnel to `address`.
     pub(crate) async fn open_tunnel(
         &self,
         stream: &mut TcpStream,
@@ -101,7 +104,7 @@ impl Proxy {
         let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n{login}\r\n");
         let failed = |error| format!("{}: {}", self.address, crate::reason(&error));
         stream.write_all(request.as_bytes()).await.map_err(failed)?;
-        // Byte by byte, because the server's first bytes may follow the response at once.
+        // Read byte by byte, to avoid consuming tunneled data that directly follows the response.
         let mut response = Vec::new();
         while !response.ends_with(b"\n\r\n") && !response.ends_with(b"\n\n") {
             if response.len() == RESPONSE_BYTES_MAX {
@@ -130,7 +133,8 @@ fn unescape(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Whether `host:port` is local, or matches an entry of `NO_PROXY`, given in lower case.
+/// Returns whether `host:port` bypasses the proxy because it is local or matches `list`, the
+/// lowercased `NO_PROXY`.
 fn is_exempt(list: &str, address: &str) -> bool {
     let Some((host, port)) = split_host_port(&address.to_lowercase()) else { return true };
     let ip = host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
@@ -178,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_may_lack_its_scheme_and_port() {
+    fn proxy_scheme_and_port_are_optional() {
         let proxy = Proxy::parse("HTTP_PROXY", "u:p%40@proxy.test/").unwrap();
         assert_eq!(proxy.address, "proxy.test:80");
         assert_eq!(proxy.authorization.unwrap(), "Basic dTpwQA==");

@@ -1,4 +1,4 @@
-//! Why a handshake failed, in the words of Go where it has some.
+//! Converts TLS errors to messages, using Go's wording where it exists.
 
 use std::io;
 use std::net::IpAddr;
@@ -11,10 +11,11 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::names::{Names, texts};
 
-/// How Go begins what it says of a certificate that proves nothing.
+/// Prefix of Go's certificate verification errors.
 const UNVERIFIED: &str = "tls: failed to verify certificate: x509: ";
 
-/// Returns the reason for the log. For an error that is none of TLS it is the system's.
+/// Returns the log message for a connection error. Errors that are not from TLS use the OS's
+/// message.
 pub fn reason(error: &io::Error) -> String {
     tls_reason(error).unwrap_or_else(|| match error.kind() {
         io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
@@ -23,7 +24,7 @@ pub fn reason(error: &io::Error) -> String {
     })
 }
 
-/// Returns the reason if the error is one of TLS.
+/// Returns the log message for `error` if it is a TLS error.
 pub fn tls_reason(error: &io::Error) -> Option<String> {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     inner.map(describe)
@@ -41,7 +42,7 @@ fn describe(error: &Error) -> String {
             "tls: no cipher suite supported by both client and server"
         }
         Error::PeerIncompatible(
-            // Clients that are older than TLS 1.2 do not say which signatures they know.
+            // Clients older than TLS 1.2 send no signature algorithms extension.
             PeerIncompatible::SignatureAlgorithmsExtensionRequired
             | PeerIncompatible::SupportedVersionsExtensionRequired
             | PeerIncompatible::Tls12NotOffered
@@ -53,7 +54,7 @@ fn describe(error: &Error) -> String {
     text.to_owned()
 }
 
-/// Returns what Go calls an alert.
+/// Returns Go's name for a TLS alert.
 fn alert_name(alert: AlertDescription) -> String {
     let name = match alert {
         AlertDescription::CertificateRevoked => "revoked certificate",
@@ -64,7 +65,8 @@ fn alert_name(alert: AlertDescription) -> String {
         AlertDescription::InsufficientSecurity => "insufficient security level",
         AlertDescription::DecodeError => "error decoding message",
         AlertDescription::DecryptError => "error decrypting message",
-        // The others have the words of their names: `HandshakeFailure`, `BadCertificate`.
+        // For the others, split the variant name into words: `BadCertificate` becomes `bad
+        // certificate`.
         other => {
             let mut words = String::new();
             for letter in format!("{other:?}").chars() {
@@ -79,10 +81,10 @@ fn alert_name(alert: AlertDescription) -> String {
     name.to_owned()
 }
 
-/// Returns why a certificate is refused.
+/// Returns the log message for a rejected certificate.
 pub(crate) fn certificate_reason(error: &CertificateError) -> String {
     let text = match error {
-        // `bad_certificate` made it.
+        // Created by `bad_certificate`, which stores the message as the first name.
         CertificateError::NotValidForNameContext { presented, .. } => {
             return presented.first().cloned().unwrap_or_default();
         }
@@ -108,14 +110,16 @@ fn outdated(now: UnixTime, relation: &str, limit: UnixTime) -> String {
     format!("certificate has expired or is not yet valid: current time {now} is {relation} {limit}")
 }
 
-/// Refuses a certificate for a reason of which the other side reads only `bad certificate`, as from
-/// Go. The library derives that from the kind of error, and this is the one that also has a text.
+/// Returns a certificate error with the message `reason`. As with Go, the peer sees only a `bad
+/// certificate` alert. rustls derives the alert from the error variant, and this variant both maps
+/// to that alert and can carry text.
 pub(crate) fn bad_certificate(reason: String) -> CertificateError {
     let expected = ServerName::from(IpAddr::from([0, 0, 0, 0]));
     CertificateError::NotValidForNameContext { expected, presented: vec![reason] }
 }
 
-/// The same for a certificate that is trusted, so that the log has its names, as etcd's.
+/// Like `bad_certificate`, for a trusted certificate. Also carries the certificate's names, which
+/// etcd includes in its log.
 pub(crate) fn bad_name(reason: String, names: &Names) -> CertificateError {
     let mut error = bad_certificate(reason);
     if let CertificateError::NotValidForNameContext { presented, .. } = &mut error {
@@ -124,7 +128,7 @@ pub(crate) fn bad_name(reason: String, names: &Names) -> CertificateError {
     error
 }
 
-/// Returns the names of a trusted certificate that was refused all the same.
+/// Returns the names that `bad_name` stored in `error`, or no names for any other error.
 pub(crate) fn refused_names(error: &io::Error) -> Names {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     let Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
@@ -143,7 +147,7 @@ pub(crate) fn refused_names(error: &io::Error) -> Names {
     names
 }
 
-/// Returns the refusal for what the library found.
+/// Converts a webpki error to a certificate error with Go's wording.
 pub(crate) fn refusal(error: &webpki::Error) -> CertificateError {
     let text = match *error {
         webpki::Error::CertExpired { time, not_after } => {
@@ -152,7 +156,8 @@ pub(crate) fn refusal(error: &webpki::Error) -> CertificateError {
         webpki::Error::CertNotValidYet { time, not_before } => {
             return CertificateError::NotValidYetContext { time, not_before };
         }
-        // An authority of the same name and with another key, or that may not sign, is another one.
+        // An issuer with the right name but a different key, or one that may not sign, counts as
+        // unknown.
         webpki::Error::UnknownIssuer
         | webpki::Error::EndEntityUsedAsCa
         | webpki::Error::InvalidSignatureForPublicKey
@@ -175,7 +180,7 @@ pub(crate) fn refusal(error: &webpki::Error) -> CertificateError {
     unverified(&text)
 }
 
-/// Refuses a certificate with Go's prefix before the reason.
+/// Returns a certificate error whose message is `reason` with Go's verification prefix.
 pub(crate) fn unverified(reason: &str) -> CertificateError {
     bad_certificate(format!("{UNVERIFIED}{reason}"))
 }

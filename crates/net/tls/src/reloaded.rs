@@ -1,4 +1,4 @@
-//! What a handshake needs, made from files and made again when they change.
+//! TLS configuration that is rebuilt when its certificate, key or CA file changes.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -7,7 +7,7 @@ use quoin_log as log;
 use crate::files::Stamp;
 use crate::settings::Settings;
 
-/// Something that is made from the files of the settings.
+/// A value that is loaded from the TLS files and reloaded when they change.
 #[derive(Debug)]
 pub(crate) struct Reloaded<T> {
     settings: Settings,
@@ -19,11 +19,11 @@ pub(crate) struct Reloaded<T> {
 struct Current<T> {
     stamps: Stamps,
     made: Arc<T>,
-    /// Why the files could not be read the last time, so that it is logged once.
+    /// The last reload error, kept so that it is logged only once.
     failure: Option<String>,
 }
 
-/// The files as they were when they were read.
+/// The stamps of the files at the time when they were loaded.
 #[derive(Debug, PartialEq, Eq)]
 struct Stamps {
     certificate: Option<Stamp>,
@@ -32,7 +32,7 @@ struct Stamps {
 }
 
 impl<T> Reloaded<T> {
-    /// Reads the files.
+    /// Performs the initial load.
     pub(crate) fn new(
         settings: Settings,
         load: fn(&Settings) -> Result<T, String>,
@@ -47,23 +47,23 @@ impl<T> Reloaded<T> {
         &self.settings
     }
 
-    /// Returns what one handshake needs. The files are looked at each time, as in etcd, and read
-    /// when one of them has changed.
+    /// Returns the current value for a handshake. As in etcd, the files are checked on every call;
+    /// they are reloaded only if one has changed.
     pub(crate) fn current(&self) -> Arc<T> {
-        // Taken before the files are read: a change meanwhile is seen the next time.
+        // Stat before reading, so that a concurrent change is detected on the next call.
         let stamps = Stamps::of(&self.settings);
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if current.stamps != stamps {
             match (self.load)(&self.settings) {
                 Ok(made) => {
                     *current = Current { stamps, made: Arc::new(made), failure: None };
-                    log::info!("read the changed TLS files",
+                    log::info!("reloaded TLS files",
                         "cert-file" => &self.settings.cert_file);
                 }
-                // The old stamps stay, so that the next handshake tries again: a new certificate
-                // may be there before its key.
+                // Keep the old stamps, so that the next handshake retries: a new certificate may be
+                // written before its key.
                 Err(error) if current.failure.as_ref() != Some(&error) => {
-                    log::warn!("failed to read the changed TLS files; the old ones stay in use",
+                    log::warn!("failed to reload TLS files; keeping the previous ones",
                         "cert-file" => &self.settings.cert_file,
                         "key-file" => &self.settings.key_file,
                         "trusted-ca-file" => &self.settings.trusted_ca_file,

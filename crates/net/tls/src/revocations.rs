@@ -1,5 +1,7 @@
-//! The list of revoked certificates. As in etcd it is looked at for every connection, it names
-//! serial numbers whoever gave them out, and without it no certificate is good.
+//! Certificate revocation list (CRL) checks.
+//!
+//! As in etcd, the CRL is checked on every connection, serial numbers match regardless of the
+//! issuer, and all certificates are rejected if the file cannot be read.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -12,14 +14,14 @@ use crate::files::{Stamp, malformed, read};
 
 const LIST_BYTES_MAX: u64 = 256 << 20;
 
-/// A file with revoked certificates.
+/// A CRL file, with its parsed content cached.
 #[derive(Debug)]
 pub(crate) struct Revocations {
     path: String,
     read: Mutex<Option<Read>>,
 }
 
-/// The list as it was when the file had this stamp.
+/// The parsed CRL and the stamp of the file that it was read from.
 #[derive(Debug)]
 struct Read {
     stamp: Stamp,
@@ -31,7 +33,7 @@ impl Revocations {
         Self { path: path.to_owned(), read: Mutex::new(None) }
     }
 
-    /// Refuses a certificate that is on the list.
+    /// Returns an error if the certificate is revoked or the CRL cannot be read.
     pub(crate) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), String> {
         let list = self.list()?;
         let serial = Certificate::read(certificate).ok_or_else(malformed)?.serial;
@@ -46,9 +48,9 @@ impl Revocations {
         }
     }
 
-    /// Returns the list, which is read again when the file has changed.
+    /// Returns the CRL, rereading the file if it has changed.
     fn list(&self) -> Result<Arc<CertRevocationList<'static>>, String> {
-        // Taken before the file is read: a change meanwhile is seen the next time.
+        // Stat before reading, so that a concurrent change is detected on the next call.
         let stamp = Stamp::of(&self.path);
         let mut last = self.read.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(read) = &*last
@@ -62,7 +64,7 @@ impl Revocations {
     }
 }
 
-/// Reads a list in DER, the only form that etcd reads, or in PEM.
+/// Parses a CRL in DER, the only format that etcd reads, or in PEM.
 pub(crate) fn parse(bytes: &[u8]) -> Result<CertRevocationList<'static>, String> {
     let unwrapped = pem_blocks(bytes).into_iter().find(|block| block.label == "X509 CRL");
     let der = unwrapped.as_ref().map_or(bytes, |block| &block.der);

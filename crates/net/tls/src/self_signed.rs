@@ -1,5 +1,5 @@
-//! A certificate that signs itself, for a listener whose operator has none. It encrypts, and proves
-//! nothing.
+//! Generates a self-signed certificate for a listener that has none configured. It provides
+//! encryption but no authentication.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -19,25 +19,25 @@ use rcgen::{
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
-/// The longest time for which a certificate is valid.
+/// Maximum validity of a generated certificate.
 const YEARS_MAX: usize = 1000;
-/// Columns of a file in PEM.
+/// Line width of PEM output.
 const PEM_COLUMNS: usize = 64;
 
-/// Where a certificate and its key are.
+/// The paths of a certificate and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
-    /// The file of the certificate.
+    /// Path of the certificate file.
     pub cert_file: String,
-    /// The file of the key.
+    /// Path of the private key file.
     pub key_file: String,
 }
 
-/// Returns the certificate in a directory. If there is none, it is made, for these hosts and this
-/// many years.
+/// Returns the paths of the self-signed certificate and key in `dir`. If they do not exist,
+/// generates them for `hosts` with a validity of `years`.
 ///
 /// # Errors
-/// If the directory cannot be written.
+/// Fails if `years` is zero or the directory is not writable.
 pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<Pair, String> {
     if years == 0 {
         return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
@@ -55,8 +55,9 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<Pair, Str
     let until = OffsetDateTime::now_utc() + Duration::days(days);
     log::warn!("automatically generate certificates",
         "certificate-validity-bound-not-after" => until.format(&Rfc3339).unwrap_or_default());
-    let made = make(hosts, until).map_err(|error| format!("cannot make a certificate: {error}"))?;
-    // A certificate without a key is made again, so it comes last.
+    let made =
+        make(hosts, until).map_err(|error| format!("failed to generate a certificate: {error}"))?;
+    // Write the certificate last. After a crash in between, the incomplete pair is regenerated.
     write_pem(&key, "PRIVATE KEY", &made.key, 0o600)?;
     log::info!("created key file", "path" => &pair.key_file);
     write_pem(&cert, "CERTIFICATE", &made.certificate, 0o644)?;
@@ -64,7 +65,7 @@ pub fn self_signed(dir: &Path, hosts: &[&str], years: usize) -> Result<Pair, Str
     Ok(pair)
 }
 
-/// A certificate and its key in DER.
+/// A generated certificate and its key, in DER.
 struct Made {
     certificate: Vec<u8>,
     key: Vec<u8>,
@@ -90,7 +91,7 @@ fn make(hosts: &[&str], until: OffsetDateTime) -> Result<Made, rcgen::Error> {
     Ok(Made { certificate, key: key.pkcs8 })
 }
 
-/// A key that signs certificates.
+/// An ECDSA P-256 key for signing certificates.
 pub(crate) struct Key {
     pair: EcdsaKeyPair,
     random: SystemRandom,
@@ -110,7 +111,7 @@ impl Key {
     pub(crate) fn random_serial(&self) -> Result<SerialNumber, rcgen::Error> {
         let mut serial = [0; 16];
         self.random.fill(&mut serial).map_err(|_| rcgen::Error::RingUnspecified)?;
-        // It must be positive, and begin with a byte that counts.
+        // A serial number must be positive and have no leading zero byte.
         serial[0] = serial[0] & 0x7f | 0x40;
         Ok(SerialNumber::from_slice(&serial))
     }
@@ -133,7 +134,7 @@ impl SigningKey for Key {
     }
 }
 
-/// Writes a file in PEM with these permissions. It gets its name when it is whole.
+/// Atomically writes a PEM file with the permissions `mode`, through a temporary file and a rename.
 pub(crate) fn write_pem(path: &Path, label: &str, der: &[u8], mode: u32) -> Result<(), String> {
     let mut text = format!("-----BEGIN {label}-----\n");
     let encoded = BASE64_STANDARD.encode(der);

@@ -1,5 +1,5 @@
-//! Which servers are the ones that they are taken for: whose certificate an authority signed for
-//! their host, or everybody where certificates sign themselves.
+//! Server certificate verification: a trusted CA must have signed the certificate for the dialed
+//! host. With self-signed certificates, any server is accepted.
 
 use std::sync::Arc;
 
@@ -18,18 +18,18 @@ use crate::settings::Settings;
 use crate::subject::common_name;
 use crate::trust::{Purpose, Trusted};
 
-/// Checks certificates of servers.
+/// The rustls verifier for server certificates.
 #[derive(Debug)]
 struct Servers {
     trusted: Trusted,
     rules: Rules,
 }
 
-/// Takes every certificate.
+/// A verifier that accepts any server certificate.
 #[derive(Debug)]
 struct Anybody(Vec<SignatureScheme>);
 
-/// Returns what checks the certificates of servers.
+/// Returns the server certificate verifier for `settings`.
 pub(crate) fn verifier(
     settings: &Settings,
     provider: &CryptoProvider,
@@ -64,11 +64,12 @@ impl Servers {
     }
 }
 
-/// Says for whom a certificate is valid instead of this host.
+/// Returns Go's error message for a certificate that is not valid for `host`, listing the names
+/// that it covers.
 fn mismatch(shown: &CertificateDer<'_>, host: &str) -> String {
     let Some(certificate) = Certificate::read(shown) else { return malformed() };
     let common_name = common_name(certificate.subject).unwrap_or_default();
-    // Old tools write the host there, where nobody looks any more.
+    // Old tools put the host in the common name, which is no longer matched.
     if certificate.extension(ALTERNATIVE_NAMES).is_none() && common_name.eq_ignore_ascii_case(host)
     {
         return "x509: certificate relies on legacy Common Name field, use SANs instead".to_owned();
@@ -86,7 +87,7 @@ impl ServerCertVerifier for Servers {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let checked = self.check(end_entity, intermediates, server_name, now);
-        // Whatever the reason is, a server reads `bad certificate`, as from Go.
+        // As with Go, the server gets a `bad certificate` alert regardless of the reason.
         checked.map_err(|error| bad_certificate(certificate_reason(&error)))?;
         Ok(ServerCertVerified::assertion())
     }
@@ -114,7 +115,8 @@ impl ServerCertVerifier for Servers {
     }
 }
 
-/// Who may be anybody proves nothing by a signature either.
+/// Handshake signatures are not verified either, since an unverified certificate's key proves
+/// nothing.
 impl ServerCertVerifier for Anybody {
     fn verify_server_cert(
         &self,

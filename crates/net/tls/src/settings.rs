@@ -1,4 +1,4 @@
-//! What the operator says about TLS of a listener, and which cipher suites Go's names mean.
+//! TLS settings, and the parsing of Go's cipher suite names.
 
 use std::sync::Arc;
 
@@ -8,52 +8,50 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{self, kx_group};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 
-/// How one side of connections speaks TLS. An empty text names no file.
+/// TLS settings of a listener or a client. An empty path means that no file is configured.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// The certificate that the other side sees, and those between it and its authority. A side
-    /// that connects may have none.
+    /// The local certificate, followed by any intermediates. Optional for clients.
     pub cert_file: String,
-    /// The key of that certificate.
+    /// The private key of the local certificate.
     pub key_file: String,
-    /// The authorities that may sign certificates of the other side. If a listener names it, every
-    /// client needs one; to a side that connects, none means those that the system knows.
+    /// The CAs trusted to sign the peer's certificate. On a listener, setting this makes client
+    /// certificates mandatory. On a client, empty means the system's root CAs.
     pub trusted_ca_file: String,
-    /// Whether every client needs a certificate.
+    /// Whether clients must present a certificate.
     pub client_cert_auth: bool,
-    /// Whether a client must connect from an address for which its certificate is valid.
+    /// Whether a client's source address must match its certificate.
     pub checks_address: bool,
-    /// Whether a side that connects takes every certificate, because the others made theirs
-    /// themselves.
+    /// Whether a client accepts any server certificate, as needed for self-signed ones.
     pub trusts_all: bool,
-    /// The certificates of the other side that are revoked.
+    /// The CRL against which the peer's certificates are checked.
     pub crl_file: String,
-    /// The other side's certificate must have one of these common names, if there are any.
+    /// If not empty, the peer's certificate must have one of these common names.
     pub allowed_common_names: Vec<String>,
-    /// The other side's certificate must be valid for one of these host names, if there are any.
+    /// If not empty, the peer's certificate must be valid for one of these host names.
     pub allowed_host_names: Vec<String>,
-    /// What clients may speak over TLS.
+    /// The application protocols offered through ALPN.
     pub protocols: Protocols,
-    /// The versions that are spoken.
+    /// The enabled TLS versions.
     pub versions: Versions,
-    /// The cipher suites of TLS 1.2 that are spoken.
+    /// The enabled TLS 1.2 cipher suites.
     pub cipher_suites: CipherSuites,
 }
 
-/// Protocols over TLS. A client that names none gets HTTP/1.1.
+/// The application protocols offered through ALPN. A client that does not use ALPN gets HTTP/1.1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocols {
-    /// HTTP/2 for those who know it, which gRPC needs, and HTTP/1.1.
+    /// HTTP/2, which gRPC needs, with HTTP/1.1 as the fallback.
     #[default]
     Http2AndHttp1,
-    /// HTTP/2 alone.
+    /// HTTP/2 only.
     Http2,
-    /// HTTP/1.1 alone.
+    /// HTTP/1.1 only.
     Http1,
 }
 
 impl Protocols {
-    /// Returns their names in a handshake, best first.
+    /// Returns the ALPN identifiers, in order of preference.
     pub(crate) fn names(self) -> Vec<Vec<u8>> {
         match self {
             Self::Http2AndHttp1 => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
@@ -63,15 +61,15 @@ impl Protocols {
     }
 }
 
-/// Versions of TLS. Older ones are not safe.
+/// The enabled TLS versions. Versions before 1.2 are insecure and not supported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Versions {
     /// TLS 1.2 and 1.3.
     #[default]
     All,
-    /// TLS 1.2 alone.
+    /// TLS 1.2 only.
     Tls12,
-    /// TLS 1.3 alone.
+    /// TLS 1.3 only.
     Tls13,
 }
 
@@ -85,16 +83,16 @@ impl Versions {
     }
 }
 
-/// Cipher suites of TLS 1.2. Those of TLS 1.3 are always there, as in Go.
+/// The enabled TLS 1.2 cipher suites. As in Go, the TLS 1.3 suites are always enabled.
 #[derive(Clone, Debug)]
 pub struct CipherSuites(Vec<SupportedCipherSuite>);
 
-/// The suites of TLS 1.3 in Go's names. They may be listed, which changes nothing.
+/// Go's names of the TLS 1.3 suites. Listing them is allowed and has no effect.
 const TLS13: [&str; 3] =
     ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
-/// Suites that Go has and this program has not: their keys can be found out later, or they
-/// authenticate only after they decrypt.
+/// Suites that Go supports and quoin does not, because they lack forward secrecy or authenticated
+/// encryption.
 const UNSAFE: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -115,17 +113,18 @@ const UNSAFE: [&str; 16] = [
 ];
 
 impl CipherSuites {
-    /// Reads Go's names. No name at all means every suite.
+    /// Parses Go's cipher suite names. An empty list enables all suites.
     ///
     /// # Errors
-    /// Returns etcd's text for a name that is unknown, and another if all suites are unsupported.
+    /// Returns etcd's error message for an unknown name. Also fails if every listed suite is
+    /// unsupported.
     pub fn parse(names: &[String]) -> Result<Self, String> {
         if names.is_empty() {
             return Ok(Self::default());
         }
         let (mut chosen, mut unsupported) = (Vec::new(), Vec::new());
         for name in names {
-            // Go had these names before the suites had their last part.
+            // Go also accepts these legacy names without the hash suffix.
             let full = match name.as_str() {
                 "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305" => {
                     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"
@@ -155,12 +154,13 @@ impl CipherSuites {
         Ok(Self(chosen))
     }
 
-    /// Returns the cryptography of a listener that speaks these suites.
+    /// Returns a crypto provider that is limited to these suites.
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
         let mut provider = aws_lc_rs::default_provider();
         provider.cipher_suites.retain(|suite| suite.tls13().is_some());
         provider.cipher_suites.extend(&self.0);
-        // With P-384 in the list, rustls asks every client for it, which costs a round trip.
+        // Omit P-384: if it is listed, rustls requests it from every client, which costs a round
+        // trip.
         provider.kx_groups = vec![kx_group::X25519MLKEM768, kx_group::X25519, kx_group::SECP256R1];
         Arc::new(provider)
     }

@@ -1,7 +1,7 @@
-//! Connections below TLS: over TCP, or over a socket in the file system.
+//! Plain TCP and Unix socket connections, below TLS.
 //!
-//! A connection belongs to the event loop on which it was made. [`DetachedSocket`] takes it to
-//! another one.
+//! A connection is registered with the runtime that created it. Use [`DetachedSocket`] to move it
+//! to another runtime.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -13,20 +13,20 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
-/// A connection without TLS.
+/// A TCP or Unix socket connection, without TLS.
 #[derive(Debug)]
 pub enum Socket {
-    /// Over TCP.
+    /// A TCP connection.
     Tcp(TcpStream),
-    /// Over a socket in the file system.
+    /// A Unix socket connection.
     Unix(UnixStream),
 }
 
 impl Socket {
-    /// Returns the address of the other side.
+    /// Returns the remote address.
     ///
     /// # Errors
-    /// If the connection has ended, or if it is not over TCP.
+    /// Fails if the connection is closed or is not TCP.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
             // A dual-stack listener reports IPv4 clients as `::ffff:a.b.c.d`.
@@ -37,10 +37,10 @@ impl Socket {
         }
     }
 
-    /// Sends what is written at once, also where it fills no packet.
+    /// Enables `TCP_NODELAY`. Has no effect on a Unix socket.
     ///
     /// # Errors
-    /// If the connection has ended.
+    /// Fails if the connection is closed.
     pub fn set_nodelay(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.set_nodelay(true),
@@ -48,10 +48,10 @@ impl Socket {
         }
     }
 
-    /// Waits until the other side has sent something.
+    /// Waits until the socket is readable.
     ///
     /// # Errors
-    /// If the connection has ended.
+    /// Fails on an I/O error.
     pub async fn readable(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.readable().await,
@@ -59,10 +59,10 @@ impl Socket {
         }
     }
 
-    /// Takes the connection from its event loop.
+    /// Deregisters the connection from its Tokio runtime.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// Fails if the OS rejects the deregistration.
     pub fn detach(self) -> io::Result<DetachedSocket> {
         Ok(match self {
             Self::Tcp(stream) => DetachedSocket::Tcp(stream.into_std()?),
@@ -71,20 +71,20 @@ impl Socket {
     }
 }
 
-/// A connection between two event loops.
+/// A connection that is not registered with any runtime, and so can be moved to another one.
 #[derive(Debug)]
 pub enum DetachedSocket {
-    /// Over TCP.
+    /// A TCP connection.
     Tcp(std::net::TcpStream),
-    /// Over a socket in the file system.
+    /// A Unix socket connection.
     Unix(unix::UnixStream),
 }
 
 impl DetachedSocket {
-    /// Gives the connection to the event loop that asks.
+    /// Registers the connection with the current Tokio runtime.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// Fails if the OS rejects the registration.
     pub fn attach(self) -> io::Result<Socket> {
         Ok(match self {
             Self::Tcp(stream) => Socket::Tcp(TcpStream::from_std(stream)?),

@@ -1,4 +1,4 @@
-//! A connection, with or without TLS.
+//! A connection with or without TLS.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,37 +14,38 @@ use crate::clients::is_valid_for;
 use crate::socket::Socket;
 use crate::subject::common_name;
 
-/// A connection, whoever opened it. One without TLS costs nothing for those that have it.
+/// An incoming or outgoing connection, with or without TLS. The TLS state is boxed, so plain
+/// connections do not pay for it.
 #[derive(Debug)]
 pub enum Stream {
-    /// The socket alone.
+    /// A plaintext connection.
     Plain(Socket),
-    /// TLS over it, after the handshake.
+    /// A TLS connection whose handshake has completed.
     Tls(Box<TlsStream<Socket>>),
 }
 
-/// The certificate that the other side of a connection has shown, if any.
+/// The certificate that the remote side presented, if any.
 #[derive(Debug)]
 pub struct PeerCertificate(Option<CertificateDer<'static>>);
 
 impl PeerCertificate {
-    /// Whether there is one, and it names this host or address.
+    /// Returns whether a certificate was presented and covers the host name or IP address `host`.
     pub fn is_valid_for(&self, host: &str) -> bool {
         self.0.as_ref().is_some_and(|certificate| is_valid_for(certificate, host))
     }
 }
 
 impl Stream {
-    /// Returns what the other side has shown in the handshake.
+    /// Returns the certificate that the remote side presented in the handshake.
     pub fn peer_certificate(&self) -> PeerCertificate {
         let Self::Tls(stream) = self else { return PeerCertificate(None) };
         PeerCertificate(stream.get_ref().1.peer_certificates().and_then(|it| it.first().cloned()))
     }
 
-    /// Returns the address of the other side.
+    /// Returns the remote address.
     ///
     /// # Errors
-    /// If the connection has ended, or if it is not over TCP.
+    /// Fails if the connection is closed or is not TCP.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Plain(stream) => stream.peer_addr(),
@@ -52,8 +53,8 @@ impl Stream {
         }
     }
 
-    /// Returns the common name in the certificate that the client has shown, if it was asked for
-    /// one. It is empty if the certificate has none.
+    /// Returns the common name of the client's certificate, or `None` if the client presented none.
+    /// The name is empty if the certificate has no common name.
     pub fn client_name(&self) -> Option<String> {
         let Self::Tls(stream) = self else { return None };
         let certificate = stream.get_ref().1.peer_certificates()?.first()?;
@@ -61,15 +62,15 @@ impl Stream {
         Some(common_name(certificate.subject).unwrap_or_default().to_owned())
     }
 
-    /// Returns from when to when the certificate of the other side is valid, if it has shown one.
+    /// Returns the validity period of the remote side's certificate, if it presented one.
     pub fn peer_validity(&self) -> Option<Validity> {
         let Self::Tls(stream) = self else { return None };
         let certificate = stream.get_ref().1.peer_certificates()?.first()?;
         Certificate::read(certificate)?.validity()
     }
 
-    /// Returns the name of the protocol that the handshake agreed on, HTTP/1.1 for a client that
-    /// named none. Without TLS nothing was agreed.
+    /// Returns the negotiated ALPN protocol, which defaults to HTTP/1.1. Returns `None` without
+    /// TLS.
     pub fn agreed_protocol(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
@@ -87,8 +88,9 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             Self::Tls(stream) => {
-                // A write is over when its bytes are encrypted. What the socket had no room for
-                // leaves here, so that whoever waits for an answer need not flush before.
+                // A TLS write completes once its data is encrypted, even if the socket is full.
+                // Flush the remainder here, so that callers need not flush before they wait for a
+                // response.
                 if stream.get_ref().1.wants_write()
                     && let Poll::Ready(flushed) = Pin::new(&mut **stream).poll_flush(context)
                 {

@@ -1,44 +1,45 @@
-//! The common name in the subject of a certificate.
+//! Extracts the common name from a certificate's subject.
 //!
-//! | bytes | content |
+//! | structure | content |
 //! |---|---|
-//! | subject | parts, each a set |
-//! | set | attributes, each a sequence |
-//! | sequence | the identifier of the attribute, its value |
+//! | subject | relative distinguished names, each a SET |
+//! | SET | attributes, each a SEQUENCE |
+//! | SEQUENCE | the attribute's OID and its value |
 //!
-//! Not here: the form of a value (`der`).
+//! See `der` for the encoding.
 
 use crate::certificate::{Certificate, Validity};
 use crate::der::next;
 use crate::files::{certificates, malformed};
 
-/// The identifier of a common name, 2.5.4.3.
+/// The OID of the common name attribute, 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-/// Kinds of text whose bytes are read as UTF-8: UTF8String, NumericString, PrintableString,
+/// Tags of the string types that are decoded as UTF-8: UTF8String, NumericString, PrintableString,
 /// TeletexString and IA5String.
 const TEXTS: [u8; 5] = [0x0c, 0x12, 0x13, 0x14, 0x16];
 
-/// Returns the common name of the first certificate in a file; empty if it has none.
+/// Returns the common name of the first certificate in a file, or an empty string if it has none.
 ///
 /// # Errors
-/// Returns Go's text if the file cannot be read.
+/// Returns Go's error message if the file cannot be read or parsed.
 pub fn common_name_of_file(path: &str) -> Result<String, String> {
     let chain = certificates(path)?;
     let first = chain.first().and_then(|first| Certificate::read(first)).ok_or_else(malformed)?;
     Ok(common_name(first.subject).unwrap_or_default().to_owned())
 }
 
-/// Returns from when to when the first certificate in a file is valid.
+/// Returns the validity period of the first certificate in a file.
 ///
 /// # Errors
-/// Returns Go's text if the file cannot be read.
+/// Returns Go's error message if the file cannot be read or parsed.
 pub fn validity_of_file(path: &str) -> Result<Validity, String> {
     let chain = certificates(path)?;
     let first = chain.first().and_then(|first| Certificate::read(first));
     first.and_then(|certificate| certificate.validity()).ok_or_else(malformed)
 }
 
-/// Returns the common name; of several, the last, as in Go. None if it is in no known form.
+/// Returns the subject's common name, or `None` if it is missing or in an unsupported encoding. As
+/// in Go, the last one wins if there are several.
 pub(crate) fn common_name(mut subject: &[u8]) -> Option<&str> {
     let mut found = None;
     while !subject.is_empty() {

@@ -33,7 +33,7 @@ use crate::{Acceptor, CipherSuites, Pair, Rejected, Settings, Socket, Stream, se
 
 const SERVER: &str = "server.test";
 
-/// A directory that goes with the test.
+/// A temporary directory that is removed on drop.
 struct Dir(PathBuf);
 
 impl Dir {
@@ -73,7 +73,7 @@ fn params(common_name: &str) -> CertificateParams {
     params
 }
 
-/// An authority that signs certificates.
+/// A test CA.
 struct Authority {
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, Key>,
@@ -120,7 +120,7 @@ impl Authority {
     }
 }
 
-/// A listener with a certificate, an authority for its clients, and its files.
+/// Listener settings with a server certificate, the CA that signed it, and their files.
 struct Fixture {
     dir: Dir,
     authority: Authority,
@@ -146,19 +146,19 @@ impl Fixture {
         self
     }
 
-    /// Connects a client that shows this certificate.
+    /// Connects a client that presents `leaf`, if given.
     async fn connect(&self, acceptor: &Acceptor, leaf: Option<&Leaf>) -> Connected {
         connect(acceptor, &self.authority.certificate, leaf).await
     }
 
-    /// Returns why a client is rejected; none if it is not.
+    /// Returns the server's reason for rejecting a client, or `None` if the client is accepted.
     async fn rejected(&self, leaf: Option<&Leaf>) -> Option<String> {
         let acceptor = Acceptor::new(self.settings.clone()).unwrap();
         self.connect(&acceptor, leaf).await.server.err().map(|rejected| rejected.reason)
     }
 }
 
-/// Both ends of a connection.
+/// The handshake results of both sides of a connection.
 struct Connected {
     server: Result<Stream, Rejected>,
     client: std::io::Result<TlsStream<TcpStream>>,
@@ -171,7 +171,7 @@ async fn connect(
 ) -> Connected {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone()).unwrap();
-    // A client without post-quantum key exchange, as most are.
+    // Model a typical client, which has no post-quantum key exchange.
     let mut provider = Arc::unwrap_or_clone(CipherSuites::default().provider());
     provider.kx_groups.retain(|group| group.name() != NamedGroup::X25519MLKEM768);
     let builder = ClientConfig::builder_with_provider(provider.into());
@@ -193,7 +193,7 @@ async fn connect(
     Connected { server, client }
 }
 
-/// The two ends of a connection: client and server.
+/// Returns a connected pair of sockets: client and server.
 async fn sockets() -> [TcpStream; 2] {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -201,7 +201,7 @@ async fn sockets() -> [TcpStream; 2] {
 }
 
 #[test]
-fn cipher_suites_have_the_names_of_go() {
+fn go_cipher_suite_names_are_parsed() {
     let parse = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         CipherSuites::parse(&names).map(|suites| suites.provider().cipher_suites.len())
@@ -217,14 +217,14 @@ fn cipher_suites_have_the_names_of_go() {
 }
 
 #[test]
-fn the_last_common_name_counts() {
+fn last_common_name_wins() {
     let authority = Authority::new("authority");
     let name_of = |names: &[DnValue]| {
         let mut params = params("x");
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "o".repeat(300));
         for (number, name) in names.iter().enumerate() {
-            // The same attribute may stand there once only, unless it is spelled differently.
+            // rcgen keeps one value per attribute type, so give the second one as a custom OID.
             let common_name = DnType::CustomDnType(vec![2, 5, 4, 3]);
             let kind = if number == 0 { DnType::CommonName } else { common_name };
             params.distinguished_name.push(kind, name.clone());
@@ -238,14 +238,14 @@ fn the_last_common_name_counts() {
     assert_eq!(name_of(std::slice::from_ref(&alice)).as_deref(), Some("alice"));
     let bob = DnValue::Utf8String("b\u{f6}b".to_owned());
     assert_eq!(name_of(&[alice, bob]).as_deref(), Some("b\u{f6}b"));
-    // What is cut off has no name, whatever it says.
+    // A truncated subject has no common name.
     for cut in [&[0x31][..], &[0x31, 0x80], &[0x31, 0x83, 1, 1, 1], &[0x31, 5, 0x30, 9]] {
         assert_eq!(common_name(cut), None, "{cut:x?}");
     }
 }
 
 #[test]
-fn files_that_cannot_be_used_are_refused_in_the_words_of_go() {
+fn unusable_files_fail_with_go_error_messages() {
     let fixture = Fixture::new();
     let (dir, good) = (&fixture.dir, &fixture.settings);
     dir.write("other", &fixture.authority.sign(&params("other")));
@@ -270,7 +270,7 @@ fn files_that_cannot_be_used_are_refused_in_the_words_of_go() {
     let half = Settings { key_file: String::new(), ..good.clone() };
     check(half, "KeyFile and CertFile must both be present[key: , cert: ");
     check(Settings { trusted_ca_file: dir.path("missing"), ..good.clone() }, &missing);
-    // Settings that restrict clients must not let everybody in.
+    // Client restrictions without a CA must fail instead of admitting every client.
     let unchecked = "cannot be checked without a trusted CA file";
     let names = || vec!["a".to_owned()];
     check(Settings { client_cert_auth: true, ..good.clone() }, unchecked);
@@ -281,10 +281,10 @@ fn files_that_cannot_be_used_are_refused_in_the_words_of_go() {
     check(both, "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\"a\"], hostnames=");
 }
 
-/// Every client that began with a key on X25519 was asked for one on P-384, which took another
-/// round trip and several times the work.
+/// A client that offers an X25519 key share must not be asked for P-384, which would cost another
+/// round trip and several times the CPU.
 #[tokio::test]
-async fn a_handshake_takes_one_round_trip() {
+async fn handshake_takes_one_round_trip() {
     let fixture = Fixture::new();
     let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
     let client = fixture.connect(&acceptor, None).await.client.unwrap();
@@ -295,11 +295,11 @@ async fn a_handshake_takes_one_round_trip() {
 }
 
 #[tokio::test]
-async fn a_client_needs_a_good_certificate() {
+async fn client_certificate_must_be_trusted_and_allowed() {
     let mut fixture = Fixture::new();
     let authority = Authority::new("authority");
     let alice = fixture.authority.sign(&params("alice"));
-    assert_eq!(fixture.rejected(None).await, None, "nobody asks for one");
+    assert_eq!(fixture.rejected(None).await, None, "no certificate is requested");
     fixture = fixture.with_clients();
     assert_eq!(fixture.rejected(Some(&alice)).await, None);
 
@@ -326,9 +326,9 @@ async fn a_client_needs_a_good_certificate() {
     assert_eq!(fixture.rejected(Some(&alice)).await.as_deref(), Some(refused));
 }
 
-/// What `openssl x509 -req` makes: version 1, and a number below zero if it is told so.
+/// `openssl x509 -req` produces v1 certificates, with a negative serial number if asked to.
 #[test]
-fn old_forms_of_certificates_are_read() {
+fn version_1_certificates_are_accepted() {
     let authority = Authority::new("authority");
     let provider = CipherSuites::default().provider();
     let trusted = Trusted::new("", vec![authority.certificate.clone()], &provider);
@@ -342,7 +342,7 @@ fn old_forms_of_certificates_are_read() {
     let sign = |serial: &[u8], others: &[&[u8]]| {
         let mut fields = Certificate::read(&leaf).unwrap().signed;
         let mut fields = next(&mut fields).unwrap().content;
-        // The version and the number are written anew, the extensions are left out.
+        // Drop the version and the extensions, and replace the serial number.
         next(&mut fields).and_then(|_| next(&mut fields)).unwrap();
         let kept: Vec<&[u8]> = (0..5).map(|_| next(&mut fields).unwrap().encoded).collect();
         let serial = write(INTEGER, &[serial]).unwrap();
@@ -355,11 +355,11 @@ fn old_forms_of_certificates_are_read() {
     assert_eq!(check(leaf.to_vec()), Ok(()));
     let old = sign(&serial, &[]);
     assert_eq!(check(old.clone()), Ok(()));
-    assert_eq!(check(sign(&serial, &[&[0x81, 2, 0, 1]])), Ok(()), "with the number of its issuer");
-    assert!(check(sign(&[0xfb], &[])).is_err(), "a number below zero, as Go refuses it");
+    assert_eq!(check(sign(&serial, &[&[0x81, 2, 0, 1]])), Ok(()), "with an issuer unique ID");
+    assert!(check(sign(&[0xfb], &[])).is_err(), "Go rejects a negative serial number");
     let extensions = [0xa3, 2, 0x30, 0];
     assert!(check(sign(&serial, &[&extensions])).is_ok(), "Go ignores extensions of version 1");
-    // Whatever is changed in it, the signature is for what was signed.
+    // Any modification must fail: the signature is checked against the original bytes.
     for position in 0..old.len() {
         let mut changed = old.clone();
         changed[position] ^= 1;
@@ -370,7 +370,7 @@ fn old_forms_of_certificates_are_read() {
     }
 }
 
-/// The algorithm and the signature of a certificate.
+/// Returns the encoded signature algorithm and signature of a certificate.
 fn fields_after_signed(mut certificate: &[u8]) -> &[u8] {
     let mut rest = next(&mut certificate).unwrap().content;
     next(&mut rest).unwrap();
@@ -378,7 +378,7 @@ fn fields_after_signed(mut certificate: &[u8]) -> &[u8] {
 }
 
 #[tokio::test]
-async fn without_its_list_of_revoked_certificates_no_client_connects() {
+async fn crl_is_reloaded_and_fails_closed() {
     let mut fixture = Fixture::new().with_clients();
     let [alice, bob] = ["alice", "bob"].map(|name| fixture.authority.sign(&params(name)));
     let path = fixture.dir.path("crl");
@@ -393,7 +393,7 @@ async fn without_its_list_of_revoked_certificates_no_client_connects() {
     let digits: String = bob.serial.to_bytes().iter().map(|it| format!("{it:02x}")).collect();
     assert_eq!(revoked, format!("transport: certificate serial {digits} revoked"));
 
-    // A new list counts for the next connection, and may be in PEM.
+    // A new CRL applies to the next connection, and may be in PEM.
     let list = fixture.authority.revoke(&alice.serial);
     write_pem(path.as_ref(), "X509 CRL", &list, 0o600).unwrap();
     assert!(fixture.connect(&acceptor, Some(&alice)).await.server.is_err());
@@ -404,7 +404,7 @@ async fn without_its_list_of_revoked_certificates_no_client_connects() {
 }
 
 #[tokio::test]
-async fn changed_files_count_for_the_next_handshake() {
+async fn changed_files_apply_to_next_handshake() {
     let fixture = Fixture::new().with_clients();
     let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
     let alice = fixture.authority.sign(&params("alice"));
@@ -417,7 +417,7 @@ async fn changed_files_count_for_the_next_handshake() {
     let first = certificates(&fixture.settings.cert_file).unwrap().remove(0);
     assert_eq!(shown().await, first);
 
-    // The certificate is there before its key: clients see the old one.
+    // The new certificate is written before its key, so clients still get the old one.
     let second = fixture.authority.sign(&params(SERVER));
     let path = fixture.dir.0.join("server.pem");
     write_pem(&path, "CERTIFICATE", &second.certificate, 0o600).unwrap();
@@ -427,7 +427,7 @@ async fn changed_files_count_for_the_next_handshake() {
     fs::remove_file(&path).unwrap();
     assert_eq!(shown().await, second.certificate);
 
-    // So it is with the authorities, as soon as the other files are whole again.
+    // The CA file is reloaded too, once the other files are valid again.
     fixture.dir.write("server", &second);
     let authority = Authority::new("second");
     let path = fixture.dir.0.join("ca.pem");
@@ -437,12 +437,12 @@ async fn changed_files_count_for_the_next_handshake() {
     assert!(fixture.connect(&acceptor, Some(&bob)).await.server.is_ok());
 }
 
-/// Time passes at once where nothing else happens.
+/// Runs with paused time, so the handshake timeout elapses immediately.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_stops_in_its_handshake_is_given_up() {
+async fn stalled_handshake_times_out() {
     let fixture = Fixture::new();
     let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
-    // The beginning of a record of 512 bytes.
+    // The second case is the header of a 512-byte record.
     for said in [&b""[..], b"\x16\x03\x01\x02\x00"] {
         let [mut client, accepted] = sockets().await;
         client.write_all(said).await.unwrap();
@@ -462,16 +462,16 @@ async fn a_client_that_stops_in_its_handshake_is_given_up() {
     }
 }
 
-/// Clients that begin a handshake and say no more had all places for ten seconds, and everybody
-/// else waited behind them.
+/// Clients that stall in the handshake must not hold all permits for ten seconds and block every
+/// other client.
 #[test]
-fn the_oldest_handshake_makes_room() {
+fn oldest_handshake_is_evicted_at_limit() {
     let places = Places::new(2);
     let [mut first, mut second] = [(); 2].map(|()| places.take());
     let mut third = places.take();
     assert_eq!(first.lost.try_recv(), Err(TryRecvError::Closed));
     assert_eq!(second.lost.try_recv(), Err(TryRecvError::Empty));
-    // Who lost its place does not give up another one.
+    // Dropping an evicted permit must not release another one.
     drop(first);
     drop(third);
     third = places.take();
@@ -481,10 +481,10 @@ fn the_oldest_handshake_makes_room() {
     assert_eq!(third.lost.try_recv(), Err(TryRecvError::Empty));
 }
 
-/// A write over TLS ends when its bytes are encrypted. What the socket had no room for would leave
-/// with the next write, and a client that waits for the end of a response would wait for ever.
+/// A TLS write completes once its data is encrypted. If data that did not fit in the socket were
+/// sent only with the next write, a client waiting for the rest of a response would hang.
 #[tokio::test]
-async fn what_is_written_leaves_while_the_next_request_is_awaited() {
+async fn pending_output_is_flushed_while_reading() {
     let fixture = Fixture::new();
     let acceptor = Acceptor::new(fixture.settings.clone()).unwrap();
     let Connected { server, client } = fixture.connect(&acceptor, None).await;
@@ -506,7 +506,7 @@ async fn what_is_written_leaves_while_the_next_request_is_awaited() {
 }
 
 #[tokio::test]
-async fn a_certificate_is_made_once() {
+async fn self_signed_certificate_is_generated_once() {
     let dir = Dir::new();
     let place = dir.0.join("fixtures/client");
     let make = || self_signed(&place, &[SERVER, "127.0.0.1", "::1", ""], 1).unwrap();

@@ -1,18 +1,18 @@
-//! Whom a certificate proves: the one place that says what is trusted, for hosts and for clients.
+//! Certificate chain verification, shared by the server and client verifiers.
 //!
-//! The library (`webpki`) finds the way to an authority and checks signatures, times and
-//! purposes. It is stricter than Go in some points and less strict in others. Operators have
-//! certificates that Go takes, so here the rules are Go's:
+//! webpki builds the path to a CA and checks signatures, validity periods and key usage. It is
+//! stricter than Go in some respects and more lenient in others. Operators have certificates that
+//! Go accepts, so this module applies Go's rules:
 //!
 //! | certificate | rule |
 //! |---|---|
-//! | one that is in the file of authorities itself | needs nobody who signed it |
-//! | one that may sign others, too (`openssl req -x509`) | as any other |
-//! | one of version 1 (`openssl x509 -req`) | as any other |
-//! | one with name constraints or policies | checked by `constraints` and `policies` |
-//! | an authority that has expired or may not sign, or for other purposes | has signed nothing |
+//! | leaf that is itself in the CA file | trusted without an issuer |
+//! | leaf that is also a CA (`openssl req -x509`) | verified like any other |
+//! | version 1 (`openssl x509 -req`) | verified like any other |
+//! | with name constraints or policies | checked by `constraints` and `policies` |
+//! | CA that is expired, may not sign, or has another key usage | its signatures are rejected |
 //!
-//! Not here: which names and which numbers are refused (`clients`), the host (`servers`).
+//! See `clients` for name allowlists and revocation, and `servers` for host name checks.
 
 use std::fmt;
 
@@ -33,28 +33,28 @@ use crate::certificate::Certificate;
 use crate::reason::{refusal, unverified};
 use crate::{constraints, odd_sni};
 
-/// What a certificate is shown for.
+/// The extended key usage for which a certificate is verified.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
     Server,
     Client,
 }
 
-/// The most intermediate certificates that a peer may send.
+/// Maximum number of a peer's intermediate certificates that are considered.
 const INTERMEDIATES_MAX: usize = 32;
 
-/// The certificates that are trusted.
+/// The set of trusted CA certificates.
 pub(crate) struct Trusted {
-    /// Where the certificates come from, for error messages.
+    /// The origin of the certificates, for error messages.
     source: String,
     certificates: Vec<CertificateDer<'static>>,
-    /// What the library wants to know of them.
+    /// The same certificates as webpki trust anchors.
     anchors: RootCertStore,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Trusted {
-    /// Trusts these certificates, but for those that nobody can read.
+    /// Creates a store that trusts `certificates`. Unparsable ones are skipped.
     pub(crate) fn new(
         source: &str,
         certificates: Vec<CertificateDer<'static>>,
@@ -67,12 +67,12 @@ impl Trusted {
         Self { source: source.to_owned(), certificates, anchors, algorithms }
     }
 
-    /// The trusted certificates as the library knows them.
+    /// Returns the trusted certificates as webpki trust anchors.
     pub(crate) fn anchors(&self) -> &RootCertStore {
         &self.anchors
     }
 
-    /// Refuses a certificate that is not trusted for this purpose now.
+    /// Verifies the leaf `shown`, with the intermediates `others`, for `purpose` at time `now`.
     pub(crate) fn check(
         &self,
         shown: &CertificateDer<'_>,
@@ -95,7 +95,8 @@ impl Trusted {
         let others = others.iter().take(INTERMEDIATES_MAX);
         let others: Vec<_> = others.filter_map(|other| Presented::read(other, false)).collect();
         let mut presented: Vec<&Presented<'_>> = vec![&leaf];
-        // One plain form must stand for one certificate, or a forged one could borrow a signature.
+        // Each re-encoded form must map to a single original. Otherwise a forged certificate could
+        // borrow another's signature.
         for other in &others {
             if presented.iter().all(|known| known.plain_signed() != other.plain_signed()) {
                 presented.push(other);
@@ -122,7 +123,8 @@ impl Trusted {
             .map_err(|error| self.unsupported_issuer(presented).unwrap_or(refusal(&error)))
     }
 
-    /// Names an issuer whose key is unsupported, which webpki would report as an unknown one.
+    /// Returns a specific error if an issuer's key type is unsupported, which webpki would report
+    /// as an unknown issuer.
     fn unsupported_issuer(&self, presented: &[&Presented<'_>]) -> Option<CertificateError> {
         let reason = |issuer: &Certificate<'_>, place: &str| {
             let is_issuer = presented.iter().any(|it| it.original.issuer == issuer.subject);
@@ -134,8 +136,8 @@ impl Trusted {
         trusted.find_map(|it| reason(&it, &self.source)).or_else(in_chain)
     }
 
-    /// Checks what the library does not look at: whether those on the way may sign, and everything
-    /// about the trusted certificate at its end.
+    /// Performs the checks that webpki omits: that each intermediate may sign certificates, and all
+    /// checks on the root.
     fn check_path(
         &self,
         path: &VerifiedPath<'_>,
@@ -150,7 +152,8 @@ impl Trusted {
             chain.push(found.ok_or(Error::UnknownIssuer)?);
         }
         let between = chain.len() - 1;
-        // An authority can be there twice, with the same key: as it was, and renewed.
+        // The CA file may hold both the old and the renewed certificate for one key, so try every
+        // match.
         let (subject, key) = (&path.anchor().subject, &path.anchor().subject_public_key_info);
         let mut failure = Error::UnknownIssuer;
         for trusted in self.certificates.iter().filter_map(|it| Certificate::read(it)) {
@@ -172,14 +175,15 @@ impl Trusted {
         Err(failure)
     }
 
-    /// Checks that the other side has the key of its certificate.
+    /// Verifies the TLS 1.2 handshake signature, which proves that the peer holds its certificate's
+    /// key.
     pub(crate) fn check_tls12_signature(
         &self,
         message: &[u8],
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        // A TLS 1.2 client signs the messages of the handshake themselves.
+        // A TLS 1.2 client signs the raw handshake messages, so restore any hidden SNI.
         verify_tls12_signature(
             &odd_sni::restore(message),
             &plain(shown)?,
@@ -188,7 +192,8 @@ impl Trusted {
         )
     }
 
-    /// The same for TLS 1.3.
+    /// Verifies the TLS 1.3 handshake signature, which proves that the peer holds its certificate's
+    /// key.
     pub(crate) fn check_tls13_signature(
         &self,
         message: &[u8],
@@ -198,7 +203,7 @@ impl Trusted {
         verify_tls13_signature(message, &plain(shown)?, signature, &self.algorithms)
     }
 
-    /// The signatures that can be checked.
+    /// Returns the supported signature schemes.
     pub(crate) fn schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
@@ -215,7 +220,7 @@ fn plain(shown: &CertificateDer<'_>) -> Result<CertificateDer<'static>, Certific
     Presented::read(shown, true).map(|it| it.plain).ok_or(CertificateError::BadEncoding)
 }
 
-/// A certificate that the other side sent, and the form of it that webpki is given.
+/// A certificate that the peer sent, and its re-encoded form for webpki.
 struct Presented<'a> {
     original: Certificate<'a>,
     plain: CertificateDer<'static>,
@@ -232,7 +237,8 @@ impl<'a> Presented<'a> {
     }
 }
 
-/// A signature algorithm that verifies the original of each certificate that webpki asks about.
+/// Wraps a signature algorithm so that, when webpki verifies a re-encoded certificate, the
+/// signature is checked against the original bytes.
 struct AsSigned<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
     presented: &'a [&'a Presented<'a>],
@@ -265,13 +271,13 @@ impl SignatureVerificationAlgorithm for AsSigned<'_> {
     }
 }
 
-/// Identifiers of purposes: 2.5.29.37.0, 1.3.6.1.5.5.7.3.1 and 1.3.6.1.5.5.7.3.2.
+/// Extended key usage OIDs: 2.5.29.37.0, 1.3.6.1.5.5.7.3.1 and 1.3.6.1.5.5.7.3.2.
 const ANY_PURPOSE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
 const SERVER: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01];
 const CLIENT: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02];
 
 impl Purpose {
-    /// What a certificate may list to be good for this purpose.
+    /// Returns the extended key usage OIDs that satisfy this purpose.
     fn accepted(self) -> [&'static [u8]; 2] {
         match self {
             Self::Server => [SERVER, ANY_PURPOSE],

@@ -1,35 +1,35 @@
-//! The addresses of a peer, and which of them to try next.
+//! Parses peer URLs and selects which of a peer's URLs to use.
 
 use hyper::Uri;
 use hyper::header::HeaderValue;
 
-/// Why a text is not a peer URL.
+/// An error in parsing a peer's URLs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
-    /// A peer must have an address.
+    /// The URL list is empty.
     #[error("no peer URLs")]
     Empty,
-    /// The text is neither `scheme://host:port` nor the path of a socket.
+    /// The URL is neither `scheme://host:port` nor a Unix socket URL.
     #[error("peer URL {0:?} is not of the form http://host:port")]
     Malformed(String),
 }
 
-/// How to reach a peer.
+/// The scheme of a peer URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scheme {
     Http,
     Https,
-    /// A socket in the file system.
+    /// A Unix socket.
     Unix,
-    /// TLS over one.
+    /// TLS over a Unix socket.
     Unixs,
 }
 
-/// One address of a peer.
+/// A parsed peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerUrl {
     pub(super) scheme: Scheme,
-    /// `host:port`, or the path of a socket.
+    /// `host:port`, or the path of a Unix socket.
     pub(super) authority: String,
 }
 
@@ -46,7 +46,8 @@ impl PeerUrl {
             _ => return Err(malformed()),
         };
         let authority = uri.authority().ok_or_else(malformed)?;
-        // The protocol has its own paths, and no names of users: what would be ignored is refused.
+        // The protocol defines its own paths and uses no user info. Reject both instead of ignoring
+        // them.
         let bare = uri.path_and_query().is_none_or(|path| path.as_str() == "/");
         if !bare || authority.port_u16().is_none() || authority.as_str().contains('@') {
             return Err(malformed());
@@ -54,7 +55,7 @@ impl PeerUrl {
         Ok(Self { scheme, authority: authority.as_str().to_owned() })
     }
 
-    /// Reads the URL of a socket in the file system: `unix:///a/b`, `unix://b` or `unix:b`.
+    /// Parses a Unix socket URL: `unix:///a/b`, `unix://b` or `unix:b`.
     fn in_file_system(text: &str) -> Option<Self> {
         let (scheme, rest) = text.split_once(':')?;
         let scheme = match scheme {
@@ -67,7 +68,7 @@ impl PeerUrl {
         Some(Self { scheme, authority: path.to_owned() })
     }
 
-    /// Returns the kind of network, as Go names it.
+    /// Returns Go's name for the network type.
     pub(super) fn network(&self) -> &'static str {
         match self.scheme {
             Scheme::Http | Scheme::Https => "tcp",
@@ -75,17 +76,18 @@ impl PeerUrl {
         }
     }
 
-    /// Returns what a request names as its host. A path may be no host.
+    /// Returns the value of the `Host` header. Unix sockets use `localhost`, because a path may not
+    /// be a valid host.
     pub(super) fn host_header(&self) -> HeaderValue {
         match self.scheme {
             Scheme::Http | Scheme::Https => HeaderValue::try_from(&self.authority)
-                .expect("an authority is made of header bytes"),
+                .expect("a URI authority is a valid header value"),
             Scheme::Unix | Scheme::Unixs => HeaderValue::from_static("localhost"),
         }
     }
 
-    /// Returns the name or the address of the host, as it stands in a certificate. For a socket it
-    /// is the name of the file, without what looks like a port.
+    /// Returns the host name or IP address to match against a certificate. For a Unix socket, this
+    /// is the file name without any `:port` suffix.
     pub(super) fn host(&self) -> &str {
         let name = self.authority.rsplit('/').next().unwrap_or(&self.authority);
         let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
@@ -93,7 +95,7 @@ impl PeerUrl {
     }
 }
 
-/// The addresses of a peer; the first that is not known to fail is used.
+/// The URLs of a peer. Uses one URL until it fails, then rotates to the next.
 #[derive(Debug)]
 pub(super) struct UrlPicker {
     urls: Vec<PeerUrl>,
@@ -121,9 +123,9 @@ impl UrlPicker {
         self.urls[self.picked].clone()
     }
 
-    /// Moves on to the next address, unless another task has done so already.
+    /// Switches to the next URL after `url` failed, unless another task has already switched.
     pub(super) fn unreachable(&mut self, url: &PeerUrl) {
-        // All tasks of a peer fail at the same address, but only the first of them may move on.
+        // All tasks of a peer fail on the same URL, but only the first may advance the selection.
         if self.urls[self.picked] == *url {
             self.picked = (self.picked + 1) % self.urls.len();
         }
@@ -154,9 +156,9 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_address_is_left_once() {
+    fn failed_url_advances_selection_once() {
         let urls = ["http://a:1".to_owned(), "http://b:1".to_owned()];
-        let mut picker = UrlPicker::new(&urls).expect("both URLs are well formed");
+        let mut picker = UrlPicker::new(&urls).expect("both URLs are valid");
         let first = picker.pick();
         picker.unreachable(&first);
         picker.unreachable(&first);

@@ -1,13 +1,13 @@
-//! The sending end of a stream: the body of a response that another member asked for.
+//! The sending side of a stream: the body of the long-lived response that a peer requested.
 //!
-//! Whoever sends puts a message into the stream's queue, which wakes the task of the connection;
-//! that task takes what has gathered, encodes it into one buffer and writes it. There is no task
-//! between, and nothing is flushed while more is waiting.
+//! Queuing a message wakes the connection's task directly, with no task in between. That task
+//! encodes all queued messages into one buffer and writes it, so nothing is flushed while more
+//! messages are waiting.
 //!
 //! Invariants:
-//! - A slot has at most one body that it feeds; attaching another ends the one before.
-//! - What carries no entries never waits behind what does (`queue`).
-//! - When a body ends and messages may be lost with it, the peer is reported unreachable.
+//! - A slot feeds at most one body. Attaching a new one closes the previous one.
+//! - Small control messages never wait behind messages with entries (`queue`).
+//! - If a body closes and messages may have been lost, the peer is reported unreachable.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ use super::link::Link;
 use super::queue::{self, Offered, Receiver, Sender};
 use super::{codec, limits, locked};
 
-/// The place where a peer attaches one of its streams.
+/// Holds the outgoing stream of one type that a peer has attached, if any.
 pub(super) struct StreamSlot {
     kind: StreamKind,
     link: Arc<Link>,
@@ -34,44 +34,46 @@ pub(super) struct StreamSlot {
     attached: Mutex<Attached>,
 }
 
-/// The stream that is attached now.
+/// The currently attached stream.
 #[derive(Default)]
 struct Attached {
     sender: Option<Sender>,
-    /// Counts attachments, so that a stream that ends late does not detach its successor.
+    /// Incremented on each attach, so that a replaced stream that closes late does not detach its
+    /// successor.
     generation: u64,
 }
 
 impl StreamSlot {
-    /// A place whose queue has so many messages in each lane, and so many bytes.
+    /// Creates an empty slot. Its streams queue up to `queue` messages per lane and `queue_bytes`
+    /// bytes.
     pub(super) fn new(kind: StreamKind, link: Arc<Link>, queue: usize, queue_bytes: usize) -> Self {
         Self { kind, link, queue, queue_bytes, attached: Mutex::default() }
     }
 
-    /// Queues a message if the stream is attached.
+    /// Queues a message if a stream is attached.
     pub(super) fn offer(&self, message: Message) -> Offered {
         let attached = locked(&self.attached);
-        // The message goes back, so that it can take another way.
+        // Return the message, so that the caller can try another route.
         let Some(sender) = &attached.sender else { return Offered::NotAttached(message) };
         sender.offer(message)
     }
 
-    /// Returns true if the peer takes messages from here.
+    /// Returns whether the peer has a stream attached.
     pub(super) fn is_attached(&self) -> bool {
         locked(&self.attached).sender.is_some()
     }
 
-    /// Attaches a new stream in place of the one before.
+    /// Attaches a new stream, replacing any previous one, and returns its response body.
     pub(super) fn attach(self: &Arc<Self>) -> StreamBody {
         let (sender, queue) = queue::bounded(self.queue, self.queue_bytes);
         let mut attached = locked(&self.attached);
         attached.generation += 1;
         let generation = attached.generation;
-        // The body before loses its sender by this, and ends.
+        // Dropping the previous sender closes the previous body.
         let replaced = attached.sender.replace(sender).is_some();
         drop(attached);
 
-        // The peer has reached us, so it is alive, whether or not we can reach it.
+        // The peer reached this member, so it is alive even if this member cannot dial it.
         self.link.activate();
         if replaced {
             self.log(record!(Warn, "closed TCP streaming connection with remote peer"));
@@ -80,7 +82,7 @@ impl StreamSlot {
         StreamBody::new(Arc::clone(self), generation, queue)
     }
 
-    /// Ends the attached stream.
+    /// Closes the attached stream.
     pub(super) fn close(&self) {
         let stopped = |record: Record| {
             self.link.log_peer(record.with("stream-writer-type", self.kind.name()));
@@ -91,10 +93,10 @@ impl StreamSlot {
         stopped(record!(Info, "stopped TCP streaming connection with remote peer"));
     }
 
-    /// Notes that the connection of a stream is gone.
+    /// Handles the closing of the stream `generation`, and reports any lost messages to Raft.
     fn detach(&self, generation: u64, messages_lost: bool) {
         let mut attached = locked(&self.attached);
-        // The end of a stream that was replaced says nothing of the one that works now.
+        // The closing of a replaced stream must not affect the current one.
         let newest = attached.generation == generation;
         let died = newest && attached.sender.take().is_some();
         drop(attached);
@@ -103,7 +105,7 @@ impl StreamSlot {
             self.link.deactivate(self.kind.name(), "write", &"the connection was lost");
             self.log(record!(Warn, "lost TCP streaming connection with remote peer"));
         }
-        // Nobody wants to hear about a peer that was closed on purpose.
+        // Do not report a stream that was closed deliberately.
         if messages_lost && (died || !newest) {
             self.link.lost(false);
         }
@@ -114,7 +116,7 @@ impl StreamSlot {
     }
 }
 
-/// An endless response: what is put into a slot while it is attached.
+/// The long-lived response body that carries a slot's messages while it is attached.
 pub(super) struct StreamBody {
     slot: Arc<StreamSlot>,
     generation: u64,
@@ -122,8 +124,8 @@ pub(super) struct StreamBody {
     encoder: Encoder,
     buffer: BytesMut,
     heartbeat: Interval,
-    /// Messages were handed to the connection since the last heartbeat, so they may be lost if
-    /// the connection breaks now.
+    /// Whether messages were written since the last link heartbeat. They may be lost if the
+    /// connection fails now.
     carried: bool,
 }
 
@@ -131,18 +133,18 @@ impl StreamBody {
     fn new(slot: Arc<StreamSlot>, generation: u64, queue: Receiver) -> Self {
         let first = tokio::time::Instant::now() + limits::HEARTBEAT_INTERVAL;
         let mut heartbeat = interval_at(first, limits::HEARTBEAT_INTERVAL);
-        // One heartbeat after a pause proves as much as all that were missed.
+        // After a stall, one heartbeat is enough; do not send the missed ones.
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let encoder = Encoder::new(slot.kind);
         let buffer = BytesMut::new();
         Self { slot, generation, queue, encoder, buffer, heartbeat, carried: false }
     }
 
-    /// Encodes a message and those that wait behind it.
+    /// Encodes `first` and further queued messages, up to the batch size.
     fn encode_batch(&mut self, first: &Message) {
         self.encode(first);
-        // All that waits goes out in one write, up to a size that a slow connection may hold in
-        // memory.
+        // Batch the queued messages into one write, but bound the memory that a slow connection
+        // holds.
         while self.buffer.len() < limits::BATCH_BYTES {
             let Some(message) = self.queue.try_recv() else { break };
             self.encode(&message);
@@ -153,7 +155,7 @@ impl StreamBody {
     fn encode(&mut self, message: &Message) {
         let began = Instant::now();
         self.encoder.message(message, &mut self.buffer);
-        // etcd counts the appends of their stream only.
+        // As in etcd, only appends on the msgapp stream count toward the follower statistics.
         if self.slot.kind == StreamKind::Append && codec::is_append(message) {
             self.slot.link.append_sent(Some(began.elapsed()));
         }
@@ -175,15 +177,15 @@ impl Body for StreamBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = &mut *self;
-        // A replaced stream ends at once: its connection is the one that went wrong.
+        // Close a replaced stream without draining it, because its connection is presumably broken.
         if this.queue.is_closed() {
             return Poll::Ready(None);
         }
         match this.queue.poll_recv(context) {
             Poll::Ready(Some(first)) => this.encode_batch(&first),
             Poll::Ready(None) => return Poll::Ready(None),
-            // The peer gives up a stream that is silent for five seconds, so an idle one needs a
-            // sign of life.
+            // The peer closes a stream after five seconds without data, so send heartbeats while
+            // idle.
             Poll::Pending if this.heartbeat.poll_tick(context).is_ready() => {
                 this.encoder.heartbeat(&mut this.buffer);
                 this.carried = false;
@@ -196,7 +198,7 @@ impl Body for StreamBody {
 
 impl Drop for StreamBody {
     fn drop(&mut self) {
-        // The connection drops the body when the socket fails, and says nothing else about it.
+        // Dropping the body is the only signal that hyper gives when the socket fails.
         let messages_lost = self.carried || !self.queue.is_empty();
         self.slot.detach(self.generation, messages_lost);
     }
