@@ -22,7 +22,7 @@ enum Kind {
     /// The timeline continues after the restored state.
     Later,
     OtherHistory,
-    /// The timeline ends before the restored state, but there is no proof that it has the same
+    /// The timeline stops before the restored state, but there is no proof that it has the same
     /// history.
     Unproven,
 }

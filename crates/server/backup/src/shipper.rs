@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `backup-marks` | polls the member's progress | the member |
 //! | `backup-log` | ships the log and starts new timelines | the object store |
-//! | `backup-snapshot` | takes, verifies and prunes snapshots | the object store, the other threads |
+//! | `backup-snapshot` | takes, verifies and prunes snapshots | the object store, other threads |
 //!
 //! The threads are separate so that marks are recorded during an object store outage, and log
 //! shipping continues during a large snapshot upload. None is critical: the member keeps serving if

@@ -1,4 +1,4 @@
-//! Who the members are when a cluster is founded, and what follows from the name alone.
+//! The initial cluster membership, and settings derived from other settings.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,27 +11,27 @@ use quoin_log::{Record, record};
 use super::settings::Config;
 use super::validate::texts;
 
-/// How much history automatic compaction keeps.
+/// The retention policy for automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// There is no automatic compaction.
+    /// Automatic compaction is disabled.
     Off,
-    /// What is younger than this.
+    /// Keep the revisions created within this period.
     Periodic(Duration),
-    /// This many revisions.
+    /// Keep this many of the most recent revisions.
     Revisions(i64),
 }
 
-/// The members that found a cluster: names and peer URLs.
+/// The initial members of a cluster: a map from name to peer URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialCluster(pub BTreeMap<String, Vec<Url>>);
 
 impl InitialCluster {
-    /// Reads `name=url,name=url`; a name that occurs more than once has several URLs.
+    /// Parses `name=url,name=url`. A repeated name gives that member several URLs.
     ///
     /// # Errors
     ///
-    /// Returns the text of the first URL that is refused.
+    /// Returns the parse error for the first invalid URL.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
@@ -44,12 +44,13 @@ impl InitialCluster {
         Ok(Self(members))
     }
 
-    /// Returns the name of the member with these peer URLs. `resolve` turns a URL's host into an
-    /// address; it is asked only if the URLs differ as texts.
+    /// Returns the name of the member with these peer URLs. `resolve` maps a URL's host to an
+    /// address, and is called only if the URLs differ textually.
     ///
     /// # Errors
     ///
-    /// Returns why the last member that was looked at is another one, or which URL is malformed.
+    /// Fails if a URL is malformed or no member matches. In the latter case, the message describes
+    /// the last mismatch.
     pub fn name_at(
         &self,
         peer_urls: &[String],
@@ -58,7 +59,7 @@ impl InitialCluster {
         let urls: Result<Vec<Url>, String> = peer_urls.iter().map(|url| Url::parse(url)).collect();
         let mut urls = urls?;
         urls.sort();
-        // A name that needs no lookup must not wait for another member's name to resolve.
+        // Try exact matches first, so that they never wait for DNS lookups of other members.
         if let Some((name, _)) = self.0.iter().find(|(_, known)| **known == urls) {
             return Ok(name);
         }
@@ -72,7 +73,7 @@ impl InitialCluster {
         Err(last)
     }
 
-    /// Returns true if two members would be at the same URL.
+    /// Returns true if any peer URL occurs more than once.
     pub fn has_duplicate(&self) -> bool {
         let mut urls: Vec<&Url> = self.0.values().flatten().collect();
         urls.sort();
@@ -92,23 +93,23 @@ impl std::fmt::Display for InitialCluster {
 }
 
 impl Config {
-    /// Returns the members that found the cluster.
+    /// Parses `--initial-cluster`.
     ///
     /// # Errors
     ///
-    /// Returns etcd's text if `--initial-cluster` is malformed.
+    /// Returns etcd's error message if the value is malformed.
     pub fn initial_cluster(&self) -> Result<InitialCluster, String> {
         InitialCluster::parse(&self.initial_cluster)
             .map_err(|reason| format!("error setting up initial cluster: {reason}"))
     }
 
-    /// Checks that this member can found the cluster: it is among the members, with the URLs that
-    /// it advertises, and no URL occurs twice. `resolve` turns the URL's host into an address; it
-    /// is asked only if the URLs differ as texts.
+    /// Checks that this member can bootstrap a new cluster: `--initial-cluster` lists it with its
+    /// advertised peer URLs, and contains no duplicate URL. `resolve` maps a URL's host to an
+    /// address, and is called only if the URLs differ textually.
     ///
     /// # Errors
     ///
-    /// Returns etcd's text for what is wrong.
+    /// Returns etcd's error message for the failed check.
     pub fn check_bootstrap(
         &self,
         resolve: impl FnMut(&Url) -> Result<String, String>,
@@ -119,11 +120,12 @@ impl Config {
         self.check_duplicates(cluster)
     }
 
-    /// Checks that this member can join the cluster that has added it.
+    /// Checks that this member can join an existing cluster: `--initial-cluster` lists it and
+    /// contains no duplicate URL.
     ///
     /// # Errors
     ///
-    /// Returns etcd's text for what is wrong.
+    /// Returns etcd's error message for the failed check.
     pub fn check_join(&self) -> Result<InitialCluster, String> {
         let cluster = self.initial_cluster()?;
         self.own_urls(&cluster)?;
@@ -178,8 +180,8 @@ impl Config {
         Err(format!("failed to resolve {listed} to match --initial-cluster={pairs} ({reason})"))
     }
 
-    /// Returns the address that other members know and that is none of this machine alone, if there
-    /// is one.
+    /// Returns the first IP address in the advertised peer URLs that is neither loopback nor
+    /// unspecified.
     pub fn local_address(&self) -> Option<IpAddr> {
         let addresses =
             self.initial_advertise_peer_urls.iter().filter_map(|url| url.host().parse().ok());
@@ -188,8 +190,8 @@ impl Config {
         addresses.next()
     }
 
-    /// Returns what an operator may have forgotten when a bootstrap fails. etcd 3.7 keeps these
-    /// lines to itself; older releases printed them.
+    /// Returns warnings about flags that the operator may have forgotten, to log when bootstrap
+    /// fails. Older etcd releases print these hints, but etcd 3.7 does not.
     pub fn bootstrap_hints(&self) -> Vec<Record> {
         let mut hints = Vec::new();
         if self.initial_cluster == self.cluster_of(&self.name) {
@@ -202,22 +204,24 @@ impl Config {
         hints
     }
 
-    /// Returns the cluster of this member alone, under a name.
+    /// Returns an `--initial-cluster` value that contains only this member, under `name`.
     fn cluster_of(&self, name: &str) -> String {
         let urls = self.initial_advertise_peer_urls.iter();
         let pairs: Vec<String> = urls.map(|url| format!("{name}={url}")).collect();
         pairs.join(",")
     }
 
-    /// Returns true if a discovery service says who founds the cluster. Until it does,
-    /// `--initial-cluster` is this member alone.
+    /// Returns true if the initial members come from a v3 discovery service. Until discovery
+    /// completes, `--initial-cluster` contains only this member.
     pub fn asks_discovery(&self) -> bool {
         !self.discovery_endpoints.is_empty()
     }
 
-    /// Fills in what follows from the rest: the address of the machine where a listener is open
-    /// to all and nothing else is advertised, the cluster of a member that gave only its name, the
-    /// data directory. Returns what is to be logged.
+    /// Fills in derived defaults and returns the records to log.
+    ///
+    /// - An advertised URL left at its default uses `default_host` if the listener binds `0.0.0.0`.
+    /// - A member with a name but no `--initial-cluster` forms a single-member cluster.
+    /// - An empty data directory defaults to `<name>.etcd`.
     pub fn settle(&mut self, default_host: Result<String, String>) -> Vec<Record> {
         let mut notes = Vec::new();
         let default = Self::default();
@@ -233,7 +237,7 @@ impl Config {
             self.initial_cluster = self.cluster_of(&self.name);
         }
         if self.asks_discovery() {
-            // The IDs of the members follow from it, so all must have the same.
+            // Member IDs are derived from the cluster token, so all members must use the same one.
             self.initial_cluster_token.clone_from(&self.discovery_token);
         }
         if let Some(host) = host
@@ -256,7 +260,7 @@ impl Config {
         notes
     }
 
-    /// Returns the time between heartbeats, which is also the time of a tick.
+    /// Returns the heartbeat interval, which is also the duration of one Raft tick.
     pub fn heartbeat(&self) -> Duration {
         Duration::from_millis(self.heartbeat_interval as u64)
     }
@@ -266,7 +270,7 @@ impl Config {
         self.election_timeout / self.heartbeat_interval.max(1)
     }
 
-    /// Returns the directory of the member's files.
+    /// Returns the `member` subdirectory of the data directory.
     pub fn member_dir(&self) -> PathBuf {
         Path::new(&self.data_dir).join("member")
     }
@@ -279,11 +283,11 @@ impl Config {
         PathBuf::from(&self.wal_dir)
     }
 
-    /// Returns how much history automatic compaction keeps.
+    /// Returns the retention policy for automatic compaction.
     ///
     /// # Errors
     ///
-    /// Returns etcd's text if the retention is neither a number nor a duration.
+    /// Returns etcd's error message if the retention is neither a number nor a duration.
     pub fn auto_compaction(&self) -> Result<AutoCompaction, String> {
         let nanos = self.auto_compaction_nanos()?;
         Ok(match nanos {
@@ -293,7 +297,8 @@ impl Config {
         })
     }
 
-    /// Returns the retention in nanoseconds, or in revisions, which share etcd's field.
+    /// Returns the retention in nanoseconds, or in revisions in revision mode. etcd stores both in
+    /// one duration field.
     pub(super) fn auto_compaction_nanos(&self) -> Result<i64, String> {
         const HOUR_NANOS: i64 = 3_600_000_000_000;
         let text = match self.auto_compaction_retention.as_str() {
@@ -312,8 +317,8 @@ impl Config {
     }
 }
 
-/// Puts `host` and the port of the first listener into the first URL if that listener is open to
-/// all. Returns whether it did.
+/// If the first listener binds `0.0.0.0`, rewrites the first advertised URL to `host` and that
+/// listener's port. Returns whether the URL was rewritten.
 fn adopt(advertised: &mut [Url], listening: &[Url], host: &str) -> bool {
     match (advertised.first_mut(), listening.first()) {
         (Some(first), Some(listener)) if listener.host() == "0.0.0.0" => {
@@ -324,7 +329,7 @@ fn adopt(advertised: &mut [Url], listening: &[Url], host: &str) -> bool {
     }
 }
 
-/// Checks that two sorted lists of URLs lead to the same places.
+/// Checks that two sorted URL lists refer to the same endpoints, resolving host names if needed.
 fn same_places(
     left: &[Url],
     right: &[Url],
@@ -369,7 +374,7 @@ fn same_places(
     }
 }
 
-/// What a URL leads to, with the address in its one canonical form.
+/// Returns a comparison key for a URL: scheme, canonical host and port, and socket path.
 fn place(url: &Url) -> (Scheme, String, String) {
     let host = match url.host().parse::<IpAddr>() {
         Ok(address) => address.to_canonical().to_string(),

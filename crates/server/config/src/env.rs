@@ -1,7 +1,7 @@
-//! The environment: a variable for every flag, `ETCD_` and the flag's name in upper case with
+//! Environment variables. Each flag has one: `ETCD_` plus the flag name in upper case with
 //! underscores.
 //!
-//! A variable and its flag together are a conflict, because nobody can tell which one was meant.
+//! Setting both a flag and its variable is an error, because the intended value is ambiguous.
 
 use std::collections::BTreeSet;
 
@@ -12,27 +12,27 @@ use super::flags::{Draft, names};
 
 const PREFIX: &str = "ETCD_";
 
-/// Why the environment ends the program.
+/// An error in the environment that prevents startup.
 pub(super) enum EnvError {
-    /// A variable has a wrong value.
+    /// A variable has an invalid value.
     Value(String),
-    /// A variable and its flag are both set. Holds the last line of the log.
+    /// A variable and its flag are both set. Holds the fatal log record.
     Conflict(Record),
 }
 
-/// Returns the variable of a flag.
+/// Returns the name of the environment variable for a flag.
 pub(super) fn variable(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 
-/// Returns the value of a variable; one that is empty counts as absent.
+/// Returns the value of a variable. An empty variable counts as unset.
 pub(super) fn lookup<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
     let found = env.iter().find(|(key, _)| key == name);
     found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
 }
 
-/// Gives every flag that is not on the command line the value of its variable. Adds what is to be
-/// logged to `notes`.
+/// Sets every flag that is not on the command line from its environment variable. Appends log
+/// records to `notes`.
 pub(super) fn apply(
     draft: &mut Draft,
     env: &[(String, String)],

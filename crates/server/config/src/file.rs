@@ -1,11 +1,11 @@
-//! The configuration file: YAML, or JSON, which is a part of YAML.
+//! Loads the configuration file, which is YAML (or JSON, a subset of YAML).
 //!
-//! It replaces flags and environment altogether. Keys are looked up without regard to case; a key
-//! given twice counts as given last; null changes nothing; unknown keys are logged and ignored.
-//! The values are typed as JSON is, so a number is not a string, and durations are nanoseconds.
-//! quoin's own keys also take units, such as `72h` and `8GiB`.
+//! The file replaces all flags and environment variables. Keys are case-insensitive, the last
+//! duplicate wins, a null value keeps the default, and unknown keys are logged and ignored. Values
+//! are typed as in JSON, so a number is not accepted as a string, and durations are nanoseconds.
+//! quoin-only keys also accept units, such as `72h` and `8GiB`.
 //!
-//! Not here: how the text of the file becomes values (`yaml`).
+//! See `quoin_gocompat::yaml` for the parser.
 
 use std::collections::BTreeMap;
 
@@ -16,16 +16,16 @@ use super::legacy;
 use super::settings::{Config, ROWS, Row};
 use super::value::Refusal;
 
-/// Why the configuration file ends the program.
+/// An error in the configuration file that prevents startup.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FileError {
-    /// The text goes to the log.
+    /// A message that is reported through the logger.
     Logged(String),
-    /// The text goes to standard error as it is.
+    /// A message that is printed verbatim to standard error.
     Plain(String),
 }
 
-/// Reads the file into `config`. Returns what is to be logged, and the keys at its top.
+/// Loads the file into `config`. Returns the records to log and the file's top-level keys.
 pub(super) fn load(
     config: &mut Config,
     bytes: &[u8],
@@ -52,7 +52,7 @@ pub(super) fn load(
     if file.has_more_documents {
         notes.push(record!(Warn, "only the first document of the configuration file is read"));
     }
-    // Old names first, so that the names of today win.
+    // Apply legacy names first, so that current names override them.
     for (path, node) in &leaves {
         if let Some(old) = legacy::find(path) {
             notes.push(old.load(config, node).map_err(|refusal| refused_old(path, refusal))?);
@@ -81,7 +81,7 @@ pub(super) fn load(
     Ok((notes, keys))
 }
 
-/// The mappings that hold settings, and the names of their types in Go.
+/// The nested mappings that contain settings, with their Go type names for error messages.
 const BLOCKS: [(&str, &str); 7] = [
     ("client-transport-security", "embed.securityConfig"),
     ("peer-transport-security", "embed.securityConfig"),
@@ -96,8 +96,8 @@ fn block(path: &str) -> Option<&'static str> {
     BLOCKS.iter().find(|(name, _)| *name == path).map(|(_, go_type)| *go_type)
 }
 
-/// Lists the values below a mapping by their dotted paths; nulls are left out. Keys that differ in
-/// case only name the same place, and of two the one counts that is sorted behind the other.
+/// Collects the non-null leaf values of a mapping with their dotted paths. Keys that differ only in
+/// case refer to the same setting, and the key that sorts last wins.
 fn flatten(
     prefix: &str,
     entries: BTreeMap<String, Node>,
@@ -160,8 +160,8 @@ fn is_security(path: &str) -> bool {
     path.contains("-transport-security")
 }
 
-/// Returns the name that Go's decoder gives the place: the innermost structure, the embedded one
-/// of the two at the top, and the path.
+/// Returns the field name as Go's JSON decoder prints it in errors: the innermost struct, the
+/// embedded top-level struct (`Config` or `configJSON`), and the path.
 fn go_field(path: &str, is_indirect: bool) -> String {
     let innermost = match path.rsplit_once('.').and_then(|(parent, _)| block(parent)) {
         Some(go_type) => go_type.rsplit('.').next().unwrap_or(go_type),
@@ -171,8 +171,8 @@ fn go_field(path: &str, is_indirect: bool) -> String {
     format!("{innermost}.{embedded}.{path}")
 }
 
-/// Returns a key as it is looked up. Go takes two letters outside ASCII for those that they become
-/// in upper or lower case.
+/// Case-folds a key as Go's JSON decoder does, including the two non-ASCII letters that fold to `s`
+/// and `k`.
 fn fold(key: &str) -> String {
     key.replace('\u{17f}', "s").replace('\u{212a}', "k").to_ascii_lowercase()
 }

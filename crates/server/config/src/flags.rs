@@ -1,5 +1,6 @@
-//! The command line, in the syntax of Go's flag package: `-name`, `--name`, `--name=value`,
-//! `--name value`; a boolean takes a value only after `=`; a repeated flag counts as given last.
+//! Parses the command line with the syntax of Go's `flag` package: `-name`, `--name`,
+//! `--name=value` or `--name value`. A boolean flag takes a value only after `=`. If a flag is
+//! repeated, the last value wins.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use quoin_log::{Record, record};
 use super::legacy::{self, Legacy};
 use super::settings::{Config, ROWS, Row, row};
 
-/// Flags of etcd's past that do nothing and say nothing.
+/// Obsolete etcd flags that are accepted and silently ignored.
 const IGNORED: [&str; 15] = [
     "cluster-active-size",
     "cluster-remove-delay",
@@ -28,11 +29,11 @@ const IGNORED: [&str; 15] = [
     "vv",
 ];
 
-/// Deprecated flags that still exist, and what is said when they are used.
+/// Deprecated flags that still exist, each with the warning to log when it is used.
 const DEPRECATED: [(&str, &str); 1] =
     [("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.")];
 
-/// What a flag is.
+/// The category of a known flag.
 enum Flag {
     Setting(&'static Row),
     Legacy(&'static Legacy),
@@ -77,24 +78,24 @@ pub(super) fn names() -> BTreeSet<&'static str> {
     settings.chain(legacy::names()).chain(others).chain(IGNORED).collect()
 }
 
-/// What the command line and the environment have said so far.
+/// The configuration accumulated from the command line and the environment, before validation.
 pub(super) struct Draft {
     pub(super) config: Config,
-    /// The flags that were given a value.
+    /// The flags that were set explicitly.
     pub(super) given: BTreeSet<&'static str>,
     pub(super) config_file: String,
     pub(super) version: bool,
     pub(super) fallback_is_proxy: bool,
-    /// What is to be logged about flags that have another name now.
+    /// Warnings about the legacy flags that were used.
     pub(super) renamed: Vec<Record>,
 }
 
-/// Why the command line ends the program at once.
+/// A reason to stop parsing the command line and exit.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// Help was asked for.
+    /// The user requested help.
     Help,
-    /// It is malformed.
+    /// The command line is malformed.
     Malformed(String),
 }
 
@@ -110,8 +111,8 @@ impl Draft {
         }
     }
 
-    /// Reads the arguments after the program's name. Returns the first that is not a flag; what
-    /// follows it is not looked at.
+    /// Parses the arguments after the program name. Stops at the first argument that is not a flag
+    /// and returns it.
     pub(super) fn scan(&mut self, args: &[String]) -> Result<Option<String>, Stop> {
         let mut rest = args.iter();
         while let Some(argument) = rest.next() {
@@ -148,7 +149,7 @@ impl Draft {
         Ok(None)
     }
 
-    /// Gives a flag a value. The name must be one of [`names`].
+    /// Sets a flag to the value `text`. `name` must be one of [`names`].
     pub(super) fn assign(&mut self, name: &str, text: &str) -> Result<(), String> {
         let invalid = || "invalid value".to_owned();
         match Flag::find(name).ok_or_else(|| format!("no such flag -{name}"))? {
@@ -158,7 +159,8 @@ impl Draft {
             Flag::Legacy(legacy) => {
                 let taken = legacy.target().is_some_and(|target| self.given.contains(target));
                 let note = if taken {
-                    // The name of today has been given and wins; the old one must be valid still.
+                    // The current flag is already set and takes precedence, but the legacy value
+                    // must still be valid.
                     legacy.set(&mut Config::default(), text)?
                 } else {
                     legacy.set(&mut self.config, text)?
@@ -186,7 +188,7 @@ impl Draft {
     }
 }
 
-/// Returns the warnings about the deprecated names among those given.
+/// Returns a warning for each deprecated flag for which `is_given` returns true.
 pub(super) fn deprecations(is_given: impl Fn(&str) -> bool) -> Vec<Record> {
     let used = DEPRECATED.iter().filter(|(name, _)| is_given(name));
     used.map(|(_, message)| record!(Warn, *message)).collect()

@@ -1,5 +1,4 @@
-//! Feature gates: switches for features that are not settled, given together as
-//! `--feature-gates=A=true,B=false`.
+//! Feature gates: switches for alpha and beta features, set with `--feature-gates=A=true,B=false`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,37 +8,37 @@ use quoin_gocompat::yaml::Node;
 
 use super::value::{Refusal, Setting};
 
-/// How settled a gate's feature is.
+/// The maturity of a gated feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Alpha,
     Beta,
 }
 
-/// A feature that can be switched.
+/// A feature gate of etcd. Some have no effect in quoin; see `Config::without_effect`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feature {
-    /// Switches every alpha feature that is not switched by name.
+    /// Sets every alpha gate that is not set individually.
     AllAlpha,
-    /// Switches every beta feature that is not switched by name.
+    /// Sets every beta gate that is not set individually.
     AllBeta,
     /// The leader compares the members' hashes after compactions.
     CompactHashCheck,
-    /// The leader renews leases without waiting for its applied index.
+    /// The leader renews leases without waiting for its applied index to catch up.
     FastLeaseKeepAlive,
-    /// A member compares its hash with the others' before it serves.
+    /// A member compares its hash with its peers' hashes before serving clients.
     InitialCorruptCheck,
-    /// The leader tells the members how long leases still live.
+    /// The leader replicates the remaining TTLs of leases to the other members.
     LeaseCheckpoint,
-    /// Members keep what `LeaseCheckpoint` tells them across restarts.
+    /// Members persist the TTLs from `LeaseCheckpoint` across restarts.
     LeaseCheckpointPersist,
-    /// Some requests go before others under overload.
+    /// Certain requests take priority under overload.
     PriorityRequest,
-    /// Peers are dialed from an advertised address.
+    /// Outgoing peer connections use an advertised address as their source address.
     SetMemberLocalAddr,
     /// The gRPC service pauses during defragmentation.
     StopGRPCServiceOnDefrag,
-    /// Transactions that write share a buffer with reads.
+    /// Write transactions share a buffer with reads.
     TxnModeWriteWithSharedBuffer,
 }
 
@@ -75,8 +74,7 @@ impl Feature {
         }
     }
 
-    /// In this release an alpha feature is off unless it is switched on, a beta feature on unless
-    /// it is switched off.
+    /// Returns the gate's maturity. Alpha gates default to off and beta gates to on.
     fn stage(self) -> Stage {
         match self {
             Self::FastLeaseKeepAlive | Self::TxnModeWriteWithSharedBuffer | Self::AllBeta => {
@@ -98,34 +96,35 @@ impl Feature {
     }
 }
 
-/// The gates that were switched.
+/// The feature gates that were set explicitly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeatureGates {
     switched: BTreeMap<Feature, bool>,
 }
 
 impl FeatureGates {
-    /// Returns whether a feature is on.
+    /// Returns whether a feature is enabled.
     pub fn enabled(&self, feature: Feature) -> bool {
         self.switched.get(&feature).copied().unwrap_or_else(|| feature.default())
     }
 
-    /// Returns what was asked for, if the feature was named, alone or with others of its stage.
+    /// Returns the gate's value if it was set explicitly, either by name or through `AllAlpha` or
+    /// `AllBeta`.
     pub fn named(&self, feature: Feature) -> Option<bool> {
         self.switched.get(&feature).copied()
     }
 
-    /// Returns the features that stand differently from their defaults.
+    /// Returns the gates whose values differ from their defaults.
     pub fn changed(&self) -> impl Iterator<Item = Feature> + '_ {
         self.switched.iter().filter(|(gate, on)| gate.default() != **on).map(|(gate, _)| *gate)
     }
 
-    /// Switches one feature.
+    /// Enables or disables one gate.
     pub(super) fn switch(&mut self, feature: Feature, on: bool) {
         self.switched.insert(feature, on);
     }
 
-    /// Returns the lines of the help text, one for each gate.
+    /// Returns one line of help text for each gate.
     pub(super) fn describe() -> Vec<String> {
         let line = |feature: Feature| {
             let stage = match feature.stage() {
@@ -159,7 +158,7 @@ impl FeatureGates {
 }
 
 impl fmt::Display for FeatureGates {
-    /// Writes the switched gates as `A=true,B=false`, by name.
+    /// Formats the explicitly set gates as `A=true,B=false`, sorted by name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, (feature, on)) in self.switched.iter().enumerate() {
             let comma = if position == 0 { "" } else { "," };
@@ -173,7 +172,7 @@ impl Setting for FeatureGates {
     const GO_TYPE: &'static str = "string";
     const IS_INDIRECT: bool = true;
 
-    /// Adds to what is switched already, so the flag may be repeated.
+    /// Merges into the gates that are already set, so the flag can be repeated.
     fn set(&mut self, text: &str) -> Result<(), String> {
         let asked = Self::parse(text)?;
         for (all, stage) in [(Feature::AllAlpha, Stage::Alpha), (Feature::AllBeta, Stage::Beta)] {
@@ -212,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_flags_add_up_and_the_last_word_on_a_gate_wins() {
+    fn repeated_flags_merge_and_last_value_wins() {
         check(
             &["CompactHashCheck=true", " PriorityRequest = 1 ,"],
             "CompactHashCheck=true,PriorityRequest=true",
@@ -221,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_a_stage_leaves_what_is_switched_by_name() {
+    fn stage_gates_do_not_override_named_gates() {
         check(
             &["AllAlpha=true,LeaseCheckpoint=false"],
             "AllAlpha=true,CompactHashCheck=true,InitialCorruptCheck=true,LeaseCheckpoint=false,\

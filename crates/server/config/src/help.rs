@@ -1,58 +1,59 @@
-//! What `etcd --help` prints: the usage on standard error, the flags on standard output. The manual
-//! page and the completions of shells are made of the same.
+//! The output of `etcd --help`: usage on standard error, flags on standard output. The man page and
+//! shell completions use the same data.
 
 use std::fmt::Write as _;
 
 use super::gates::FeatureGates;
 use super::settings::{Config, ROWS};
 
-/// How the program is called. It also follows every complaint about the command line.
+/// The usage summary. It is also printed after every command-line syntax error.
 pub const USAGE: &str = "Usage:
 
   etcd [flags]
-    Runs a member of a cluster.
+    Starts a cluster member.
 
   etcd --version
     Prints the version.
 
   etcd -h | --help
-    Prints this and every flag.
+    Prints this usage summary and all flags.
 
   etcd --config-file <path>
-    Takes the configuration from a YAML or JSON file. All other flags and the environment are
-    ignored then. Durations in the file are numbers of nanoseconds (600000000000 for 10m);
-    --heartbeat-interval and --election-timeout are milliseconds everywhere.
+    Loads the configuration from a YAML or JSON file, ignoring all other flags and environment
+    variables. Durations in the file are in nanoseconds (600000000000 for 10m), except
+    heartbeat-interval and election-timeout, which are always in milliseconds.
 
   etcd gateway start [flags]
-    Forwards connections of clients to the servers of a cluster.
+    Starts a TCP proxy that forwards client connections to the members of a cluster.
 
   etcd grpc-proxy start [flags]
-    Brings calls of many clients together for a cluster.
+    Starts a gRPC proxy that coalesces the requests of many clients to a cluster.
 
   etcd manual | etcd completion bash
-    Writes the manual page, or what completes command lines in a shell.
+    Prints the man page, or a shell completion script.
 
 ";
 
-/// Width to which the help of a flag is wrapped.
+/// The column at which flag help is wrapped.
 const WIDTH: usize = 96;
 
-/// A flag as the help shows it.
+/// The description of a flag, for help output.
 #[derive(Clone, Debug)]
 pub struct Described {
-    /// The heading below which it stands.
+    /// The heading under which the flag is listed.
     pub group: &'static str,
-    /// Its name without dashes.
+    /// The flag name without leading dashes.
     pub flag: &'static str,
-    /// The value that it has if it is not given.
+    /// The default value, in flag syntax.
     pub default: String,
-    /// What it does.
+    /// The help text.
     pub help: &'static str,
-    /// Whether it needs no value.
+    /// Whether the flag is boolean and can be given without a value.
     pub is_bool: bool,
 }
 
-/// Returns all flags that are settings, in the order of the help; those of a group stand together.
+/// Returns descriptions of all flags in the settings table, in help order. Flags of one group are
+/// adjacent.
 pub fn described() -> impl Iterator<Item = Described> {
     let defaults = Config::default();
     ROWS.iter().filter(|row| !row.flag.is_empty()).map(move |row| Described {
@@ -64,7 +65,7 @@ pub fn described() -> impl Iterator<Item = Described> {
     })
 }
 
-/// Returns the list of all flags in their groups.
+/// Renders the help text for all flags, by group.
 pub(super) fn flags() -> String {
     let mut text = String::new();
     let mut group = "";
@@ -83,13 +84,17 @@ pub(super) fn flags() -> String {
     }
     text.push_str(
         "\nOthers:\n  \
-           --config-file ''\n    Path of the configuration file.\n  \
-           --discovery-fallback 'exit'\n    What follows when discovery fails; only 'exit'.\n  \
-           --v2-deprecation 'not-yet'\n    'write-only' turns the v2 API off.\n  \
-           --version 'false'\n    Prints the version and ends.\n\n\
-         Every flag can be set by a variable instead: ETCD_ and its name in upper case with\n\
-         underscores. A flag and its variable together are an error. Flags of older releases\n\
-         (--experimental-..., --proxy, --debug) are accepted under their old names.\n",
+           --config-file ''\n    \
+           Path to a configuration file. If set, other flags and variables are ignored.\n  \
+           --discovery-fallback 'exit'\n    \
+           Behavior when discovery fails. Only 'exit' is supported.\n  \
+           --v2-deprecation 'not-yet'\n    \
+           Deprecation stage of the v2 API: 'not-yet' serves it, 'write-only' disables it.\n  \
+           --version 'false'\n    \
+           Print the version and exit.\n\n\
+         Every flag can also be set with an environment variable: ETCD_ plus the flag name in\n\
+         upper case with underscores. Setting both a flag and its variable is an error. Flags of\n\
+         older releases (--experimental-..., --proxy, --debug) are still accepted.\n",
     );
     text
 }

@@ -1,7 +1,7 @@
-//! Flags of older releases that etcd 3.7 no longer has, still accepted so that a start script or a
-//! configuration file from then keeps its meaning.
+//! Flags that etcd 3.7 has removed. quoin accepts them so that older start scripts and
+//! configuration files keep working.
 //!
-//! Each use is logged with the name of today. When both names are given the one of today wins.
+//! Each use logs a warning that names the replacement. If both names are set, the current one wins.
 
 use quoin_gocompat::parse_bool;
 use quoin_gocompat::yaml::Node;
@@ -11,23 +11,23 @@ use super::gates::Feature;
 use super::settings::{Config, row};
 use super::value::Refusal;
 
-/// A flag that etcd 3.7 no longer has.
+/// A flag that etcd 3.7 has removed.
 pub(super) struct Legacy {
     name: &'static str,
     fate: Fate,
 }
 
-/// What an old flag means today.
+/// How a legacy flag is handled.
 enum Fate {
-    /// Another flag does the same.
+    /// The flag is an alias for this current flag.
     Renamed(&'static str),
-    /// A feature gate does the same.
+    /// The flag is an alias for this feature gate.
     Gate(Feature),
-    /// It asks for nothing that is still there. Holds whether it is boolean.
+    /// The feature was removed, and any value is ignored.
     Nothing { is_bool: bool },
-    /// It asks for nothing that is still there, but only with one of these values.
+    /// The feature was removed. These values are ignored, and any other is an error.
     NothingIf(&'static [&'static str]),
-    /// It sets the log level to debug.
+    /// The flag sets the log level to debug.
     Debug,
 }
 
@@ -92,18 +92,18 @@ const fn old(name: &'static str, fate: Fate) -> Legacy {
     Legacy { name, fate }
 }
 
-/// Returns the old flag of that name.
+/// Looks up a legacy flag by name.
 pub(super) fn find(name: &str) -> Option<&'static Legacy> {
     TABLE.iter().find(|legacy| legacy.name == name)
 }
 
-/// Returns the names of all old flags.
+/// Returns the names of all legacy flags.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     TABLE.iter().map(|legacy| legacy.name)
 }
 
 impl Legacy {
-    /// Returns whether the flag may stand without a value.
+    /// Returns whether the flag is boolean and can be given without a value.
     pub(super) fn is_bool(&self) -> bool {
         match self.fate {
             Renamed(target) => row(target).is_some_and(|row| row.is_bool),
@@ -113,7 +113,7 @@ impl Legacy {
         }
     }
 
-    /// Returns the flag of today that decides instead of this one when both are given.
+    /// Returns the current flag that replaces this one and takes precedence over it.
     pub(super) fn target(&self) -> Option<&'static str> {
         match self.fate {
             Renamed(target) => Some(target),
@@ -123,7 +123,7 @@ impl Legacy {
         }
     }
 
-    /// Gives the flag's value to what stands for it today. Returns what to log.
+    /// Applies a command-line value to the flag's replacement. Returns the warning to log.
     pub(super) fn set(&self, config: &mut Config, text: &str) -> Result<Record, String> {
         match self.fate {
             Renamed(target) => {
@@ -141,13 +141,14 @@ impl Legacy {
         Ok(self.note())
     }
 
-    /// Gives a value of the configuration file to what stands for the flag today.
+    /// Applies a configuration file value to the flag's replacement. Returns the warning to log.
     pub(super) fn load(&self, config: &mut Config, node: &Node) -> Result<Record, Refusal> {
         match self.fate {
             Renamed(target) => {
                 let Some(row) = row(target) else { return Ok(self.note()) };
                 match node {
-                    // One output stood for itself before there was a list of them.
+                    // In old configuration files, `log-output` is a single string rather than a
+                    // list.
                     Node::Text(text) if self.name == "log-output" => {
                         (row.set)(config, text).map_err(Refusal::Value)?;
                     }
@@ -161,7 +162,7 @@ impl Legacy {
             Nothing { .. } => {}
             NothingIf(accepted) => match node {
                 Node::Text(text) => check_nothing(accepted, text).map_err(Refusal::Value)?,
-                // An unquoted `off` is a boolean in the YAML of etcd.
+                // etcd's YAML parser reads an unquoted `off` as a boolean.
                 Node::Bool(false) if accepted.contains(&"off") => {}
                 other => return Err(Refusal::Type(other.type_name().to_owned())),
             },
@@ -181,14 +182,14 @@ impl Legacy {
         let name = self.name;
         match self.fate {
             Renamed(target) => {
-                record!(Warn, "flag has another name now", "flag" => name, "use" => target)
+                record!(Warn, "flag has been renamed", "flag" => name, "use" => target)
             }
             Gate(feature) => {
                 let gate = feature.name();
-                record!(Warn, "flag is a feature gate now", "flag" => name, "gate" => gate)
+                record!(Warn, "flag has been replaced by a feature gate", "flag" => name, "gate" => gate)
             }
             Debug => {
-                record!(Warn, "flag has another name now", "flag" => name, "use" => "log-level")
+                record!(Warn, "flag has been renamed", "flag" => name, "use" => "log-level")
             }
             Nothing { .. } | NothingIf(_) => {
                 record!(Warn, "flag is no longer supported - ignoring", "flag" => name)
@@ -202,5 +203,5 @@ fn check_nothing(accepted: &[&str], text: &str) -> Result<(), String> {
         return Ok(());
     }
     let accepted = accepted.join(", ");
-    Err(format!("what it asks for has been removed; only {accepted:?} is accepted"))
+    Err(format!("this feature has been removed; only {accepted:?} is accepted"))
 }

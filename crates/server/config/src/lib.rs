@@ -1,16 +1,16 @@
-//! The configuration of the server: from the command line, the environment and the configuration
-//! file to one checked [`Config`].
+//! Server configuration: parses the command line, the environment and the configuration file into
+//! one validated [`Config`].
 //!
-//! Reading is a function of its inputs ([`Config::parse`]): it touches no process, file or clock,
-//! and returns what should be printed and logged instead of doing it.
+//! [`Config::parse`] is a pure function of its inputs. It does not access the process, files or the
+//! clock, and it returns output and log records instead of writing them.
 //!
 //! Invariants:
-//! - The file replaces flags and environment; it is never mixed with them.
-//! - A flag and its variable together are an error; a repeated flag counts as given last.
-//! - Every text of an error is etcd's where etcd has one, and so is every exit code.
+//! - A configuration file replaces flags and environment variables; they are never merged.
+//! - Setting both a flag and its variable is an error. If a flag is repeated, the last value wins.
+//! - Error messages and exit codes match etcd's wherever etcd has an equivalent.
 //!
-//! Not here: the arguments and files of the process, names that the network must resolve, what
-//! needs the data directory, and what the settings mean to those who use them.
+//! The caller provides arguments, file contents and DNS resolution, and performs any checks that
+//! need the data directory.
 
 mod cluster;
 mod env;
@@ -48,38 +48,38 @@ use self::env::EnvError;
 use self::file::FileError;
 use self::flags::{Draft, Stop};
 
-/// What is to be logged about the configuration.
+/// Log records produced while parsing the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notes {
-    /// Lines that go to standard error as JSON, whatever the configuration says about logging.
+    /// Records that are written to standard error as JSON, regardless of the logging configuration.
     pub early: Vec<Record>,
-    /// Lines that go where the configuration says.
+    /// Records that are written to the configured log outputs.
     pub configured: Vec<Record>,
 }
 
-/// A configuration that is complete and checked.
+/// A complete and validated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parsed {
-    /// The configuration.
+    /// The server configuration.
     pub config: Config,
-    /// Where logging goes from now on.
+    /// The logging settings to install.
     pub log: LogSettings,
-    /// What is to be logged about it.
+    /// The log records produced during parsing.
     pub notes: Notes,
 }
 
-/// Why the program ends instead of starting, and what it says.
+/// The exit code and output for a process that exits instead of starting the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exit {
     /// The exit code of the process.
     pub code: u8,
-    /// What goes to standard output.
+    /// Text to print to standard output.
     pub stdout: String,
-    /// What goes to standard error before the log.
+    /// Text to print to standard error, before any log records.
     pub stderr: String,
-    /// What is to be logged.
+    /// The records to log.
     pub notes: Notes,
-    /// Where the configured lines go; boxed because it is seldom there.
+    /// The logging settings for the configured records. Boxed because they are rarely present.
     pub log: Option<Box<LogSettings>>,
 }
 
@@ -89,20 +89,20 @@ impl Exit {
         Box::new(Self { code, stdout, stderr, notes: Notes::default(), log: None })
     }
 
-    /// Refuses the outputs of the log: they are known to be wrong only when they are opened.
+    /// Creates the exit for invalid log outputs, which are detected only when they are opened.
     pub fn wrong_outputs(args: &[String], reason: &str) -> Box<Self> {
         refuse(args, Notes::default(), None, reason)
     }
 }
 
 impl Config {
-    /// Reads a configuration. `args` begins with the name of the program; `read_file` reads the
-    /// configuration file if there is one.
+    /// Parses and validates a configuration. `args` starts with the program name. `read_file` is
+    /// called to read the configuration file, if one is specified.
     ///
     /// # Errors
     ///
-    /// Returns what the program says and its exit code if it should not start: because it was
-    /// asked for something else (help, version), or because something is wrong.
+    /// Returns the output and exit code if the server should not start, either because help or the
+    /// version was requested, or because the configuration is invalid.
     pub fn parse(
         args: &[String],
         env: &[(String, String)],
@@ -159,10 +159,10 @@ impl Config {
     }
 }
 
-/// Where a configuration comes from.
+/// The origin of a configuration: flags and environment, or a file.
 struct Source<'a> {
     is_given: &'a dyn Fn(&str) -> bool,
-    /// The configuration file.
+    /// The path of the configuration file, if one was used.
     path: Option<String>,
 }
 
@@ -199,7 +199,7 @@ fn from_flags(
     finish(config, args, notes, &Source { is_given: &is_given, path: None })
 }
 
-/// Checks a configuration and completes what is to be logged.
+/// Validates the configuration and adds the remaining log records.
 fn finish(
     mut config: Config,
     args: &[String],
@@ -222,7 +222,7 @@ fn finish(
     }
     notes.configured.extend(flags::deprecations(source.is_given));
     if let Err(reason) = checked {
-        // etcd throws a wrong file away, and with it what the file says about logging.
+        // Like etcd, discard an invalid file entirely, including its logging settings.
         let log = source.path.is_none().then_some(log);
         return Err(refuse(args, notes, log, &reason));
     }
@@ -230,7 +230,7 @@ fn finish(
     Ok(Parsed { config, log, notes })
 }
 
-/// Ends the program with code 1 because of the configuration.
+/// Builds the exit (code 1) for an invalid configuration.
 fn refuse(args: &[String], mut notes: Notes, log: Option<LogSettings>, reason: &str) -> Box<Exit> {
     notes.configured.push(running(args));
     notes.configured.push(failed(reason));
@@ -241,7 +241,7 @@ fn refuse(args: &[String], mut notes: Notes, log: Option<LogSettings>, reason: &
     Box::new(Exit { notes, log: log.map(Box::new), ..*Exit::new(1, "", "") })
 }
 
-/// Returns the line that says why a configuration is refused.
+/// Returns the log record that reports an invalid configuration.
 pub fn failed(reason: &str) -> Record {
     record!(Warn, "failed to verify flags", "error" => reason.to_owned())
 }
@@ -250,7 +250,8 @@ fn running(args: &[String]) -> Record {
     record!(Info, "Running: ", "args" => args)
 }
 
-/// The peer timeouts have a floor, because a peer that is slow for a moment must not be lost.
+/// Raises the peer timeouts to their minimum, which exists so that a briefly slow peer is not
+/// disconnected.
 fn raise_peer_timeouts(config: &mut Config, notes: &mut Vec<Record>) {
     const FLOOR: GoDuration = GoDuration::from_secs(5);
     let timeouts = [

@@ -1,5 +1,5 @@
-//! `--log-rotation-config-json`: the fields of the library with which etcd rotates its log file,
-//! and the errors of Go for a text that has not their form.
+//! Parses `--log-rotation-config-json`. The fields are those of etcd's log rotation library, and
+//! error messages match those of Go's JSON decoder.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use quoin_gocompat::{JsonEnd, JsonScanner};
 use quoin_log::Rotation;
 use serde_json::value::RawValue;
 
-/// The size of a file without `maxsize`, and what it counts.
+/// The maximum file size if `maxsize` is unset, and the unit of `maxsize`.
 const DEFAULT_MEGABYTES: u64 = 100;
 const MEGABYTE: u64 = 1 << 20;
-/// Arrays and objects that may be open in the text; more than any of them has.
+/// Maximum JSON nesting depth, well above what a valid value needs.
 const DEPTH_MAX: usize = 16;
 
-/// What kind of value a field has.
+/// The JSON type of a field.
 #[derive(Clone, Copy)]
 enum Kind {
     Int,
@@ -30,10 +30,10 @@ const FIELDS: [(&str, Kind); 6] = [
     ("compress", Kind::Bool),
 ];
 
-/// Reads the value of the flag.
+/// Parses the flag's value.
 ///
 /// # Errors
-/// Returns etcd's text.
+/// Returns etcd's error message if the value is invalid.
 pub(crate) fn parse(text: &str) -> Result<Rotation, String> {
     check_syntax(text)
         .map_err(|reason| format!("improperly formatted log rotation config: {reason}"))?;
@@ -49,7 +49,7 @@ pub(crate) fn parse(text: &str) -> Result<Rotation, String> {
     };
     let mut values = BTreeMap::new();
     for (name, value) in &given {
-        // Go finds a field whatever its letters are.
+        // Go matches field names case-insensitively.
         let known = FIELDS.iter().find(|(field, _)| name.eq_ignore_ascii_case(field));
         let Some((field, kind)) = known else { continue };
         let value = value.get();
@@ -104,7 +104,7 @@ fn check_syntax(text: &str) -> Result<(), String> {
     }
 }
 
-/// Returns what Go calls a value.
+/// Returns Go's name for the type of a JSON value.
 fn kind_of(value: &str) -> &'static str {
     match value.as_bytes().first() {
         Some(b'{') => "object",
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_read_in_any_letters_and_others_are_passed_over() {
+    fn fields_are_case_insensitive_and_unknown_fields_are_ignored() {
         let rotation =
             parse(r#" {"MaxSize":2,"maxage":3,"maxbackups":4,"localtime":true,"x":[]} "#);
         let expected = Rotation {
@@ -136,9 +136,9 @@ mod tests {
         assert_eq!(parse(r#"{"maxsize":-1,"maxage":-1}"#).unwrap().max_bytes, 100 << 20);
     }
 
-    /// What etcd 3.7.1 said.
+    /// The expected messages were captured from etcd 3.7.1.
     #[test]
-    fn what_is_wrong_is_said_in_the_words_of_etcd() {
+    fn error_messages_match_etcd() {
         let formed = "improperly formatted log rotation config: ";
         let typed = "invalid log rotation config: json: cannot unmarshal ";
         let field = "into Go struct field logRotationConfig.Logger.";

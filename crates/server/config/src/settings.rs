@@ -1,12 +1,16 @@
-//! Every setting of the server: one row gives its flag, field, type, default, place in the
-//! configuration file, and help.
+//! The table of server settings. Each row defines a flag, field, type, default, configuration file
+//! key and help text.
 //!
-//! Flags, environment, file and help text all read this table, so they cannot disagree. The
-//! environment variable of a flag is `ETCD_` and its name in upper case with underscores. In the
-//! file a setting has the name of its flag unless the row says `at`; `at ""` means that it has no
-//! place there. A row with an empty flag name exists in the file only.
+//! Flag parsing, the environment, the file loader and `--help` all use this table, so they cannot
+//! disagree. A flag's environment variable is `ETCD_` plus its name in upper case with underscores.
+//! The file key is the flag name unless the row has an `at` clause; `at ""` means that the setting
+//! has no file key. A row with an empty flag name is available only in the file.
 //!
-//! Not here: flags that are not settings (`--version`, `--config-file`) and old names.
+//! Each help text must make sense on its own. The help of a quoin-specific setting must end with
+//! "quoin only.", which also enables unit suffixes (see `Row::with_unit`).
+//!
+//! See `flags` for flags that are not settings (`--version`, `--config-file`) and `legacy` for
+//! removed flags.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +20,10 @@ use quoin_gocompat::{GoDuration, Url, parse_size};
 use super::gates::FeatureGates;
 use super::value::{ClusterState, Hosts, Origins, Refusal, Setting};
 
-/// One row of the table: how to reach a setting without knowing its type.
+/// One setting in the table, with type-erased accessors.
 pub(super) struct Row {
     pub(super) flag: &'static str,
-    /// The dotted path in the file; empty if the file has no place for it.
+    /// The dotted key path in the configuration file. Empty if the setting has no file key.
     pub(super) key: &'static str,
     pub(super) group: &'static str,
     pub(super) help: &'static str,
@@ -32,8 +36,9 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// Returns the flag syntax of a duration or a size with a unit, if this setting is quoin's own.
-    /// etcd's settings take no units in the file, so that the file stays valid for etcd.
+    /// Converts a duration or size with a unit suffix to flag syntax. Returns `None` unless this is
+    /// a quoin-only setting: etcd's own settings take no units in the file, so that the file stays
+    /// valid for etcd.
     pub(super) fn with_unit(&self, text: &str) -> Option<String> {
         if !self.help.ends_with("quoin only.") && !self.flag.starts_with("backup-") {
             return None;
@@ -45,7 +50,7 @@ impl Row {
     }
 }
 
-/// Returns the row of a flag.
+/// Looks up a row by flag name.
 pub(super) fn row(flag: &str) -> Option<&'static Row> {
     ROWS.iter().find(|row| row.flag == flag && !flag.is_empty())
 }
@@ -70,13 +75,13 @@ macro_rules! settings {
     ($( $group:literal { $(
         $flag:literal $field:ident: $type:ty = $default:expr, $(at $key:literal,)? $help:literal;
     )* } )*) => {
-        /// The configuration of the server: what the flags, the environment or the file say.
+        /// The server configuration, from flags, the environment or a configuration file.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Config {
             $( $( #[doc = $help] pub $field: $type, )* )*
             /// Whether `enable-v2` was set to true explicitly, rather than by default.
             pub v2_is_explicit: bool,
-            /// The stage that `v2-deprecation` names; empty if it is not set.
+            /// The stage set by `v2-deprecation`, or empty if unset.
             pub v2_deprecation: String,
         }
 
@@ -105,352 +110,417 @@ macro_rules! settings {
 settings! {
     "Member" {
         "name" name: String = text("default"),
-            "Name of this member, unique in its cluster.";
+            "Human-readable name of this member. Must be unique within the cluster.";
         "data-dir" data_dir: String = String::new(),
-            "Directory of everything this member keeps. Empty means ${name}.etcd.";
+            "Path to the data directory. Empty means ${name}.etcd.";
         "wal-dir" wal_dir: String = String::new(),
-            "Directory of the write-ahead log, if it lives apart from the data directory.";
+            "Path to a dedicated directory for the write-ahead log (WAL). Empty means \
+             member/wal in the data directory.";
         "snapshot-count" snapshot_count: u64 = 10_000,
-            "Number of applied entries after which a snapshot is written to disk.";
+            "Number of applied Raft entries that triggers a checkpoint of the state to \
+             disk. A large store with few changes checkpoints less often.";
         "snapshot-catchup-entries" snapshot_catchup_entries: u64 = 5_000,
-            "Number of entries kept after a snapshot for followers that lag behind.";
+            "Number of Raft entries retained after a checkpoint, so that a slow follower \
+             can catch up without a snapshot.";
         "snapshot-send-rate-bytes" snapshot_send_rate_bytes: u64 = 0,
-            "Bytes per second at which a snapshot is sent to a follower, at least 65536; 0 means \
-             no limit. quoin only.";
+            "Maximum rate, in bytes per second, for sending a snapshot to a follower. 0 \
+             means unlimited; other values are raised to at least 65536. quoin only.";
         "heartbeat-interval" heartbeat_interval: usize = 100,
-            "Milliseconds between heartbeats of the leader.";
+            "Interval, in milliseconds, between the leader's heartbeats.";
         "election-timeout" election_timeout: usize = 1_000,
-            "Milliseconds without a heartbeat after which a follower campaigns: at least five \
-             times the heartbeat interval, at most 50000.";
+            "Time, in milliseconds, without a heartbeat before a follower starts an \
+             election. Must be at least five times --heartbeat-interval and at most \
+             50000.";
         "initial-election-tick-advance" initial_election_tick_advance: bool = true,
-            "Whether the first election after a start comes early.";
+            "Fast-forward the election timer at startup, so that the first election \
+             starts sooner.";
         "listen-peer-urls" listen_peer_urls: Vec<Url> = url("http://localhost:2380"),
-            "Comma-separated URLs to listen on for other members.";
+            "Comma-separated URLs to listen on for peer traffic.";
         "listen-client-urls" listen_client_urls: Vec<Url> = url("http://localhost:2379"),
-            "Comma-separated URLs to listen on for clients, both gRPC and HTTP unless HTTP has \
-             URLs of its own.";
+            "Comma-separated URLs to listen on for client traffic. They serve both gRPC \
+             and HTTP, unless --listen-client-http-urls is set.";
         "listen-client-http-urls" listen_client_http_urls: Vec<Url> = Vec::new(),
-            "Comma-separated URLs to listen on for HTTP clients only; the other client URLs then \
-             serve gRPC only.";
+            "Comma-separated URLs to listen on for HTTP client traffic. If set, \
+             --listen-client-urls serves only gRPC.";
         "max-snapshots" max_snapshots: usize = 5,
-            "Accepted for compatibility: five snapshot files are kept. Deprecated since 3.6.";
+            "No effect; accepted for etcd compatibility. quoin always keeps the five \
+             newest snapshot files. Deprecated since etcd 3.6.";
         "max-wals" max_wals: usize = 5,
-            "0 keeps all files of the write-ahead log. Otherwise a file goes when nothing needs it, so \
-             that fewer than this number are kept. With --backup-to, this number is kept.";
+            "WAL file retention. 0 keeps all files. With any other value, files are \
+             deleted once they are no longer needed, except that a member with \
+             --backup-to keeps this many (at least 2).";
         "memory-mlock" memory_mlock: bool = false,
-            "Whether the memory of the process is locked, so that it is never swapped out.";
+            "No effect; accepted for etcd compatibility. quoin has no memory-mapped \
+             database to lock in RAM.";
         "quota-backend-bytes" quota_backend_bytes: i64 = 0,
-            "Size of the stored data, in bytes, at which writes stop and an alarm is raised. 0 \
-             means 2 GiB; less than 0 means no quota.";
+            "Size of the stored data, in bytes, at which the NOSPACE alarm is raised and \
+             writes are rejected. 0 means 2 GiB; a negative value disables the quota.";
         "auto-disarm" auto_disarm: bool = false,
-            "Whether this member clears its alarm NOSPACE once the stored data is below 90% of the \
-             quota. quoin only.";
+            "Automatically disarm this member's NOSPACE alarm once the stored data is \
+             below 90% of --quota-backend-bytes. quoin only.";
         "memory-budget-bytes" memory_budget_bytes: usize = 32 << 20,
-            "Bytes of stored records that stay in memory although they are on disk; the newest \
-             ones do. quoin only.";
+            "Size, in bytes, of the in-memory cache of records that are already on disk. \
+             The newest records stay cached. quoin only.";
         "scrub-interval" scrub_interval: GoDuration = secs(24 * 60 * 60),
-            "Time between two looks at all stored data for damage; 0 means never. quoin only.";
+            "Interval between background scans of all stored data for corruption. 0 \
+             disables the scans. quoin only.";
         "snap-db-max-age" snap_db_max_age: GoDuration = secs(10 * 60),
-            "Longest time before a change reaches member/snap/db, the copy of the data in etcd's \
-             format. 0 replaces that file with a marker, which etcd rejects. quoin only.";
+            "Maximum delay before a change is written to member/snap/db, the copy of the \
+             data in etcd's format. 0 replaces that file with a marker that etcd refuses \
+             to open. quoin only.";
         "state-check-interval" state_check_interval: GoDuration = secs(5),
-            "Time between two comparisons of this member's state with that of the others; 0 means \
-             never. quoin only.";
+            "Interval between comparisons of this member's state hash with those of its \
+             peers. 0 disables the check. quoin only.";
         "backend-bbolt-freelist-type" backend_bbolt_freelist_type: String = text("map"),
-            "Accepted for compatibility: the store keeps no bbolt free list (array or map).";
+            "No effect; accepted for etcd compatibility. quoin has no bbolt freelist \
+             (array or map).";
         "backend-batch-interval" backend_batch_interval: GoDuration = secs(0),
-            "Accepted for compatibility: writes are not batched by time.";
+            "No effect; accepted for etcd compatibility. quoin has no bbolt transactions \
+             to batch by time.";
         "backend-batch-limit" backend_batch_limit: isize = 0,
-            "Accepted for compatibility: writes are not batched by number.";
+            "No effect; accepted for etcd compatibility. quoin has no bbolt transactions \
+             to batch by operation count.";
         "max-txn-ops" max_txn_ops: usize = 128,
-            "Number of operations that a transaction may have.";
+            "Maximum number of operations in a transaction.";
         "max-request-bytes" max_request_bytes: usize = 1_572_864,
-            "Size, in bytes, that a request of a client may have.";
+            "Maximum size, in bytes, of a client request.";
         "max-concurrent-streams" max_concurrent_streams: u32 = u32::MAX,
-            "Number of streams that a client may have open on one connection.";
+            "Maximum number of concurrent HTTP/2 streams on one client connection.";
         "grpc-keepalive-min-time" grpc_keepalive_min_time: GoDuration = secs(5),
-            "Shortest time between two pings of a client; one that pings faster is disconnected.";
+            "Minimum interval between keepalive pings from a client. Clients that ping \
+             more often are disconnected.";
         "grpc-keepalive-interval" grpc_keepalive_interval: GoDuration = secs(7_200),
-            "Time without traffic after which the server pings a client (0 never pings).";
+            "Idle time after which the server sends a keepalive ping to a client. 0 \
+             disables server pings.";
         "grpc-keepalive-timeout" grpc_keepalive_timeout: GoDuration = secs(20),
-            "Time after which a client that does not answer a ping is disconnected (0 never \
-             disconnects).";
+            "Time to wait for a client's response to a keepalive ping before closing the \
+             connection. 0 disables server pings.";
         "socket-reuse-port" socket_reuse_port: bool = false, at "socket-options.reuse-port",
-            "Whether listeners set SO_REUSEPORT, so that a port in use can be bound again.";
+            "Set SO_REUSEPORT on listeners, which allows binding a port that is already in use.";
         "socket-reuse-address" socket_reuse_address: bool = false,
             at "socket-options.reuse-address",
-            "Whether listeners set SO_REUSEADDR, so that an address in TIME_WAIT can be bound.";
+            "No effect; accepted for etcd compatibility. quoin can always bind an \
+             address in the TIME_WAIT state.";
         "enable-grpc-gateway" enable_grpc_gateway: bool = true,
-            "Whether the API is also served as JSON over HTTP.";
+            "Enable the gRPC gateway, which serves the v3 API as JSON over HTTP.";
         "raft-read-timeout" raft_read_timeout: GoDuration = secs(5), at "",
-            "Time after which a read from a peer gives up; at least 5s.";
+            "No effect; accepted for etcd compatibility. quoin uses a fixed read timeout \
+             for peer connections.";
         "raft-write-timeout" raft_write_timeout: GoDuration = secs(5), at "",
-            "Time after which a write to a peer gives up; at least 5s.";
+            "No effect; accepted for etcd compatibility. quoin uses a fixed write \
+             timeout for peer connections.";
         "feature-gates" feature_gates: FeatureGates = FeatureGates::default(),
-            "Comma-separated name=bool pairs that switch features which are not settled. The names \
-             are:";
+            "Comma-separated name=true|false pairs that enable or disable alpha and beta \
+             features, such as InitialCorruptCheck=true.";
     }
     "Clustering" {
         "initial-advertise-peer-urls" initial_advertise_peer_urls: Vec<Url>
             = url("http://localhost:2380"),
-            "Comma-separated peer URLs of this member, as the other members reach them.";
+            "Comma-separated peer URLs that this member advertises to the rest of the cluster.";
         "initial-cluster" initial_cluster: String = text("default=http://localhost:2380"),
-            "Comma-separated name=URL pairs, one for each peer URL of each member that founds the \
-             cluster.";
+            "Initial cluster membership for bootstrapping: comma-separated name=URL \
+             pairs, one for each peer URL of each member.";
         "initial-cluster-state" initial_cluster_state: ClusterState = ClusterState::New,
-            "Whether a member that starts for the first time founds a cluster ('new') or joins one \
-             that has added it ('existing'). Later starts ignore it.";
+            "Whether this member bootstraps a new cluster ('new') or joins a cluster to \
+             which it has been added ('existing'). Used only on the first start.";
         "initial-cluster-token" initial_cluster_token: String = text("etcd-cluster"),
-            "Token of the cluster: clusters with different tokens never mix, even at the same \
-             addresses.";
+            "Token that identifies the cluster during bootstrap. Members with different \
+             tokens never join the same cluster, even if they use the same addresses.";
         "advertise-client-urls" advertise_client_urls: Vec<Url> = url("http://localhost:2379"),
-            "Comma-separated client URLs of this member, as clients reach them.";
+            "Comma-separated client URLs that this member advertises to clients. \
+             Required if --listen-client-urls is set.";
         "discovery-token" discovery_token: String = String::new(), at "discovery-config.token",
-            "Discovery: token of the cluster that is to be founded.";
+            "Token that identifies the cluster to bootstrap in the v3 discovery service. \
+             Requires --discovery-endpoints.";
         "discovery-endpoints" discovery_endpoints: BTreeSet<String> = BTreeSet::new(),
             at "discovery-config.client.endpoints",
-            "Discovery: comma-separated gRPC endpoints of the discovery service.";
+            "Comma-separated gRPC endpoints of the v3 discovery service. Requires \
+             --discovery-token.";
         "discovery-dial-timeout" discovery_dial_timeout: GoDuration = secs(2),
             at "discovery-config.client.dial-timeout",
-            "Discovery: time after which dialing gives up.";
+            "Timeout for connecting to the v3 discovery service.";
         "discovery-request-timeout" discovery_request_timeout: GoDuration = secs(5),
             at "discovery-config.client.request-timeout",
-            "Discovery: time after which a request gives up.";
+            "Timeout for a request to the v3 discovery service.";
         "discovery-keepalive-time" discovery_keepalive_time: GoDuration = secs(2),
             at "discovery-config.client.keepalive-time",
-            "Discovery: time without traffic after which the service is pinged.";
+            "Idle time after which a keepalive ping is sent to the v3 discovery service.";
         "discovery-keepalive-timeout" discovery_keepalive_timeout: GoDuration = secs(6),
             at "discovery-config.client.keepalive-timeout",
-            "Discovery: time after which an unanswered ping closes the connection.";
+            "Time to wait for the v3 discovery service to respond to a keepalive ping \
+             before closing the connection.";
         "discovery-insecure-transport" discovery_insecure_transport: bool = true,
             at "discovery-config.client.secure.insecure-transport",
-            "Discovery: whether connections go without TLS.";
+            "Connect to the v3 discovery service without TLS. Ignored if another \
+             discovery TLS flag is set.";
         "discovery-insecure-skip-tls-verify" discovery_insecure_skip_tls_verify: bool = false,
             at "discovery-config.client.secure.insecure-skip-tls-verify",
-            "Discovery: whether the certificate of the service goes unverified. For tests only.";
+            "Skip verification of the v3 discovery service's TLS certificate. Use only \
+             for testing.";
         "discovery-cert" discovery_cert: String = String::new(),
             at "discovery-config.client.secure.cert",
-            "Discovery: file with the certificate this member shows.";
+            "Path to the TLS client certificate presented to the v3 discovery service.";
         "discovery-key" discovery_key: String = String::new(),
             at "discovery-config.client.secure.key",
-            "Discovery: file with the key of that certificate.";
+            "Path to the private key for --discovery-cert.";
         "discovery-cacert" discovery_cacert: String = String::new(),
             at "discovery-config.client.secure.cacert",
-            "Discovery: file with the authorities that may sign the certificate of the service.";
+            "Path to the CA bundle used to verify the v3 discovery service's TLS certificate.";
         "discovery-user" discovery_user: String = String::new(),
             at "discovery-config.client.auth.username",
-            "Discovery: user name, or user name and password divided by a colon.";
+            "User name, or name:password, for authenticating to the v3 discovery service.";
         "discovery-password" discovery_password: String = String::new(),
             at "discovery-config.client.auth.password",
-            "Discovery: password, if the user name comes without one.";
+            "Password for --discovery-user. If set, --discovery-user is read as a name only.";
         "discovery-srv" discovery_srv: String = String::new(),
-            "Domain whose SRV records name the members that found the cluster.";
+            "DNS domain whose SRV records list the initial cluster members.";
         "discovery-srv-name" discovery_srv_name: String = String::new(),
-            "Suffix of the service name in those SRV records.";
+            "Suffix appended to the service name in the DNS SRV queries of --discovery-srv.";
         "strict-reconfig-check" strict_reconfig_check: bool = true,
-            "Whether a change of membership that would lose the quorum is refused.";
+            "Reject membership changes that would cause the cluster to lose quorum.";
         "pre-vote" pre_vote: bool = true,
-            "Whether a member asks if it could win before it campaigns, so that one coming back \
-             from a partition disturbs nobody.";
+            "Enable Raft pre-vote: a member checks that it could win before starting an \
+             election, so that it does not disrupt the cluster when it rejoins after a \
+             partition.";
         "auto-compaction-mode" auto_compaction_mode: String = text("periodic"),
-            "What the retention counts: 'periodic' for time, 'revision' for revisions.";
+            "How to interpret --auto-compaction-retention: 'periodic' for a period of \
+             time, 'revision' for a number of revisions.";
         "auto-compaction-retention" auto_compaction_retention: String = text("0"),
-            "How much history automatic compaction keeps: a duration, or a bare number of hours or \
-             revisions. 0 turns it off.";
+            "Amount of history that automatic compaction keeps. With \
+             --auto-compaction-mode=periodic, a duration such as 30m or a number of \
+             hours; with revision, a number of revisions. 0 disables automatic \
+             compaction.";
     }
     "Security" {
         "cert-file" cert_file: String = String::new(), at "client-transport-security.cert-file",
-            "File with the certificate shown to clients.";
+            "Path to the TLS server certificate presented to clients.";
         "key-file" key_file: String = String::new(), at "client-transport-security.key-file",
-            "File with the key of that certificate.";
+            "Path to the private key for --cert-file.";
         "client-cert-auth" client_cert_auth: bool = false,
             at "client-transport-security.client-cert-auth",
-            "Whether clients must show a certificate.";
+            "Require clients to present a TLS certificate signed by a trusted CA (see \
+             --trusted-ca-file).";
         "client-cert-file" client_cert_file: String = String::new(),
             at "client-transport-security.client-cert-file",
-            "File with the certificate for connections to the client URLs that this process makes \
-             itself.";
+            "No effect; accepted for etcd compatibility. quoin needs no client \
+             certificate for its own client URLs, because it never connects to them.";
         "client-key-file" client_key_file: String = String::new(),
             at "client-transport-security.client-key-file",
-            "File with the key of that certificate.";
+            "No effect; accepted for etcd compatibility. In etcd, the private key for \
+             --client-cert-file.";
         "client-crl-file" client_crl_file: String = String::new(), at "",
-            "File with the certificates of clients that are revoked.";
+            "Path to the certificate revocation list (CRL) for client certificates.";
         "client-cert-allowed-hostname" client_cert_allowed_hostname: Vec<String> = Vec::new(),
             at "client-transport-security.allowed-hostname",
-            "Comma-separated host names; a client's certificate must carry one of them.";
+            "Comma-separated host names. If set, a client certificate must be valid for \
+             one of them.";
         "" client_cert_allowed_cn: Vec<String> = Vec::new(),
             at "client-transport-security.allowed-cn",
-            "Common names; a client's certificate must carry one of them. Only in the \
-             configuration file.";
+            "List of common names. If set, a client certificate must have one of them as \
+             its CN. Available only in the configuration file.";
         "" client_skip_client_san_verification: bool = false,
             at "client-transport-security.skip-client-san-verification",
-            "Whether the addresses in a client's certificate go unverified. Only in the \
-             configuration file.";
+            "No effect; accepted for etcd compatibility. quoin never checks a client's \
+             address against its certificate. Available only in the configuration file.";
         "trusted-ca-file" trusted_ca_file: String = String::new(),
             at "client-transport-security.trusted-ca-file",
-            "File with the authorities that may sign certificates of clients.";
+            "Path to the CA bundle used to verify client certificates.";
         "auto-tls" auto_tls: bool = false, at "client-transport-security.auto-tls",
-            "Whether the certificate shown to clients is made by this process.";
+            "Generate a self-signed TLS certificate for client connections.";
         "peer-cert-file" peer_cert_file: String = String::new(),
             at "peer-transport-security.cert-file",
-            "File with the certificate shown to other members.";
+            "Path to the TLS certificate presented to peers.";
         "peer-key-file" peer_key_file: String = String::new(),
             at "peer-transport-security.key-file",
-            "File with the key of that certificate.";
+            "Path to the private key for --peer-cert-file.";
         "peer-client-cert-auth" peer_client_cert_auth: bool = false,
             at "peer-transport-security.client-cert-auth",
-            "Whether other members must show a certificate.";
+            "Require connecting peers to present a TLS certificate signed by a trusted \
+             CA (see --peer-trusted-ca-file).";
         "peer-client-cert-file" peer_client_cert_file: String = String::new(),
             at "peer-transport-security.client-cert-file",
-            "File with the certificate for connections to other members, if it is another one.";
+            "Path to the TLS client certificate for outgoing peer connections. Empty \
+             means the certificate in --peer-cert-file.";
         "peer-client-key-file" peer_client_key_file: String = String::new(),
             at "peer-transport-security.client-key-file",
-            "File with the key of that certificate.";
+            "Path to the private key for --peer-client-cert-file.";
         "peer-trusted-ca-file" peer_trusted_ca_file: String = String::new(),
             at "peer-transport-security.trusted-ca-file",
-            "File with the authorities that may sign certificates of members.";
+            "Path to the CA bundle used to verify peer certificates.";
         "peer-cert-allowed-cn" peer_cert_allowed_cn: Vec<String> = Vec::new(),
             at "peer-transport-security.allowed-cn",
-            "Comma-separated common names; a member's certificate must carry one of them.";
+            "Comma-separated common names. If set, a connecting peer's certificate must \
+             have one of them as its CN.";
         "peer-cert-allowed-hostname" peer_cert_allowed_hostname: Vec<String> = Vec::new(),
             at "peer-transport-security.allowed-hostname",
-            "Comma-separated host names; a member's certificate must carry one of them.";
+            "Comma-separated host names. If set, a connecting peer's certificate must be \
+             valid for one of them.";
         "peer-auto-tls" peer_auto_tls: bool = false, at "peer-transport-security.auto-tls",
-            "Whether the certificate shown to other members is made by this process.";
+            "Generate a self-signed TLS certificate for peer connections.";
         "self-signed-cert-validity" self_signed_cert_validity: usize = 1,
-            "Years for which a certificate made by this process is valid.";
+            "Validity, in years, of the self-signed certificates generated by --auto-tls \
+             and --peer-auto-tls.";
         "peer-verify-sender" peer_verify_sender: bool = false,
-            "Whether a member that connects must show a certificate for a host of its peer URLs. \
-             Needs --peer-trusted-ca-file. quoin only.";
+            "Require a connecting peer's certificate to be valid for a host in that \
+             member's peer URLs. Requires --peer-trusted-ca-file. quoin only.";
         "peer-crl-file" peer_crl_file: String = String::new(), at "",
-            "File with the certificates of members that are revoked.";
+            "Path to the certificate revocation list (CRL) for peer certificates.";
         "peer-skip-client-san-verification" peer_skip_client_san_verification: bool = false,
             at "peer-transport-security.skip-client-san-verification",
-            "Whether the addresses in a member's certificate go unverified.";
+            "Skip checking a connecting peer's address against the subject alternative \
+             names (SANs) in its certificate.";
         "cipher-suites" cipher_suites: Vec<String> = Vec::new(),
-            "Comma-separated TLS cipher suites, best first. Empty means a safe selection.";
+            "Comma-separated TLS 1.2 cipher suites for client and peer connections, in \
+             order of preference. Empty selects secure defaults.";
         "tls-min-version" tls_min_version: String = text("TLS1.2"),
-            "Oldest TLS version to speak: TLS1.2 or TLS1.3.";
+            "Minimum TLS version: TLS1.2 or TLS1.3.";
         "tls-max-version" tls_max_version: String = String::new(),
-            "Newest TLS version to speak: TLS1.2, TLS1.3, or empty for the newest.";
+            "Maximum TLS version: TLS1.2 or TLS1.3. Empty means the newest supported version.";
         "cors" cors: Origins = Origins::any(),
-            "Comma-separated origins whose pages may use the API from a browser (* means all).";
+            "Comma-separated origins allowed to make cross-origin (CORS) requests from a \
+             browser. * allows all origins.";
         "host-whitelist" host_whitelist: Hosts = Hosts::any(),
-            "Comma-separated host names by which HTTP clients may address a server without TLS \
-             (empty or * means all).";
+            "Comma-separated host names accepted in the Host header of HTTP client \
+             requests without TLS. Empty or * accepts all hosts.";
     }
     "Auth" {
         "auth-token" auth_token: String = text("simple"),
-            "Kind of authentication token and its options: 'simple', or \
-             'jwt,pub-key=...,sign-method=...'.";
+            "Type and options of authentication tokens: 'simple', or \
+             'jwt,pub-key=PATH,priv-key=PATH,sign-method=METHOD,ttl=DURATION'.";
         "bcrypt-cost" bcrypt_cost: usize = 10,
-            "Cost of hashing a password, from 4 to 31.";
+            "Cost factor of the bcrypt hash for user passwords, from 4 to 31.";
         "auth-token-ttl" auth_token_ttl: usize = 300,
-            "Seconds for which a simple token lives after its last use.";
+            "Time, in seconds, after its last use at which a 'simple' authentication \
+             token expires.";
     }
     "Profiling and Monitoring" {
         "enable-pprof" enable_pprof: bool = false,
-            "Whether profiles are served under /debug/pprof/ of the client URLs.";
+            "Serve runtime profiles at /debug/pprof/ on the client URLs.";
         "enable-console" enable_console: bool = false,
-            "Whether the web console is served under /console/ of the client URLs.";
+            "Serve the web console at /console/ on the client URLs. Requires \
+             --enable-grpc-gateway. quoin only.";
         "console-writable" console_writable: bool = false,
-            "Whether the web console offers to change keys and revoke leases. What a user may do \
-             is decided by its roles, with or without this.";
+            "Show the controls for editing keys and revoking leases in the web console. \
+             Permissions are always determined by the user's roles. Requires \
+             --enable-console. quoin only.";
         "metrics" metrics: String = text("basic"),
-            "Detail of the metrics: 'basic', or 'extensive' for histograms of every gRPC method.";
+            "Level of detail of the exported metrics: 'basic', or 'extensive' to add a \
+             latency histogram for each gRPC method.";
         "listen-metrics-urls" listen_metrics_urls: Vec<Url> = Vec::new(),
-            "Comma-separated URLs to listen on for /metrics and /health only.";
+            "Comma-separated additional URLs to listen on that serve only /metrics and \
+             the health endpoints.";
     }
     "Logging" {
         "logger" logger: String = text("zap"),
-            "Kind of logger: 'zap', or 'capnslog' for the lines of etcd 3.4 and older.";
+            "Logger type: 'zap', or 'capnslog' (deprecated) for the log format of etcd \
+             3.4 and earlier.";
         "log-outputs" log_outputs: BTreeSet<String> = BTreeSet::from([text("default")]),
-            "Comma-separated outputs: 'stderr' (also called 'default'), 'stdout', or files to \
-             append to; or 'systemd/journal' alone.";
+            "Comma-separated log destinations: 'stderr', 'stdout' or paths of files to \
+             append to. 'default' (standard error) and 'systemd/journal' cannot be \
+             combined with other destinations.";
         "log-level" log_level: String = text("info"),
-            "Lowest level that is logged: debug, info, warn, error, panic or fatal.";
+            "Minimum log level: debug, info, warn, error, panic or fatal.";
         "log-format" log_format: String = text("json"),
-            "Form of a log line: json or console.";
+            "Log line format: 'json' or 'console'.";
         "enable-log-rotation" enable_log_rotation: bool = false,
-            "Whether the log file is rotated.";
+            "Rotate the log file as configured by --log-rotation-config-json. Requires \
+             exactly one file path in --log-outputs.";
         "log-rotation-config-json" log_rotation_config_json: String = text(DEFAULT_LOG_ROTATION),
-            "How the log file is rotated: size in MB, age in days, number of backups, local time, \
-             compression.";
+            "Settings for --enable-log-rotation, as a JSON object: maxsize (file size in \
+             MiB), maxage (days to keep rotated files), maxbackups (number of rotated \
+             files to keep), localtime (use local time in file names) and compress (gzip \
+             rotated files). 0 for maxage or maxbackups means no limit.";
         "audit-log" audit_log: String = String::new(),
-            "File that gets a line for each request of a client: who, from where, which keys, the \
-             result. Never values or passwords. quoin only.";
+            "Path to the audit log, which records the user, source address, keys and \
+             result of each client request, but never values or passwords. Empty disables \
+             audit logging. quoin only.";
         "audit-log-rotation-config-json" audit_log_rotation_config_json: String =
             text(r#"{"maxsize": 100, "maxbackups": 10}"#),
-            "How the audit log is rotated, as in --log-rotation-config-json. quoin only.";
+            "Rotation settings for --audit-log, as a JSON object with the same fields as \
+             --log-rotation-config-json: maxsize (MiB), maxage (days), maxbackups, \
+             localtime and compress. quoin only.";
         "warning-unary-request-duration" warning_unary_request_duration: GoDuration = millis(300),
-            "Time after which a request that is still unanswered is logged.";
+            "Log a warning when a unary gRPC request takes longer than this.";
         "warning-apply-duration" warning_apply_duration: GoDuration = millis(100),
-            "Time after which applying a request is logged as slow.";
+            "Log a warning when applying a request takes longer than this.";
     }
     "Backups" {
         "backup-to" backup_to: String = String::new(),
-            "Where this member backs itself up continuously: file:///path or s3://bucket/prefix.";
+            "URL to which this member continuously backs up its data: file:///path or \
+             s3://bucket/prefix. Empty disables continuous backups. quoin only.";
         "backup-key-file" backup_key_file: String = String::new(),
-            "File with one key of 64 hexadecimal digits on each line. The first encrypts backups.";
+            "Path to the encryption keys for --backup-to, one key of 64 hexadecimal \
+             digits per line. The first key encrypts, and all keys decrypt. Empty \
+             disables encryption. quoin only.";
         "backup-log-interval" backup_log_interval: GoDuration = secs(5),
-            "Longest time before a write is shipped to the backup.";
+            "Maximum delay before a committed write is uploaded to the --backup-to \
+             location. quoin only.";
         "backup-snapshot-interval" backup_snapshot_interval: GoDuration = secs(6 * 60 * 60),
-            "Time between two snapshots in the backup.";
+            "Interval between full snapshots uploaded to the --backup-to location. quoin only.";
         "backup-retention" backup_retention: GoDuration = secs(7 * 24 * 60 * 60),
-            "How far back a restore must be possible. Older backups are deleted (0 keeps all).";
+            "How far back the --backup-to location must be restorable. Older backup data \
+             is deleted; 0 keeps everything. quoin only.";
         "backup-verify" backup_verify: bool = true,
-            "Whether each snapshot in the backup is followed by a test restore.";
+            "Run a test restore after each snapshot uploaded to the --backup-to \
+             location. quoin only.";
         "backup-scratch-dir" backup_scratch_dir: String = String::new(),
-            "Directory for the temporary files of backups (within the data directory if empty).";
+            "Directory for the temporary files of --backup-to. Empty means a location \
+             inside the data directory. quoin only.";
     }
     "Distributed tracing" {
         "enable-distributed-tracing" enable_distributed_tracing: bool = false,
-            "Whether requests are traced with OpenTelemetry.";
+            "Enable distributed tracing of requests with OpenTelemetry.";
         "distributed-tracing-address" distributed_tracing_address: String = text("localhost:4317"),
-            "Address of the OpenTelemetry collector.";
+            "Address of the OpenTelemetry collector that receives traces. Used with \
+             --enable-distributed-tracing.";
         "distributed-tracing-service-name" distributed_tracing_service_name: String = text("etcd"),
-            "Name of the service in traces, the same on every member.";
+            "Service name reported in distributed traces. Must be the same on all members.";
         "distributed-tracing-instance-id" distributed_tracing_instance_id: String = String::new(),
-            "Name of this member in traces, unique to it.";
+            "Instance ID reported in distributed traces. Must be unique for each member.";
         "distributed-tracing-sampling-rate" distributed_tracing_sampling_rate: isize = 0,
-            "Number of requests traced in a million.";
+            "Number of requests per million to sample for distributed tracing, from 0 to 1000000.";
     }
     "Features" {
         "corrupt-check-time" corrupt_check_time: GoDuration = secs(0),
-            "Time between two comparisons of the members' data (0 never compares).";
+            "Interval between corruption checks, which compare the members' key-value \
+             hashes. 0 disables the check.";
         "compact-hash-check-time" compact_hash_check_time: GoDuration = secs(60),
-            "Time between two comparisons of what compactions leave behind, if the gate \
-             CompactHashCheck is on.";
+            "Interval between comparisons of the members' compaction hashes. Used only \
+             if the CompactHashCheck feature gate is enabled.";
         "compaction-batch-limit" compaction_batch_limit: isize = 0,
-            "Number of revisions that one step of a compaction removes. 0 means 1000.";
+            "No effect; accepted for etcd compatibility. quoin sizes its compaction \
+             batches automatically.";
         "compaction-sleep-interval" compaction_sleep_interval: GoDuration = secs(0),
-            "Time between two steps of a compaction. 0 means 10ms.";
+            "No effect; accepted for etcd compatibility. quoin paces compaction automatically.";
         "watch-progress-notify-interval" watch_progress_notify_interval: GoDuration = secs(0),
-            "Time between two progress notifications of a watch. 0 means 10m; at least 100ms.";
+            "Interval between progress notifications for watches that request them. 0 \
+             means 10m; the minimum is 100ms.";
         "bootstrap-defrag-threshold-megabytes" bootstrap_defrag_threshold_megabytes: usize = 0,
-            "Accepted for compatibility: the store is never defragmented.";
+            "No effect; accepted for etcd compatibility. quoin's store never needs \
+             defragmentation.";
         "max-learners" max_learners: isize = 1,
-            "Number of learners that a cluster may have.";
+            "Maximum number of learner members in the cluster.";
         "auto-promote" auto_promote: bool = false,
-            "Whether this member, while it leads, makes a voter of each learner that has caught \
-             up. quoin only.";
+            "While this member is the leader, automatically promote each learner that \
+             has caught up to a voting member. quoin only.";
         "downgrade-check-time" downgrade_check_time: GoDuration = secs(5),
-            "Time between two looks at whether a downgrade is complete.";
+            "Interval between checks of whether a cluster downgrade has completed.";
     }
     "Legacy" {
         "enable-v2" enable_v2: bool = true,
-            "Whether the API of etcd 2 is served. If set explicitly, v2 keys are protected by v2 \
-             users only, even while v3 authentication is on.";
+            "Serve the etcd v2 API. If this flag is set to true explicitly, v2 keys are \
+             protected only by v2 authentication, even while v3 authentication is \
+             enabled.";
     }
     "Unsafe" {
         "force-new-cluster" force_new_cluster: bool = false,
-            "Whether this member forgets all others and goes on alone with what it has. Loses what \
-             only the others have.";
+            "Remove all other members and start a single-member cluster from this \
+             member's data. Writes that only the other members have are lost.";
         "unsafe-no-fsync" unsafe_no_fsync: bool = false,
-            "Whether writes go unsynced. Loses data when the machine stops.";
+            "No effect; accepted for etcd compatibility. quoin always syncs writes to disk.";
     }
 }
 
-/// How a log file is rotated unless the configuration says otherwise.
+/// The default value of `--log-rotation-config-json`.
 const DEFAULT_LOG_ROTATION: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;

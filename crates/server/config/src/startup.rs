@@ -1,5 +1,5 @@
-//! The log lines of a start that repeat the configuration, as etcd writes them: tools look for
-//! their texts and fields.
+//! Startup and shutdown log records that echo the configuration. Their messages and fields match
+//! etcd's, because external tools search for them.
 
 use quoin_log::{Record, Value, record};
 
@@ -8,26 +8,26 @@ use super::settings::{Config, ROWS};
 use super::validate::texts;
 use crate::version;
 
-/// The quota that stands for none given.
+/// The quota used when `--quota-backend-bytes` is 0.
 const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 
-/// The only phase of the v2 store that there is.
+/// The `v2-deprecation` value in the startup record, which is always etcd 3.7's default stage.
 const V2_DEPRECATION: &str = "write-only";
 
 impl Config {
-    /// Returns the line before the peer listeners are bound.
+    /// Returns the record to log before binding the peer listeners.
     pub fn peer_listeners_record(&self) -> Record {
         let urls = texts(&self.listen_peer_urls);
         record!(Info, "configuring peer listeners", "listen-peer-urls" => urls)
     }
 
-    /// Returns the line before the client listeners are bound.
+    /// Returns the record to log before binding the client listeners.
     pub fn client_listeners_record(&self) -> Record {
         let urls = texts(&self.listen_client_urls);
         record!(Info, "configuring client listeners", "listen-client-urls" => urls)
     }
 
-    /// Returns the line after all listeners serve.
+    /// Returns the record to log once all listeners are serving.
     pub fn serving_record(&self, member_id: u64) -> Record {
         record!(
             Info,
@@ -41,7 +41,7 @@ impl Config {
         )
     }
 
-    /// Returns the lines of a stop: before it begins and when it is done.
+    /// Returns the two shutdown records: one to log before shutdown and one after.
     pub fn closing_records(&self) -> [Record; 2] {
         let closing = |message: &'static str| {
             record!(
@@ -56,13 +56,13 @@ impl Config {
         [closing("closing etcd server"), closing("closed etcd server")]
     }
 
-    /// Returns the quota in bytes; less than zero means none.
+    /// Returns the effective quota in bytes. A negative value means that there is no quota.
     pub fn quota_bytes(&self) -> i64 {
         if self.quota_backend_bytes == 0 { DEFAULT_QUOTA_BYTES } else { self.quota_backend_bytes }
     }
 
-    /// Returns the line before the member starts. The initial cluster is left out when the member
-    /// exists already, because it does not count then.
+    /// Returns the record to log before the member starts. The initial cluster fields are empty if
+    /// the member is already initialized, because they are ignored in that case.
     pub fn starting_record(&self, member_initialized: bool) -> Record {
         let mut record = record!(
             Info,
@@ -82,7 +82,7 @@ impl Config {
         for flag in DISCOVERY_FIELDS {
             self.add_setting(&mut record.fields, flag);
         }
-        // A password may stand behind the name.
+        // Strip the password from a `name:password` value.
         let user = self.discovery_user.split(':').next().unwrap_or_default();
         record
             .with("discovery-user", user.to_owned())
@@ -159,7 +159,7 @@ impl Config {
         ]);
     }
 
-    /// Adds a field with the name and the value of a flag.
+    /// Appends a log field with the name and current value of a flag.
     fn add_setting(&self, fields: &mut Vec<(&'static str, Value)>, flag: &str) {
         if let Some(row) = ROWS.iter().find(|row| row.flag == flag) {
             let value = (row.show)(self);
@@ -169,7 +169,7 @@ impl Config {
     }
 }
 
-/// The settings of discovery that the line shows. The password is not among them.
+/// The discovery settings included in the startup record. The password is deliberately omitted.
 const DISCOVERY_FIELDS: [&str; 11] = [
     "discovery-token",
     "discovery-endpoints",

@@ -1,7 +1,7 @@
-//! Settings that are accepted because etcd has them and that change nothing here.
+//! Settings that are accepted for etcd compatibility but have no effect in quoin.
 //!
-//! Each is named in the log where it differs from its default. None is refused any more: what etcd
-//! does for a setting is done.
+//! Any that differ from their defaults are logged at startup. No etcd setting is rejected as
+//! unsupported.
 
 #[cfg(test)]
 mod tests;
@@ -9,8 +9,8 @@ mod tests;
 use super::gates::Feature;
 use super::settings::{Config, row};
 
-/// Settings that change nothing here. Those that only forbid something are among them because it is
-/// not there.
+/// Flags that have no effect. This includes flags that only disable something that quoin does not
+/// have.
 const WITHOUT_EFFECT: &[&str] = &[
     "backend-batch-interval",
     "backend-batch-limit",
@@ -28,14 +28,14 @@ const WITHOUT_EFFECT: &[&str] = &[
     "unsafe-no-fsync",
 ];
 
-/// Settings without a flag that change nothing: the addresses in certificates of clients are never
-/// held against those from which they come.
+/// File-only settings that have no effect: quoin never checks a client's address against its
+/// certificate.
 #[cfg(test)]
 const IN_FILE_ONLY: [&str; 1] = ["client-transport-security.skip-client-san-verification"];
 
 impl Config {
-    /// Returns the settings that differ from their defaults and change nothing, each as
-    /// `--flag=value`, for one line of the log.
+    /// Returns the no-effect settings that differ from their defaults, each as `--flag=value`, for
+    /// logging.
     pub fn without_effect(&self) -> Vec<String> {
         let mut list: Vec<String> =
             WITHOUT_EFFECT.iter().filter_map(|flag| self.changed(flag)).collect();

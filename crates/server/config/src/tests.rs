@@ -1,5 +1,5 @@
-//! Tables over command lines, environments and files: what comes out as a configuration, and what
-//! ends the program with which code and text. The texts are those of etcd 3.7.1.
+//! Table-driven tests of flags, environment variables and configuration files. They check the
+//! resulting configuration, or the exit code and message. Expected messages match etcd 3.7.1.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +15,8 @@ fn strings(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|text| (*text).to_owned()).collect()
 }
 
-/// Parses `etcd` with these arguments, variables (`NAME=value`), and file.
+/// Parses a configuration from arguments, environment variables (`NAME=value`) and the content of
+/// the file `c.yml`.
 fn parse(args: &[&str], env: &[&str], file: Option<&str>) -> Result<Parsed, Box<Exit>> {
     let args: Vec<String> =
         std::iter::once("etcd").chain(args.iter().copied()).map(str::to_owned).collect();
@@ -34,7 +35,7 @@ fn parse(args: &[&str], env: &[&str], file: Option<&str>) -> Result<Parsed, Box<
 fn config(args: &[&str]) -> Config {
     match parse(args, &[], None) {
         Ok(parsed) => parsed.config,
-        Err(exit) => panic!("{args:?} ended with {exit:?}"),
+        Err(exit) => panic!("{args:?} exited with {exit:?}"),
     }
 }
 
@@ -42,7 +43,7 @@ fn config(args: &[&str]) -> Config {
 fn from_file(text: &str) -> Config {
     match parse(&["--config-file=c.yml"], &[], Some(text)) {
         Ok(parsed) => parsed.config,
-        Err(exit) => panic!("{text:?} ended with {exit:?}"),
+        Err(exit) => panic!("{text:?} exited with {exit:?}"),
     }
 }
 
@@ -50,7 +51,7 @@ fn urls(config: &[Url]) -> Vec<&str> {
     config.iter().map(Url::as_str).collect()
 }
 
-/// Returns `level message key=value` for every line, the configured ones last.
+/// Formats each record as `level message key=value`, early records first.
 fn lines(notes: &Notes) -> Vec<String> {
     let line = |record: &Record| {
         let mut text = format!("{} {}", record.level.name(), record.message);
@@ -74,7 +75,7 @@ fn error_of(exit: &Exit) -> Option<String> {
     }
 }
 
-/// The command line is malformed: code 2, the reason and the usage on standard error.
+/// Asserts a command-line syntax error: exit code 2, with the reason and usage on standard error.
 #[track_caller]
 fn malformed(args: &[&str], reason: &str) {
     let exit = parse(args, &[], None).expect_err("the command line is malformed");
@@ -83,7 +84,7 @@ fn malformed(args: &[&str], reason: &str) {
     assert_eq!(exit.notes, Notes::default());
 }
 
-/// The configuration is wrong: code 1 and the reason in the log.
+/// Asserts an invalid configuration: exit code 1, with the reason in the log.
 #[track_caller]
 fn wrong(args: &[&str], reason: &str) {
     let exit = parse(args, &[], None).expect_err("the configuration is wrong");
@@ -99,7 +100,7 @@ fn wrong_file(text: &str, reason: &str) {
 }
 
 #[test]
-fn nothing_at_all_is_the_default() {
+fn no_arguments_give_the_defaults() {
     let parsed = parse(&[], &[], None).expect("the default is valid");
     assert_eq!(parsed.config, Config::default());
     assert_eq!(parsed.log, LogSettings::default());
@@ -117,7 +118,7 @@ fn nothing_at_all_is_the_default() {
 }
 
 #[test]
-fn flags_follow_the_syntax_of_go() {
+fn flags_follow_go_syntax() {
     let given = config(&[
         "-name",
         "a",
@@ -149,7 +150,7 @@ fn flags_follow_the_syntax_of_go() {
 }
 
 #[test]
-fn a_malformed_command_line_ends_with_code_2() {
+fn malformed_command_line_exits_with_code_2() {
     malformed(&["--foo"], "flag provided but not defined: -foo");
     malformed(&["-foo=bar"], "flag provided but not defined: -foo");
     malformed(&["--name"], "flag needs an argument: -name");
@@ -215,12 +216,12 @@ fn a_malformed_command_line_ends_with_code_2() {
         "invalid value \"InitialCorruptCheck=maybe\" for flag -feature-gates: invalid value of \
          InitialCorruptCheck=maybe, err: strconv.ParseBool: parsing \"maybe\": invalid syntax",
     );
-    // The command line comes before the file.
+    // Command-line errors are reported before the file is read.
     malformed(&["--config-file=c.yml", "--foo"], "flag provided but not defined: -foo");
 }
 
 #[test]
-fn an_argument_that_is_no_flag_ends_with_code_1() {
+fn positional_argument_exits_with_code_1() {
     for (args, stray) in [
         (&["stray"] as &[&str], "stray"),
         (&["--version", "stray"], "stray"),
@@ -236,18 +237,17 @@ fn an_argument_that_is_no_flag_ends_with_code_1() {
 #[test]
 fn help_and_version_go_to_standard_output() {
     for flag in ["-h", "--help", "-help=3", "--h"] {
-        let exit = parse(&["--name=a", flag, "--foo"], &[], None).expect_err("help ends it");
+        let exit = parse(&["--name=a", flag, "--foo"], &[], None).expect_err("help exits");
         assert_eq!((exit.code, exit.stderr.as_str()), (0, USAGE));
         assert_eq!(exit.stdout, help::flags());
     }
-    let exit =
-        parse(&["--version", "--election-timeout=1"], &[], None).expect_err("version ends it");
+    let exit = parse(&["--version", "--election-timeout=1"], &[], None).expect_err("version exits");
     assert_eq!((exit.code, exit.stdout, exit.stderr), (0, version::text(), String::new()));
     assert!(parse(&["--version=false"], &[], None).is_ok());
 }
 
 #[test]
-fn help_names_every_flag_once_with_its_default() {
+fn help_lists_every_flag_once_with_its_default() {
     let text = help::flags();
     for name in flags::names() {
         let is_old = row(name).is_none()
@@ -262,9 +262,9 @@ fn help_names_every_flag_once_with_its_default() {
     assert!(widest <= Some(100), "{widest:?}");
 }
 
-/// Every flag of etcd 3.7.1, so that none is forgotten.
+/// Checks the flag table against the complete list of etcd 3.7.1 flags.
 #[test]
-fn every_flag_of_etcd_is_known() {
+fn every_etcd_flag_is_known() {
     const FLAGS: &str = "name data-dir wal-dir snapshot-count snapshot-catchup-entries \
         heartbeat-interval election-timeout initial-election-tick-advance listen-peer-urls \
         listen-client-urls listen-client-http-urls listen-metrics-urls max-wals max-snapshots \
@@ -328,7 +328,7 @@ fn every_flag_of_etcd_is_known() {
 }
 
 #[test]
-fn the_table_has_no_row_twice() {
+fn settings_table_has_no_duplicates() {
     let rows = settings::ROWS;
     let flags: BTreeSet<&str> =
         rows.iter().map(|row| row.flag).filter(|flag| !flag.is_empty()).collect();
@@ -339,7 +339,7 @@ fn the_table_has_no_row_twice() {
 }
 
 #[test]
-fn url_lists_are_sorted_and_an_empty_one_changes_nothing() {
+fn url_lists_are_sorted_and_empty_list_keeps_default() {
     let given = config(&[
         "--listen-peer-urls=http://127.0.0.1:9,unix:a,http://127.0.0.1:10,http://127.0.0.1:9",
     ]);
@@ -355,7 +355,7 @@ fn url_lists_are_sorted_and_an_empty_one_changes_nothing() {
 }
 
 #[test]
-fn a_wrong_configuration_ends_with_code_1_and_says_why() {
+fn invalid_configuration_exits_with_code_1_and_reason() {
     let unset = validate::UNSET_ADVERTISE_CLIENT_URLS;
     wrong(&["--listen-client-urls=http://127.0.0.9:1"], unset);
     wrong(&["--listen-client-urls="], unset);
@@ -429,7 +429,7 @@ fn a_wrong_configuration_ends_with_code_1_and_says_why() {
 }
 
 #[test]
-fn the_logger_of_etcd_34_gives_its_lines_and_a_warning() {
+fn capnslog_selects_the_old_format_and_warns() {
     let args: &[&[&str]] = &[&["--logger=capnslog"], &["--logger=capnslog", "--log-format=json"]];
     for args in args {
         let parsed = parse(args, &[], None).expect("the logger is known");
@@ -439,14 +439,15 @@ fn the_logger_of_etcd_34_gives_its_lines_and_a_warning() {
     }
 }
 
-/// The configuration files of etcd 3.3 and older had one output, not a list of them.
+/// In configuration files for etcd 3.3 and earlier, `log-output` is a single string rather than a
+/// list.
 #[test]
-fn the_logging_of_an_old_file_is_understood() {
+fn legacy_logging_keys_are_accepted_in_the_file() {
     let file = "debug: true\nlog-package-levels: etcdserver=DEBUG\nlogger: capnslog\n";
     for output in ["stdout", "[stdout]"] {
         let text = format!("{file}log-output: {output}\n");
         let parsed = parse(&["--config-file=c.yml"], &[], Some(&text));
-        let log = parsed.expect("the file is understood").log;
+        let log = parsed.expect("the file is valid").log;
         let outputs = BTreeSet::from([Output::Stdout]);
         assert_eq!(
             log,
@@ -456,7 +457,7 @@ fn the_logging_of_an_old_file_is_understood() {
 }
 
 #[test]
-fn a_wrong_logging_configuration_ends_with_code_1() {
+fn invalid_logging_configuration_exits_with_code_1() {
     wrong(&["--logger=foo"], "unknown logger option \"foo\"");
     wrong(&["--log-level=foo"], "unrecognized level: \"foo\"");
     wrong(&["--log-format=foo"], "unknown log format: foo, supported values json, console");
@@ -497,7 +498,7 @@ fn logging_is_configured_before_the_rest_is_checked() {
 }
 
 #[test]
-fn variables_stand_for_flags() {
+fn environment_variables_set_flags() {
     let env = [
         "ETCD_NAME=zz",
         "HOME=/",
@@ -528,9 +529,9 @@ fn variables_stand_for_flags() {
 }
 
 #[test]
-fn a_wrong_variable_ends_with_code_1_after_all_were_looked_at() {
+fn invalid_variable_exits_with_code_1_after_checking_all_variables() {
     let env = ["ETCD_HEARTBEAT_INTERVAL=x", "ETCD_FOO=bar"];
-    let exit = parse(&[], &env, None).expect_err("x is no number");
+    let exit = parse(&[], &env, None).expect_err("x is not a number");
     assert_eq!(exit.code, 1);
     assert_eq!(
         lines(&exit.notes),
@@ -543,7 +544,7 @@ fn a_wrong_variable_ends_with_code_1_after_all_were_looked_at() {
 }
 
 #[test]
-fn a_flag_and_its_variable_are_a_conflict() {
+fn flag_conflicts_with_its_variable() {
     for value in ["foo", ""] {
         let env = [format!("ETCD_NAME={value}"), "ETCD_FOO=bar".to_owned()];
         let env: Vec<&str> = env.iter().map(String::as_str).collect();
@@ -654,15 +655,15 @@ fn every_type_is_read_from_the_file() {
 }
 
 #[test]
-fn nothing_in_the_file_is_the_default() {
+fn empty_file_gives_the_defaults() {
     for text in ["", "# comment\n", "---\n", "{}", "null", "name:\ncors:\n"] {
         assert_eq!(from_file(text), Config::default(), "{text:?}");
     }
 }
 
-/// The keys of the sample file that etcd ships, which many deployments have grown from.
+/// Uses the keys of etcd's sample configuration file, on which many deployments are based.
 #[test]
-fn the_sample_file_of_etcd_is_read() {
+fn etcd_sample_file_is_accepted() {
     let text = "name: 'default'\ndata-dir:\nwal-dir:\nsnapshot-count: 10000\n\
         heartbeat-interval: 100\nelection-timeout: 1000\nquota-backend-bytes: 0\n\
         listen-peer-urls: http://localhost:2380\nlisten-client-urls: http://localhost:2379\n\
@@ -697,7 +698,7 @@ fn the_sample_file_of_etcd_is_read() {
 }
 
 #[test]
-fn a_wrong_file_ends_with_code_1_and_says_where() {
+fn type_mismatch_in_file_exits_with_code_1_and_names_the_field() {
     let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal ";
     for (text, found, field, go_type) in [
         ("election-timeout: \"300\"", "string", "Config.election-timeout", "uint"),
@@ -768,7 +769,7 @@ fn a_wrong_file_ends_with_code_1_and_says_where() {
 }
 
 #[test]
-fn a_file_with_wrong_values_ends_with_code_1() {
+fn invalid_file_value_exits_with_code_1() {
     wrong_file("peer-transport-security:\n", "invalid peer-transport-security");
     wrong_file("initial-cluster-state: foo", "unexpected clusterState \"foo\"");
     wrong_file("feature-gates: foo=true", "unrecognized feature gate: foo");
@@ -784,13 +785,13 @@ fn a_file_with_wrong_values_ends_with_code_1() {
     let exit = parse(&["--config-file=c.yml"], &[], None).expect_err("there is no file");
     assert_eq!(error_of(&exit).as_deref(), Some("open c.yml: no such file or directory"));
     let exit = parse(&["--config-file=c.yml"], &[], Some("listen-peer-urls: foo"))
-        .expect_err("foo is no URL");
+        .expect_err("foo is not a URL");
     let text = "unexpected error setting up listen-peer-urls: URL scheme must be http, https, unix, or unixs: foo\n";
     assert_eq!((exit.code, exit.stderr.as_str(), &exit.notes), (1, text, &Notes::default()));
 }
 
 #[test]
-fn a_key_given_twice_counts_as_given_last_and_unknown_keys_are_logged() {
+fn last_duplicate_key_wins_and_unknown_keys_are_logged() {
     let parsed = parse(&["--config-file=c.yml"], &[], Some("name: a\nname: b\nfoo: [1]\n"))
         .expect("it is valid");
     assert_eq!(parsed.config.name, "b");
@@ -798,10 +799,11 @@ fn a_key_given_twice_counts_as_given_last_and_unknown_keys_are_logged() {
     assert_eq!(lines(&parsed.notes)[0], "warn unrecognized key in the configuration file key=foo");
 }
 
-/// The story: a file saved with a byte order mark was read as empty, and the member started with
-/// the default name, directory and ports. Settings that use the YAML of etcd were refused or lost.
+/// A file with a byte order mark must not be read as empty, which would start the member with the
+/// default name, directory and ports. The YAML features that etcd accepts (merge keys, digit
+/// separators, hex and octal numbers, `off`) must also work.
 #[test]
-fn the_file_is_read_in_the_yaml_of_etcd() {
+fn file_uses_etcd_yaml_dialect() {
     let given = from_file(
         "\u{feff}base: &base\n  quota-backend-bytes: 8_589_934_592\n  pre-vote: off\n\
          <<: *base\nname: a\nheartbeat-interval: 0x64\nelection-timeout: 02000\n\
@@ -842,7 +844,7 @@ fn the_file_is_read_in_the_yaml_of_etcd() {
 }
 
 #[test]
-fn keys_that_differ_in_case_name_one_setting_and_the_last_of_them_in_order_counts() {
+fn keys_are_case_insensitive_and_last_in_sort_order_wins() {
     assert_eq!(from_file("name: a\nName: b\nNAME: c\n").name, "a");
     let given = from_file(
         "client-transport-security: {cert-file: a}\nClient-Transport-Security: {cert-file: b, Key-File: c}\n",
@@ -852,15 +854,15 @@ fn keys_that_differ_in_case_name_one_setting_and_the_last_of_them_in_order_count
 }
 
 #[test]
-fn a_null_in_a_list_leaves_what_stood_there() {
+fn null_list_element_keeps_the_previous_value() {
     assert_eq!(from_file("log-outputs: [~]\n"), Config::default());
     assert_eq!(from_file("cipher-suites: [~, a]\n").cipher_suites, strings(&["", "a"]));
 }
 
 #[test]
-fn documents_after_the_first_are_said_to_be_unread() {
+fn extra_yaml_documents_log_a_warning() {
     let parsed = parse(&["--config-file=c.yml"], &[], Some("---\n---\nname: b\n"))
-        .expect("nothing is wrong with it");
+        .expect("the file is valid");
     assert_eq!(
         lines(&parsed.notes)[0],
         "warn only the first document of the configuration file is read"
@@ -877,7 +879,7 @@ fn v2_is_explicit_only_if_it_is_enabled_by_name() {
 }
 
 #[test]
-fn flags_of_older_releases_keep_their_meaning() {
+fn legacy_flags_keep_their_meaning() {
     let given = config(&[
         "--experimental-initial-corrupt-check",
         "--experimental-max-learners=3",
@@ -914,7 +916,7 @@ fn flags_of_older_releases_keep_their_meaning() {
 }
 
 #[test]
-fn the_name_of_today_wins_over_the_old_one() {
+fn current_flag_overrides_legacy_flag() {
     for args in [
         ["--max-learners=3", "--experimental-max-learners=5"],
         ["--experimental-max-learners=5", "--max-learners=3"],
@@ -928,19 +930,21 @@ fn the_name_of_today_wins_over_the_old_one() {
     );
     malformed(
         &["--proxy=on"],
-        "invalid value \"on\" for flag -proxy: what it asks for has been removed; only \"off\" is accepted",
+        "invalid value \"on\" for flag -proxy: this feature has been removed; only \
+         \"off\" is accepted",
     );
 }
 
 #[test]
-fn the_use_of_old_and_deprecated_flags_is_logged() {
+fn legacy_and_deprecated_flags_log_warnings() {
     let args = ["--experimental-max-learners=5", "--max-snapshots=3", "--v2-deprecation=gone"];
     let parsed =
         parse(&args, &["ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK=true"], None).expect("it is valid");
     let lines = lines(&parsed.notes);
     for line in [
-        "warn flag has another name now flag=experimental-max-learners use=max-learners",
-        "warn flag is a feature gate now flag=experimental-initial-corrupt-check gate=InitialCorruptCheck",
+        "warn flag has been renamed flag=experimental-max-learners use=max-learners",
+        "warn flag has been replaced by a feature gate \
+         flag=experimental-initial-corrupt-check gate=InitialCorruptCheck",
         "warn --max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
     ] {
         assert!(lines.iter().any(|given| given == line), "{line} in {lines:#?}");
@@ -948,7 +952,7 @@ fn the_use_of_old_and_deprecated_flags_is_logged() {
 }
 
 #[test]
-fn peer_timeouts_have_a_floor() {
+fn peer_timeouts_have_a_minimum() {
     let parsed = parse(&["--raft-read-timeout=1s", "--raft-write-timeout=6s"], &[], None)
         .expect("it is valid");
     assert_eq!(parsed.config.raft_read_timeout, GoDuration::from_secs(5));
@@ -957,7 +961,7 @@ fn peer_timeouts_have_a_floor() {
 }
 
 #[test]
-fn a_name_alone_founds_a_cluster_of_one() {
+fn name_alone_bootstraps_a_single_member_cluster() {
     let mut given = config(&["--name=s1", "--initial-advertise-peer-urls=http://h:2,http://h:1"]);
     let notes = given.settle(Err("could not find default route".to_owned()));
     assert_eq!(given.initial_cluster, "s1=http://h:1,s1=http://h:2");
@@ -976,7 +980,7 @@ fn a_name_alone_founds_a_cluster_of_one() {
 }
 
 #[test]
-fn discovery_begins_with_this_member_alone() {
+fn discovery_starts_with_only_this_member() {
     let service = ["--name=s1", "--discovery-endpoints=http://d:1", "--discovery-token=t"];
     let mut given = config(&[&service[..], &["--discovery-user=a:secret"]].concat());
     assert!(given.asks_discovery() && given.initial_cluster.is_empty());
@@ -988,7 +992,7 @@ fn discovery_begins_with_this_member_alone() {
 }
 
 #[test]
-fn an_open_listener_advertises_the_address_of_the_machine() {
+fn wildcard_listener_advertises_the_default_host() {
     let open = "--listen-peer-urls=http://0.0.0.0:7";
     let mut given = config(&["--name=s1", open]);
     let notes = given.settle(Ok("10.1.2.3".to_owned()));
@@ -1003,7 +1007,7 @@ fn an_open_listener_advertises_the_address_of_the_machine() {
 }
 
 #[test]
-fn the_founders_of_a_cluster_are_read_and_checked() {
+fn initial_cluster_is_parsed_and_validated() {
     let two = config(&[
         "--name=b",
         "--initial-cluster=b=http://h:2,a=http://h:1,,b=http://h:0",
@@ -1076,7 +1080,7 @@ fn the_founders_of_a_cluster_are_read_and_checked() {
 }
 
 #[test]
-fn the_retention_of_history_is_read() {
+fn auto_compaction_retention_is_parsed() {
     let check = |mode: &str, retention: &str, expected: Result<AutoCompaction, &str>| {
         let given = config(&[
             &format!("--auto-compaction-mode={mode}"),
@@ -1098,7 +1102,7 @@ fn the_retention_of_history_is_read() {
 }
 
 #[test]
-fn what_does_nothing_is_named() {
+fn settings_without_effect_are_reported() {
     assert_eq!(Config::default().without_effect(), Vec::<String>::new());
     let given = config(&[
         "--auto-compaction-retention=1",
@@ -1117,9 +1121,9 @@ fn what_does_nothing_is_named() {
     );
 }
 
-/// The keys of the line in the order that etcd 3.7.1 writes them.
+/// `KEYS` lists the fields in the order in which etcd 3.7.1 logs them.
 #[test]
-fn the_line_of_a_start_has_the_fields_of_etcd() {
+fn startup_record_has_etcd_fields() {
     const KEYS: &str = "etcd-version git-sha go-version go-os go-arch max-cpu-set max-cpu-available \
         member-initialized name data-dir wal-dir wal-dir-dedicated member-dir force-new-cluster \
         heartbeat-interval election-timeout initial-election-tick-advance snapshot-count max-wals \
@@ -1153,7 +1157,7 @@ fn the_line_of_a_start_has_the_fields_of_etcd() {
 }
 
 #[test]
-fn v2_deprecation_turns_v2_off_and_refuses_its_data() {
+fn v2_deprecation_disables_v2_and_rejects_its_data() {
     let config = |args: &[&str]| parse(args, &[], None).map(|parsed| parsed.config);
     let served = config(&["--v2-deprecation=not-yet"]).unwrap();
     assert!(served.enable_v2 && served.check_v2_content().unwrap().is_none());
@@ -1166,7 +1170,7 @@ fn v2_deprecation_turns_v2_off_and_refuses_its_data() {
 }
 
 #[test]
-fn own_keys_take_units_and_those_of_etcd_do_not() {
+fn only_quoin_keys_accept_units() {
     let config =
         |file| parse(&["--config-file=c.yml"], &[], Some(file)).map(|parsed| parsed.config);
     let own =

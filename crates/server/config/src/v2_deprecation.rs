@@ -1,5 +1,5 @@
-//! `--v2-deprecation`, as in etcd 3.5: every stage after `not-yet` turns the v2 API off, and
-//! refuses to start on v2 data that would become unreachable.
+//! `--v2-deprecation`, as in etcd 3.5. Every stage after `not-yet` disables the v2 API. All but
+//! `write-only-skip-check` also refuse to start if v2 data would become unreachable.
 
 use quoin_gocompat::quote;
 use quoin_log::{Record, record};
@@ -11,7 +11,7 @@ const SKIP_CHECK: &str = "write-only-skip-check";
 const STAGES: [&str; 5] = [NOT_YET, "write-only", SKIP_CHECK, "write-only-drop-data", "gone"];
 
 impl Config {
-    /// Sets the stage. Of a list, the last one counts.
+    /// Sets the stage from a comma-separated list, in which the last element wins.
     pub(crate) fn set_v2_deprecation(&mut self, list: &str) -> Result<(), String> {
         for stage in list.split(',') {
             if !STAGES.contains(&stage) {
@@ -22,7 +22,8 @@ impl Config {
         Ok(())
     }
 
-    /// Turns the v2 API off if the stage demands it.
+    /// Disables the v2 API if the stage requires it. Fails if `--enable-v2` was also set
+    /// explicitly.
     pub(crate) fn apply_v2_deprecation(&mut self) -> Result<(), String> {
         if self.is_v2_deprecated() {
             if self.v2_is_explicit {
@@ -36,10 +37,11 @@ impl Config {
         Ok(())
     }
 
-    /// Decides whether a member may start with v2 keys, users or roles. Returns a warning to log.
+    /// Checks whether a member that has v2 keys, users or roles may start. Returns an optional
+    /// warning to log.
     ///
     /// # Errors
-    /// If the stage forbids v2 data.
+    /// Fails if the stage forbids v2 data.
     pub fn check_v2_content(&self) -> Result<Option<Record>, String> {
         match self.v2_deprecation.as_str() {
             SKIP_CHECK => {

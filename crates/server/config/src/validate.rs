@@ -1,8 +1,8 @@
-//! The checks that a configuration passes before the program does anything, in etcd's order and
-//! with etcd's texts, because the first text is the only one an operator sees.
+//! Validates the configuration before startup. The checks use etcd's messages and run in etcd's
+//! order, because only the first error is reported.
 //!
-//! Not here: checks that need the data directory or the network (`cluster`), and capabilities that
-//! are missing (`support`).
+//! See `cluster` for the bootstrap checks, which may need DNS, and `support` for settings that have
+//! no effect.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,28 +14,28 @@ use super::gates::Feature;
 use super::rotation;
 use super::settings::Config;
 
-/// The logger of etcd 3.4 and older.
+/// The logger name used by etcd 3.4 and earlier.
 const OLD_LOGGER: &str = "capnslog";
 
-/// Where etcd expects the system journal in `--log-outputs`.
+/// The `--log-outputs` value that selects the systemd journal.
 const JOURNAL: &str = "systemd/journal";
 
-/// The longest election timeout, in milliseconds.
+/// The maximum election timeout, in milliseconds.
 const MAX_ELECTION_MS: usize = 50_000;
 
-/// The largest sampling rate of traces.
+/// The maximum trace sampling rate.
 const MAX_SAMPLING_PER_MILLION: isize = 1_000_000;
 
-/// The text for client URLs that nobody is told about.
+/// The error message for `--listen-client-urls` without `--advertise-client-urls`.
 pub(super) const UNSET_ADVERTISE_CLIENT_URLS: &str =
     "--advertise-client-urls is required when --listen-client-urls is set explicitly";
 
 impl Config {
-    /// Returns what the configuration says about logging.
+    /// Parses and returns the logging settings.
     ///
     /// # Errors
     ///
-    /// Returns etcd's text if a value is wrong.
+    /// Returns etcd's error message if a logging flag is invalid.
     pub fn log_settings(&self) -> Result<LogSettings, String> {
         let is_old = match self.logger.as_str() {
             "zap" => false,
@@ -53,17 +53,17 @@ impl Config {
                 return Err(format!("unknown log format: {other}, supported values json, console"));
             }
         };
-        // etcd reads the text only where it counts.
+        // Like etcd, parse the rotation settings only if rotation is enabled.
         let rotation =
             self.enable_log_rotation.then(|| rotation::parse(&self.log_rotation_config_json));
         let rotation = rotation.transpose()?;
         Ok(LogSettings { level, format, outputs: self.parsed_log_outputs(), rotation })
     }
 
-    /// Returns how the audit log is rotated.
+    /// Returns the rotation settings of the audit log.
     ///
     /// # Errors
-    /// If the setting cannot be read.
+    /// Fails if `--audit-log-rotation-config-json` is invalid.
     pub fn audit_log_rotation(&self) -> Result<Rotation, String> {
         rotation::parse(&self.audit_log_rotation_config_json)
             .map_err(|reason| format!("--audit-log-rotation-config-json: {reason}"))
@@ -109,7 +109,8 @@ impl Config {
         if outputs.is_empty() { BTreeSet::from([Output::Stderr]) } else { outputs }
     }
 
-    /// Checks everything but logging. Adds what is to be logged to `notes`, also on failure.
+    /// Validates everything except the logging settings. Appends warnings to `notes`, even on
+    /// failure.
     pub(super) fn validate(&self, notes: &mut Vec<Record>) -> Result<(), String> {
         if self.logger == OLD_LOGGER {
             let message = "deprecated logger is set; use zap instead";
@@ -270,12 +271,12 @@ impl Config {
     }
 }
 
-/// Returns the texts of URLs.
+/// Converts URLs to strings.
 pub fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
 }
 
-/// Returns the minor version of TLS 1, or nothing if the choice is left open.
+/// Returns the minor version of TLS 1.x, or `None` for an empty string.
 fn tls_rank(version: &str) -> Result<Option<u8>, String> {
     match version {
         "" => Ok(None),

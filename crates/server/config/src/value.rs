@@ -1,5 +1,5 @@
-//! The types a setting can have: how each is read from a flag and from the configuration file, and
-//! how it is shown.
+//! The value types of settings: how each is parsed from a flag, loaded from the configuration file,
+//! and displayed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,38 +8,38 @@ use std::str::FromStr;
 use quoin_gocompat::yaml::Node;
 use quoin_gocompat::{Base, GoDuration, Url, parse_bool, parse_int, parse_uint, quote};
 
-/// Why the configuration file was refused.
+/// An error from loading a value from the configuration file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// The value has another type. Holds the name of the type that was found.
+    /// The value has the wrong type. Holds the name of the actual type.
     Type(String),
-    /// An element of a list of strings has another type. Holds the name of what was found.
+    /// An element of a string list has the wrong type. Holds the name of the actual type.
     Element(String),
-    /// The value has the right type and is wrong.
+    /// The value has the right type but is invalid.
     Value(String),
-    /// The value is a list of URLs and one is wrong.
+    /// The value is a URL list that contains an invalid URL.
     Urls(String),
 }
 
-/// The type of a setting.
+/// A type that a setting's value can have.
 pub(super) trait Setting {
-    /// The name of the type in Go, for error texts.
+    /// The name of the corresponding Go type, for error messages.
     const GO_TYPE: &'static str;
 
-    /// Whether a flag of this type may stand without a value.
+    /// Whether a flag of this type can be given without a value.
     const IS_BOOL: bool = false;
 
-    /// Whether etcd reads the type from the file through its second structure, which error texts
-    /// show.
+    /// Whether etcd decodes this type through its `configJSON` struct rather than `Config`. The
+    /// struct name appears in error messages.
     const IS_INDIRECT: bool = false;
 
-    /// Reads the value of a flag or of an environment variable.
+    /// Parses the value of a flag or environment variable.
     fn set(&mut self, text: &str) -> Result<(), String>;
 
-    /// Reads a value of the configuration file; never called with null, which changes nothing.
+    /// Loads a value from the configuration file. Never called with null, which keeps the default.
     fn load(&mut self, node: &Node) -> Result<(), Refusal>;
 
-    /// Returns the value as a flag would be given it.
+    /// Formats the value in flag syntax.
     fn show(&self) -> String;
 }
 
@@ -50,7 +50,8 @@ fn load_text(node: &Node) -> Result<&str, Refusal> {
     }
 }
 
-/// Reads a list of texts. A null leaves what stood at its place before, or nothing.
+/// Loads a list of strings. As in Go, a null element keeps the previous value at that position in
+/// `before`, or becomes an empty string.
 fn load_texts(node: &Node, before: &[&String]) -> Result<Vec<String>, Refusal> {
     let Node::List(nodes) = node else {
         return Err(Refusal::Type(node.type_name().to_owned()));
@@ -63,8 +64,8 @@ fn load_texts(node: &Node, before: &[&String]) -> Result<Vec<String>, Refusal> {
     nodes.iter().enumerate().map(text).collect()
 }
 
-/// Reads an integer. Its digits are JSON's, which Go parses anew for the type it wants, so a float
-/// without a fraction is one as long as JSON writes it without an exponent.
+/// Loads an integer from its JSON text, as Go does. A float without a fractional part is therefore
+/// accepted, unless its JSON form has an exponent.
 fn load_number<T: FromStr>(node: &Node) -> Result<T, Refusal> {
     let fits = match node {
         Node::Number(digits) => digits.parse().ok(),
@@ -113,7 +114,7 @@ impl Setting for bool {
     }
 }
 
-/// Go's `uint` is as wide as a pointer, and so is `usize`.
+/// Corresponds to Go's `uint`, which is also pointer-sized.
 impl Setting for usize {
     const GO_TYPE: &'static str = "uint";
 
@@ -132,7 +133,7 @@ impl Setting for usize {
     }
 }
 
-/// Go's `int` is as wide as a pointer, and so is `isize`.
+/// Corresponds to Go's `int`, which is also pointer-sized.
 impl Setting for isize {
     const GO_TYPE: &'static str = "int";
 
@@ -205,7 +206,7 @@ impl Setting for u32 {
     }
 }
 
-/// A duration is text in a flag and a number of nanoseconds in the file.
+/// A duration is a string such as `5s` in a flag, and a number of nanoseconds in the file.
 impl Setting for GoDuration {
     const GO_TYPE: &'static str = "time.Duration";
 
@@ -224,7 +225,7 @@ impl Setting for GoDuration {
     }
 }
 
-/// An ordered list: commas divide it in a flag, and it is a list in the file.
+/// An ordered list: comma-separated in a flag, and a YAML list in the file.
 impl Setting for Vec<String> {
     const GO_TYPE: &'static str = "[]string";
 
@@ -243,7 +244,7 @@ impl Setting for Vec<String> {
     }
 }
 
-/// A list without order or repetition: commas divide it in a flag, and it is a list in the file.
+/// A set: comma-separated in a flag, and a YAML list in the file.
 impl Setting for BTreeSet<String> {
     const GO_TYPE: &'static str = "[]string";
 
@@ -262,7 +263,8 @@ impl Setting for BTreeSet<String> {
     }
 }
 
-/// Commas divide the URLs in flag and file alike. An empty value changes nothing.
+/// A URL list is comma-separated in both flags and the file. An empty value keeps the previous
+/// list.
 impl Setting for Vec<Url> {
     const GO_TYPE: &'static str = "string";
     const IS_INDIRECT: bool = true;
@@ -289,18 +291,17 @@ impl Setting for Vec<Url> {
     }
 }
 
-/// Host names, or `*` for any: commas divide them in flag and file alike.
+/// A set of host names, or `*` for any host. Comma-separated in both flags and the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hosts(pub BTreeSet<String>);
 
 impl Hosts {
-    /// Returns the value that admits every host.
+    /// Returns the set that allows every host.
     pub fn any() -> Self {
         Self(BTreeSet::from(["*".to_owned()]))
     }
 
-    /// Returns whether requests to a host of this name are answered. No names at all admit every
-    /// host.
+    /// Returns whether requests with this `Host` are allowed. An empty set allows every host.
     pub fn admits(&self, host: &str) -> bool {
         self.0.is_empty() || self.0.contains("*") || self.0.contains(host)
     }
@@ -326,17 +327,17 @@ impl Setting for Hosts {
     }
 }
 
-/// Origins for cross-origin requests: URLs, or `*` for any.
+/// The allowed CORS origins: URLs, or `*` for any origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origins(pub BTreeSet<String>);
 
 impl Origins {
-    /// Returns the value that admits every origin.
+    /// Returns the set that allows every origin.
     pub fn any() -> Self {
         Self(BTreeSet::from(["*".to_owned()]))
     }
 
-    /// Returns whether every origin is admitted, which is also so if none is named.
+    /// Returns whether every origin is allowed, that is, the set is empty or contains `*`.
     pub fn admits_all(&self) -> bool {
         self.0.is_empty() || self.0.contains("*")
     }
@@ -366,12 +367,12 @@ impl Setting for Origins {
     }
 }
 
-/// What a member without a data directory does: found a cluster or join one.
+/// Whether a member without existing data bootstraps a new cluster or joins an existing one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterState {
-    /// Found the cluster together with the other members of `--initial-cluster`.
+    /// Bootstrap a new cluster with the other members in `--initial-cluster`.
     New,
-    /// Join a cluster that has added this member.
+    /// Join an existing cluster to which this member has been added.
     Existing,
 }
 

@@ -1,30 +1,29 @@
-//! Which etcd this program is: the version it speaks, the build it came from, and the texts that
-//! tools read them from.
+//! Version and build information, and the `--version` output that tools parse.
 //!
-//! The version is a release form without a suffix, because Patroni splits it at the dots and
-//! Kubernetes decides by it what it may use.
+//! The etcd version is a plain `major.minor.patch` without a suffix, because Patroni splits it at
+//! the dots and Kubernetes uses it to detect features.
 //!
-//! Not here: the cluster version and the storage version, which are replicated state.
+//! The cluster version and the storage version are replicated state and are defined elsewhere.
 
-/// The etcd version that this program speaks, reported wherever etcd reports its own.
+/// The etcd version that quoin implements. It is reported wherever etcd reports its own version.
 pub const ETCD_VERSION: &str = "3.7.1";
 
-/// The oldest cluster version that this program joins.
+/// The oldest cluster version that this server can join.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 
 /// The version of quoin itself.
 pub const QUOIN_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The commit this program was built from, when the build was told (`QUOIN_GIT_SHA`).
+/// The source commit, if `QUOIN_GIT_SHA` was set at build time.
 pub const GIT_SHA: &str = match option_env!("QUOIN_GIT_SHA") {
     Some(sha) => sha,
     None => "Not provided",
 };
 
-/// What stands where etcd names the Go release it was built with.
+/// The placeholder reported where etcd reports its Go version.
 pub const GO_VERSION: &str = "none (Rust)";
 
-/// Returns the operating system by the name Go gives it.
+/// Returns the operating system as a Go `GOOS` name.
 pub fn go_os() -> &'static str {
     match std::env::consts::OS {
         "macos" => "darwin",
@@ -32,7 +31,7 @@ pub fn go_os() -> &'static str {
     }
 }
 
-/// Returns the processor architecture by the name Go gives it.
+/// Returns the CPU architecture as a Go `GOARCH` name.
 pub fn go_arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -43,7 +42,7 @@ pub fn go_arch() -> &'static str {
     }
 }
 
-/// Returns what `etcd --version` prints: etcd's four lines, then quoin's own.
+/// Returns the output of `etcd --version`: etcd's four lines, followed by the quoin version.
 pub fn text() -> String {
     let (os, arch) = (go_os(), go_arch());
     format!(
@@ -60,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_is_what_tools_parse() {
+    fn version_output_has_etcd_format() {
         let text = text();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 5);

@@ -1,14 +1,14 @@
-//! Keys without their names: numbers that are the same for the same names.
+//! Anonymizes keys by replacing each path segment with a number. Equal segments get equal numbers.
 
 use std::collections::BTreeMap;
 
 use crate::Observed;
 
-/// What stands between the parts of most keys.
+/// The conventional separator between key segments.
 const SEPARATOR: u8 = b'/';
 
 impl Observed {
-    /// Returns the same with numbers instead of the names in keys.
+    /// Returns the observation with every key anonymized.
     pub(crate) fn without_names(mut self) -> Self {
         let mut names = Names::default();
         let hot = self.writes.as_mut().and_then(|writes| writes.hot.as_mut());
@@ -22,12 +22,12 @@ impl Observed {
     }
 }
 
-/// The parts of keys that were seen, with their numbers.
+/// The number assigned to each key segment seen so far.
 #[derive(Default)]
 struct Names(BTreeMap<Vec<u8>, usize>);
 
 impl Names {
-    /// Returns a key with numbers for its parts.
+    /// Returns `key` with each segment replaced by its number.
     fn hide(&mut self, key: &[u8]) -> Vec<u8> {
         let parts = key.split(|byte| *byte == SEPARATOR).map(|part| {
             if part.is_empty() {
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_parts_have_equal_numbers() {
+    fn equal_segments_get_equal_numbers() {
         let mut names = Names::default();
         assert_eq!(names.hide(b"/secrets/bob/token"), b"/1/2/3");
         assert_eq!(names.hide(b"/secrets/alice/"), b"/1/4/");

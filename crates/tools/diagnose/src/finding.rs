@@ -1,21 +1,21 @@
-//! One thing that is wrong, with the reasons to think so and what mends it.
+//! Findings: a problem, the evidence for it, and the steps to fix it.
 
 use serde::Serialize;
 
-/// Something that is wrong, or could be better.
+/// A problem in the cluster, or a possible improvement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What kind of fault it is; programs look at this one.
+    /// The machine-readable type of the problem.
     pub kind: Kind,
-    /// How soon somebody must act.
+    /// How urgently an operator must act.
     pub severity: Severity,
-    /// What is wrong, in a few words.
+    /// A short summary of the problem.
     pub what: String,
-    /// What was seen.
+    /// The observations that support the finding.
     pub why: Vec<String>,
-    /// What mends it, in this order.
+    /// The remediation steps, in order.
     pub mend: Vec<Step>,
-    /// Findings that this one probably follows from.
+    /// The kinds of other findings that probably caused this one.
     pub follows_from: Vec<Kind>,
 }
 
@@ -25,99 +25,99 @@ impl Finding {
         Self { kind, severity, what, why, mend: Vec::new(), follows_from: Vec::new() }
     }
 
-    /// Adds a command that helps; an empty one if only the note does.
+    /// Appends a remediation step. `command` is empty if the step is only a note.
     pub(crate) fn mend(mut self, command: impl Into<String>, note: impl Into<String>) -> Self {
         self.mend.push(Step { command: command.into(), note: note.into() });
         self
     }
 }
 
-/// A step towards a cluster that is well.
+/// One remediation step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Step {
-    /// A command line; empty if there is none for it.
+    /// A shell command to run, or empty if the step has none.
     pub command: String,
-    /// What it is good for, or where to run it.
+    /// The purpose of the step, or where to run the command.
     pub note: String,
 }
 
-/// How soon somebody must act.
+/// How urgently an operator must act on a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
-    /// Nobody must.
+    /// No action is required.
     Advice,
-    /// Before it gets worse.
+    /// Act before the problem gets worse.
     Warning,
-    /// Now.
+    /// Act immediately.
     Critical,
 }
 
-/// The kinds of findings. Where two are as urgent as each other, the earlier one comes first.
+/// The type of a finding. Findings of equal urgency are reported in declaration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Endpoints of more than one cluster were given.
+    /// The given endpoints belong to more than one cluster.
     ForeignEndpoint,
-    /// Clocks differ.
+    /// The members' clocks are not synchronized.
     ClockSkew,
-    /// A certificate is not valid any more.
+    /// A TLS certificate has expired.
     CertificateExpired,
-    /// A member does not answer.
+    /// A member does not respond.
     MemberDown,
-    /// A member lives, but cannot be asked from here.
+    /// A member is running, but this client cannot query it.
     MemberUnreachable,
-    /// A member was added and never came.
+    /// A member was added but never started.
     MemberNotStarted,
-    /// Members have different data.
+    /// The members' data is inconsistent (a CORRUPT alarm is active).
     Corrupt,
-    /// A member's disk has no room for what it must write next.
+    /// A member's disk lacks space for its next writes.
     DiskFull,
-    /// The database has reached its quota, and the cluster refuses writes.
+    /// The database has reached its quota, and the cluster rejects writes.
     NoSpace,
-    /// It soon will.
+    /// The database is close to its quota.
     QuotaNear,
-    /// Watchers have not got what happened.
+    /// Watchers are lagging behind the current revision.
     WatchersBehind,
-    /// Most writes go to one place.
+    /// Most writes go to one key prefix.
     HotPrefix,
-    /// Values are too large for a store of this kind.
+    /// Some values are larger than is advisable for etcd.
     LargeValue,
-    /// Syncs of the log take long.
+    /// WAL syncs are slow.
     SlowDisk,
-    /// Messages between members take long, or get lost.
+    /// The network between members has high latency or packet loss.
     SlowNetwork,
-    /// A member has nearly all connections or files that it may have.
+    /// A member is close to a limit on connections, open files or requests.
     LimitNear,
-    /// So many members are down that nothing can be written.
+    /// Too many members are down for the cluster to accept writes.
     QuorumLost,
-    /// Members know no leader.
+    /// Some members have no leader.
     NoLeader,
-    /// No further member may fail.
+    /// One more member failure would lose the quorum.
     NoRedundancy,
-    /// The leader changes often.
+    /// The leader changes frequently.
     LeaderChanges,
-    /// A member is far from the newest state.
+    /// A member's applied index is far behind the others.
     MemberLagging,
-    /// Much history is kept that nobody has compacted.
+    /// Many revisions have accumulated since the last compaction.
     LongHistory,
-    /// There are more leases than keys.
+    /// There are more leases than keys, which suggests that clients leak leases.
     ForgottenLeases,
-    /// Requests take long.
+    /// Requests are slow.
     SlowRequests,
-    /// Requests fail.
+    /// Requests are failing.
     FailingRequests,
-    /// Backups are turned on, but the newest one is too old.
+    /// Continuous backups are enabled, but the latest one is too old or missing.
     BackupStale,
-    /// A certificate ends within days.
+    /// A TLS certificate expires within days.
     CertificateEnding,
-    /// Much of the database's file is free.
+    /// Much of the database file is unused and could be reclaimed by defragmentation.
     FreeSpace,
     /// Members run different versions.
     VersionsDiffer,
-    /// A learner has caught up.
+    /// A learner has caught up and can be promoted.
     LearnerReady,
-    /// Two members are worse than one.
+    /// The cluster has two voters, so a failure of either one loses the quorum.
     TwoMembers,
 }
 
@@ -157,7 +157,8 @@ impl Kind {
         }
     }
 
-    /// Returns what brings this about. Each stands earlier in the list of kinds.
+    /// Returns the kinds that can cause this kind. Every cause is declared before its effects,
+    /// which `order::arrange` relies on.
     pub(crate) fn causes(self) -> &'static [Self] {
         match self {
             Self::CertificateExpired => &[Self::ClockSkew],

@@ -1,4 +1,4 @@
-//! The place that most writes go to.
+//! Finds the key prefix that receives most writes.
 
 use std::collections::BTreeMap;
 
@@ -6,35 +6,35 @@ use serde::{Serialize, Serializer};
 
 use crate::shell::word;
 
-/// What was written within some seconds.
+/// The writes seen during the observation period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Writes {
-    /// For how long was looked.
+    /// The length of the observation period.
     pub seconds: f64,
-    /// Changes of keys.
+    /// The number of key changes.
     pub count: u64,
-    /// The beginning that at least half of them have in common.
+    /// The prefix shared by at least half of the changes, if any.
     pub hot: Option<HotPrefix>,
 }
 
-/// What many written keys begin with.
+/// A key prefix that receives at least half of all writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HotPrefix {
-    /// The bytes that they have in common, or the whole key if it is a single one.
+    /// The common prefix, or the whole key if a single key is hot.
     #[serde(serialize_with = "shown")]
     pub prefix: Vec<u8>,
-    /// Changes of keys that begin with it.
+    /// The number of changes to keys with this prefix.
     pub count: u64,
-    /// The program that made most of them, as far as objects of Kubernetes say it.
+    /// The program that made most of the changes, if Kubernetes object metadata identifies it.
     pub writer: String,
 }
 
 impl Writes {
-    /// Finds the hot prefix among keys and how often each was written.
+    /// Finds the hot prefix, given the number of writes to each key.
     pub fn new(keys: &BTreeMap<Vec<u8>, u64>, seconds: f64) -> Self {
         let count = keys.values().sum();
         let (mut prefix, mut inside) = (Vec::new(), count);
-        // Byte by byte towards where at least half of all writes are.
+        // Extend the prefix one byte at a time while it still covers at least half of all writes.
         loop {
             let mut next: BTreeMap<u8, u64> = BTreeMap::new();
             for (key, writes) in keys.range(prefix.clone()..) {
@@ -51,7 +51,8 @@ impl Writes {
                 Some(_) | None => break,
             }
         }
-        // Half of a directory may share some letters, too; the directory says more.
+        // Cut the prefix back to a separator. Keys in a directory may share leading letters by
+        // chance, and the directory is more informative.
         let is_key = keys.get(&prefix).is_some_and(|writes| writes * 2 >= count);
         if !is_key && let Some(end) = prefix.iter().rposition(|byte| !byte.is_ascii_alphanumeric())
         {
@@ -60,7 +61,7 @@ impl Writes {
             let below = below.take_while(|(key, _)| key.starts_with(&prefix));
             inside = below.map(|(_, writes)| writes).sum();
         }
-        // What all keys begin with is no place among them.
+        // A prefix made only of separators, such as `/`, identifies nothing.
         let is_place = prefix.iter().any(u8::is_ascii_alphanumeric);
         let hot = HotPrefix { prefix, count: inside, writer: String::new() };
         Self { seconds, count, hot: is_place.then_some(hot) }
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn the_deepest_directory_with_half_of_the_writes_is_hot() {
+    fn deepest_directory_with_half_of_the_writes_is_hot() {
         check(&[], None);
         check(&[("/a/b/1", 5), ("/a/b/2", 5), ("/a/c", 3), ("/d", 7)], Some(("/a/b/", 10)));
         check(&[("/a/1", 1), ("/b/1", 1), ("/c/1", 1)], None);

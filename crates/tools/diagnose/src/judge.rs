@@ -1,6 +1,7 @@
-//! What can be wrong: one function for each kind of finding, or for kinds that exclude each other.
+//! The checks: one function for each kind of finding, or for a group of mutually exclusive kinds.
 //!
-//! Each looks at everything that was observed, and finds nothing where a member told nothing.
+//! Each check receives the whole observation. Data that a member did not report never causes a
+//! finding.
 
 mod backups;
 mod load;
@@ -11,7 +12,8 @@ mod times;
 
 use crate::{Finding, Kind, Observed};
 
-/// Finds what is wrong, in no order.
+/// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
+/// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
     const CHECKS: [fn(&Observed) -> Vec<Finding>; 24] = [
         members::foreign,

@@ -1,7 +1,6 @@
-//! Every setting has a test of what it does, or is on the page of those that do nothing.
+//! Checks that every setting either has a test of its effect or is documented as having none.
 //!
-//! The story: `--max-wals` was taken and did nothing, and nobody noticed, because a setting that is
-//! read into a field and never looked at is no error anywhere.
+//! The compiler cannot detect a setting that is parsed into a field but never used.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,8 +10,8 @@ use super::*;
 use crate::gates::FeatureGates;
 use crate::settings::ROWS;
 
-/// Settings that do something, and the test that shows it: a file below the root of the
-/// repository, and a function in it.
+/// Settings that have an effect, each with the test that covers it: a path relative to the
+/// repository root, and a function name.
 const EFFECTS: &[(&str, &str, &str)] = &[
     ("auto-tls", "tests/tests/tls.rs", "a_certificate_is_made_where_there_is_none"),
     ("backup-key-file", "tests/tests/point_in_time.rs", "s3_with_encryption_and_an_outage"),
@@ -80,7 +79,7 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     (
         "discovery-dial-timeout",
         "crates/server/server/src/boot/discovery.rs",
-        "the_client_does_what_the_flags_say",
+        "client_options_follow_the_flags",
     ),
     ("discovery-endpoints", "tests/tests/discovery.rs", "members_find_each_other_by_a_token"),
     (
@@ -96,19 +95,19 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     (
         "discovery-keepalive-time",
         "crates/server/server/src/boot/discovery.rs",
-        "the_client_does_what_the_flags_say",
+        "client_options_follow_the_flags",
     ),
     (
         "discovery-keepalive-timeout",
         "crates/server/server/src/boot/discovery.rs",
-        "the_client_does_what_the_flags_say",
+        "client_options_follow_the_flags",
     ),
     ("discovery-key", "tests/tests/discovery.rs", "a_service_with_tls_and_users_is_asked"),
     ("discovery-password", "tests/tests/discovery.rs", "a_service_with_tls_and_users_is_asked"),
     (
         "discovery-request-timeout",
         "crates/server/server/src/boot/discovery.rs",
-        "the_client_does_what_the_flags_say",
+        "client_options_follow_the_flags",
     ),
     (
         "discovery-srv",
@@ -232,19 +231,19 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Gates that switch something, and the test that shows it, as above.
+/// Feature gates that have an effect, each with the path and name of the test that covers it.
 const GATE_EFFECTS: &[(Feature, &str, &str)] = &[
     (Feature::CompactHashCheck, "tests/tests/members.rs", "members_compare_their_data"),
     (Feature::InitialCorruptCheck, "tests/tests/members.rs", "members_compare_their_data"),
     (
         Feature::LeaseCheckpoint,
         "crates/core/node/src/leases/tests.rs",
-        "a_leader_that_shall_not_checkpoint_leases_proposes_none",
+        "leader_proposes_no_lease_checkpoints_when_disabled",
     ),
     (
         Feature::SetMemberLocalAddr,
         "crates/server/peer/src/dialer.rs",
-        "connections_come_from_the_chosen_address",
+        "connections_use_configured_source_address",
     ),
 ];
 
@@ -259,7 +258,7 @@ fn assert_tested(what: &str, file: &str, function: &str) {
     assert!(text.contains(function), "{what}: {file} has no {function}");
 }
 
-/// Returns the name of a row: its flag, or its place in the file if it has no flag.
+/// Returns the name of each setting: its flag, or its file key if it has no flag.
 fn names() -> impl Iterator<Item = &'static str> {
     ROWS.iter().map(|row| if row.flag.is_empty() { row.key } else { row.flag })
 }
@@ -275,11 +274,15 @@ fn every_setting_is_accounted_for_once() {
     listed.sort_unstable();
     let all: BTreeSet<&str> = names().collect();
     let unknown: Vec<&&str> = listed.iter().filter(|name| !all.contains(**name)).collect();
-    assert_eq!(unknown, Vec::<&&str>::new(), "are no settings");
+    assert_eq!(unknown, Vec::<&&str>::new(), "listed names that are not settings");
     let twice: Vec<_> = listed.windows(2).filter(|pair| pair[0] == pair[1]).collect();
-    assert_eq!(twice, Vec::<&[&str]>::new(), "stand in two lists");
+    assert_eq!(twice, Vec::<&[&str]>::new(), "settings that are listed twice");
     let missing: Vec<&str> = all.into_iter().filter(|name| !listed.contains(name)).collect();
-    assert_eq!(missing, Vec::<&str>::new(), "have no test and are not on the page");
+    assert_eq!(
+        missing,
+        Vec::<&str>::new(),
+        "settings with no test that are not listed as having no effect"
+    );
 }
 
 #[test]
@@ -296,13 +299,19 @@ fn every_gate_is_accounted_for() {
 }
 
 #[test]
-fn the_page_lists_what_does_nothing() {
+fn docs_list_settings_without_effect() {
     let page = page();
     for setting in WITHOUT_EFFECT {
-        assert!(page.contains(&format!("`--{setting}`")), "{setting} is not on the page");
+        assert!(
+            page.contains(&format!("`--{setting}`")),
+            "{setting} is missing from docs/reference/settings.md"
+        );
     }
     for (setting, _, _) in EFFECTS {
-        assert!(!page.contains(&format!("| `--{setting}` |")), "{setting} does something");
+        assert!(
+            !page.contains(&format!("| `--{setting}` |")),
+            "{setting} has an effect but is documented as having none"
+        );
     }
 }
 

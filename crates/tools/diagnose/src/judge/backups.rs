@@ -1,4 +1,4 @@
-//! Backups that are missing or too old.
+//! Checks for missing or stale backups.
 
 use crate::{Finding, Kind, Observed};
 
@@ -7,15 +7,15 @@ const SHIPPED: &str = "quoin_backup_last_shipped_timestamp_seconds";
 const VERIFIED: &str = "quoin_backup_last_verified_timestamp_seconds";
 const FAILURES: &str = "quoin_backup_failures_total";
 
-/// A gauge, the age in minutes that it may have, and what it is the time of. The limits are far
-/// above the default intervals, because members do not export theirs.
+/// Each timestamp gauge, with its maximum age in minutes and a description. The limits are far
+/// above the default intervals, because members do not export their configured intervals.
 const AGES_MAX: [(&str, u64, &str); 3] = [
     (SHIPPED, 15, "changes were last shipped"),
     (SNAPSHOT, 48 * 60, "the newest snapshot was taken"),
     (VERIFIED, 48 * 60, "a test restore last succeeded"),
 ];
 
-/// Backups that are turned on, but would lose much if they were needed now.
+/// Reports a continuous backup that is enabled but stale or missing.
 pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
     // One member with a recent backup is enough.
     let highest = |name| {
@@ -23,7 +23,7 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
         values.reduce(f64::max)
     };
     let Some(failures) = highest(FAILURES) else { return Vec::new() };
-    // Zero stands for "not yet".
+    // A timestamp of zero means "never".
     let newest = |name| highest(name).filter(|time| *time > 0.0);
     let too_old = AGES_MAX.into_iter().filter_map(|(name, minutes_max, what)| {
         let minutes = (observed.time - newest(name)?) as u64 / 60;
@@ -41,8 +41,11 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
     }
     why.extend((failures > 0.0).then(|| format!("failed attempts: {failures}")));
     vec![
-        Finding::new(Kind::BackupStale, "the backup is too old, or missing", why)
-            .mend("etcdctl snapshot save backup.db", "makes a backup by hand now")
-            .mend("journalctl -u etcd -g backup", "on the members: why --backup-to fails"),
+        Finding::new(Kind::BackupStale, "the backup is stale or missing", why)
+            .mend("etcdctl snapshot save backup.db", "takes a manual backup now")
+            .mend(
+                "journalctl -u etcd -g backup",
+                "on the members: shows why --backup-to is failing",
+            ),
     ]
 }
