@@ -1,19 +1,18 @@
-//! Appends that this member sent as the leader and received as a follower, as etcd counts them for
-//! its v2 API.
+//! Statistics of the Raft append messages that this member sent as leader and received as follower,
+//! for etcd's v2 stats API.
 //!
-//! Invariants:
-//! - Who leads is known here from appends alone, and from this member's own election.
+//! This module learns the leader only from append messages and from this member's own election.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Appends that a rate is taken of.
+/// The number of recent appends from which a rate is computed.
 const SAMPLES: usize = 200;
-/// Without an append for this long there is no rate.
+/// No rate is reported if the last append is older than this.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The appends of one member.
+/// The append message statistics of one member.
 #[derive(Debug)]
 pub struct Appends(Mutex<Counted>);
 
@@ -27,49 +26,50 @@ struct Counted {
     received: Way,
 }
 
-/// What the last append made this member.
+/// This member's Raft role, as inferred from the last append message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendState {
-    /// It received one, or there was none yet.
+    /// The member last received an append, or has seen none yet.
     Follower,
-    /// It sent one, or was elected.
+    /// The member last sent an append, or was elected.
     Leader,
 }
 
-/// Appends in one direction.
+/// The append statistics for one direction (sent or received).
 #[derive(Debug, Default)]
 struct Way {
     count: u64,
-    /// When the last ones passed, and their bytes.
+    /// The time and size of the most recent appends.
     last: VecDeque<(Instant, usize)>,
     last_bytes: usize,
 }
 
-/// A look at the counts.
+/// A point-in-time copy of the append statistics.
 #[derive(Clone, Debug)]
 pub struct AppendReport {
-    /// When this process began.
+    /// The start time of this process.
     pub started: SystemTime,
-    /// What the last append made this member.
+    /// This member's role, as inferred from the last append.
     pub state: AppendState,
-    /// Who leads, if an append has told.
+    /// The leader's member ID, if known.
     pub leader: Option<u64>,
-    /// Since when that member leads.
+    /// The time at which the current leader was first seen.
     pub leader_since: SystemTime,
-    /// For how long, by a clock that nobody sets.
+    /// The time since `leader_since`, measured with the monotonic clock.
     pub leader_uptime: Duration,
-    /// Appends to others.
+    /// The appends sent to followers.
     pub sent: AppendRate,
-    /// Appends from leaders.
+    /// The appends received from leaders.
     pub received: AppendRate,
 }
 
-/// A look at one direction.
+/// The count and recent rate of appends in one direction.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct AppendRate {
-    /// Appends since the process began.
+    /// The number of appends since the process started.
     pub count: u64,
-    /// Appends and bytes per second of late.
+    /// The recent rate as (appends per second, bytes per second), or `None` if there are too few
+    /// recent appends.
     pub per_s: Option<(f64, f64)>,
 }
 
@@ -88,14 +88,14 @@ impl Default for Appends {
 }
 
 impl Appends {
-    /// Counts one that this member, the leader, sends.
+    /// Records an append that this member sent as leader.
     pub fn sent(&self, own_id: u64, bytes: usize) {
         let mut counted = self.lock();
         counted.lead(own_id);
         counted.sent.pass(Instant::now(), bytes);
     }
 
-    /// Counts one that a leader sent.
+    /// Records an append received from `leader`.
     pub fn received(&self, leader: u64, bytes: usize) {
         let mut counted = self.lock();
         counted.state = AppendState::Follower;
@@ -106,12 +106,12 @@ impl Appends {
         counted.received.pass(Instant::now(), bytes);
     }
 
-    /// Notes that this member was elected.
+    /// Records that this member was elected leader.
     pub fn elected(&self, own_id: u64) {
         self.lock().lead(own_id);
     }
 
-    /// Returns the counts.
+    /// Returns the current statistics.
     pub fn report(&self) -> AppendReport {
         let mut counted = self.lock();
         let now = Instant::now();
@@ -166,7 +166,7 @@ impl Way {
         }
         let span_s = last.saturating_duration_since(first).as_secs_f64();
         let (requests, bytes) = (self.last.len() as f64, self.last_bytes as f64);
-        // One append alone has no rate.
+        // A rate needs at least two appends at different times.
         let per_s = (span_s > 0.0).then(|| (requests / span_s, bytes / span_s));
         AppendRate { count: self.count, per_s }
     }
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_that_of_the_last_second() {
+    fn rate_resets_after_one_idle_second() {
         let begin = Instant::now();
         let at = |milliseconds| begin + Duration::from_millis(milliseconds);
         let mut way = Way::default();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leads_follows_from_appends() {
+    fn leader_is_inferred_from_appends() {
         let appends = Appends::default();
         assert_eq!(appends.report().leader, None);
         appends.received(7, 1);

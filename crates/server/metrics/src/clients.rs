@@ -1,8 +1,8 @@
-//! Requests by the API version that clients say they speak.
+//! Counts requests by the API version that the client reports.
 //!
-//! Versions are seldom new, so counting looks through a short list that is replaced when one is.
-//! After [`VERSIONS_MAX`] of them, others are counted together: a client must not be able to add
-//! lines to the page without end.
+//! New versions are rare, so the lookup scans a short copy-on-write list. After [`VERSIONS_MAX`]
+//! distinct versions, the rest share one series, so that clients cannot cause unbounded label
+//! cardinality.
 
 use std::sync::Arc;
 
@@ -12,25 +12,25 @@ use http::HeaderMap;
 use super::text::{Kind, Page};
 use super::value::Counter;
 
-/// The header with the version.
+/// The request header in which a client reports its API version.
 const VERSION_HEADER: &str = "client-api-version";
-/// A client that says none.
+/// The label for requests without a version header.
 const UNKNOWN: &str = "unknown";
-/// All versions for which there is no room.
+/// The label shared by versions that exceed the limits or are not valid text.
 const OTHERS: &str = "others";
-/// Versions that are counted by name.
+/// Maximum number of versions that get their own label.
 const VERSIONS_MAX: usize = 32;
-/// Bytes of a version that is counted by name.
+/// Maximum length of a version that gets its own label.
 const VERSION_BYTES_MAX: usize = 32;
 
-/// Requests by version.
+/// Request counters by client API version.
 #[derive(Debug)]
 pub struct Clients {
     known: ArcSwap<Vec<Arc<Version>>>,
     others: Arc<Version>,
 }
 
-/// One version, or all that are not counted by name.
+/// The request counters for one client API version, or for all overflow versions together.
 #[derive(Debug)]
 pub struct Version {
     name: String,
@@ -49,19 +49,19 @@ impl Version {
         Self { name: name.to_owned(), unary: Counter::default(), stream: Counter::default() }
     }
 
-    /// Counts a request.
+    /// Counts one unary or streaming request.
     pub fn count(&self, is_stream: bool) {
         if is_stream { &self.stream } else { &self.unary }.add(1);
     }
 }
 
 impl Clients {
-    /// Counts a request.
+    /// Counts one request under the API version in its headers.
     pub fn count(&self, headers: &HeaderMap, is_stream: bool) {
         self.version(headers).count(is_stream);
     }
 
-    /// Returns the version that a client says it speaks.
+    /// Returns the counters for the API version in `headers`, registering the version if it is new.
     pub fn version(&self, headers: &HeaderMap) -> Arc<Version> {
         let named = headers.get(VERSION_HEADER).map_or(Ok(UNKNOWN), |value| value.to_str());
         let Some(name) = named.ok().filter(|name| name.len() <= VERSION_BYTES_MAX) else {
@@ -82,9 +82,9 @@ impl Clients {
         Arc::clone(version.unwrap_or(&self.others))
     }
 
-    /// Writes the family.
+    /// Writes `etcd_server_client_requests_total` to the page.
     pub fn write(&self, page: &mut Page) {
-        let help = "Requests by the API version of the client.";
+        let help = "Total number of client requests, by client API version.";
         let mut family = page.family(Kind::Counter, "etcd_server_client_requests_total", help);
         let known = self.known.load();
         let versions = known.iter().chain([&self.others]);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_cannot_add_lines_without_end() {
+    fn version_label_cardinality_is_bounded() {
         let clients = Clients::default();
         for number in 0..10 * VERSIONS_MAX {
             count(&clients, Some(&number.to_string()));

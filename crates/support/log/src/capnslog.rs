@@ -1,15 +1,16 @@
-//! Records as the lines of etcd 3.4 and older, `--logger=capnslog`: operators' eyes and scripts
-//! know them.
+//! Formats records like etcd 3.4 and earlier (`--logger=capnslog`), for operators and scripts that
+//! depend on that format.
 //!
 //! ```text
 //! 2006-01-02 15:04:05.000000 I | rafthttp: peer 286e74436b83a06a became active
 //! ```
 //!
-//! Time is local, the letter is the level (C E W N I D), then the package that spoke in etcd 3.4.
-//! One record can be several old lines. A record that had no old counterpart keeps its message and
-//! shows its fields behind it: `etcdserver: saved snapshot (snapshot-index=7)`.
+//! A line has the local time, a level letter (C, E, W, N, I or D), and the Go package that logged
+//! the message in etcd 3.4. One record can produce several lines. A record with no etcd 3.4
+//! equivalent keeps its message and appends its fields: `etcdserver: saved snapshot
+//! (snapshot-index=7)`.
 //!
-//! Not here: which record had which old lines (`old_lines`).
+//! See `old_lines` for the mapping from records to etcd 3.4 messages.
 
 use quoin_gocompat::{GoDuration, quote};
 use time::OffsetDateTime;
@@ -19,9 +20,9 @@ use super::encode::put;
 use super::old_lines::{Line, When, lines_of};
 use super::record::{Level, Record, Value};
 
-/// Appends the lines of `record` without the last line feed.
+/// Appends the lines for `record`, without a trailing newline.
 pub(super) fn encode(line: &mut String, record: &Record, now: OffsetDateTime) {
-    // Consensus writes whole sentences in both logs.
+    // Raft messages are complete sentences and are the same in both formats.
     if !record.logger.is_empty() {
         head(line, letter(record.level), record.logger, now);
         return clean(line, &record.message);
@@ -43,8 +44,8 @@ pub(super) fn encode(line: &mut String, record: &Record, now: OffsetDateTime) {
     }
 }
 
-/// Returns a line as programs without packages wrote it, with the time of now:
-/// `2006-01-02 15:04:05.000000 I | text`.
+/// Formats `text` with the current time and no package name, as etcd's older tools do: `2006-01-02
+/// 15:04:05.000000 I | text`.
 pub fn old_line(text: &str) -> String {
     let mut line = String::new();
     time_and_letter(&mut line, 'I', Clock::system().local_time());
@@ -75,7 +76,7 @@ fn letter(level: Level) -> char {
     }
 }
 
-/// Returns the package that stands for a file of ours when the table knows nothing better.
+/// Maps a quoin source file to the closest etcd 3.4 package, for records that are not in the table.
 fn package_of(file: &str) -> &'static str {
     const PLACES: [(&str, &str); 10] = [
         ("config/src/startup", "embed"),
@@ -93,7 +94,7 @@ fn package_of(file: &str) -> &'static str {
     place.map_or("etcdserver", |(_, package)| package)
 }
 
-/// Appends text that may come from a peer or a client: it must not begin a line of its own.
+/// Appends text with control characters escaped, so that a peer or client cannot forge a log line.
 fn clean(line: &mut String, text: &str) {
     for character in text.chars() {
         match character {
@@ -119,8 +120,8 @@ fn fields(line: &mut String, record: &Record) {
     }
 }
 
-/// Fills the places of an old line, `{key}` or `{key:form}`. Returns nothing if the record has not
-/// what the line speaks of.
+/// Substitutes the record's fields for the `{key}` and `{key:form}` placeholders of a template.
+/// Returns `None` if the template's condition is false or a field is missing.
 fn fill(old: &Line, record: &Record) -> Option<String> {
     let value_of = |key: &str| {
         let field = record.fields.iter().find(|(name, _)| *name == key);
@@ -149,18 +150,18 @@ fn fill(old: &Line, record: &Record) -> Option<String> {
     Some(text)
 }
 
-/// How a value is written.
+/// The format of a substituted field value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
-    /// As Go's `%v` does.
+    /// Like Go's `%v`.
     Plain,
-    /// As Go's `%q` does.
+    /// Like Go's `%q`.
     Quoted,
-    /// A list without brackets, divided by commas.
+    /// A comma-separated list without brackets.
     Commas,
-    /// A span of time in whole milliseconds.
+    /// A duration in whole milliseconds.
     Millis,
-    /// A URL without what stands behind its last slash.
+    /// A URL without its last path segment.
     Base,
 }
 
@@ -233,9 +234,9 @@ mod tests {
 
     const PEER: &str = "6f840018249f939b";
 
-    /// The lines were printed by etcd 3.4.23.
+    /// The expected lines were captured from etcd 3.4.23.
     #[test]
-    fn peers_read_as_in_etcd_34() {
+    fn peer_messages_match_etcd_34() {
         check(
             record!(Warn, "lost TCP streaming connection with remote peer",
                 "stream-reader-type" => "stream MsgApp v2", "local-member-id" => "1",
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_reads_as_in_etcd_34() {
+    fn startup_messages_match_etcd_34() {
         let urls = |url: &str| vec![url.to_owned()];
         check(
             record!(Info, "starting an etcd server",
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn consensus_speaks_for_itself() {
+    fn raft_messages_are_unchanged() {
         check(
             record!(Warn, "1 stepped down to follower since quorum is not active").named("raft"),
             &["W | raft: 1 stepped down to follower since quorum is not active"],
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_new_keeps_its_message_and_shows_its_fields() {
+    fn unmapped_record_keeps_its_message_and_fields() {
         let mut record = record!(Warn, "news", "a" => "b c", "list" => vec!["x".to_owned()],
             "n" => 1_u32, "took" => Duration::from_millis(1500));
         record.caller = Caller { file: "crates/server/peer/src/x.rs", line: 1 };
@@ -355,16 +356,16 @@ mod tests {
     }
 
     #[test]
-    fn a_tool_has_no_package() {
+    fn tool_line_has_no_package() {
         let line = old_line("ignoring v3 raft entry");
         let (time, text) = line.split_at("2006-01-02 15:04:05.000000".len());
         assert_eq!(text, " I | ignoring v3 raft entry\n");
         assert_eq!(time.find('.'), Some(19), "{time}");
     }
 
-    /// A name or an error that comes from outside cannot forge a line.
+    /// Untrusted text in a field must not be able to forge a log line.
     #[test]
-    fn a_line_feed_in_a_field_begins_no_line() {
+    fn newline_in_a_field_is_escaped() {
         let record = record!(Warn, "news", "error" => "x\n2020 E | raft: forged");
         assert_eq!(lines(&record).len(), 1);
     }
@@ -381,10 +382,10 @@ mod tests {
         );
     }
 
-    /// A message that is reworded in its room must be reworded in the table, or its old line is
-    /// lost.
+    /// If a log message is reworded in its own crate, the table must be updated too. Otherwise the
+    /// etcd 3.4 line is silently lost.
     #[test]
-    fn every_message_of_the_table_is_logged_somewhere() {
+    fn every_table_message_is_logged_somewhere() {
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let children = |dir| std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
         let mut text = String::new();
@@ -396,20 +397,20 @@ mod tests {
         }
         for old in TABLE {
             let message = format!("\"{}\"", old.message);
-            assert!(text.contains(&message), "nobody logs {message}");
+            assert!(text.contains(&message), "no crate logs {message}");
         }
         let messages: BTreeSet<&str> = TABLE.iter().map(|old| old.message).collect();
-        assert_eq!(messages.len(), TABLE.len(), "each message stands in the table once");
+        assert_eq!(messages.len(), TABLE.len(), "the table has duplicate messages");
     }
 
     fn read_sources(directory: &Path, text: &mut String) {
-        for entry in std::fs::read_dir(directory).expect("the sources are there") {
-            let path = entry.expect("the sources are there").path();
+        for entry in std::fs::read_dir(directory).expect("the sources are readable") {
+            let path = entry.expect("the sources are readable").path();
             if path.is_dir() {
                 read_sources(&path, text);
             } else if path.extension().is_some_and(|kind| kind == "rs") {
                 let source = std::fs::read_to_string(&path).expect("sources are text");
-                // A literal that goes on in the next line is one text.
+                // Join string literals that continue on the next line.
                 let mut lines = source.split("\\\n");
                 text.push_str(lines.next().unwrap_or_default());
                 for line in lines {

@@ -1,21 +1,23 @@
-//! The time in lines and in the names of files.
+//! The clock used for log timestamps and rotated file names.
 
 use std::time::SystemTime;
 
 use time::{OffsetDateTime, UtcOffset};
 
-/// What time it is, and how far local time is from UTC.
+/// A time source and the local UTC offset.
 #[derive(Clone, Copy)]
 pub struct Clock {
-    /// Returns the time.
+    /// Returns the current time.
     pub now: fn() -> SystemTime,
-    /// The offset lines are written with.
+    /// The UTC offset used in timestamps.
     pub offset: UtcOffset,
 }
 
 impl Clock {
-    /// Returns the clock of the machine. The offset is read once: it can be read safely only while
-    /// the process has one thread, so make the first logger before the first thread.
+    /// Returns the system clock with the current local offset.
+    ///
+    /// The offset can be read safely only while the process is single-threaded, so create the first
+    /// logger before spawning threads.
     pub fn system() -> Self {
         Self {
             now: SystemTime::now,
@@ -23,7 +25,7 @@ impl Clock {
         }
     }
 
-    /// Returns the time with its offset.
+    /// Returns the current time in the local offset.
     pub(crate) fn local_time(&self) -> OffsetDateTime {
         OffsetDateTime::from((self.now)()).to_offset(self.offset)
     }

@@ -1,4 +1,4 @@
-//! How a record becomes bytes: zap's JSON form and its console form; the old form is in `capnslog`.
+//! Encodes records in zap's JSON and console formats. See `capnslog` for the etcd 3.4 format.
 
 use std::fmt::Write as _;
 
@@ -8,20 +8,20 @@ use time::OffsetDateTime;
 use super::capnslog;
 use super::record::{Record, Value};
 
-/// The form of a line, `--log-format`.
+/// The log line format, set by `--log-format` and `--logger`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// One JSON object.
+    /// One JSON object per line.
     Json,
-    /// Columns divided by tabs, the fields as a JSON object in the last.
+    /// Tab-separated columns, with the fields as a JSON object in the last column.
     Console,
-    /// The same with the time in whole seconds, as `etcdutl` has it.
+    /// Like `Console`, with timestamps in whole seconds. Used by `etcdutl`.
     ShortConsole,
-    /// The lines of etcd 3.4 and older, `--logger=capnslog`.
+    /// The format of etcd 3.4 and earlier, `--logger=capnslog`.
     Capnslog,
 }
 
-/// Appends the line of `record` and its line feed to `line`.
+/// Appends the encoded `record` and a newline to `line`.
 pub(super) fn encode(line: &mut String, format: Format, record: &Record, now: OffsetDateTime) {
     match format {
         Format::Json => json(line, record, now),
@@ -57,7 +57,7 @@ fn json(line: &mut String, record: &Record, now: OffsetDateTime) {
     line.push('}');
 }
 
-/// Appends what stands behind the time.
+/// Appends the console columns that follow the timestamp.
 fn console(line: &mut String, record: &Record) {
     put(line, format_args!("\t{}\t", record.level.name()));
     if !record.logger.is_empty() {
@@ -73,7 +73,7 @@ fn console(line: &mut String, record: &Record) {
     }
 }
 
-/// Appends `"key":value`; `space` stands after each colon and comma.
+/// Appends `"key":value`, with `space` after each colon and comma.
 fn field(line: &mut String, key: &str, value: &Value, space: &str) {
     string(line, key);
     line.push(':');
@@ -104,7 +104,7 @@ fn string(line: &mut String, text: &str) {
     line.push('"');
 }
 
-/// Escapes quotes and control characters. `<`, `>` and `&` stay, as in zap.
+/// Appends JSON-escaped text. Like zap, leaves `<`, `>` and `&` unescaped.
 fn escape(line: &mut String, text: &str) {
     for character in text.chars() {
         match character {
@@ -121,7 +121,7 @@ fn escape(line: &mut String, text: &str) {
     }
 }
 
-/// Appends Go's layout `2006-01-02T15:04:05.000000Z0700`.
+/// Appends a timestamp in the Go layout `2006-01-02T15:04:05.000000Z0700`.
 fn timestamp(line: &mut String, now: OffsetDateTime) {
     seconds(line, now);
     put(line, format_args!(".{:06}", now.microsecond()));
@@ -134,7 +134,7 @@ fn seconds(line: &mut String, now: OffsetDateTime) {
     put(line, format_args!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}"));
 }
 
-/// Appends how far local time is from UTC; `colon` stands between hours and minutes.
+/// Appends the UTC offset, with `colon` between the hours and minutes.
 fn offset(line: &mut String, now: OffsetDateTime, colon: &str) {
     let offset_minutes = now.offset().whole_minutes();
     if offset_minutes == 0 {

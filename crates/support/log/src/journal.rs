@@ -1,13 +1,13 @@
-//! The journal of systemd: a datagram for each record.
+//! Output to the systemd journal, with one datagram per record.
 //!
 //! | field | value |
 //! |---|---|
-//! | `MESSAGE` | the line as an output has it |
-//! | `PRIORITY` | syslog's number for the level |
-//! | `PACKAGE` | the directory of the source, as in etcd |
-//! | `SYSLOG_IDENTIFIER` | the name of the program |
+//! | `MESSAGE` | the formatted log line |
+//! | `PRIORITY` | the syslog priority for the level |
+//! | `PACKAGE` | the directory of the source file, as in etcd |
+//! | `SYSLOG_IDENTIFIER` | the program name |
 //!
-//! A value with line feeds has its length before it.
+//! A value that contains newlines is sent with a length prefix.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -18,25 +18,25 @@ use quoin_gocompat::system_error;
 
 use super::record::{Level, Record};
 
-/// Where the journal listens.
+/// The path of journald's socket.
 pub(crate) const SOCKET: &str = "/run/systemd/journal/socket";
-/// How long a record may wait for the journal to take others.
+/// How long a send may block while journald's socket buffer is full.
 const SEND_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// A way to the journal.
+/// A socket for sending records to journald.
 #[derive(Debug)]
 pub(crate) struct Journal {
     socket: UnixDatagram,
-    /// Looked up for each record, because journald may recreate its socket.
+    /// The socket path. It is resolved on every send, because journald may recreate its socket.
     path: String,
     identifier: String,
 }
 
 impl Journal {
-    /// Looks for the journal at a socket.
+    /// Connects to the journald socket at `path`.
     ///
     /// # Errors
-    /// Returns etcd's text if there is none.
+    /// Returns etcd's error message if the connection fails.
     pub(crate) fn find(path: &str) -> Result<Self, String> {
         let socket = UnixDatagram::unbound().and_then(|socket| {
             socket.connect(path)?;
@@ -52,7 +52,7 @@ impl Journal {
         Ok(Self { socket, path: path.to_owned(), identifier: name.to_string_lossy().into_owned() })
     }
 
-    /// Sends a record, whose line is `line`.
+    /// Sends `record`, using the formatted `line` as its message.
     pub(crate) fn send(&self, record: &Record, line: &str) -> io::Result<()> {
         let priority = match record.level {
             Level::Debug => 7,
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_a_datagram_with_its_level() {
+    fn record_is_sent_as_a_datagram_with_its_priority() {
         let dir = std::env::temp_dir().join(format!("quoin-journal-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let path = dir.join("socket");

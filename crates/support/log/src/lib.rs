@@ -1,19 +1,20 @@
-//! Log lines in zap's form, because operators' pipelines and test tools read etcd's, or in the form
-//! of etcd 3.4 and older.
+//! Structured logging in etcd's formats, because operators' log pipelines and test tools parse
+//! them: zap's JSON and console formats, and the capnslog format of etcd 3.4 and earlier.
 //!
-//! A [`Record`] is a value: what is said, where, how gravely, with which fields. It is made with
-//! [`record!`] or written at once with [`info!`] and its siblings. The time is added
-//! when a [`Logger`] writes it, so everything before that is deterministic.
+//! A [`Record`] is a plain value with a level, source location, message and fields. Create one with
+//! [`record!`], or log it directly with [`info!`] and the other level macros. The [`Logger`] adds
+//! the timestamp when it writes the record, so code that only creates records stays deterministic.
 //!
 //! ```json
 //! {"level":"info","ts":"2006-01-02T15:04:05.000000Z","caller":"server/x.go:1","msg":"m","k":"v"}
 //! ```
 //!
 //! Invariants:
-//! - A line is one write. Logging never fails and never panics; a write error loses the line.
-//! - There is no colour and nothing but log lines on a log output, terminal or not.
+//! - Each line is written with one write call. Logging never fails or panics; a write error drops
+//!   the line.
+//! - A log output receives only log lines, without color, even if it is a terminal.
 //!
-//! Not here: what is worth a line, sampling.
+//! This crate does no sampling.
 
 mod capnslog;
 mod clock;
@@ -35,18 +36,18 @@ pub use rotated::{RotatedFile, Rotation};
 
 use std::sync::OnceLock;
 
-/// The logger of the process once the configuration is known.
+/// The global logger, installed once the configuration is parsed.
 static CONFIGURED: OnceLock<Logger> = OnceLock::new();
 
-/// The logger of the process until then: JSON lines from level info on standard error.
+/// The global logger before the configuration is parsed: JSON at level info, to standard error.
 static EARLY: OnceLock<Logger> = OnceLock::new();
 
-/// Makes `logger` the logger of the process. Only the first call counts: returns whether it did.
+/// Installs the global logger. Returns false, and does nothing, if one is already installed.
 pub fn install(logger: Logger) -> bool {
     CONFIGURED.set(logger).is_ok()
 }
 
-/// Returns the logger of the process.
+/// Returns the global logger.
 pub fn logger() -> &'static Logger {
     CONFIGURED.get().unwrap_or_else(early)
 }
@@ -56,12 +57,12 @@ pub fn early() -> &'static Logger {
     EARLY.get_or_init(Logger::early)
 }
 
-/// Writes a record to the logger of the process.
+/// Writes a record to the global logger.
 pub fn write(record: &Record) {
     logger().write(record);
 }
 
-/// Makes a [`Record`]: a level, a message, then `"key" => value` fields.
+/// Creates a [`Record`] from a level, a message and `"key" => value` fields.
 #[macro_export]
 macro_rules! record {
     ($level:ident, $message:expr $(, $key:literal => $value:expr)* $(,)?) => {
@@ -75,8 +76,8 @@ macro_rules! record {
     };
 }
 
-/// Writes a debug line: a message, then `"key" => value` fields, which are not evaluated when the
-/// level is off.
+/// Logs a message and `"key" => value` fields at debug level. The fields are not evaluated if the
+/// level is disabled.
 #[macro_export]
 macro_rules! debug {
     ($($record:tt)*) => {
@@ -86,7 +87,7 @@ macro_rules! debug {
     };
 }
 
-/// Writes an info line: a message, then `"key" => value` fields.
+/// Logs a message and `"key" => value` fields at info level.
 #[macro_export]
 macro_rules! info {
     ($($record:tt)*) => {
@@ -96,7 +97,7 @@ macro_rules! info {
     };
 }
 
-/// Writes a warning: a message, then `"key" => value` fields.
+/// Logs a message and `"key" => value` fields at warn level.
 #[macro_export]
 macro_rules! warn {
     ($($record:tt)*) => {
@@ -106,7 +107,7 @@ macro_rules! warn {
     };
 }
 
-/// Writes an error line: a message, then `"key" => value` fields.
+/// Logs a message and `"key" => value` fields at error level.
 #[macro_export]
 macro_rules! error {
     ($($record:tt)*) => {
@@ -116,8 +117,7 @@ macro_rules! error {
     };
 }
 
-/// Writes the last line of a process that gives up. It does not end the process: the caller does,
-/// with exit code 1.
+/// Logs a message at fatal level. Does not exit: the caller must then exit the process with code 1.
 #[macro_export]
 macro_rules! fatal {
     ($($record:tt)*) => {

@@ -1,4 +1,5 @@
-//! Where records go: the outputs of `--log-outputs`, filtered by level, one write a line.
+//! The logger: filters records by level and writes them to the `--log-outputs`, with one write per
+//! line.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -16,32 +17,32 @@ use super::journal::{self, Journal};
 use super::record::{Level, Record};
 use super::rotated::{RotatedFile, Rotation};
 
-/// The largest line buffer kept between lines; a longer line gives its memory back.
+/// Maximum capacity of the reused line buffer. A larger buffer is freed after the write.
 const KEPT_LINE_BYTES: usize = 64 << 10;
 
-/// One output of `--log-outputs`.
+/// A log destination from `--log-outputs`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Output {
     /// Standard error, also called `default`.
     Stderr,
     /// Standard output.
     Stdout,
-    /// A file that lines are appended to.
+    /// A file, opened for appending.
     File(PathBuf),
-    /// The journal of systemd.
+    /// The systemd journal.
     Journal,
 }
 
-/// What the configuration says about logging.
+/// The logging configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSettings {
-    /// Lines below this level are dropped.
+    /// The minimum level to log.
     pub level: Level,
-    /// The form of a line.
+    /// The line format.
     pub format: Format,
-    /// Every output gets every line.
+    /// The destinations. Each receives every line.
     pub outputs: BTreeSet<Output>,
-    /// How files are rotated; none for not at all.
+    /// The rotation settings for log files, or `None` to disable rotation.
     pub rotation: Option<Rotation>,
 }
 
@@ -54,7 +55,7 @@ impl Default for LogSettings {
 
 /// Writes records to its outputs.
 pub struct Logger {
-    /// A [`Level`] as its number.
+    /// The minimum [`Level`], stored as its discriminant.
     level: AtomicU8,
     format: Format,
     clock: Clock,
@@ -63,13 +64,14 @@ pub struct Logger {
 
 struct State {
     sinks: Vec<Box<dyn Write + Send>>,
-    /// The journal of systemd, which wants to know more than the line.
+    /// The systemd journal. It is not a plain sink, because it also needs the record's level and
+    /// caller.
     journal: Option<Journal>,
     line: String,
 }
 
 impl Logger {
-    /// Returns a logger to the given sinks, which should not buffer.
+    /// Creates a logger that writes to `sinks`, which should be unbuffered.
     pub fn new(
         level: Level,
         format: Format,
@@ -84,17 +86,17 @@ impl Logger {
         }
     }
 
-    /// Returns the logger that serves until the configuration is known.
+    /// Creates the logger used before the configuration is parsed.
     pub fn early() -> Self {
         let sinks = duplicate(std::io::stderr()).into_iter().collect();
         Self::new(Level::Info, Format::Json, Clock::system(), sinks)
     }
 
-    /// Opens the outputs.
+    /// Opens the configured outputs and creates a logger for them.
     ///
     /// # Errors
     ///
-    /// Returns etcd's text if a file cannot be opened for appending.
+    /// Returns etcd's error message if an output cannot be opened.
     pub fn open(settings: &LogSettings) -> Result<Self, String> {
         let clock = Clock::system();
         let mut sinks: Vec<Box<dyn Write + Send>> = Vec::new();
@@ -133,18 +135,18 @@ impl Logger {
         })
     }
 
-    /// Returns whether lines of this level are written.
+    /// Returns whether records at `level` are logged.
     pub fn enabled(&self, level: Level) -> bool {
         level as u8 >= self.level.load(Ordering::Relaxed)
     }
 
-    /// Drops the lines below this level from now on.
+    /// Sets the minimum level to log.
     pub fn set_level(&self, level: Level) {
         self.level.store(level as u8, Ordering::Relaxed);
     }
 
-    /// Writes a record unless its level is off. An output that fails loses the line and nothing
-    /// else: there is nowhere left to report it.
+    /// Writes a record if its level is enabled. Write errors are ignored, because there is nowhere
+    /// to report them, and do not affect the other outputs.
     pub fn write(&self, record: &Record) {
         if !self.enabled(record.level) {
             return;
@@ -157,7 +159,7 @@ impl Logger {
         for sink in sinks {
             drop(sink.write_all(line.as_bytes()));
         }
-        // What the journal does not take goes where it was before, as in etcd.
+        // Like etcd, fall back to standard error if the journal rejects the record.
         if let Some(journal) = journal
             && journal.send(record, line).is_err()
         {
@@ -169,13 +171,13 @@ impl Logger {
     }
 }
 
-/// Returns an unbuffered handle on a standard stream, or nothing if the process has none.
+/// Returns an unbuffered duplicate of a standard stream, or `None` if the stream is closed.
 fn duplicate(stream: impl AsFd) -> Option<Box<dyn Write + Send>> {
     let descriptor = stream.as_fd().try_clone_to_owned().ok()?;
     Some(Box::new(File::from(descriptor)))
 }
 
-/// Returns the file that an output names, which may be a URL as in etcd.
+/// Returns the file path for an output, which may be a `file://` URL, as in etcd.
 fn file_of(output: &Path) -> Result<PathBuf, String> {
     let text = output.to_string_lossy();
     let Some((scheme, rest)) = text.split_once(':') else { return Ok(output.to_owned()) };

@@ -1,29 +1,31 @@
-//! Which record of today is which line of etcd 3.4: one table, in the order of a member's life.
+//! The table that maps log messages to their etcd 3.4 equivalents, in order of a member's life
+//! cycle.
 //!
-//! A line stands in the log if the record has every field that it names. Texts, packages and levels
-//! were taken from etcd 3.4.23 as it runs.
+//! A line is emitted only if the record has every field that its template names. The texts,
+//! packages and levels were captured from a running etcd 3.4.23.
 //!
-//! Not here: how a line is written (`capnslog`), and raft's own lines, which are the same in both.
+//! Raft's messages are the same in both formats and need no entry. See `capnslog` for the
+//! formatting.
 
-/// The old lines of a record with this message.
+/// Maps one log message to its etcd 3.4 lines.
 pub(super) struct Old {
     pub(super) message: &'static str,
     lines: &'static [Line],
 }
 
-/// One old line.
+/// A template for one etcd 3.4 log line.
 pub(super) struct Line {
-    /// The level, if it is another than the record's.
+    /// The level letter, if it differs from the record's level.
     pub(super) letter: Option<char>,
     pub(super) package: &'static str,
-    /// The text, with the keys of fields in braces: `{key}`, or `{key:form}` with the form `q`
-    /// (quoted), `,` (a list divided by commas), `ms` (whole milliseconds) or `base` (a URL without
-    /// what stands behind its last slash).
+    /// The message, with field placeholders: `{key}` or `{key:form}`. The forms are `q` (quoted),
+    /// `,` (comma-separated list), `ms` (whole milliseconds) and `base` (URL without its last path
+    /// segment).
     pub(super) text: &'static str,
     pub(super) when: When,
 }
 
-/// When a line stands in the log, besides that its fields are there.
+/// An additional condition on the record's fields for emitting a line.
 pub(super) enum When {
     Always,
     Has(&'static str),
@@ -32,7 +34,7 @@ pub(super) enum When {
     Lacks(&'static str),
 }
 
-/// Returns the old lines of a message, in order.
+/// Returns the etcd 3.4 line templates for a message, in output order.
 pub(super) fn lines_of(message: &str) -> &'static [Line] {
     TABLE.iter().find(|old| old.message == message).map_or(&[], |old| old.lines)
 }
@@ -69,9 +71,9 @@ const SERVER: &str = "etcdserver";
 const SIGNALS: &str = "pkg/osutil";
 const WAL: &str = "wal";
 
-/// All of them.
+/// The mappings for all messages that have an etcd 3.4 equivalent.
 pub(super) const TABLE: &[Old] = &[
-    // The configuration.
+    // Configuration.
     old("initialized peer connections; fast-forwarding election ticks", &[line(
         SERVER,
         "{local-member-id} initialized peer connection; fast-forwarding {forward-ticks} ticks \
@@ -149,7 +151,7 @@ pub(super) const TABLE: &[Old] = &[
     .at('I')]),
     old("discovery failed", &[line(MAIN, "{error}")]),
     old("invalid TLS configuration", &[line(MAIN, "{error}")]),
-    // The way up.
+    // Startup.
     old("starting local member", &[line(
         SERVER,
         "starting member {local-member-id} in cluster {cluster-id}",
@@ -195,7 +197,7 @@ pub(super) const TABLE: &[Old] = &[
         "publish error: {error}",
     )
     .at('E')]),
-    // The members and their version.
+    // Membership and cluster version.
     old("recovered/added member from store", &[line(
         MEMBERS,
         "added member {recovered-remote-peer-id} {recovered-remote-peer-urls} to cluster \
@@ -267,7 +269,7 @@ pub(super) const TABLE: &[Old] = &[
         SERVER,
         "cannot get the version of member {remote-member-id} ({error})",
     )]),
-    // The peers.
+    // Peer transport.
     old("starting remote peer", &[line(PEERS, "starting peer {remote-peer-id}...")]),
     old("started HTTP pipelining with remote peer", &[line(
         PEERS,
@@ -430,7 +432,7 @@ pub(super) const TABLE: &[Old] = &[
         "successfully received and saved database snapshot [index: {incoming-snapshot-index}, \
          from: {remote-snapshot-sender-id}]",
     )]),
-    // At work.
+    // Normal operation.
     old("apply request took too long", &[
         line(
             SERVER,
@@ -505,7 +507,7 @@ pub(super) const TABLE: &[Old] = &[
         line(HEALTH, "/health error due to {output} (status code {status-code})"),
     ]),
     old("cut off the unsynced end of the log", &[line(WAL, "repairing {file}").at('N')]),
-    // The way down.
+    // Shutdown.
     old("received signal; shutting down", &[line(
         SIGNALS,
         "received {signal} signal, shutting down...",

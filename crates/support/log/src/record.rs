@@ -1,30 +1,30 @@
-//! What a log line says, as a value.
+//! Log records, levels and field values.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
 
-/// How grave a line is, in zap's order. A logger drops everything below its own level.
+/// The severity of a record, in zap's order. A logger drops records below its level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// For developers; off by default.
+    /// Detail for developers. Disabled by default.
     Debug,
-    /// What an operator may want to know.
+    /// A normal event that may interest an operator.
     Info,
-    /// What an operator should look at.
+    /// A condition that an operator should investigate.
     Warn,
-    /// Something failed.
+    /// An operation failed.
     Error,
-    /// A level of zap between error and panic that nothing here logs at; it can be a threshold.
+    /// zap's level between error and panic. Used only as a `--log-level` threshold.
     Dpanic,
-    /// A threshold above error.
+    /// zap's level below fatal. Used only as a `--log-level` threshold.
     Panic,
-    /// The process ends with this line.
+    /// The process exits after logging this record.
     Fatal,
 }
 
 impl Level {
-    /// Returns the name of the level as it stands in a line.
+    /// Returns the level's name as it appears in log lines.
     pub fn name(self) -> &'static str {
         match self {
             Self::Debug => "debug",
@@ -37,7 +37,7 @@ impl Level {
         }
     }
 
-    /// Reads the value of `--log-level`, in any case. Nothing at all means info, as in zap.
+    /// Parses a `--log-level` value, ignoring case. An empty string means info, as in zap.
     pub fn parse(text: &str) -> Option<Self> {
         let level = match text.to_ascii_lowercase().as_str() {
             "debug" => Self::Debug,
@@ -53,18 +53,18 @@ impl Level {
     }
 }
 
-/// The place in the source that made a record.
+/// The source location that created a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The path as `file!()` gives it.
+    /// The source path, from `file!()`.
     pub file: &'static str,
-    /// The line in that file.
+    /// The line number.
     pub line: u32,
 }
 
 impl fmt::Display for Caller {
-    /// Writes the last directory, the file and the line, as zap's short form does. `src` says
-    /// nothing, so the crate's own directory stands in for it.
+    /// Formats as `directory/file:line`, like zap's short caller. Skips `src`, so that the crate's
+    /// directory appears instead.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut last = self.file.rsplit('/').filter(|part| *part != "src");
         let file = last.next().unwrap_or(self.file);
@@ -75,20 +75,20 @@ impl fmt::Display for Caller {
     }
 }
 
-/// The value of a field, one variant for each form it takes in JSON.
+/// The value of a log field, with one variant per JSON representation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// A string.
     Text(Cow<'static, str>),
     /// A list of strings.
     Texts(Vec<String>),
-    /// True or false.
+    /// A boolean.
     Bool(bool),
-    /// A number.
+    /// A signed integer.
     Int(i64),
-    /// A number.
+    /// An unsigned integer.
     Uint(u64),
-    /// A span of time in nanoseconds, written as Go writes it: `"1m0s"`.
+    /// A duration in nanoseconds, formatted as in Go: `"1m0s"`.
     Nanos(i64),
 }
 
@@ -170,30 +170,30 @@ impl From<Duration> for Value {
     }
 }
 
-/// One log line without its time.
+/// A log entry. The logger adds the timestamp when it writes the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// How grave it is.
+    /// The severity.
     pub level: Level,
-    /// The name of the part that speaks, `raft` for instance; usually empty.
+    /// The name of the logging component, such as `raft`. Usually empty.
     pub logger: &'static str,
-    /// Where in the source it was made.
+    /// The source location that created the record.
     pub caller: Caller,
-    /// What happened.
+    /// The log message.
     pub message: Cow<'static, str>,
-    /// The particulars, in the order they are written.
+    /// The structured fields, in output order.
     pub fields: Vec<(&'static str, Value)>,
 }
 
 impl Record {
-    /// Returns the record with the name of the part that speaks.
+    /// Sets the name of the logging component.
     #[must_use]
     pub fn named(mut self, logger: &'static str) -> Self {
         self.logger = logger;
         self
     }
 
-    /// Returns the record with one more field at its end.
+    /// Appends a field.
     #[must_use]
     pub fn with(mut self, key: &'static str, value: impl Into<Value>) -> Self {
         self.fields.push((key, value.into()));

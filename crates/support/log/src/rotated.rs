@@ -1,11 +1,12 @@
-//! A log file that gives way to another one when it is full.
+//! Size-based log file rotation.
 //!
-//! A full file is renamed: `etcd.log` becomes `etcd-2026-01-02T15-04-05.000.log`, as etcd has it.
-//! A thread of its own then compresses and removes renamed files, as the settings say.
+//! A full file is renamed as in etcd: `etcd.log` becomes `etcd-2026-01-02T15-04-05.000.log`. A
+//! background thread then compresses and deletes rotated files according to the settings.
 //!
 //! Invariants:
-//! - A file has at most [`Rotation::max_bytes`], unless it cannot be renamed: nothing is lost then.
-//! - Only files with such a name are removed, and only those of this log.
+//! - A file is limited to [`Rotation::max_bytes`]. If the rename fails, the file keeps growing, so
+//!   no lines are lost.
+//! - Only files that match this log's rotated name pattern are deleted.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -22,43 +23,43 @@ use time::{Duration, OffsetDateTime, PrimitiveDateTime, UtcOffset};
 
 use crate::clock::Clock;
 
-/// The permissions of a first file, as in etcd.
+/// The permissions of a newly created log file, as in etcd.
 const MODE: u32 = 0o600;
 const COMPRESSED: &str = ".gz";
-/// The time in the name of a renamed file.
+/// The timestamp format in the names of rotated files.
 const TIME: &[BorrowedFormatItem<'_>] =
     format_description!("[year]-[month]-[day]T[hour]-[minute]-[second].[subsecond digits:3]");
 
-/// When a log file gives way, and what becomes of it.
+/// The rotation and retention settings for a log file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// The size of the largest file.
+    /// The maximum file size before rotation.
     pub max_bytes: u64,
-    /// Days after which a file is removed; 0 for never.
+    /// The number of days after which a rotated file is deleted. 0 means no age limit.
     pub max_age_days: u32,
-    /// The number of old files that are kept; 0 for all.
+    /// The number of rotated files to keep. 0 keeps all.
     pub max_backups: usize,
-    /// Whether names have local time instead of UTC.
+    /// Whether rotated file names use local time instead of UTC.
     pub uses_local_time: bool,
-    /// Whether old files are compressed.
+    /// Whether rotated files are compressed with gzip.
     pub compresses: bool,
 }
 
-/// A file that is renamed when it is full. One write is never divided between two files.
+/// A log file that is rotated when it is full. A single write is never split across files.
 pub struct RotatedFile {
     path: PathBuf,
     rotation: Rotation,
     clock: Clock,
     file: File,
     bytes: u64,
-    /// The time in the name of the file that was renamed last.
+    /// The timestamp in the name of the most recently rotated file.
     renamed_at: Option<OffsetDateTime>,
-    /// Held by the thread that looks after old files.
+    /// Serializes the background threads that compress and delete rotated files.
     upkeep: Arc<Mutex<()>>,
 }
 
 impl RotatedFile {
-    /// Opens the file, and makes it and its directory if they are not there.
+    /// Opens the file for appending, creating it and its directory if necessary.
     pub fn open(path: &Path, rotation: Rotation, clock: Clock) -> io::Result<Self> {
         if let Some(directory) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             fs::create_dir_all(directory)?;
@@ -69,11 +70,11 @@ impl RotatedFile {
         Ok(Self { path: path.to_owned(), rotation, clock, file, bytes, renamed_at: None, upkeep })
     }
 
-    /// Opens the path again if another program has removed, renamed or replaced the file. Returns
-    /// whether it did. A renamed file stays in use if the path cannot be opened.
+    /// Reopens the path if another process has removed, renamed or replaced the file, and returns
+    /// whether it did. If the path cannot be opened, keeps writing to the renamed file.
     ///
     /// # Errors
-    /// If the file is deleted and cannot be created again, so that writes would be lost.
+    /// Fails if the file was deleted and cannot be recreated, because writes would then be lost.
     pub fn reopen_if_moved(&mut self) -> io::Result<bool> {
         let open = self.file.metadata()?;
         if !open.is_file() {
@@ -81,9 +82,9 @@ impl RotatedFile {
         }
         let is_same = |found: fs::Metadata| (found.dev(), found.ino()) == (open.dev(), open.ino());
         if fs::metadata(&self.path).is_ok_and(is_same) {
-            // It may have been truncated.
+            // Refresh the size, because another process may have truncated the file.
             self.bytes = open.len();
-            // A link such as /dev/stdout still leads to a deleted file.
+            // A link such as `/dev/stdout` can still resolve to a deleted file.
             let deleted = || io::Error::new(io::ErrorKind::NotFound, "the file was deleted");
             return if open.nlink() > 0 { Ok(false) } else { Err(deleted()) };
         }
@@ -95,17 +96,18 @@ impl RotatedFile {
         Ok(true)
     }
 
-    /// Renames the file and begins another one.
+    /// Renames the current file, opens a new one and starts the background cleanup.
     fn rotate(&mut self) -> io::Result<()> {
         let now = self.clock.local_time();
         let now = if self.rotation.uses_local_time { now } else { now.to_offset(UtcOffset::UTC) };
-        // A second file with the same millisecond in its name would replace the first.
+        // Keep timestamps unique: a second rotation in the same millisecond would overwrite the
+        // first file.
         let now = self.renamed_at.map_or(now, |last| now.max(last + Duration::MILLISECOND));
         self.renamed_at = Some(now);
         let names = Names::of(&self.path);
         let mode = self.file.metadata().map_or(MODE, |found| found.permissions().mode());
         match fs::rename(&self.path, self.path.with_file_name(names.backup(now))) {
-            // Somebody else has moved or removed it: then only the new one is missing.
+            // If another process already moved or removed the file, just create the new one.
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
         }
@@ -113,10 +115,10 @@ impl RotatedFile {
         self.bytes = 0;
         let (path, rotation) = (self.path.clone(), self.rotation.clone());
         let upkeep = Arc::clone(&self.upkeep);
-        // The next file that is full tries again if there is no thread now.
+        // If the thread cannot be spawned, the next rotation retries the cleanup.
         drop(std::thread::Builder::new().name("log-files".to_owned()).spawn(move || {
             let _turn = upkeep.lock().unwrap_or_else(PoisonError::into_inner);
-            // Nobody is left to tell: this is the log.
+            // Ignore errors: the logger has nowhere to report its own failures.
             drop(clean(&path, &rotation, now));
         }));
         Ok(())
@@ -126,7 +128,7 @@ impl RotatedFile {
 impl Write for RotatedFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.bytes > 0 && self.bytes + line.len() as u64 > self.rotation.max_bytes {
-            // One that cannot be renamed goes on.
+            // If rotation fails, keep writing to the current file.
             drop(self.rotate());
         }
         let written = self.file.write(line)?;
@@ -139,7 +141,7 @@ impl Write for RotatedFile {
     }
 }
 
-/// How the files of one log are called.
+/// The name pattern of one log's rotated files.
 struct Names {
     prefix: String,
     extension: String,
@@ -160,7 +162,8 @@ impl Names {
         format!("{}{time}{}", self.prefix, self.extension)
     }
 
-    /// Returns when a file was renamed; none if it is no old file of this log.
+    /// Returns the rotation time in a file name, or `None` if the name is not a rotated file of
+    /// this log.
     fn time_in(&self, name: &str) -> Option<PrimitiveDateTime> {
         let name = name.strip_suffix(COMPRESSED).unwrap_or(name);
         let time = name.strip_prefix(&self.prefix)?.strip_suffix(&self.extension)?;
@@ -168,7 +171,7 @@ impl Names {
     }
 }
 
-/// Removes and compresses old files.
+/// Deletes the rotated files that exceed the retention limits, and compresses the rest if enabled.
 fn clean(path: &Path, rotation: &Rotation, now: OffsetDateTime) -> io::Result<()> {
     let names = Names::of(path);
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -179,7 +182,8 @@ fn clean(path: &Path, rotation: &Rotation, now: OffsetDateTime) -> io::Result<()
             found.push((time, entry.path()));
         }
     }
-    // The newest first. One that is being compressed counts once with its copy.
+    // Sort newest first. A file and its partial compressed copy have the same timestamp and count
+    // as one.
     found.sort_by(|one, other| other.cmp(one));
     let now = PrimitiveDateTime::new(now.date(), now.time());
     let days = i64::from(rotation.max_age_days);
@@ -196,7 +200,7 @@ fn clean(path: &Path, rotation: &Rotation, now: OffsetDateTime) -> io::Result<()
             kept.push(file);
         }
     }
-    // Only when the others are gone: on a full disk nothing can be compressed before.
+    // Compress after deleting, because on a full disk compression needs the freed space.
     kept.iter().fold(done, |done, file| done.and(compress(file)))
 }
 
@@ -204,7 +208,7 @@ fn is_compressed(file: &Path) -> bool {
     file.as_os_str().as_encoded_bytes().ends_with(COMPRESSED.as_bytes())
 }
 
-/// Puts a compressed file in the place of a file. It is whole before the other one goes.
+/// Replaces a file with a gzip copy. The copy is synced before the original is removed.
 fn compress(path: &Path) -> io::Result<()> {
     let mut from = File::open(path)?;
     let mode = from.metadata()?.permissions().mode();
@@ -238,11 +242,12 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_renamed_compressed_and_in_the_end_removed() {
+    fn full_file_is_rotated_compressed_and_eventually_deleted() {
         let dir = std::env::temp_dir().join(format!("quoin-rotated-{}", std::process::id()));
         fs::remove_dir_all(&dir).ok();
         let path = dir.join("logs/etcd.log");
-        // Files that filled up within one millisecond once replaced each other.
+        // Use a frozen clock to check that rotations within one millisecond do not overwrite each
+        // other.
         let clock = Clock { now: || SystemTime::UNIX_EPOCH, offset: UtcOffset::UTC };
         let mut file = RotatedFile::open(&path, rotation(), clock).unwrap();
         let other = dir.join("logs/etcd-other.log");
@@ -280,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn only_files_with_a_time_are_old_ones() {
+    fn only_timestamped_names_match_rotated_files() {
         let names = Names::of(Path::new("/x/etcd.log"));
         assert!(names.time_in("etcd-2026-01-02T15-04-05.000.log").is_some());
         assert!(names.time_in("etcd-2026-01-02T15-04-05.000.log.gz").is_some());

@@ -1,4 +1,4 @@
-//! Golden lines: the bytes etcd's zap writes for the same record.
+//! Golden tests: the output must match what etcd's zap logger writes for the same record.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use time::UtcOffset;
 use super::*;
 use crate::record;
 
-/// Keeps what is written to it, one element a write.
+/// A sink that records each write call as a separate string.
 #[derive(Clone, Default)]
 struct Writes(Arc<Mutex<Vec<String>>>);
 
@@ -42,7 +42,7 @@ fn logger(level: Level, format: Format, offset: UtcOffset) -> (Logger, Writes) {
     (Logger::new(level, format, clock, vec![Box::new(writes.clone())]), writes)
 }
 
-/// A record from a known place.
+/// Gives a record a fixed source location.
 fn at(mut record: Record) -> Record {
     record.caller = Caller { file: "crates/server/server/src/config.rs", line: 7 };
     record
@@ -58,7 +58,7 @@ fn check(format: Format, record: Record, line: &str) {
 const HEAD: &str = r#""ts":"2006-01-02T15:04:05.000042Z""#;
 
 #[test]
-fn a_json_line_is_zaps() {
+fn json_line_matches_zap() {
     check(
         Format::Json,
         record!(Info, "ready to serve client requests"),
@@ -91,7 +91,7 @@ fn a_json_line_is_zaps() {
 }
 
 #[test]
-fn a_message_cannot_break_its_line() {
+fn newlines_and_quotes_are_escaped() {
     check(
         Format::Json,
         record!(Error, "a\"b\\c\nd\re\tf\u{1}", "k" => "\n"),
@@ -102,7 +102,7 @@ fn a_message_cannot_break_its_line() {
 }
 
 #[test]
-fn a_console_line_is_zaps() {
+fn console_line_matches_zap() {
     check(
         Format::Console,
         record!(Info, "Running: ", "args" => vec!["a".to_owned(), "b".to_owned()], "n" => 1),
@@ -116,14 +116,14 @@ fn a_console_line_is_zaps() {
 }
 
 #[test]
-fn a_tool_shows_whole_seconds() {
+fn short_console_format_uses_whole_seconds() {
     let record = record!(Info, "done", "path" => "a \"b\"", "size" => 3);
     let columns = "\tinfo\tserver/config.rs:7\tdone\t{\"path\": \"a \\\"b\\\"\", \"size\": 3}";
     check(Format::ShortConsole, record, &format!("2006-01-02T15:04:05Z{columns}"));
 }
 
 #[test]
-fn local_time_carries_its_offset() {
+fn local_time_includes_its_offset() {
     for (hours, minutes, text) in
         [(1, 0, "16:04:05.000042+0100"), (-3, -30, "11:34:05.000042-0330")]
     {
@@ -147,7 +147,7 @@ fn lines_below_the_level_are_dropped() {
 }
 
 #[test]
-fn an_output_that_fails_does_not_harm_the_others() {
+fn failing_output_does_not_affect_other_outputs() {
     struct Broken;
     impl Write for Broken {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
@@ -166,7 +166,7 @@ fn an_output_that_fails_does_not_harm_the_others() {
 }
 
 #[test]
-fn levels_are_read_in_any_case() {
+fn levels_are_case_insensitive() {
     let cases = [
         ("debug", Some(Level::Debug)),
         ("", Some(Level::Info)),
@@ -182,7 +182,7 @@ fn levels_are_read_in_any_case() {
 }
 
 #[test]
-fn the_caller_is_short_and_without_src() {
+fn caller_is_shortened_and_omits_src() {
     let cases = [
         ("crates/server/server/src/config.rs", "server/config.rs:1"),
         ("crates/server/server/src/config/flags.rs", "config/flags.rs:1"),
@@ -194,7 +194,7 @@ fn the_caller_is_short_and_without_src() {
 }
 
 #[test]
-fn a_file_is_appended_to_and_a_missing_directory_is_named() {
+fn file_output_appends_and_reports_a_missing_directory() {
     let path = std::env::temp_dir().join(format!("quoin-log-{}", std::process::id()));
     std::fs::write(&path, "before\n").expect("the directory can be written to");
     let outputs = std::collections::BTreeSet::from([Output::File(path.clone())]);
@@ -211,9 +211,9 @@ fn a_file_is_appended_to_and_a_missing_directory_is_named() {
     assert_eq!(Logger::open(&settings).err().as_deref(), Some(reason));
 }
 
-/// `--log-outputs=http://host` was taken for the name of a file.
+/// An output such as `--log-outputs=http://host` must be rejected, not treated as a file name.
 #[test]
-fn an_output_may_be_the_url_of_a_file() {
+fn output_urls_must_use_the_file_scheme() {
     let refused = |output: &str| {
         let outputs = std::collections::BTreeSet::from([Output::File(output.into())]);
         Logger::open(&LogSettings { outputs, ..LogSettings::default() }).err().unwrap_or_default()

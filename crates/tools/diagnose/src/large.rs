@@ -1,37 +1,37 @@
-//! Values that are too large for a store of this kind.
+//! Tracks the largest values seen in a scan of the keyspace.
 
 use serde::{Serialize, Serializer};
 
 use crate::shell::word;
 
-/// From how many bytes on a value is large: a request may have 1.5 MiB.
+/// The size at which a value counts as large. The default request size limit is 1.5 MiB.
 const LARGE_BYTES: u64 = 500_000;
-/// Large values that are remembered.
+/// The number of large values kept for the report.
 const REMEMBERED_MAX: usize = 5;
 
-/// The values that were looked at.
+/// Size statistics of the values examined.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Values {
-    /// How many.
+    /// The number of values examined.
     pub count: u64,
-    /// How many of them are large.
+    /// The number of values that are large.
     pub large: u64,
-    /// The largest of those, the largest first.
+    /// The largest of the large values, in descending order of size.
     pub largest: Vec<LargeValue>,
 }
 
-/// A large value.
+/// The key and size of a large value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct LargeValue {
-    /// Its key.
+    /// The value's key.
     #[serde(serialize_with = "shown")]
     pub key: Vec<u8>,
-    /// Its length.
+    /// The value's size in bytes.
     pub bytes: u64,
 }
 
 impl Values {
-    /// Looks at a value.
+    /// Records that the value of `key` has a size of `bytes`.
     pub fn add(&mut self, key: &[u8], bytes: usize) {
         self.count += 1;
         let bytes = bytes as u64;
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_are_remembered() {
+    fn largest_values_are_kept() {
         let mut values = Values::default();
         for size in [3, 499_999, 500_000, 700_000, 600_000, 900_000, 800_000, 650_000] {
             values.add(size.to_string().as_bytes(), size);

@@ -1,15 +1,15 @@
-//! What is wrong with a cluster, judged from what was observed of it.
+//! Diagnoses problems in a cluster from a set of observations.
 //!
-//! In reading order: [`Observed`] (what a command has seen, with the [`Metrics`] of each member),
-//! `judge` (one function for each kind of fault), `order` (causes before what follows from them),
-//! [`Diagnosis`] (the findings as text, as JSON, and as a file for a bug report).
+//! Suggested reading order: [`Observed`] (the input, with the [`Metrics`] of each member), `judge`
+//! (one check for each kind of problem), `order` (sorts causes before effects), [`Diagnosis`]
+//! (output as text, JSON or a bug report bundle).
 //!
 //! Invariants:
-//! - What a member did not tell is no reason for a finding.
-//! - A finding stands behind those that it follows from.
-//! - The file for a bug report holds no value and no name of a key.
+//! - Data that a member did not report never causes a finding.
+//! - A finding is listed after the findings that caused it.
+//! - The bug report bundle contains no values and no key names.
 //!
-//! Not here: connections, clocks and files; how long is looked at what.
+//! This crate does no I/O and reads no clock. `etcdctl diagnose` collects the observations.
 
 mod anonymous;
 mod finding;

@@ -1,19 +1,19 @@
-//! What a member counts and measures, in the text form of Prometheus.
+//! A parser for a member's metrics in the Prometheus text format.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// Most series that are read: members have some two thousand.
+/// Maximum number of series to read. A member exports about 2,000.
 const SERIES_MAX: usize = 20_000;
 
-/// Numbers by the name of their series, its labels included: `up{job="a"}`.
+/// Sample values by series name, including labels, such as `up{job="a"}`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(transparent)]
 pub struct Metrics(BTreeMap<String, f64>);
 
 impl Metrics {
-    /// Reads a page. Lines that are no sample say nothing.
+    /// Parses a metrics page, ignoring lines that are not samples.
     pub fn read(text: &str) -> Self {
         let samples = text.lines().filter(|line| !line.starts_with('#'));
         let samples = samples.filter_map(|line| {
@@ -23,7 +23,7 @@ impl Metrics {
         Self(samples.take(SERIES_MAX).collect())
     }
 
-    /// Returns whether there is nothing.
+    /// Returns whether there are no samples.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -42,8 +42,8 @@ impl Metrics {
         })
     }
 
-    /// Returns how many of all measurements of a histogram were longer than `limit_s`, as far as
-    /// its buckets can tell. Of the labels only those series count that have `wanted`.
+    /// Returns the total number of samples in a histogram and how many exceeded `limit_s`, rounded
+    /// up to the next bucket bound. Only series whose labels contain `wanted` are used.
     pub(crate) fn slow(&self, histogram: &str, wanted: &str, limit_s: f64) -> Slow {
         let mut slow = Slow::default();
         let mut nearest = f64::INFINITY;
@@ -57,13 +57,13 @@ impl Metrics {
                 slow.long = count;
             }
         }
-        // Buckets count what is shorter.
+        // Buckets are cumulative, so subtract to get the samples above the bound.
         slow.long = if nearest.is_finite() { slow.all - slow.long } else { 0.0 };
         slow
     }
 }
 
-/// Some measurements, and how many of them were long.
+/// A count of latency samples (`all`), and how many of them exceeded a threshold (`long`).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Slow {
     pub(crate) long: f64,
@@ -71,18 +71,19 @@ pub(crate) struct Slow {
 }
 
 impl Slow {
-    /// Returns those that came after `before`.
+    /// Returns the counts accumulated since the earlier reading `before`.
     pub(crate) fn since(self, before: Self) -> Self {
         Self { long: self.long - before.long, all: self.all - before.all }
     }
 
-    /// Returns the share of the long ones, 0 if there are fewer than `least` measurements.
+    /// Returns the fraction of slow samples, or 0 if there are fewer than `least` samples.
     pub(crate) fn share(self, least: f64) -> f64 {
         if self.all >= least && self.all > 0.0 { self.long / self.all } else { 0.0 }
     }
 }
 
-/// Returns the value of one of the labels. Those that are looked for have no quotes in them.
+/// Returns the value of the label `name`. Does not handle escaped quotes, which the labels used
+/// here never contain.
 pub(crate) fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
     let mut parts = labels.split("\",");
     parts.find_map(|part| Some(part.strip_prefix(name)?.strip_prefix("=\"")?.trim_end_matches('"')))
@@ -104,7 +105,7 @@ mod tests {
         worse x\n";
 
     #[test]
-    fn numbers_are_found_by_their_whole_name() {
+    fn values_are_found_by_exact_name() {
         let metrics = Metrics::read(PAGE);
         assert_eq!(metrics.value("process_resident_memory_bytes"), Some(23_109_632.0));
         assert_eq!(metrics.value("process"), None);
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn long_measurements_are_counted_by_the_next_bucket() {
+    fn slow_samples_are_counted_from_the_next_bucket() {
         let metrics = Metrics::read(PAGE);
         let slow = |wanted, limit| metrics.slow("rtt", wanted, limit);
         assert_eq!(slow("To=\"a\"", 0.1), Slow { long: 2.0, all: 5.0 });
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_found_by_their_whole_name() {
+    fn labels_are_found_by_exact_name() {
         assert_eq!(label("Local=\"a\",Remote=\"b\"", "Remote"), Some("b"));
         assert_eq!(label("Local=\"a\",Remote=\"b\"", "Local"), Some("a"));
         assert_eq!(label("Local=\"a\"", "Loc"), None);

@@ -1,81 +1,84 @@
-//! What was observed of a cluster within some seconds.
+//! The input of a diagnosis: data collected from a cluster over a few seconds.
 //!
-//! Everything here goes into the file for a bug report, so nothing here holds a value, and keys
-//! stand only in [`Writes`] and [`Values`], which can leave them out.
+//! All of it goes into the bug report bundle, so it must not contain stored values. Keys appear
+//! only in [`Writes`] and [`Values`], where they can be anonymized.
 
 use serde::{Serialize, Serializer};
 
 use crate::{Metrics, Values, Writes};
 
-/// What was observed of a cluster.
+/// All data collected from a cluster for a diagnosis.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Observed {
-    /// Seconds since 1970, by the clock of the machine that looked.
+    /// The time of the observation in Unix seconds, by the client's clock.
     pub time: f64,
-    /// Those of the member list; if no server gave one, the endpoints that were asked.
+    /// The members in the member list. If no server returned a list, one entry for each queried
+    /// endpoint.
     pub members: Vec<Member>,
-    /// Endpoints that belong to another cluster than the others.
+    /// Endpoints whose cluster ID differs from that of the other endpoints.
     pub foreign_endpoints: Vec<String>,
-    /// Alarms that are raised.
+    /// The active alarms.
     pub alarms: Vec<Alarm>,
-    /// How many keys there are.
+    /// The number of keys, if known.
     pub keys: Option<u64>,
-    /// How many leases there are.
+    /// The number of leases, if known.
     pub leases: Option<u64>,
-    /// What was written meanwhile.
+    /// The writes seen during the observation.
     pub writes: Option<Writes>,
-    /// The values that were looked at.
+    /// Size statistics of the values examined.
     pub values: Option<Values>,
-    /// The certificate that the command shows to servers.
+    /// The client certificate that the command presents to servers.
     pub certificates: Vec<Certificate>,
-    /// What could not be observed.
+    /// The data that could not be collected.
     pub gaps: Vec<Gap>,
 }
 
 impl Observed {
-    /// Returns the members that answered, with what they said of themselves.
+    /// Returns the members that responded, each with its reported status.
     pub(crate) fn answering(&self) -> impl Iterator<Item = (&Member, &Status)> {
         self.members.iter().filter_map(|member| Some((member, member.status.as_ref()?)))
     }
 }
 
-/// One member, as it was seen from outside.
+/// The data collected about one member.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Member {
-    /// Zero if no server said who it is.
+    /// The member ID, or zero if no server identified this member.
     #[serde(serialize_with = "hexadecimal")]
     pub id: u64,
-    /// Its name, or the endpoint if no server said who it is; empty if it has never started.
+    /// The member's name, or its endpoint if no server identified it. Empty if the member has never
+    /// started.
     pub name: String,
-    /// Whether it has no vote.
+    /// Whether the member is a learner (non-voting).
     pub is_learner: bool,
-    /// Where it was asked, or would be.
+    /// The client endpoint used to query the member.
     pub endpoint: String,
-    /// Whether a connection could be opened.
+    /// Whether a connection to the endpoint could be opened.
     pub takes_connections: bool,
-    /// Why it did not answer; empty if it did.
+    /// The error if the member did not respond, and empty otherwise.
     pub failure: String,
-    /// What it said of itself in the end.
+    /// The member's status at the end of the observation, or `None` if it did not respond.
     pub status: Option<Status>,
-    /// What it had counted in the beginning.
+    /// The member's metrics at the start of the observation.
     #[serde(skip)]
     pub before: Metrics,
-    /// What it had counted in the end.
+    /// The member's metrics at the end of the observation.
     pub metrics: Metrics,
-    /// How long small requests took that it answers alone, in milliseconds.
+    /// Latencies, in milliseconds, of small requests that the member serves without contacting its
+    /// peers.
     pub round_trips_ms: Vec<f64>,
-    /// How long reads took that need a majority, in milliseconds.
+    /// Latencies, in milliseconds, of linearizable reads, which need a quorum.
     pub reads_ms: Vec<f64>,
-    /// Why such a read failed; empty if none did.
+    /// The error of a failed linearizable read, or empty if none failed.
     pub read_failure: String,
-    /// How its clock differs from that of the machine that looked.
+    /// The offset of the member's clock from the client's clock.
     pub clock: Option<Clock>,
-    /// The certificates that it shows.
+    /// The TLS certificates that the member presents.
     pub certificates: Vec<Certificate>,
 }
 
 impl Member {
-    /// What it is called in texts.
+    /// Returns the name to use for this member in reports.
     pub(crate) fn title(&self) -> String {
         match self.name.as_str() {
             "" => format!("member {:x}", self.id),
@@ -83,86 +86,87 @@ impl Member {
         }
     }
 
-    /// Returns by how much a counter grew while it was looked at; none if it is not known.
+    /// Returns the increase of the counter `name` during the observation, or `None` if unknown.
     pub(crate) fn growth(&self, name: &str) -> Option<f64> {
         let growth = self.metrics.value(name)? - self.before.value(name)?;
-        // A process that started anew meanwhile counts from zero.
+        // A negative increase means that the process restarted and the counter was reset.
         (growth >= 0.0).then_some(growth)
     }
 }
 
-/// What a member says of itself. Zero stands for what it does not say.
+/// The status that a member reports. Fields that it does not report are zero.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Status {
-    /// The version that it runs.
+    /// The server version.
     pub version: String,
-    /// Who it says it is.
+    /// The member ID that the server reports.
     #[serde(serialize_with = "hexadecimal")]
     pub member_id: u64,
-    /// Zero if it knows no leader.
+    /// The leader's member ID, or zero if the member has no leader.
     #[serde(serialize_with = "hexadecimal")]
     pub leader: u64,
-    /// The newest revision.
+    /// The current revision.
     pub revision: u64,
-    /// The last entry that it has applied.
+    /// The index of the last applied Raft entry.
     pub applied_index: u64,
-    /// Bytes of its database.
+    /// The database size in bytes.
     pub db_bytes: u64,
-    /// Bytes of them that are in use.
+    /// The number of database bytes in use.
     pub db_used_bytes: u64,
-    /// Bytes that the database may have.
+    /// The database quota in bytes.
     pub quota_bytes: u64,
 }
 
-/// A state that a cluster is in until somebody ends it.
+/// An active cluster alarm.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Alarm {
-    /// Who raised it.
+    /// The ID of the member for which the alarm was raised.
     #[serde(serialize_with = "hexadecimal")]
     pub member_id: u64,
-    /// `NOSPACE`, `CORRUPT`, or a name that is not known here.
+    /// `NOSPACE`, `CORRUPT`, or the name of an unknown alarm type.
     pub name: String,
 }
 
-/// By how many seconds a clock is ahead of that of the machine that looked: servers tell the time
-/// in whole seconds, and an answer takes time.
+/// Bounds on how many seconds a member's clock is ahead of the client's. The offset is a range
+/// because servers report whole seconds and responses take time.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Clock {
-    /// At least.
+    /// The lower bound of the offset.
     pub low_s: f64,
-    /// At most.
+    /// The upper bound of the offset.
     pub high_s: f64,
 }
 
 impl Clock {
-    /// Returns what two observations of one clock say together.
+    /// Returns the intersection of two measurements of the same clock.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self { low_s: self.low_s.max(other.low_s), high_s: self.high_s.min(other.high_s) }
     }
 }
 
-/// A certificate and when it is valid, in seconds since 1970.
+/// A certificate's holder and validity period.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Certificate {
-    /// Who shows it.
+    /// The member or client that presents the certificate.
     pub holder: String,
-    /// From when on.
+    /// The start of the validity period, in Unix seconds.
     pub begins: u64,
-    /// Until when.
+    /// The expiry time, in Unix seconds.
     pub ends: u64,
 }
 
-/// Something that could not be observed.
+/// Data that could not be collected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Gap {
-    /// What.
+    /// A description of the missing data.
     pub what: String,
-    /// Why not.
+    /// The reason why collection failed.
     pub why: String,
 }
 
-/// Writes an ID as etcd's tools show it. Many readers of JSON would round a number.
+/// Serializes an ID in hexadecimal, as etcd's tools print it. Many JSON parsers would round a
+/// 64-bit number.
 fn hexadecimal<S: Serializer>(id: &u64, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&format!("{id:x}"))
 }

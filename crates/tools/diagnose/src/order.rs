@@ -1,14 +1,14 @@
-//! The order of findings: the most urgent first, and causes before what follows from them.
+//! Orders findings: the most urgent first, and causes before their effects.
 
 use std::cmp::Reverse;
 
 use crate::{Finding, Kind, Severity};
 
-/// Orders findings, and notes which of the others each one follows from.
+/// Sorts the findings and fills in `follows_from` for each.
 pub(crate) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
     let found: Vec<Kind> = findings.iter().map(|finding| finding.kind).collect();
-    // A cause is as urgent as the worst that follows from it. Causes stand earlier in the list of
-    // kinds, so one pass from its end reaches the causes of causes, too.
+    // A cause is as urgent as its most severe effect. Causes are declared before their effects, so
+    // one pass in reverse order also propagates urgency to indirect causes.
     findings.sort_by_key(|finding| Reverse(finding.kind));
     let mut urgency: Vec<(Kind, Severity)> = Vec::new();
     for finding in &mut findings {
@@ -34,13 +34,14 @@ mod tests {
     }
 
     #[test]
-    fn causes_come_first_and_are_as_urgent_as_what_follows() {
+    fn causes_come_first_and_inherit_urgency_of_effects() {
         for expected in [
             &[Kind::MemberDown, Kind::QuorumLost][..],
             &[Kind::MemberDown, Kind::NoRedundancy, Kind::LeaderChanges],
             &[Kind::NoSpace, Kind::FailingRequests],
             &[Kind::SlowDisk, Kind::LeaderChanges, Kind::SlowRequests],
-            // Slow disks are no reason to wake anybody, unless there is no leader because of them.
+            // A slow disk is only a warning, unless it causes a critical finding such as
+            // `NoLeader`.
             &[Kind::NoSpace, Kind::SlowDisk],
             &[Kind::NoSpace, Kind::SlowDisk, Kind::NoLeader, Kind::QuotaNear],
             &[Kind::ClockSkew, Kind::CertificateExpired, Kind::MemberDown],
@@ -53,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_names_those_that_it_follows_from() {
+    fn finding_lists_its_causes() {
         let kinds = [Kind::FailingRequests, Kind::SlowDisk, Kind::NoSpace];
         let findings = kinds.map(|kind| Finding::new(kind, "", Vec::new()));
         let last = arrange(findings.to_vec()).pop().unwrap();

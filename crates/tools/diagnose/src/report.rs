@@ -1,4 +1,4 @@
-//! What was found, as people and programs read it.
+//! Formats a diagnosis as text, JSON or a bug report bundle.
 
 use std::fmt;
 
@@ -8,14 +8,14 @@ use serde::Serialize;
 use crate::words::{count, list};
 use crate::{Finding, Gap, Observed, Severity, Step, judge, order};
 
-/// Everything that is wrong with a cluster, the first thing to mend first.
+/// The findings for a cluster, in the order in which they should be fixed.
 #[derive(Clone, Debug)]
 pub struct Diagnosis {
     observed: Observed,
     findings: Vec<Finding>,
 }
 
-/// What programs read.
+/// The JSON output of a diagnosis.
 #[derive(Serialize)]
 struct Summary<'a> {
     healthy: bool,
@@ -23,7 +23,7 @@ struct Summary<'a> {
     gaps: &'a [Gap],
 }
 
-/// What a bug report needs.
+/// The contents of a bug report bundle.
 #[derive(Serialize)]
 struct Bundle<'a> {
     /// The version of the tool.
@@ -33,18 +33,18 @@ struct Bundle<'a> {
 }
 
 impl Diagnosis {
-    /// Judges what was observed.
+    /// Runs all checks on an observation.
     pub fn new(observed: Observed) -> Self {
         let findings = order::arrange(judge::all(&observed));
         Self { observed, findings }
     }
 
-    /// Returns the findings, the first to mend first.
+    /// Returns the findings in the order in which they should be fixed.
     pub fn findings(&self) -> &[Finding] {
         &self.findings
     }
 
-    /// Returns whether nobody has to do anything.
+    /// Returns true if no finding is more severe than advice.
     pub fn is_healthy(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity == Severity::Advice)
     }
@@ -55,30 +55,27 @@ impl Diagnosis {
         json(serde_json::to_string(&Summary { healthy, findings, gaps }))
     }
 
-    /// Returns everything that was observed and found, as JSON for a bug report. There is no value
-    /// in it; keys are numbers, and the same names have the same numbers.
+    /// Returns the observations and findings as JSON for a bug report. The bundle contains no
+    /// values, and key segments are replaced consistently with numbers.
     pub fn bundle(&self, version: &str) -> String {
         let anonymous = Self::new(self.observed.clone().without_names());
         let Self { observed, findings } = &anonymous;
         json(serde_json::to_string_pretty(&Bundle { version, findings, observed }))
     }
 
-    /// Says by their numbers what a finding follows from; empty if from nothing.
+    /// Returns a suffix that lists the numbers of the findings that caused `finding`, or an empty
+    /// string.
     fn causes(&self, finding: &Finding) -> String {
         let causes = self.findings.iter().enumerate();
         let causes = causes.filter(|(_, cause)| finding.follows_from.contains(&cause.kind));
         let causes: Vec<String> = causes.map(|(index, _)| (index + 1).to_string()).collect();
-        if causes.is_empty() {
-            causes.concat()
-        } else {
-            format!(", follows from {}", list(&causes))
-        }
+        if causes.is_empty() { causes.concat() } else { format!(", caused by {}", list(&causes)) }
     }
 
     fn first_line(&self) -> String {
         let members = &self.observed.members;
         let answering = members.iter().filter(|member| member.status.is_some()).count();
-        let mut line = format!("{answering} of {} members answer", members.len());
+        let mut line = format!("{answering} of {} members responding", members.len());
         if let Some(keys) = self.observed.keys {
             line += &format!(", {}", count(keys, "key", "keys"));
         }
@@ -93,17 +90,18 @@ impl Diagnosis {
     }
 }
 
-/// The types here have names as keys, and no writer that fails.
+/// Unwraps a serialization result. Errors are not expected, because all map keys are strings and no
+/// serializer can fail.
 fn json(text: serde_json::Result<String>) -> String {
     text.unwrap_or_else(|error| format!("{{\"error\":{:?}}}", error.to_string()))
 }
 
-/// The findings for people.
+/// Formats the findings as human-readable text.
 impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.first_line())?;
         if self.findings.is_empty() {
-            writeln!(f, "nothing is wrong")?;
+            writeln!(f, "no problems found")?;
         }
         for (index, finding) in self.findings.iter().enumerate() {
             let severity = match finding.severity {
@@ -125,7 +123,7 @@ impl fmt::Display for Diagnosis {
             writeln!(f)?;
         }
         for Gap { what, why } in &self.observed.gaps {
-            writeln!(f, "not looked at: {} ({})", plain(what), plain(why))?;
+            writeln!(f, "not checked: {} ({})", plain(what), plain(why))?;
         }
         Ok(())
     }
@@ -138,7 +136,8 @@ fn line(step: &Step) -> String {
     }
 }
 
-/// A text without what a terminal obeys: names and errors come from servers.
+/// Escapes control characters, so that names and errors from a server cannot inject terminal escape
+/// sequences.
 fn plain(text: &str) -> String {
     let show =
         |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };

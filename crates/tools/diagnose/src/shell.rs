@@ -1,7 +1,7 @@
-//! Words of command lines that can be copied into a shell, whoever chose them: names of keys and
-//! endpoints may come from anybody.
+//! Shell quoting for suggested commands. Keys and endpoints are untrusted, and users paste these
+//! commands into a shell.
 
-/// Returns a word that a shell reads as these bytes, and that a terminal shows as text.
+/// Quotes `bytes` as a single shell word that contains only printable ASCII.
 pub(crate) fn word(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._-:=@%+,".contains(byte);
     let is_shown = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'\'';
@@ -15,7 +15,8 @@ pub(crate) fn word(bytes: &[u8]) -> String {
     let escaped = bytes.iter().map(|byte| match byte {
         b'\\' => "\\\\".to_owned(),
         byte if is_shown(byte) => char::from(*byte).to_string(),
-        // Three digits always, so that what follows does not belong to it.
+        // Always use three octal digits, so that a following digit is not read as part of the
+        // escape.
         byte => format!("\\{byte:03o}"),
     });
     format!("$'{}'", escaped.collect::<String>())
@@ -26,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_a_shell_or_a_terminal_obeys_is_left() {
+    fn shell_metacharacters_and_control_bytes_are_quoted() {
         for (bytes, expected) in [
             (&b"/registry/pods"[..], "/registry/pods"),
             (b"", "''"),

@@ -1,4 +1,5 @@
-//! Each fault in an otherwise healthy cluster: what is found, and in which order.
+//! Injects each fault into an otherwise healthy observation, and checks the findings and their
+//! order.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use super::*;
 const NOW: f64 = 1_800_000_000.0;
 const DAY: u64 = 24 * 3600;
 
-/// What a healthy member counts, with `seen` on top.
+/// Returns the metrics of a healthy member, overridden by the samples in `seen`.
 fn metrics(seen: &str) -> Metrics {
     let healthy = "quoin_build_info{version=\"1\"} 1\n\
         process_start_time_seconds 1799990000\n\
@@ -71,7 +72,8 @@ fn status(observed: &mut Observed, index: usize) -> &mut Status {
     observed.members[index].status.as_mut().unwrap()
 }
 
-/// Takes a member down. The others say whether they are connected with it.
+/// Marks a member as not responding. `linked` is 1 if its peers still report a connection to it,
+/// and 0 otherwise.
 fn down(observed: &mut Observed, index: usize, takes_connections: bool, linked: u64) {
     let gone = &mut observed.members[index];
     (gone.status, gone.takes_connections) = (None, takes_connections);
@@ -83,7 +85,7 @@ fn down(observed: &mut Observed, index: usize, takes_connections: bool, linked: 
     }
 }
 
-/// Asserts what is found in a cluster with a fault, the first to mend first.
+/// Applies `fault` to a healthy observation, and asserts the kinds and order of the findings.
 #[track_caller]
 fn check(fault: impl FnOnce(&mut Observed), expected: &[Kind]) -> Diagnosis {
     let mut observed = healthy();
@@ -94,24 +96,24 @@ fn check(fault: impl FnOnce(&mut Observed), expected: &[Kind]) -> Diagnosis {
     diagnosis
 }
 
-/// The same for what the second member counts.
+/// Like `check`, with the fault given as metric samples of the second member.
 #[track_caller]
 fn check_metrics(seen: &str, expected: &[Kind]) {
     check(|observed| observed.members[1].metrics = metrics(seen), expected);
 }
 
 #[test]
-fn a_healthy_cluster_is_told_so() {
+fn healthy_cluster_has_no_findings() {
     let diagnosis = check(|_| {}, &[]);
     assert!(diagnosis.is_healthy());
-    let expected = "3 of 3 members answer, 120 keys, 1.0 MB of 2.0 GB\nnothing is wrong\n";
+    let expected = "3 of 3 members responding, 120 keys, 1.0 MB of 2.0 GB\nno problems found\n";
     assert_eq!(diagnosis.to_string(), expected);
     assert_eq!(diagnosis.json(), r#"{"healthy":true,"findings":[],"gaps":[]}"#);
 }
 
-/// Versions before 3.6, and members whose metrics cannot be read, say less.
+/// Members before etcd 3.6, and members whose metrics are unreadable, report less data.
 #[test]
-fn what_is_not_told_is_no_fault() {
+fn missing_data_causes_no_findings() {
     check(
         |observed| {
             for member in &mut observed.members {
@@ -127,19 +129,19 @@ fn what_is_not_told_is_no_fault() {
 }
 
 #[test]
-fn members_that_do_not_answer() {
+fn unresponsive_members_are_reported() {
     let one = check(|it| down(it, 2, false, 0), &[Kind::MemberDown, Kind::NoRedundancy]);
     assert!(!one.is_healthy());
     let text = one.to_string();
     for expected in [
         "1. m3 is down (critical)\n   why   10.0.0.3:2379: connection refused\n",
-        "not connected with it either: m1 and m2\n",
-        "2. no further member may fail (warning, follows from 1)\n",
+        "these members are not connected to it either: m1 and m2\n",
+        "2. one more member failure would lose the quorum (warning, caused by 1)\n",
     ] {
         assert!(text.contains(expected), "{text}");
     }
     let hangs = check(|it| down(it, 2, true, 1), &[Kind::MemberDown, Kind::NoRedundancy]);
-    assert!(hangs.to_string().contains("m3 does not answer"), "{hangs}");
+    assert!(hangs.to_string().contains("m3 is not responding"), "{hangs}");
     check(|it| down(it, 2, false, 1), &[Kind::MemberUnreachable]);
     check(
         |it| {
@@ -167,7 +169,7 @@ fn members_that_do_not_answer() {
 }
 
 #[test]
-fn nobody_answers_who_the_members_are() {
+fn member_is_reported_down_without_a_member_list() {
     let diagnosis = check(
         |observed| {
             down(observed, 0, false, 0);
@@ -176,25 +178,25 @@ fn nobody_answers_who_the_members_are() {
         },
         &[Kind::MemberDown],
     );
-    assert!(diagnosis.to_string().starts_with("0 of 1 members answer"), "{diagnosis}");
+    assert!(diagnosis.to_string().starts_with("0 of 1 members responding"), "{diagnosis}");
 }
 
 #[test]
-fn members_that_are_not_what_they_should_be() {
+fn lag_version_learner_and_endpoint_problems_are_reported() {
     check(|it| status(it, 1).leader = 0, &[Kind::NoLeader]);
     check(|it| status(it, 1).applied_index = 30_000, &[Kind::MemberLagging]);
     check(|it| status(it, 1).version = "3.7.2".to_owned(), &[]);
     let versions = check(|it| status(it, 1).version = "3.6.1".to_owned(), &[Kind::VersionsDiffer]);
-    assert!(versions.is_healthy(), "an upgrade is no fault");
+    assert!(versions.is_healthy(), "an upgrade is not a fault");
     check(|it| it.members[2].is_learner = true, &[Kind::LearnerReady, Kind::TwoMembers]);
     check(|it| it.foreign_endpoints = vec!["h:1".to_owned()], &[Kind::ForeignEndpoint]);
 }
 
 #[test]
-fn leaders_that_do_not_last() {
+fn frequent_leader_changes_are_reported() {
     let changes = |count| format!("etcd_server_leader_changes_seen_total {count}\n");
     check_metrics(&changes(2), &[Kind::LeaderChanges]);
-    // It has run for less than three hours.
+    // The member has been running for less than three hours.
     let before = |count: u32| {
         let changes = changes(count);
         move |it: &mut Observed| {
@@ -207,11 +209,11 @@ fn leaders_that_do_not_last() {
 }
 
 #[test]
-fn alarms_and_quotas() {
+fn alarms_and_quota_usage_are_reported() {
     let alarm = |name: &str| Alarm { member_id: 2, name: name.to_owned() };
     let full = check(|it| it.alarms = vec![alarm("NOSPACE")], &[Kind::NoSpace]);
     assert!(full.to_string().contains("etcdctl compaction --physical 1000"), "{full}");
-    assert!(!full.to_string().contains(" defrag"), "ours gives space back by itself");
+    assert!(!full.to_string().contains(" defrag"), "quoin reclaims space automatically");
     check(|it| it.alarms = vec![alarm("CORRUPT")], &[Kind::Corrupt]);
     check(|it| status(it, 1).db_bytes = 1_490_000_000, &[]);
     check(|it| status(it, 1).db_bytes = 1_510_000_000, &[Kind::QuotaNear]);
@@ -227,7 +229,7 @@ fn alarms_and_quotas() {
 }
 
 #[test]
-fn a_full_database_comes_before_the_writes_that_fail() {
+fn full_database_is_listed_before_failing_requests() {
     let seen = "grpc_server_handled_total{grpc_code=\"ResourceExhausted\",grpc_type=\"unary\"} 9\n";
     check_metrics(seen, &[Kind::FailingRequests]);
     let alarm = Alarm { member_id: 2, name: "NOSPACE".to_owned() };
@@ -239,7 +241,7 @@ fn a_full_database_comes_before_the_writes_that_fail() {
 }
 
 #[test]
-fn what_is_stored() {
+fn long_history_leaked_leases_and_large_values_are_reported() {
     check(|it| status(it, 1).revision = 200_000, &[Kind::LongHistory]);
     check(
         |it| {
@@ -254,11 +256,11 @@ fn what_is_stored() {
         it.values.as_mut().unwrap().add(b"/small", 10);
     };
     let diagnosis = check(large, &[Kind::LargeValue]);
-    assert!(diagnosis.to_string().contains("$'/secrets/bob\\047s' has 1.0 MB"), "{diagnosis}");
+    assert!(diagnosis.to_string().contains("$'/secrets/bob\\047s' is 1.0 MB"), "{diagnosis}");
 }
 
 #[test]
-fn slow_disks_come_before_what_they_do() {
+fn slow_disk_is_listed_before_its_effects() {
     let syncs = |short: u32, all: u32| {
         format!(
             "etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"0.064\"}} {short}\n\
@@ -280,9 +282,9 @@ fn slow_disks_come_before_what_they_do() {
     );
 }
 
-/// A hung disk measures nothing.
+/// A hung disk adds no samples to the sync histogram.
 #[test]
-fn a_disk_that_hangs() {
+fn hung_disk_is_reported() {
     let writes_wait = |it: &mut Observed| {
         let waiting = metrics("etcd_server_proposals_pending 3\n");
         (it.members[1].before, it.members[1].metrics) = (waiting.clone(), waiting);
@@ -296,7 +298,7 @@ fn a_disk_that_hangs() {
 }
 
 #[test]
-fn full_disks() {
+fn full_disks_are_reported() {
     let available = |dir, bytes| format!("quoin_disk_available_bytes{{dir=\"{dir}\"}} {bytes}\n");
     check_metrics(&available("wal", 0), &[Kind::DiskFull]);
     check_metrics(&available("wal", 128_500_000), &[]);
@@ -304,7 +306,7 @@ fn full_disks() {
 }
 
 #[test]
-fn old_backups() {
+fn stale_backups_are_reported() {
     let backup = |snapshot_age_s: f64, shipped_age_s: f64, failures: u64| {
         format!(
             "quoin_backup_last_snapshot_timestamp_seconds {}\n\
@@ -322,7 +324,7 @@ fn old_backups() {
     check_metrics(&unverified, &[Kind::BackupStale]);
     let never = format!("{fresh}quoin_backup_last_verified_timestamp_seconds 0\n");
     check_metrics(&never, &[Kind::BackupStale]);
-    // The first snapshot is under way, or has failed.
+    // The first snapshot is either in progress or has failed.
     check_metrics(&backup(NOW, NOW, 0), &[]);
     check_metrics(&backup(NOW, NOW, 1), &[Kind::BackupStale]);
     let another_took_over = |it: &mut Observed| {
@@ -332,7 +334,7 @@ fn old_backups() {
 }
 
 #[test]
-fn stalled_reads_are_lost_packets_unless_something_else_explains_them() {
+fn unexplained_stalled_reads_indicate_packet_loss() {
     let stalls = || vec![2.0, 210.0, 2.0, 100.0, 420.0, 2.0, 205.0];
     let check_stalled = |other: &dyn Fn(&mut Observed), expected: &[Kind]| {
         let fault = |it: &mut Observed| {
@@ -354,18 +356,18 @@ fn stalled_reads_are_lost_packets_unless_something_else_explains_them() {
     check_stalled(&|it| it.members.iter_mut().for_each(|it| it.metrics = applies()), &both[1..]);
     let cut_off = |it: &mut Observed| {
         status(it, 2).leader = 0;
-        it.members[2].read_failure = "no answer in 3 s".to_owned();
+        it.members[2].read_failure = "no response in 3 s".to_owned();
     };
     check(cut_off, &[Kind::SlowNetwork, Kind::NoLeader, Kind::FailingRequests]);
     check(|it| it.members[0].reads_ms = vec![2100.0], &both);
-    // Members that are far apart are slow every time.
+    // Uniformly slow reads indicate distant members, not packet loss.
     check(|it| it.members[0].reads_ms = vec![70.0; 25], &[]);
 }
 
 #[test]
-fn slow_networks() {
+fn slow_networks_are_reported() {
     check(|it| it.members[1].round_trips_ms = vec![80.0; 10], &[Kind::SlowNetwork]);
-    // Everything is far from here.
+    // Equal latency to all members means that the client is distant.
     check(|it| it.members.iter_mut().for_each(|it| it.round_trips_ms = vec![80.0; 10]), &[]);
     let lossy = vec![1.0, 1.0, 201.0, 1.0, 202.0, 1.0, 1.0, 210.0, 1.0, 1.0];
     check(|it| it.members[1].round_trips_ms = lossy, &[Kind::SlowNetwork]);
@@ -375,7 +377,7 @@ fn slow_networks() {
 }
 
 #[test]
-fn load() {
+fn limits_slow_watchers_and_hot_prefixes_are_reported() {
     check_metrics("process_open_fds 900\nprocess_max_fds 1024\n", &[Kind::LimitNear]);
     check(
         |it| {
@@ -385,7 +387,7 @@ fn load() {
         },
         &[Kind::WatchersBehind],
     );
-    // It has just begun to watch.
+    // A watcher that is slow only in the second sample has just been created.
     check_metrics("etcd_debugging_mvcc_slow_watcher_total 2\n", &[]);
     let writes = |count| {
         let keys: BTreeMap<Vec<u8>, u64> =
@@ -398,12 +400,15 @@ fn load() {
 }
 
 #[test]
-fn clocks_and_certificates() {
+fn clock_skew_and_certificate_expiry_are_reported() {
     let clock = |low_s| Some(Clock { low_s, high_s: low_s + 1.1 });
     let skewed = check(|it| it.members[2].clock = clock(30.0), &[Kind::ClockSkew]);
-    assert!(skewed.to_string().contains("that of m3 is at least 30 s ahead of m1"), "{skewed}");
+    assert!(
+        skewed.to_string().contains("the clock of m3 is at least 30 s ahead of m1"),
+        "{skewed}"
+    );
     check(|it| it.members[2].clock = clock(1.5), &[]);
-    // This machine's own clock is wrong.
+    // An equal offset on all members means that the client's clock is wrong.
     check(|it| it.members.iter_mut().for_each(|it| it.clock = clock(30.0)), &[]);
     check(|it| it.members[1].certificates = vec![certificate("m2", 3)], &[Kind::CertificateEnding]);
     check(|it| it.certificates = vec![certificate("client.pem", 13)], &[Kind::CertificateEnding]);
@@ -417,7 +422,7 @@ fn clocks_and_certificates() {
 }
 
 #[test]
-fn a_bundle_has_no_names_of_keys() {
+fn bundle_contains_no_key_names() {
     let mut observed = healthy();
     observed.values.as_mut().unwrap().add(b"/secrets/bob", 1 << 20);
     let keys = BTreeMap::from([(b"/secrets/alice".to_vec(), 900)]);
@@ -432,7 +437,7 @@ fn a_bundle_has_no_names_of_keys() {
 }
 
 #[test]
-fn a_terminal_obeys_no_server() {
+fn control_characters_from_servers_are_escaped() {
     let name = "\x1b[2Jm\n".to_owned();
     let diagnosis = check(
         |it| {

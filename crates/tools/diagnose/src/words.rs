@@ -1,6 +1,6 @@
-//! Parts of sentences.
+//! Helpers for formatting lists and counts in English.
 
-/// Names in a sentence: `a, b and c`.
+/// Joins names as `a, b and c`.
 pub(crate) fn list(names: &[String]) -> String {
     match names {
         [] => String::new(),
@@ -9,7 +9,7 @@ pub(crate) fn list(names: &[String]) -> String {
     }
 }
 
-/// `1 key`, `2 keys`.
+/// Formats a number with the singular or plural noun: `1 key`, `2 keys`.
 pub(crate) fn count(number: u64, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
 }

@@ -1,4 +1,4 @@
-//! What slows a cluster down, and what it does to requests.
+//! Checks for slow disks, slow networks, overload, and slow or failing requests.
 
 use crate::metrics::{Slow, label};
 use crate::shell::word;
@@ -7,48 +7,52 @@ use crate::{Finding, Kind, Member, Metrics, Observed};
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 const PEER_ROUND_TRIPS: &str = "etcd_network_peer_round_trip_time_seconds";
 
-/// A sync may take so long, unless it is one of few: an election begins after a second, and
-/// followers sync before they answer.
+/// A disk is slow if at least the `_SHARE` fraction of its WAL syncs exceed the matching `_S`
+/// duration. Followers sync before they respond, and an election starts after one second.
 const SYNC_S: f64 = 0.064;
 const SYNC_SHARE: f64 = 0.5;
 const LONG_SYNC_S: f64 = 0.256;
 const LONG_SYNC_SHARE: f64 = 0.1;
-/// Syncs that say something of the disk: as many of these seconds, or of all since the start.
+/// Minimum number of syncs needed to judge a disk: during the observation, or since the member
+/// started.
 const RECENT_SYNCS_MIN: f64 = 4.0;
 const ALL_SYNCS_MIN: f64 = 20.0;
 
-/// A message to another member and back may take so long: heartbeats are sent each 100 ms.
+/// Threshold for a slow peer round trip. It equals the default heartbeat interval of 100 ms.
 const PEER_ROUND_TRIP_S: f64 = 0.1;
 const PEER_SHARE: f64 = 0.25;
 const PEER_ROUND_TRIPS_MIN: f64 = 4.0;
-/// A request that waits so long, among others that do not, was sent twice.
+/// A request delayed by this much, among otherwise fast requests, suggests a TCP retransmission.
 const REPEATED_MS: f64 = 190.0;
 const REPEATED_REQUESTS_MIN: f64 = 2.0;
-/// A member counts a request that takes this long as a slow apply, even a read.
+/// A member counts any request that takes this long as a slow apply, even a read.
 const SLOW_APPLY_MS: f64 = 100.0;
-/// How long the reads of one member may be stalled in all: less than two timeouts of TCP.
+/// Maximum total stall time for one member's reads: just under two TCP retransmission timeouts.
 const STALLED_MS_MAX: f64 = 380.0;
-/// A member whose every answer takes this long, and so many times as long as another's, is far.
+/// A member has high latency if its fastest response takes at least `FAR_MS`, and at least
+/// `FAR_TIMES` as long as another member's.
 const FAR_MS: f64 = 50.0;
 const FAR_TIMES: f64 = 10.0;
 
-/// The share of a limit from which on it is near.
+/// The fraction of a limit at which usage is reported as near the limit.
 const LIMIT_SHARE: f64 = 0.8;
-/// Writes a second, and the share of all of them, that make a place hot.
+/// A prefix is hot if it gets at least this many writes per second and this fraction of all writes.
 const HOT_WRITES: f64 = 100.0;
 const HOT_SHARE: f64 = 0.5;
-/// What every read of a member may take that needs a majority.
+/// A member is slow if all its linearizable reads take at least this long.
 const READ_MS: f64 = 500.0;
-/// Applied entries and reads that a member itself called slow meanwhile.
+/// The number of slow applies or slow read index requests during the observation that triggers a
+/// finding.
 const SLOW_REQUESTS: f64 = 3.0;
-/// Requests that failed meanwhile, and their share of all.
+/// The number of failed requests during the observation, and their fraction of all requests, that
+/// together trigger a finding.
 const FAILED_REQUESTS: f64 = 5.0;
 const FAILED_SHARE: f64 = 0.05;
 
-/// Disks that take long to make the log durable.
+/// Reports members whose WAL syncs are slow or hung.
 pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
     let why = observed.answering().filter_map(|(member, status)| {
-        // Without a leader, writes wait for that.
+        // Without a leader, pending proposals wait for an election, not for the disk.
         let hung = if status.leader == 0 { None } else { hung_disk(member) };
         hung.or_else(|| slow_disk(member))
     });
@@ -57,19 +61,22 @@ pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     vec![
-        Finding::new(Kind::SlowDisk, "a disk is slow to make writes durable", why)
-            .mend("iostat -x 1 5", "on its machine: who else uses the disk?")
-            .mend("", "give --data-dir (or --wal-dir) a local SSD that nothing else writes to"),
+        Finding::new(Kind::SlowDisk, "a disk is slow to sync writes", why)
+            .mend("iostat -x 1 5", "on the member's host: is another process using the disk?")
+            .mend("", "put --data-dir (or --wal-dir) on a dedicated local SSD"),
     ]
 }
 
-/// Says that no sync returns. Only those that have returned are measured.
+/// Returns evidence of a hung disk: proposals stayed pending while no sync completed. The sync
+/// histogram alone misses this, because it records only completed syncs.
 fn hung_disk(member: &Member) -> Option<String> {
     const WAITING: &str = "etcd_server_proposals_pending";
     let waiting = member.metrics.value(WAITING)?.min(member.before.value(WAITING)?);
     let syncs = |metrics: &Metrics| metrics.slow(SYNCS, "", SYNC_S).all;
     let is_hung = waiting > 0.0 && syncs(&member.metrics) == syncs(&member.before);
-    is_hung.then(|| format!("{}: no sync has ended while {waiting} writes wait", member.title()))
+    is_hung.then(|| {
+        format!("{}: no sync has completed while {waiting} writes are pending", member.title())
+    })
 }
 
 fn slow_disk(member: &Member) -> Option<String> {
@@ -77,8 +84,8 @@ fn slow_disk(member: &Member) -> Option<String> {
         let all = member.metrics.slow(SYNCS, "", limit_s);
         let recent = all.since(member.before.slow(SYNCS, "", limit_s));
         let (syncs, when) = match recent.all >= RECENT_SYNCS_MIN {
-            true => (recent, "just now"),
-            false => (all, "since its start"),
+            true => (recent, "during the check"),
+            false => (all, "since it started"),
         };
         let least = if syncs == all { ALL_SYNCS_MIN } else { RECENT_SYNCS_MIN };
         (syncs.share(least) >= share).then(|| {
@@ -89,7 +96,7 @@ fn slow_disk(member: &Member) -> Option<String> {
     look(LONG_SYNC_S, LONG_SYNC_SHARE).or_else(|| look(SYNC_S, SYNC_SHARE))
 }
 
-/// Members that messages reach late.
+/// Reports high latency or packet loss on the network to a member.
 pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
     let mut why = Vec::new();
     let members: Vec<&Member> = observed.answering().map(|(member, _)| member).collect();
@@ -99,10 +106,11 @@ pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
             let slow = member.metrics.slow(PEER_ROUND_TRIPS, &wanted, PEER_ROUND_TRIP_S);
             if slow.share(PEER_ROUND_TRIPS_MIN) >= PEER_SHARE {
                 let (from, to, Slow { long, all }) = (member.title(), peer.title(), slow);
-                why.push(format!("{from} to {to} and back: {long} of {all} took over 100 ms"));
+                why.push(format!("{from} to {to}: {long} of {all} round trips took over 100 ms"));
             }
         }
-        // What is true of all members is a matter of this machine's own network.
+        // Compare members with each other: latency common to all of them comes from this client's
+        // own network.
         let others = members.iter().filter(|other| other.id != member.id);
         if let Some(seen) = others.filter_map(|other| slower_than(member, other)).next() {
             why.push(seen);
@@ -113,23 +121,28 @@ pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     vec![
-        Finding::new(Kind::SlowNetwork, "the network to a member is slow, or loses packets", why)
-            .mend("ping -c 20 HOST", "from one machine to the other; `ip -s link` shows losses")
-            .mend("", "members far from each other need --heartbeat-interval, --election-timeout"),
+        Finding::new(
+            Kind::SlowNetwork,
+            "the network to a member is slow or is losing packets",
+            why,
+        )
+        .mend("ping -c 20 HOST", "between the members' hosts; `ip -s link` shows dropped packets")
+        .mend("", "for distant members, raise --heartbeat-interval and --election-timeout"),
     ]
 }
 
-/// Says that packets between members are lost. Their own probes are too rare to show that within
-/// seconds, but each linearizable read crosses the same connections.
+/// Returns evidence of packet loss between members, inferred from stalled linearizable reads. Peer
+/// probes are too infrequent to show loss within seconds, but every linearizable read uses the peer
+/// connections.
 fn stalled_reads(member: &Member, members: &[&Member]) -> Option<String> {
-    // Of all members, because each read of this one may have stalled.
+    // Take the baseline from all members, because every read on this member may have stalled.
     let all_reads = members.iter().flat_map(|member| &member.reads_ms);
     let fastest = all_reads.copied().reduce(f64::min)?;
     let stalled_ms = |times: &[f64]| -> f64 {
         times.iter().map(|time| time - fastest).filter(|extra| *extra >= REPEATED_MS).sum()
     };
     let reads_ms = stalled_ms(&member.reads_ms);
-    // Reads also wait for a paused process or a slow sync on any member.
+    // A paused process or a slow sync on any member also delays reads.
     let was_held_up = |member: &&Member| {
         let long_syncs = |metrics: &Metrics| metrics.slow(SYNCS, "", SYNC_S).long;
         let has_long_syncs = long_syncs(&member.metrics) > long_syncs(&member.before);
@@ -137,7 +150,7 @@ fn stalled_reads(member: &Member, members: &[&Member]) -> Option<String> {
         let held_ms = stalled_ms(&member.round_trips_ms) + sync_s.unwrap_or(0.0) * 1000.0;
         held_ms >= reads_ms / 2.0 || slow_disk(member).is_some()
     };
-    // And for an election or an expensive entry, which all members notice.
+    // An election or an expensive entry also delays reads, and affects all members.
     let was_busy = |member: &&Member| {
         let own = member.reads_ms.iter().filter(|time| **time >= SLOW_APPLY_MS).count() as f64;
         let slow_applies = member.growth("etcd_server_slow_apply_total").unwrap_or(0.0);
@@ -146,26 +159,31 @@ fn stalled_reads(member: &Member, members: &[&Member]) -> Option<String> {
     let is_explained = members.iter().any(was_held_up) || members.iter().all(was_busy);
     (members.len() > 1 && reads_ms > STALLED_MS_MAX && !is_explained).then(|| {
         let title = member.title();
-        format!("{title}: reads waited {reads_ms:.0} ms for other members, as for lost packets")
+        format!("{title}: reads stalled for {reads_ms:.0} ms on peers, which suggests packet loss")
     })
 }
 
-/// Says that so many packets are lost that a member no longer hears a leader that others follow.
+/// Returns evidence of severe packet loss: `member` lost the leader while another voter kept it.
 fn cut_off(member: &Member, members: &[&Member]) -> Option<String> {
     let reads = |member: &Member| member.read_failure.is_empty();
     let other = members.iter().find(|it| !it.is_learner && reads(it) && !has_lost_leader(it))?;
     (!reads(member) && has_lost_leader(member)).then(|| {
-        format!("{}: reads fail; it lost the leader that {} kept", member.title(), other.title())
+        format!(
+            "{}: reads fail; it lost contact with the leader, while {} did not",
+            member.title(),
+            other.title()
+        )
     })
 }
 
-/// Whether a member was without a leader at some time while it was looked at.
+/// Returns whether the member has no leader, or saw a leader change during the observation.
 fn has_lost_leader(member: &Member) -> bool {
     member.status.as_ref().is_some_and(|status| status.leader == 0)
         || member.growth("etcd_server_leader_changes_seen_total").is_some_and(|more| more > 0.0)
 }
 
-/// Says by what a member is harder to reach from here than another.
+/// Returns evidence that this client has higher latency or more packet loss to `member` than to
+/// `other`.
 fn slower_than(member: &Member, other: &Member) -> Option<String> {
     let fastest = |member: &Member| member.round_trips_ms.iter().copied().reduce(f64::min);
     let repeated = |member: &Member| {
@@ -177,17 +195,21 @@ fn slower_than(member: &Member, other: &Member) -> Option<String> {
     if own >= FAR_MS && own >= others * FAR_TIMES {
         let other = other.title();
         return Some(format!(
-            "from here to {title} and back takes at least {own:.0} ms, to {other} {others:.1} ms"
+            "round trips from this host to {title} take at least {own:.0} ms, but \
+             {others:.1} ms to {other}"
         ));
     }
     let Slow { long, all } = repeated(member);
     let is_lossy = own < REPEATED_MS / 2.0 && long >= REPEATED_REQUESTS_MIN;
     (is_lossy && repeated(other).long == 0.0).then(|| {
-        format!("from here to {title} {long} of {all} requests had to wait, as for lost packets")
+        format!(
+            "{title}: {long} of {all} requests from this host were delayed, which suggests \
+            packet loss"
+        )
     })
 }
 
-/// A number that a member may not exceed, by the names of its metrics.
+/// A resource limit: the names of the metrics for its usage and its maximum, and the report texts.
 struct Limit {
     used: &'static str,
     most: &'static str,
@@ -199,30 +221,30 @@ const LIMITS: [Limit; 4] = [
     Limit {
         used: "process_open_fds",
         most: "process_max_fds",
-        what: "files and connections are open",
-        note: "raise LimitNOFILE= of its service, or close connections that nobody uses",
+        what: "file descriptors are open",
+        note: "raise LimitNOFILE= in the service unit, or close idle connections",
     },
     Limit {
         used: "quoin_client_connections",
         most: "quoin_client_connections_max",
-        what: "connections of clients are open",
-        note: "raise LimitNOFILE= of its service; let programs share one client",
+        what: "client connections are open",
+        note: "raise LimitNOFILE= in the service unit; reuse one client per application",
     },
     Limit {
         used: "quoin_client_calls",
         most: "quoin_client_calls_max",
-        what: "calls of clients are under way",
-        note: "let clients share watches, or send them to several members",
+        what: "client RPCs are in flight",
+        note: "share watches between clients, or spread clients across members",
     },
     Limit {
         used: "quoin_requests_waiting",
         most: "quoin_requests_waiting_max",
-        what: "requests wait to be processed",
-        note: "let clients send less; `etcdctl top` shows what is written",
+        what: "requests are queued",
+        note: "reduce the request rate; `etcdctl top` shows what is being written",
     },
 ];
 
-/// Members that have nearly all that they may have of something.
+/// Reports members that are close to a resource limit.
 pub(super) fn limits(observed: &Observed) -> Vec<Finding> {
     let mut findings = Vec::new();
     for Limit { used, most, what, note } in LIMITS {
@@ -240,7 +262,7 @@ pub(super) fn limits(observed: &Observed) -> Vec<Finding> {
     findings
 }
 
-/// A place that most writes go to.
+/// Reports a key prefix that receives most of the writes.
 pub(super) fn hot_prefix(observed: &Observed) -> Vec<Finding> {
     let Some(writes) = observed.writes.as_ref() else { return Vec::new() };
     let Some(hot) = writes.hot.as_ref() else { return Vec::new() };
@@ -251,43 +273,43 @@ pub(super) fn hot_prefix(observed: &Observed) -> Vec<Finding> {
     }
     let by = match hot.writer.as_str() {
         "" => String::new(),
-        writer => format!(", most by {writer}"),
+        writer => format!(", mostly by {writer}"),
     };
     let (prefix, percent) = (word(&hot.prefix), share * 100.0);
-    let why = vec![format!("{rate:.0} writes a second, {percent:.0} % of all{by}")];
+    let why = vec![format!("{rate:.0} writes per second, {percent:.0}% of all writes{by}")];
     vec![
         Finding::new(Kind::HotPrefix, format!("most writes go to {prefix}"), why)
-            .mend(format!("etcdctl watch --prefix -- {prefix}"), "shows what is written there")
-            .mend("", "let the program that writes it write less often, or only what has changed"),
+            .mend(format!("etcdctl watch --prefix -- {prefix}"), "shows the writes to this prefix")
+            .mend("", "change the application to write less often, or only when a value changes"),
     ]
 }
 
-/// Watchers that have not got what happened.
+/// Reports watchers that stay behind the current revision.
 pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
     const SLOW: &str = "etcd_debugging_mvcc_slow_watcher_total";
     const WAITING: &str = "etcd_debugging_mvcc_pending_events_total";
     let behind = observed.answering().filter_map(|(member, _)| {
-        // Every watcher is behind for a moment when it begins.
+        // Use the lower of both samples, because every new watcher is briefly unsynced.
         let slow = member.metrics.value(SLOW)?.min(member.before.value(SLOW)?);
         let waiting = member.metrics.value(WAITING).unwrap_or(0.0);
         let title = member.title();
-        (slow > 0.0).then(|| format!("{title}: {slow} are behind; {waiting} events wait for them"))
+        (slow > 0.0).then(|| format!("{title}: {slow} slow watchers, {waiting} pending events"))
     });
     let why: Vec<String> = behind.collect();
     if why.is_empty() {
         return Vec::new();
     }
     vec![
-        Finding::new(Kind::WatchersBehind, "watchers do not keep up with what is written", why)
+        Finding::new(Kind::WatchersBehind, "watchers are not keeping up with writes", why)
             .mend(
                 "ss -tn state established '( sport = :2379 )'",
-                "on its machine: clients with bytes in Send-Q do not read",
+                "on the member's host: clients with bytes in Send-Q are not reading",
             )
-            .mend("", "restart those clients, or let them watch less"),
+            .mend("", "restart those clients, or narrow their watches"),
     ]
 }
 
-/// Requests that take long, or fail.
+/// Reports slow and failing requests.
 pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
     let (mut slow, mut failing) = (Vec::new(), Vec::new());
     for (member, _) in observed.answering() {
@@ -298,10 +320,13 @@ pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
         }
         for (counter, what) in [
             ("etcd_server_slow_apply_total", "requests took over 100 ms to apply"),
-            ("etcd_server_slow_read_indexes_total", "reads waited long for the leader"),
+            (
+                "etcd_server_slow_read_indexes_total",
+                "reads were slow to get a read index from the leader",
+            ),
         ] {
             if let Some(more) = member.growth(counter).filter(|more| *more >= SLOW_REQUESTS) {
-                slow.push(format!("{title}: {more} {what} just now"));
+                slow.push(format!("{title}: {more} {what} during the check"));
             }
         }
         if !member.read_failure.is_empty() {
@@ -311,17 +336,19 @@ pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
     }
     let mut findings = Vec::new();
     if !slow.is_empty() {
-        let finding = Finding::new(Kind::SlowRequests, "requests take long", slow);
-        findings.push(finding.mend("etcdctl top", "shows what is written, and by whom"));
+        let finding = Finding::new(Kind::SlowRequests, "requests are slow", slow);
+        findings.push(finding.mend("etcdctl top", "shows what is being written, and by whom"));
     }
     if !failing.is_empty() {
-        let finding = Finding::new(Kind::FailingRequests, "requests fail", failing);
-        findings.push(finding.mend("journalctl -u etcd -n 50", "on its machine: says why"));
+        let finding = Finding::new(Kind::FailingRequests, "requests are failing", failing);
+        findings.push(
+            finding.mend("journalctl -u etcd -n 50", "on the member's host: shows the errors"),
+        );
     }
     findings
 }
 
-/// Says how many calls of clients failed at a member meanwhile, if they are many.
+/// Returns evidence if a significant share of a member's unary RPCs failed during the observation.
 fn failed_calls(member: &Member) -> Option<String> {
     const CALLS: &str = "grpc_server_handled_total";
     const FAULTS: [&str; 5] =
@@ -333,7 +360,7 @@ fn failed_calls(member: &Member) -> Option<String> {
         };
         sum(&member.metrics) - sum(&member.before)
     };
-    // Without a first look nobody knows when they failed.
+    // Without the first sample, the failures cannot be attributed to the observation period.
     if member.before.is_empty() {
         return None;
     }
@@ -341,9 +368,10 @@ fn failed_calls(member: &Member) -> Option<String> {
     let is_fault =
         |labels: &str| label(labels, "grpc_code").is_some_and(|code| FAULTS.contains(&code));
     let failed = count(&|labels| is_unary(labels) && is_fault(labels));
-    // The calls of the diagnosis itself would make the failures look rare.
+    // Exclude the diagnosis's own requests, which would lower the failure rate.
     let own = member.round_trips_ms.len() + member.reads_ms.len();
     let all = (count(&is_unary) - own as f64).max(failed);
     let is_much = failed >= FAILED_REQUESTS && failed >= all * FAILED_SHARE;
-    is_much.then(|| format!("{}: {failed} of {all} requests failed just now", member.title()))
+    is_much
+        .then(|| format!("{}: {failed} of {all} requests failed during the check", member.title()))
 }

@@ -1,33 +1,35 @@
-//! Which members answer, and whether each is what it should be.
+//! Checks of individual members: reachability, lag, version and learner status.
 
 use crate::metrics::label;
 use crate::shell::word;
 use crate::words::{count, list};
 use crate::{Finding, Kind, Member, Observed};
 
-/// Entries that a member may lack. Where much is written, some hundred are always under way.
+/// A member is lagging if it is this many entries behind. Under heavy write load, a few hundred are
+/// always in flight.
 const LAG_ENTRIES: u64 = 10_000;
-/// Entries that a learner may lack to get a vote.
+/// A learner is ready for promotion if it is fewer than this many entries behind.
 const LEARNER_LAG_ENTRIES: u64 = 1_000;
 
-/// How a client sees that it and the server do not speak the same, or do not trust each other.
+/// Fragments of client errors that indicate a TLS or protocol mismatch with a running server.
 const DISTRUST: [&str; 4] = ["handshake", "x509:", "tls:", "server preface"];
 
-/// Endpoints of another cluster.
+/// Reports endpoints that belong to a different cluster.
 pub(super) fn foreign(observed: &Observed) -> Vec<Finding> {
     let endpoints = &observed.foreign_endpoints;
     if endpoints.is_empty() {
         return Vec::new();
     }
-    let why = format!("{} has another cluster ID than the other endpoints", list(endpoints));
+    let why =
+        format!("the cluster ID of {} differs from that of the other endpoints", list(endpoints));
     let what = "the endpoints belong to different clusters";
     vec![Finding::new(Kind::ForeignEndpoint, what, vec![why]).mend(
         "etcdctl endpoint status -w json",
-        "shows the cluster ID of each; leave the wrong ones out of --endpoints",
+        "shows each cluster ID; remove the wrong endpoints from --endpoints",
     )]
 }
 
-/// Members that do not answer.
+/// Reports members that do not respond.
 pub(super) fn silent(observed: &Observed) -> Vec<Finding> {
     let silent = observed.members.iter().filter(|member| member.status.is_none());
     silent.map(|member| why_silent(observed, member)).collect()
@@ -36,62 +38,61 @@ pub(super) fn silent(observed: &Observed) -> Vec<Finding> {
 fn why_silent(observed: &Observed, member: &Member) -> Finding {
     let title = member.title();
     if member.id != 0 && member.name.is_empty() {
-        let why = vec!["it is in the member list, but has told nobody its name".to_owned()];
+        let why = vec!["it is in the member list but has not published its name".to_owned()];
         return Finding::new(Kind::MemberNotStarted, format!("{title} was never started"), why)
-            .mend("", "start it with what `etcdctl member add` has shown")
-            .mend(format!("etcdctl member remove {:x}", member.id), "if it will never come");
+            .mend("", "start it with the settings printed by `etcdctl member add`")
+            .mend(format!("etcdctl member remove {:x}", member.id), "if it will never be started");
     }
     let mut why = vec![format!("{}: {}", member.endpoint, member.failure)];
     if is_distrusted(member) {
-        return Finding::new(Kind::MemberUnreachable, format!("{title} cannot be asked"), why)
-            .mend(
-                "",
-                "name the certificates by --cacert, --cert and --key, as for other commands",
-            );
+        return Finding::new(Kind::MemberUnreachable, format!("{title} cannot be queried"), why)
+            .mend("", "pass the correct certificates with --cacert, --cert and --key");
     }
     let (linked, unlinked) = connected(observed, member.id);
     if is_linked(observed, member) {
-        why.push(format!("but connected with it: {}", list(&linked)));
-        let what = format!("{title} lives, but cannot be reached from here");
+        why.push(format!("but these members are connected to it: {}", list(&linked)));
+        let what = format!("{title} is running but is unreachable from this host");
         return Finding::new(Kind::MemberUnreachable, what, why)
-            .mend("", "name an address in --endpoints that leads to it from this machine")
-            .mend("etcdctl member list", "shows the addresses that it tells to clients");
+            .mend("", "set --endpoints to an address at which this host can reach the member")
+            .mend("etcdctl member list", "shows the member's advertised client URLs");
     }
     if !unlinked.is_empty() {
-        why.push(format!("not connected with it either: {}", list(&unlinked)));
+        why.push(format!("these members are not connected to it either: {}", list(&unlinked)));
     }
     let (what, remedy) = match member.takes_connections {
-        true => (format!("{title} does not answer"), "systemctl restart etcd"),
+        true => (format!("{title} is not responding"), "systemctl restart etcd"),
         false => (format!("{title} is down"), "systemctl start etcd"),
     };
     let finding = Finding::new(Kind::MemberDown, what, why)
-        .mend("journalctl -u etcd -n 50; df -h", "on its machine: why it ended; is the disk full?")
-        .mend(remedy, "on its machine");
+        .mend("journalctl -u etcd -n 50; df -h", "on its host: why did it stop? Is the disk full?")
+        .mend(remedy, "on its host");
     if member.id == 0 {
         return finding;
     }
     let remove = format!("etcdctl member remove {:x}", member.id);
-    finding.mend(remove, "only if its data is lost; then `etcdctl member add` for a new one")
+    finding.mend(remove, "only if its data is lost; then replace it with `etcdctl member add`")
 }
 
-/// Whether a member is there as far as the others are concerned, answer here or not.
+/// Returns whether a member is running, even if it does not respond to this client.
 pub(super) fn is_alive(observed: &Observed, member: &Member) -> bool {
     member.status.is_some() || is_distrusted(member) || is_linked(observed, member)
 }
 
-/// Whether a member lives, but it and this client do not understand or trust each other.
+/// Returns whether a member accepts connections, but the TLS or HTTP/2 handshake with this client
+/// fails.
 fn is_distrusted(member: &Member) -> bool {
     member.takes_connections && DISTRUST.iter().any(|text| member.failure.contains(text))
 }
 
-/// Whether nothing but the way from here to a member is missing. Connections with one that hangs
-/// stay for a while, but then it takes ours, too.
+/// Returns whether a member is connected to its peers and is unreachable only from this client. A
+/// hung member also keeps its peer connections for a while, but it still accepts TCP connections.
 fn is_linked(observed: &Observed, member: &Member) -> bool {
     let (linked, unlinked) = connected(observed, member.id);
     !member.takes_connections && !linked.is_empty() && unlinked.is_empty()
 }
 
-/// The members that say they are connected with a member, and those that say they are not.
+/// Returns the members that report an active peer connection to member `id`, and those that report
+/// an inactive one.
 fn connected(observed: &Observed, id: u64) -> (Vec<String>, Vec<String>) {
     let id = format!("{id:x}");
     let (mut linked, mut unlinked) = (Vec::new(), Vec::new());
@@ -104,26 +105,25 @@ fn connected(observed: &Observed, id: u64) -> (Vec<String>, Vec<String>) {
     (linked, unlinked)
 }
 
-/// Members that are far from the newest state.
+/// Reports members whose applied index is far behind.
 pub(super) fn lagging(observed: &Observed) -> Vec<Finding> {
     let lags = lags(observed).filter(|(_, lag)| *lag >= LAG_ENTRIES);
-    let why: Vec<String> = lags
-        .map(|(member, lag)| format!("{} has to apply {lag} entries more", member.title()))
-        .collect();
+    let why: Vec<String> =
+        lags.map(|(member, lag)| format!("{} is {lag} entries behind", member.title())).collect();
     if why.is_empty() {
         return Vec::new();
     }
     let finding = Finding::new(Kind::MemberLagging, "a member is far behind the others", why);
-    vec![finding.mend("", "look at its processor, disk and network; it catches up by itself")]
+    vec![finding.mend("", "check its CPU, disk and network; it catches up automatically")]
 }
 
-/// How many entries each member has not applied that another has.
+/// Returns how far each responding member is behind the highest applied index.
 fn lags(observed: &Observed) -> impl Iterator<Item = (&Member, u64)> {
     let newest = observed.answering().map(|(_, status)| status.applied_index).max().unwrap_or(0);
     observed.answering().map(move |(member, status)| (member, newest - status.applied_index))
 }
 
-/// Members of different versions.
+/// Reports members that run different minor versions.
 pub(super) fn versions(observed: &Observed) -> Vec<Finding> {
     let minor = |version: &str| version.split('.').take(2).collect::<Vec<_>>().join(".");
     let told = observed.answering().filter(|(_, status)| !status.version.is_empty());
@@ -137,22 +137,27 @@ pub(super) fn versions(observed: &Observed) -> Vec<Finding> {
     let why = told.iter().map(|(member, it)| format!("{} runs {}", member.title(), it.version));
     let finding =
         Finding::new(Kind::VersionsDiffer, "members run different versions", why.collect());
-    vec![finding.mend("", "finish the upgrade: new features wait until all members have it")]
+    vec![
+        finding.mend(
+            "",
+            "finish the upgrade: new features are disabled until all members are upgraded",
+        ),
+    ]
 }
 
-/// Learners that could vote.
+/// Reports learners that are ready for promotion.
 pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
     let ready = lags(observed).filter(|(it, lag)| it.is_learner && *lag < LEARNER_LAG_ENTRIES);
     let ready = ready.map(|(member, lag)| {
-        let why = vec![format!("it lacks {}", count(lag, "entry", "entries"))];
+        let why = vec![format!("it is {} behind", count(lag, "entry", "entries"))];
         let what = format!("{} is a learner that has caught up", member.title());
         let promote = format!("etcdctl member promote {:x}", member.id);
-        Finding::new(Kind::LearnerReady, what, why).mend(promote, "gives it a vote")
+        Finding::new(Kind::LearnerReady, what, why).mend(promote, "makes it a voting member")
     });
     ready.collect()
 }
 
-/// The endpoints of those that answer, for a command that asks each of them.
+/// Returns the endpoints of the responding members as a shell-quoted `--endpoints` value.
 pub(super) fn endpoints(observed: &Observed) -> String {
     let endpoints: Vec<&str> = observed.answering().map(|(it, _)| it.endpoint.as_str()).collect();
     word(endpoints.join(",").as_bytes())

@@ -1,14 +1,14 @@
-//! Whether the cluster can decide anything, and how many members it can spare.
+//! Checks of the quorum, fault tolerance and leader stability.
 
 use super::members::is_alive;
 use crate::words::count;
 use crate::{Finding, Kind, Observed};
 
-/// Changes of the leader in a quarter of an hour that are too many, as for etcd's alert.
+/// The number of leader changes per 15 minutes that triggers a finding, as in etcd's alerting rule.
 const LEADER_CHANGES: f64 = 4.0;
 const QUARTER_OF_AN_HOUR_S: f64 = 900.0;
 
-/// How many voters live, and how many must.
+/// The number of voters, how many of them are alive, and the quorum size.
 struct Votes {
     voters: u64,
     alive: u64,
@@ -16,7 +16,7 @@ struct Votes {
 }
 
 impl Votes {
-    /// None if nobody has told who votes.
+    /// Counts the voters. Returns `None` if the member list is unknown.
     fn count(observed: &Observed) -> Option<Self> {
         let voters = observed.members.iter().filter(|member| member.id != 0 && !member.is_learner);
         let alive = voters.clone().filter(|voter| is_alive(observed, voter)).count() as u64;
@@ -25,62 +25,63 @@ impl Votes {
     }
 }
 
-/// Too few voters, or just enough.
+/// Reports a lost quorum, or a cluster that cannot tolerate another failure.
 pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
     let Some(Votes { voters, alive, needed }) = Votes::count(observed) else {
         return Vec::new();
     };
-    let live = count(alive, "lives", "live");
-    let why = vec![format!("of {voters} voting members {live}; {needed} are needed")];
+    let live = count(alive, "is up", "are up");
+    let why = vec![format!("of {voters} voting members, {live}; a quorum needs {needed}")];
     if alive < needed {
-        let what = "the cluster has lost its quorum, and takes no writes";
-        let note = "only if the others are lost for good: on one member that has its data";
+        let what = "the cluster has lost its quorum and cannot accept writes";
+        let note =
+            "only if the other members are permanently lost: run on one member with intact data";
         return vec![
             Finding::new(Kind::QuorumLost, what, why)
-                .mend("", format!("start {} again", count(needed - alive, "member", "members")))
+                .mend("", format!("restart {}", count(needed - alive, "member", "members")))
                 .mend("etcd --force-new-cluster ...", note),
         ];
     }
     if alive == needed && alive < voters {
-        let finding = Finding::new(Kind::NoRedundancy, "no further member may fail", why);
-        return vec![finding.mend("", "bring back the members that are missing")];
+        let finding =
+            Finding::new(Kind::NoRedundancy, "one more member failure would lose the quorum", why);
+        return vec![finding.mend("", "bring the missing members back online")];
     }
     if voters == 2 {
-        let why = vec!["both are needed for every write".to_owned()];
-        let what = "a cluster of two members stops when one of them does";
+        let why = vec!["every write needs both members".to_owned()];
+        let what = "a two-member cluster is unavailable if either member fails";
         let finding = Finding::new(Kind::TwoMembers, what, why);
-        return vec![finding.mend("etcdctl member add NAME --peer-urls=URL", "adds a third one")];
+        return vec![
+            finding.mend("etcdctl member add NAME --peer-urls=URL", "adds a third member"),
+        ];
     }
     Vec::new()
 }
 
-/// Members without a leader, although there are enough for one.
+/// Reports members that have no leader even though a quorum of voters is alive.
 pub(super) fn leader(observed: &Observed) -> Vec<Finding> {
     let is_possible = Votes::count(observed).is_none_or(|votes| votes.alive >= votes.needed);
     let lost = observed.answering().filter(|(_, status)| is_possible && status.leader == 0);
     let why: Vec<String> =
-        lost.map(|(member, _)| format!("{} knows no leader", member.title())).collect();
+        lost.map(|(member, _)| format!("{} has no leader", member.title())).collect();
     if why.is_empty() {
         return Vec::new();
     }
-    let finding = Finding::new(Kind::NoLeader, "there is no leader for some members", why);
+    let finding = Finding::new(Kind::NoLeader, "some members have no leader", why);
     vec![
         finding
-            .mend(
-                "",
-                "look at the network between the members: do they reach each other's peer URLs?",
-            )
-            .mend("journalctl -u etcd -n 50", "on their machines: what became of the elections"),
+            .mend("", "check the network: can the members reach each other's peer URLs?")
+            .mend("journalctl -u etcd -n 50", "on the members' hosts: shows the election results"),
     ]
 }
 
-/// Leaders that do not last.
+/// Reports frequent leader changes.
 pub(super) fn leader_changes(observed: &Observed) -> Vec<Finding> {
     const CHANGES: &str = "etcd_server_leader_changes_seen_total";
     let mut why = Vec::new();
     for (member, _) in observed.answering() {
         if let Some(changes) = member.growth(CHANGES).filter(|changes| *changes > 0.0) {
-            why.push(format!("{} has just seen {changes} new leaders", member.title()));
+            why.push(format!("{} saw {changes} leader changes during the check", member.title()));
             continue;
         }
         let begun = member.metrics.value("process_start_time_seconds");
@@ -88,13 +89,12 @@ pub(super) fn leader_changes(observed: &Observed) -> Vec<Finding> {
         let quarters = ((observed.time - begun) / QUARTER_OF_AN_HOUR_S).max(1.0);
         if changes / quarters >= LEADER_CHANGES {
             let hours = (observed.time - begun) / 3600.0;
-            why.push(format!("{} has seen {changes} leaders in {hours:.1} h", member.title()));
+            why.push(format!("{} saw {changes} leader changes in {hours:.1} h", member.title()));
         }
     }
     if why.is_empty() {
         return Vec::new();
     }
-    let note = "give members that are far from each other more time: --heartbeat-interval, \
-                --election-timeout";
-    vec![Finding::new(Kind::LeaderChanges, "the leader changes often", why).mend("", note)]
+    let note = "for distant members, raise --heartbeat-interval and --election-timeout";
+    vec![Finding::new(Kind::LeaderChanges, "the leader changes frequently", why).mend("", note)]
 }

@@ -1,4 +1,4 @@
-//! What is stored: how much of it, how old it is, and whether it is the same everywhere.
+//! Checks of the stored data: consistency, disk space, quota, history, value sizes and leases.
 
 use quoin_gocompat::size;
 
@@ -8,47 +8,50 @@ use crate::shell::word;
 use crate::words::count;
 use crate::{Finding, Kind, Member, Observed, Status};
 
-/// Percent of the quota from which on a server warns, too.
+/// The percentage of the quota that triggers a finding. The server warns at the same level.
 const QUOTA_NEAR_PERCENT: u64 = 75;
-/// Free bytes that a disk needs for the next two segments of the log.
+/// The free disk space needed for the next two WAL segments.
 const LOG_RESERVE_BYTES: u64 = 128_000_000;
-/// Revisions that are too many if they are also many for each key. Kubernetes, and the setting for
-/// automatic compaction, keep far fewer.
+/// History is too long if it has at least `HISTORY_MIN` revisions and `HISTORY_PER_KEY` revisions
+/// per key. Kubernetes and automatic compaction keep far fewer.
 const HISTORY_MIN: u64 = 100_000;
 const HISTORY_PER_KEY: u64 = 10;
-/// Bytes of a database below which its free space does not matter.
+/// Unused space is not reported for databases smaller than this.
 const FREE_MIN_BYTES: u64 = 100_000_000;
-/// Leases below which it does not matter who forgot them.
+/// Leaked leases are not reported below this number of leases.
 const LEASES_MIN: u64 = 1_000;
 
-/// Members whose data differs.
+/// Reports active CORRUPT alarms.
 pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
     let raised = observed.alarms.iter().filter(|alarm| alarm.name == "CORRUPT");
     let raised = raised.map(|alarm| {
         let id = alarm.member_id;
         let member = observed.members.iter().find(|member| member.id == id);
         let title = member.map_or_else(|| format!("member {id:x}"), Member::title);
-        let why = vec![format!("{title} has raised the alarm CORRUPT")];
-        let finding = Finding::new(Kind::Corrupt, "members have different data", why);
+        let why = vec![format!("{title} has an active CORRUPT alarm")];
+        let finding = Finding::new(Kind::Corrupt, "the members' data is inconsistent", why);
         if member.is_some_and(is_ours) {
             return finding
-                .mend("", "wait some minutes: the member is rebuilt from the others by itself")
-                .mend("journalctl -u etcd -n 50", "on its machine: why it is not, if it lasts");
+                .mend("", "wait a few minutes: the member is rebuilt from its peers automatically")
+                .mend("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");
         }
         finding
             .mend("etcdctl endpoint hashkv --cluster", "shows which member differs")
-            .mend(format!("etcdctl member remove {id:x}"), "then add it again without its data")
-            .mend("etcdctl alarm disarm", "when all have the same data")
+            .mend(
+                format!("etcdctl member remove {id:x}"),
+                "then add it again with an empty data directory",
+            )
+            .mend("etcdctl alarm disarm", "once all members have the same data")
     });
     raised.collect()
 }
 
-/// Disks that are full, or nearly so.
+/// Reports disks that are full or nearly full.
 pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
     let short = observed.answering().filter_map(|(member, status)| {
         member.metrics.labelled("quoin_disk_available_bytes").find_map(|(labels, available)| {
             let (dir, available) = (label(labels, "dir")?, available as u64);
-            // A snapshot from the leader is stored beside the state that it replaces.
+            // A snapshot from the leader is stored alongside the state that it replaces.
             let snapshot_bytes = if dir == "data" { status.db_bytes } else { 0 };
             let needed = LOG_RESERVE_BYTES.saturating_add(snapshot_bytes);
             (available < needed).then(|| {
@@ -61,15 +64,18 @@ pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
     if why.is_empty() {
         return Vec::new();
     }
-    let what = "a disk is full or nearly so: its member stops when a write fails";
+    let what = "a disk is full or nearly full; the member exits if a write fails";
     vec![
         Finding::new(Kind::DiskFull, what, why)
-            .mend("df -h", "on its machine: which file system is it?")
-            .mend("", "enlarge it, or delete other files; never those of the member"),
+            .mend("df -h", "on the member's host: shows which file system is full")
+            .mend(
+                "",
+                "enlarge the file system or delete other files; never delete the member's files",
+            ),
     ]
 }
 
-/// A database that has reached its quota, or soon will.
+/// Reports a database that has reached its quota or is close to it.
 pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     let is_full = observed.alarms.iter().any(|alarm| alarm.name == "NOSPACE");
     let used = observed.answering().filter(|(_, status)| status.quota_bytes > 0);
@@ -80,7 +86,9 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     let worst = used.max_by_key(|(percent, _, _)| *percent);
     let mut why = Vec::new();
     if is_full {
-        why.push("the alarm NOSPACE is raised: writes are refused until it is disarmed".to_owned());
+        why.push(
+            "the NOSPACE alarm is active: writes are rejected until it is disarmed".to_owned(),
+        );
     }
     let percent = worst.map_or(0, |(percent, _, _)| percent);
     if let Some((_, member, status)) = worst {
@@ -95,16 +103,21 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     };
     let revision = observed.answering().map(|(_, status)| status.revision).max().unwrap_or(0);
     let mut finding = Finding::new(kind, what, why)
-        .mend("etcdctl du", "shows what takes the space")
-        .mend(format!("etcdctl compaction --physical {revision}"), "drops the history");
+        .mend("etcdctl du", "shows which keys use the space")
+        .mend(format!("etcdctl compaction --physical {revision}"), "discards old revisions");
     if observed.answering().any(|(member, _)| !is_ours(member)) {
         let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
-        finding = finding.mend(defrag, "gives the space back; each member stands still meanwhile");
+        finding = finding.mend(defrag, "reclaims the space; blocks each member while it runs");
     }
     if is_full {
-        finding = finding.mend("etcdctl alarm disarm", "lets writes in again");
+        finding = finding.mend("etcdctl alarm disarm", "allows writes again");
     }
-    vec![finding.mend("", "if everything is needed: start members with more --quota-backend-bytes")]
+    vec![
+        finding.mend(
+            "",
+            "if all data is needed, restart the members with a higher --quota-backend-bytes",
+        ),
+    ]
 }
 
 fn usage(percent: u64, member: &Member, status: &Status) -> String {
@@ -113,18 +126,18 @@ fn usage(percent: u64, member: &Member, status: &Status) -> String {
     let free = status.db_bytes.saturating_sub(status.db_used_bytes);
     let free = match free {
         0 => String::new(),
-        free => format!("; {} of it are free, but not given back", size(free)),
+        free => format!("; {} of that is free but not yet reclaimed", size(free)),
     };
-    format!("{title} has {bytes} of {quota} ({percent} %){free}")
+    format!("{title} uses {bytes} of {quota} ({percent}%){free}")
 }
 
-/// Whether a member is of this project and no etcd, which keeps free space in its file until it is
-/// told to give it back.
+/// Returns whether a member runs quoin rather than etcd. etcd keeps free space in its database file
+/// until it is defragmented.
 fn is_ours(member: &Member) -> bool {
     member.metrics.labelled("quoin_build_info").next().is_some()
 }
 
-/// History that nobody compacts.
+/// Reports a long history that is not being compacted.
 pub(super) fn history(observed: &Observed) -> Vec<Finding> {
     let told = observed.answering().filter_map(|(member, status)| {
         let compacted = member.metrics.value("etcd_debugging_mvcc_compact_revision")?;
@@ -136,16 +149,16 @@ pub(super) fn history(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     let keys = count(keys, "key", "keys");
-    let why = vec![format!("there are {kept} revisions since the last compaction, of {keys}")];
-    let note = "start members with it, so that this never comes back";
+    let why = vec![format!("{kept} revisions since the last compaction, for {keys}")];
+    let note = "start the members with this flag to compact automatically";
     vec![
-        Finding::new(Kind::LongHistory, "the history is long", why)
-            .mend(format!("etcdctl compaction {revision}"), "drops it")
+        Finding::new(Kind::LongHistory, "the revision history needs compaction", why)
+            .mend(format!("etcdctl compaction {revision}"), "discards old revisions")
             .mend("etcd --auto-compaction-retention=1h ...", note),
     ]
 }
 
-/// Space in the files that is not used.
+/// Reports etcd members whose database files are mostly unused space.
 pub(super) fn free(observed: &Observed) -> Vec<Finding> {
     let wasteful = observed.answering().filter(|(member, status)| {
         let is_large = status.db_bytes >= FREE_MIN_BYTES;
@@ -161,39 +174,42 @@ pub(super) fn free(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
-    let finding = Finding::new(Kind::FreeSpace, "much of the database's file is free", why);
-    vec![finding.mend(defrag, "gives it back; each member stands still meanwhile")]
+    let finding = Finding::new(Kind::FreeSpace, "much of the database file is unused", why);
+    vec![finding.mend(defrag, "reclaims the space; blocks each member while it runs")]
 }
 
-/// Values for which another store would be better.
+/// Reports values that are too large for etcd.
 pub(super) fn large_values(observed: &Observed) -> Vec<Finding> {
     let Some(values) = observed.values.as_ref() else { return Vec::new() };
     let Some(first) = values.largest.first() else { return Vec::new() };
     let largest = values.largest.iter();
     let mut why: Vec<String> =
-        largest.map(|value| format!("{} has {}", word(&value.key), size(value.bytes))).collect();
+        largest.map(|value| format!("{} is {}", word(&value.key), size(value.bytes))).collect();
     let (large, looked_at) = (values.large, count(values.count, "value", "values"));
-    why.push(format!("{large} of {looked_at} that were looked at are larger than 500 kB"));
+    why.push(format!("larger than 500 kB: {large} of the {looked_at} examined"));
     let delete = format!("etcdctl del -- {}", word(&first.key));
-    let what = "values are too large: each write copies them to all members";
+    let what = "some values are too large; every write replicates them to all members";
     vec![
         Finding::new(Kind::LargeValue, what, why)
-            .mend("", "keep them in a store for files, and only their names here")
-            .mend(delete, "if nobody needs it"),
+            .mend("", "move them to an object store and keep only references here")
+            .mend(delete, "if the key is not needed"),
     ]
 }
 
-/// Leases that clients have forgotten.
+/// Reports leases that clients have probably leaked.
 pub(super) fn leases(observed: &Observed) -> Vec<Finding> {
     let (Some(leases), Some(keys)) = (observed.leases, observed.keys) else { return Vec::new() };
     if leases < LEASES_MIN || leases <= keys {
         return Vec::new();
     }
     let why = vec![format!("{leases} leases, but only {}", count(keys, "key", "keys"))];
-    let what = "clients grant leases that they do not use";
+    let what = "clients are granting leases that they do not use";
     vec![
         Finding::new(Kind::ForgottenLeases, what, why)
-            .mend("etcdctl lease list", "shows them; `lease timetolive --keys ID` who has keys")
-            .mend("", "let clients keep one lease, and revoke it when they end"),
+            .mend(
+                "etcdctl lease list",
+                "lists them; `lease timetolive --keys ID` shows attached keys",
+            )
+            .mend("", "change clients to reuse one lease and revoke it on exit"),
     ]
 }

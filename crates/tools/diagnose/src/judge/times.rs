@@ -1,4 +1,4 @@
-//! Clocks, and certificates that end.
+//! Checks for clock skew and certificate expiry.
 
 use time::OffsetDateTime;
 use time::macros::format_description;
@@ -6,19 +6,20 @@ use time::macros::format_description;
 use crate::words::list;
 use crate::{Certificate, Clock, Finding, Kind, Observed};
 
-/// Seconds by which clocks may differ. Servers tell whole seconds.
+/// The clock skew, in seconds, that triggers a finding. Servers report time in whole seconds.
 const CLOCK_DIFFERENCE_S: f64 = 2.0;
-/// Days before the end of a certificate from which on it is a finding.
+/// A certificate is reported if it expires within this many days.
 const CERTIFICATE_DAYS: u64 = 14;
 const DAY_S: u64 = 24 * 3600;
 
-/// Clocks that differ for certain.
+/// Reports clock skew that exceeds the measurement uncertainty.
 pub(super) fn clocks(observed: &Observed) -> Vec<Finding> {
     let told = observed.members.iter().filter_map(|it| Some((it.title(), it.clock?)));
     let mut clocks: Vec<(String, Clock)> = told.collect();
-    // One clock alone is compared with ours. Between members ours does not matter.
+    // Compare a single member with the local clock. With several members, only the skew between
+    // them matters.
     if clocks.len() == 1 {
-        clocks.push(("this machine".to_owned(), Clock { low_s: 0.0, high_s: 0.0 }));
+        clocks.push(("this host".to_owned(), Clock { low_s: 0.0, high_s: 0.0 }));
     }
     let last = clocks.iter().max_by(|a, b| a.1.low_s.total_cmp(&b.1.low_s));
     let first = clocks.iter().min_by(|a, b| a.1.high_s.total_cmp(&b.1.high_s));
@@ -27,15 +28,15 @@ pub(super) fn clocks(observed: &Observed) -> Vec<Finding> {
     if difference < CLOCK_DIFFERENCE_S {
         return Vec::new();
     }
-    let why = vec![format!("that of {ahead} is at least {difference:.0} s ahead of {behind}")];
+    let why = vec![format!("the clock of {ahead} is at least {difference:.0} s ahead of {behind}")];
     vec![
-        Finding::new(Kind::ClockSkew, "the clocks of the machines differ", why)
-            .mend("timedatectl", "on each machine: is its clock synchronized?")
-            .mend("systemctl restart chrony", "or what keeps the time there"),
+        Finding::new(Kind::ClockSkew, "the hosts' clocks are not synchronized", why)
+            .mend("timedatectl", "on each host: shows whether the clock is synchronized")
+            .mend("systemctl restart chrony", "or whichever time service the host uses"),
     ]
 }
 
-/// Certificates that have ended, or will within days.
+/// Reports certificates that have expired or will expire soon.
 pub(super) fn certificates(observed: &Observed) -> Vec<Finding> {
     let now = observed.time.max(0.0) as u64;
     let shown = observed.members.iter().flat_map(|member| &member.certificates);
@@ -44,8 +45,8 @@ pub(super) fn certificates(observed: &Observed) -> Vec<Finding> {
     let ending = shown().filter(|it| it.ends > now && it.ends - now < CERTIFICATE_DAYS * DAY_S);
     let ending: Vec<&Certificate> = ending.collect();
     let found = [
-        (Kind::CertificateExpired, "a certificate has ended: nobody trusts it any more", ended),
-        (Kind::CertificateEnding, "a certificate ends soon", ending),
+        (Kind::CertificateExpired, "a certificate has expired and is no longer trusted", ended),
+        (Kind::CertificateEnding, "a certificate expires soon", ending),
     ];
     let found = found.into_iter().filter(|(_, _, certificates)| !certificates.is_empty());
     found.map(|(kind, what, certificates)| finding(kind, what, &certificates, now)).collect()
@@ -63,8 +64,8 @@ fn finding(kind: Kind, what: &str, certificates: &[&Certificate], now: u64) -> F
         format!("{holders}: {} ({when})", date(end))
     });
     Finding::new(kind, what, why.collect())
-        .mend("openssl x509 -noout -enddate -in FILE", "shows the end of the one in a file")
-        .mend("", "replace the files of --cert-file and --key-file; no restart is needed")
+        .mend("openssl x509 -noout -enddate -in FILE", "shows when a certificate expires")
+        .mend("", "replace the --cert-file and --key-file files; no restart is needed")
 }
 
 fn date(time: u64) -> String {
