@@ -1,21 +1,20 @@
-//! What a member has counted and measured, and the text that shows it.
+//! A member's metrics, and the Prometheus text format that exposes them.
 //!
-//! [`Metrics`] is one value that the member owns: plain atomics, named by field, so that counting
-//! is one relaxed addition, without a registry, a look-up or a lock. What can be read elsewhere
-//! (the view, the progress, the process) is not counted again, but read when somebody asks.
+//! [`Metrics`] is a struct of atomics owned by the member, so recording a value is one relaxed
+//! addition, with no registry, lookup or lock. Values that are available elsewhere (the store view,
+//! Raft progress, process statistics) are not duplicated here, but are read at scrape time.
 //!
-//! In reading order: `value` (counters, gauges, histograms), `rpc` (every gRPC method), `clients`
-//! (versions of clients), `appends` (what the v2 API shows of them), `peers` (what is kept for each
-//! peer), `text` (the form of the page), `process` (what the system says of this process),
-//! `unused` (families of etcd that stay at zero).
+//! Suggested reading order: `value` (counters, gauges, histograms), `rpc` (per-method gRPC
+//! metrics), `clients` (client API versions), `appends` (v2 API statistics), `peers` (per-peer
+//! metrics), `text` (the exposition format), `process` (operating system statistics), `unused`
+//! (etcd metrics that are always zero).
 //!
 //! Invariants:
-//! - Names, types, labels and buckets are etcd's; families of our own begin with `quoin_`.
-//!   `docs/reference/metrics.md` lists those, and what of etcd's is left out.
-//! - Nothing that a client sends can add more than a bounded number of lines to the page.
+//! - Names, types, labels and buckets match etcd's. quoin's own metrics start with `quoin_`.
+//!   `docs/reference/metrics.md` lists them, and the etcd metrics that are omitted.
+//! - Client input can add only a bounded number of series.
 //!
-//! Not here: who counts what when, the meaning of the counts of pure crates, and which family shows
-//! which value.
+//! The server's `exporter` module maps the fields of [`Metrics`] to metric names.
 
 mod appends;
 mod clients;
@@ -42,191 +41,193 @@ pub use value::{Counter, Gauge, Histogram, Present};
 /// The number of request kinds that have an apply histogram.
 pub const APPLY_KINDS: usize = 12;
 
-/// The counts and measurements of one member.
+/// All metrics of one member.
 #[derive(Debug)]
 pub struct Metrics {
-    /// Calls of gRPC, by method.
+    /// gRPC metrics, by method.
     pub rpcs: Rpcs,
-    /// Requests, by what clients speak.
+    /// Request counts, by client API version.
     pub clients: Clients,
-    /// What is measured for each peer.
+    /// Per-peer round-trip and snapshot metrics.
     pub peers: PeerMetrics,
-    /// What the consensus thread does.
+    /// Raft proposal, read and apply metrics.
     pub consensus: ConsensusMetrics,
-    /// How long requests take.
+    /// Request latencies and stream failures.
     pub requests: RequestMetrics,
-    /// What is done to the store.
+    /// Key-value, lease and segment file metrics.
     pub store: StoreMetrics,
-    /// What is written.
+    /// WAL and background disk I/O metrics.
     pub disk: DiskMetrics,
-    /// What the plain endpoints answer.
+    /// Metrics of the health and metrics HTTP endpoints.
     pub http: HttpMetrics,
-    /// The connections of clients.
+    /// Client connection and call metrics.
     pub client_port: ClientPortMetrics,
-    /// Appends, as the v2 API shows them.
+    /// Append message statistics for the v2 stats API.
     pub appends: Appends,
 }
 
-/// What the consensus thread and those who wait for it count.
+/// Metrics of the consensus thread and of the requests that wait for it.
 #[derive(Debug)]
 pub struct ConsensusMetrics {
-    /// How often another member became the leader.
+    /// The number of leader changes seen.
     pub leader_changes: Counter,
-    /// Heartbeats that this member sent too late.
+    /// The number of heartbeats that this member sent late.
     pub heartbeat_failures: Counter,
-    /// Proposals that clients wait for.
+    /// The number of proposals that clients are waiting for.
     pub proposals_pending: Gauge,
-    /// Those among them that wait for admission.
+    /// The number of pending proposals that are queued for admission.
     pub writes_queued: Gauge,
-    /// Their bytes.
+    /// The total size of the proposals queued for admission.
     pub writes_queued_bytes: Gauge,
-    /// Writes that admission has refused.
+    /// The number of writes rejected by admission control.
     pub writes_shed: Counter,
-    /// Proposals of which nobody knows what became of them.
+    /// The number of proposals that failed without a known outcome.
     pub proposals_failed: Counter,
-    /// Learners that became voters while this member led.
+    /// The number of learners promoted while this member was the leader.
     pub learners_promoted: Counter,
-    /// Attempts at that which failed, by their errors. There are only so many of those.
+    /// Failed learner promotions, by error message. The set of messages is bounded.
     promotions_failed: Mutex<BTreeMap<String, u64>>,
-    /// Batches of entries that took too long to apply.
+    /// The number of entry batches that were slow to apply.
     pub slow_applies: Counter,
-    /// Confirmations for reads that took too long.
+    /// The number of slow read index requests.
     pub slow_reads: Counter,
-    /// Reads that the leader did not confirm.
+    /// The number of read index requests that the leader did not confirm.
     pub failed_reads: Counter,
-    /// Whether the state of a leader is being installed.
+    /// 1 while a snapshot from the leader is being applied, and 0 otherwise.
     pub snapshots_applied_now: Gauge,
-    /// How long entries took to apply, by kind: first those that were refused.
+    /// Apply latency, indexed by request kind and then by outcome (0: failure, 1: success).
     pub apply: [[Histogram; 2]; APPLY_KINDS],
 }
 
 impl ConsensusMetrics {
-    /// Counts a learner that was not made a voter, by the text of the error.
+    /// Counts a failed learner promotion under its error message.
     pub fn promotion_failed(&self, reason: String) {
         let mut failed = self.promotions_failed.lock().unwrap_or_else(PoisonError::into_inner);
         *failed.entry(reason).or_default() += 1;
     }
 
-    /// How many there were, by the text of the error.
+    /// Returns the number of failed learner promotions, by error message.
     pub fn promotions_failed(&self) -> BTreeMap<String, u64> {
         self.promotions_failed.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// How long requests took, each first those that failed.
+/// Request latencies and stream failures. Each histogram pair is indexed by outcome (0: failure, 1:
+/// success).
 #[derive(Debug)]
 pub struct RequestMetrics {
-    /// Proposals, by kind.
+    /// The latency of proposed requests, by request kind.
     pub proposed: [[Histogram; 2]; APPLY_KINDS],
-    /// Ranges.
+    /// The latency of range requests.
     pub range: [Histogram; 2],
-    /// Transactions that only read.
+    /// The latency of read-only transactions.
     pub readonly_txn: [Histogram; 2],
-    /// The ranges alone, without waiting for a confirmation of the leader.
+    /// The latency of range requests, excluding the wait for the read index.
     pub range_alone: [Histogram; 2],
-    /// Streams of watches that broke.
+    /// The number of watch streams that failed.
     pub watch_stream_failures: Counter,
-    /// Streams of renewals that broke.
+    /// The number of lease keep-alive streams that failed.
     pub lease_stream_failures: Counter,
 }
 
-/// What was done to the key space and to leases, and how the files are used.
+/// Metrics of key-value operations, leases and segment files.
 #[derive(Debug)]
 pub struct StoreMetrics {
-    /// Puts that were applied.
+    /// The number of applied puts.
     pub puts: Counter,
-    /// Bytes of their keys and values.
+    /// The total key and value bytes of the applied puts.
     pub put_bytes: Counter,
-    /// Deletes that were applied.
+    /// The number of applied deletes.
     pub deletes: Counter,
-    /// Ranges within what was applied.
+    /// The number of range operations within applied entries.
     pub ranges: Counter,
-    /// Transactions that were applied.
+    /// The number of applied transactions.
     pub txns: Counter,
-    /// Revisions that compactions removed.
+    /// The number of revisions removed by compaction.
     pub collected: Counter,
-    /// When the last compaction was done, in seconds since the epoch.
+    /// The time at which the last compaction finished, in Unix seconds.
     pub compacted_at_s: AtomicU64,
-    /// How long a compaction takes, until nothing of it is left to do.
+    /// The duration of compactions, including their background work.
     pub compaction: Histogram,
-    /// How long it takes to hash the store.
+    /// The duration of hashing the whole store.
     pub hash: Histogram,
-    /// How long it takes to hash it up to a revision.
+    /// The duration of hashing the store up to a revision.
     pub hash_revision: Histogram,
-    /// Leases that were granted.
+    /// The number of leases granted.
     pub leases_granted: Counter,
-    /// Renewals of leases.
+    /// The number of lease renewals.
     pub leases_renewed: Counter,
-    /// Leases that were revoked.
+    /// The number of leases revoked.
     pub leases_revoked: Counter,
-    /// Leases whose time was up.
+    /// The number of leases that expired.
     pub leases_expired: Counter,
-    /// Seconds to live of granted leases.
+    /// The TTLs of granted leases, in seconds.
     pub lease_ttl: Histogram,
-    /// Segment files that the newest checkpoint names.
+    /// The number of segment files that the newest checkpoint references.
     pub segment_files: AtomicU64,
-    /// Bytes of all segment files.
+    /// The total size of all segment files.
     pub segment_bytes: AtomicU64,
-    /// Bytes of needed records in them.
+    /// The total size of the live records in segment files.
     pub segment_live_bytes: AtomicU64,
-    /// Bytes of records that are in no segment file yet.
+    /// The total size of the records that are not yet flushed to a segment file.
     pub unwritten_bytes: AtomicU64,
-    /// Bytes of such records beyond which writes wait.
+    /// The amount of unflushed bytes above which writes are stalled.
     pub unwritten_max_bytes: AtomicU64,
-    /// Turns in which writes waited for a checkpoint.
+    /// The number of consensus loop iterations in which writes were stalled waiting for a
+    /// checkpoint.
     pub held_turns: Counter,
 }
 
-/// What the log and the background jobs do to the disk.
+/// Disk I/O metrics of the WAL and of background jobs.
 #[derive(Debug)]
 pub struct DiskMetrics {
-    /// How long the log takes to sync.
+    /// The duration of WAL syncs.
     pub log_sync: Histogram,
-    /// How long it takes to write what is synced then.
+    /// The duration of the WAL writes that precede each sync.
     pub log_write: Histogram,
-    /// Bytes that were written to the log.
+    /// The total bytes written to the WAL.
     pub log_bytes: AtomicU64,
-    /// How long background jobs write without a pause.
+    /// The duration of each uninterrupted write by a background job.
     pub commit: Histogram,
-    /// Bytes that they have written.
+    /// The total bytes written by background jobs.
     pub background_bytes: Counter,
-    /// How long it takes to send the whole store.
+    /// The duration of sending a snapshot of the whole store.
     pub backup: Histogram,
-    /// How long it takes to defragment.
+    /// The duration of defragmentations.
     pub defragment: Histogram,
-    /// Whether that is being done.
+    /// 1 while a defragmentation is running, and 0 otherwise.
     pub defragmenting: Gauge,
-    /// How long it takes to save the state of a leader.
+    /// The duration of saving a snapshot received from the leader.
     pub received_save: Histogram,
 }
 
-/// What the plain endpoints count.
+/// Metrics of the health and metrics HTTP endpoints.
 #[derive(Debug, Default)]
 pub struct HttpMetrics {
-    /// Answers that this member is well.
+    /// The number of health requests that reported healthy.
     pub healthy: Counter,
-    /// Answers that it is not.
+    /// The number of health requests that reported unhealthy.
     pub unhealthy: Counter,
-    /// Pages of metrics that were made.
+    /// The number of metrics scrapes served.
     pub pages: Counter,
-    /// Pages that are being made.
+    /// The number of metrics scrapes in flight.
     pub pages_now: Gauge,
     checks: Mutex<BTreeMap<(&'static str, &'static str), Checked>>,
 }
 
-/// How often a check of the health went well or not, and how it went last.
+/// The result counts and latest result of one health check.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Checked {
-    /// How often it went well.
+    /// The number of times the check passed.
     pub succeeded: u64,
-    /// How often it did not.
+    /// The number of times the check failed.
     pub failed: u64,
-    /// How it went last.
+    /// Whether the check passed most recently.
     pub is_well: bool,
 }
 
 impl HttpMetrics {
-    /// Counts a check that a question is made of.
+    /// Records the result of one `check` of the health endpoint `question`, such as `readyz`.
     pub fn checked(&self, question: &'static str, check: &'static str, is_well: bool) {
         let mut checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
         let checked = checks.entry((question, check)).or_default();
@@ -234,34 +235,35 @@ impl HttpMetrics {
         checked.is_well = is_well;
     }
 
-    /// Returns the checks that were made, by the names of their question and their own.
+    /// Returns the health check results, keyed by endpoint name and check name.
     pub fn checks(&self) -> BTreeMap<(&'static str, &'static str), Checked> {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// What the client port counts. Each call writes here, so nothing else shares the cache line.
+/// Client connection and call metrics. Every call updates this struct, so it is aligned to its own
+/// cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct ClientPortMetrics {
-    /// Connections that are open.
+    /// The number of open connections.
     pub connections: AtomicU64,
-    /// Connections beyond which others are refused.
+    /// The connection limit, above which new connections are rejected.
     pub connections_max: AtomicU64,
-    /// Connections that were refused.
+    /// The number of connections rejected because of the limit.
     pub connections_refused: Counter,
-    /// Calls of HTTP/2 under way on all connections.
+    /// The number of HTTP/2 calls in flight on all connections.
     pub calls: AtomicU64,
-    /// Calls beyond which others are refused.
+    /// The limit on calls in flight, above which new calls are rejected.
     pub calls_max: AtomicU64,
-    /// Calls that were refused.
+    /// The number of calls rejected because of the limit.
     pub calls_refused: Counter,
-    /// Connections that were ended because their clients pinged too often.
+    /// The number of connections closed because the client sent too many pings.
     pub too_many_pings: Counter,
 }
 
 impl Metrics {
-    /// Nothing counted. How long handlers of gRPC take is measured only if that is asked for.
+    /// Creates zeroed metrics. `measures_handlers` enables the gRPC handling time histograms.
     pub fn new(measures_handlers: bool) -> Self {
         let requests = || Histogram::seconds(Duration::from_millis(1), 14);
         let applies = || Histogram::seconds(Duration::from_micros(100), 20);

@@ -1,6 +1,7 @@
-//! What is measured for each peer beside what its link counts: round trips and snapshots.
+//! Per-peer metrics for round-trip times and snapshot transfers. The peer transport keeps its own
+//! traffic counters.
 //!
-//! All of it happens seldom, a few times a minute at most, so a lock is good enough.
+//! Updates occur at most a few times per minute, so a mutex is sufficient.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::text::{Kind, Page};
 use super::value::Histogram;
 
-/// Measurements by peer.
+/// Round-trip and snapshot metrics, by peer ID.
 #[derive(Debug, Default)]
 pub struct PeerMetrics {
     by_id: Mutex<BTreeMap<u64, Peer>>,
@@ -22,17 +23,17 @@ struct Peer {
     received: Transfers,
 }
 
-/// Snapshots in one direction.
+/// The snapshot transfer metrics for one peer and direction.
 #[derive(Debug)]
 struct Transfers {
-    /// When those under way began; there are few, and they end in this order.
+    /// The start times of the transfers in flight. There are few, and they complete in this order.
     begun: Vec<Instant>,
     successes: u64,
     failures: u64,
     time: Histogram,
 }
 
-/// The direction of a snapshot.
+/// The direction of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// To the peer.
@@ -65,18 +66,18 @@ impl Peer {
 }
 
 impl PeerMetrics {
-    /// Takes the smoothed time of a round trip.
+    /// Records a smoothed round-trip time to `peer`.
     pub fn round_trip(&self, peer: u64, time: Duration) {
         self.lock().entry(peer).or_default().round_trip.observe(time);
     }
 
-    /// Notes that a snapshot begins.
+    /// Records the start of a snapshot transfer.
     pub fn snapshot_begins(&self, peer: u64, direction: Direction) {
         self.lock().entry(peer).or_default().transfers(direction).begun.push(Instant::now());
     }
 
-    /// Notes that the snapshot under way that began first has ended. Without one nothing happens: a
-    /// message can be lost that would have announced one.
+    /// Records the completion of the oldest snapshot transfer in flight. Does nothing if there is
+    /// none, because the start notification may have been lost.
     pub fn snapshot_ends(&self, peer: u64, direction: Direction, success: bool) {
         let mut peers = self.lock();
         let transfers = peers.entry(peer).or_default().transfers(direction);
@@ -92,7 +93,8 @@ impl PeerMetrics {
         }
     }
 
-    /// Writes the families for these peers, with the texts of their IDs. Others have left.
+    /// Writes the metrics of the `wanted` peers, each given as its ID and label text. Discards the
+    /// metrics of all other peers, which have left the cluster.
     pub fn write(&self, page: &mut Page, wanted: &[(u64, String)]) {
         let mut peers = self.lock();
         peers.retain(|id, _| wanted.iter().any(|(wanted, _)| wanted == id));
@@ -100,7 +102,7 @@ impl PeerMetrics {
             peers.entry(*id).or_default();
         }
         let of = |id: &u64| peers.get(id).expect("every peer has an entry by now");
-        let help = "Smoothed time of a round trip to the peer.";
+        let help = "Smoothed round-trip time to the peer, in seconds.";
         let name = "etcd_network_peer_round_trip_time_seconds";
         let mut family = page.family(Kind::Histogram, name, help);
         for (id, text) in wanted {
@@ -132,7 +134,8 @@ impl PeerMetrics {
     }
 }
 
-/// What is counted of transfers, in the order of the names below.
+/// A metric type and the accessor for its value. `COUNTS` is in the same order as `SENT` and
+/// `RECEIVED`.
 type Count = (Kind, fn(&Transfers) -> f64);
 const COUNTS: [Count; 3] = [
     (Kind::Counter, |it| it.successes as f64),
@@ -141,18 +144,18 @@ const COUNTS: [Count; 3] = [
 ];
 
 const SENT: [(&str, &str); 4] = [
-    ("etcd_network_snapshot_send_success", "Snapshots that the peer has taken."),
-    ("etcd_network_snapshot_send_failures", "Snapshots that could not be sent to the peer."),
-    ("etcd_network_snapshot_send_inflights_total", "Snapshots on their way to the peer."),
-    ("etcd_network_snapshot_send_total_duration_seconds", "Time to send a snapshot to the peer."),
+    ("etcd_network_snapshot_send_success", "Total number of snapshots sent to the peer."),
+    ("etcd_network_snapshot_send_failures", "Total number of failed snapshot sends."),
+    ("etcd_network_snapshot_send_inflights_total", "Number of snapshot sends in flight."),
+    ("etcd_network_snapshot_send_total_duration_seconds", "Latency of snapshot sends, in seconds."),
 ];
 const RECEIVED: [(&str, &str); 4] = [
-    ("etcd_network_snapshot_receive_success", "Snapshots that were taken from the peer."),
-    ("etcd_network_snapshot_receive_failures", "Snapshots from the peer that failed to arrive."),
-    ("etcd_network_snapshot_receive_inflights_total", "Snapshots on their way from the peer."),
+    ("etcd_network_snapshot_receive_success", "Total number of snapshots received from the peer."),
+    ("etcd_network_snapshot_receive_failures", "Total number of failed snapshot receives."),
+    ("etcd_network_snapshot_receive_inflights_total", "Number of snapshot receives in flight."),
     (
         "etcd_network_snapshot_receive_total_duration_seconds",
-        "Time to take a snapshot from the peer.",
+        "Latency of snapshot receives, in seconds.",
     ),
 ];
 
@@ -168,13 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_under_way_until_it_ends() {
+    fn snapshot_is_in_flight_until_it_completes() {
         let metrics = PeerMetrics::default();
         metrics.snapshot_begins(7, Direction::Sent);
         let inflight = "etcd_network_snapshot_send_inflights_total{To=\"7\"}";
         assert!(page(&metrics, &[7]).contains(&format!("{inflight} 1\n")));
         metrics.snapshot_ends(7, Direction::Sent, true);
-        // The end of a message that was no database.
+        // A completion without a matching start is ignored.
         metrics.snapshot_ends(7, Direction::Sent, false);
         let page = page(&metrics, &[7]);
         assert!(page.contains(&format!("{inflight} 0\n")), "{page}");
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_that_left_are_forgotten() {
+    fn metrics_of_removed_peers_are_dropped() {
         let metrics = PeerMetrics::default();
         metrics.round_trip(7, Duration::from_millis(1));
         assert!(!page(&metrics, &[8]).contains("\"7\""));

@@ -1,11 +1,10 @@
-//! What the system says of this process. Read when somebody asks for the page; what cannot be read
-//! is left out.
+//! Process metrics, read from `/proc` at scrape time. Values that cannot be read are omitted.
 
 use std::fs;
 
 use super::text::{Kind, Page};
 
-/// Writes the families.
+/// Writes the process metrics to the page.
 pub fn write(page: &mut Page) {
     if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse)
     {
@@ -14,36 +13,36 @@ pub fn write(page: &mut Page) {
     write_runtime(page, &fs::read_to_string("/proc/self/status").unwrap_or_default());
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     if let Some(limit) = limit(&limits, "Max address space") {
-        let help = "Bytes of address space that this process may have.";
+        let help = "Maximum virtual memory size of the process, in bytes.";
         page.gauge("process_virtual_memory_max_bytes", limit, help);
     }
     if let Some(limit) = limit(&limits, "Max open files") {
-        page.gauge("process_max_fds", limit, "File descriptors that this process may have.");
-        page.gauge("os_fd_limit", limit, "File descriptors that this process may have.");
+        page.gauge("process_max_fds", limit, "Maximum number of open file descriptors.");
+        page.gauge("os_fd_limit", limit, "Maximum number of open file descriptors.");
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        // One of them is the directory itself.
+        // Exclude the descriptor used to read this directory.
         let open = open.count().saturating_sub(1) as f64;
-        page.gauge("process_open_fds", open, "File descriptors in use.");
-        page.gauge("os_fd_used", open, "File descriptors in use.");
+        page.gauge("process_open_fds", open, "Number of open file descriptors.");
+        page.gauge("os_fd_used", open, "Number of open file descriptors.");
     }
     let traffic = fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
     if let Some((received, sent)) = octets(&traffic) {
-        let help = "Bytes that this system's network has received.";
+        let help = "Total bytes received over IP in the network namespace of the process.";
         page.family(Kind::Counter, "process_network_receive_bytes_total", help)
             .sample(&[], received);
-        let help = "Bytes that this system's network has sent.";
+        let help = "Total bytes sent over IP in the network namespace of the process.";
         page.family(Kind::Counter, "process_network_transmit_bytes_total", help).sample(&[], sent);
     }
 }
 
-/// Writes the families by which dashboards of Go programs show memory and threads.
+/// Writes memory and thread counts under the `go_*` names that existing dashboards use.
 fn write_runtime(page: &mut Page, status: &str) {
     let field = |name: &str| -> Option<f64> {
         let value = status.lines().find_map(|line| line.strip_prefix(name))?;
         value.split_whitespace().next()?.parse().ok()
     };
-    // In KiB. Files that are mapped are not counted, as in Go.
+    // `RssAnon` is in KiB. Like Go's heap statistics, it excludes memory-mapped files.
     if let Some(anonymous) = field("RssAnon:") {
         for name in [
             "go_memstats_alloc_bytes",
@@ -52,20 +51,24 @@ fn write_runtime(page: &mut Page, status: &str) {
             "go_memstats_heap_sys_bytes",
             "go_memstats_sys_bytes",
         ] {
-            page.gauge(name, anonymous * 1024.0, "Memory that this process holds, without files.");
+            page.gauge(name, anonymous * 1024.0, "Anonymous resident memory, in bytes.");
         }
     }
     if let Some(threads) = field("Threads:") {
-        page.gauge("go_threads", threads, "Threads of this process.");
-        page.gauge("go_goroutines", threads, "Threads of this process.");
+        page.gauge("go_threads", threads, "Number of OS threads.");
+        page.gauge("go_goroutines", threads, "Number of OS threads (quoin has no goroutines).");
     }
     let processors = std::thread::available_parallelism().map_or(1.0, |count| count.get() as f64);
-    page.gauge("go_sched_gomaxprocs_threads", processors, "Processors that this process may use.");
-    let help = "The version of Go that built this program: none.";
+    page.gauge(
+        "go_sched_gomaxprocs_threads",
+        processors,
+        "Number of CPUs available to the process.",
+    );
+    let help = "Go version, which is always none because quoin is written in Rust.";
     page.family(Kind::Gauge, "go_info", help).sample(&[("version", "none")], 1.0);
 }
 
-/// What `/proc/self/stat` says, as far as it is shown.
+/// The exported fields of `/proc/self/stat`.
 #[derive(Debug, PartialEq)]
 struct Stat {
     cpu_ticks: u64,
@@ -75,11 +78,12 @@ struct Stat {
 }
 
 impl Stat {
-    /// The name of the program may have spaces and parentheses; numbers follow the last of them.
+    /// Parses the fields after the last `)`, because the program name may contain spaces and
+    /// parentheses.
     fn parse(text: &str) -> Option<Self> {
         let (_, rest) = text.rsplit_once(')')?;
         let fields: Vec<&str> = rest.split_whitespace().collect();
-        // The first of these is field 3 in proc(5).
+        // `fields[0]` is field 3 in proc(5).
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
         Some(Self {
             cpu_ticks: field(14)?.checked_add(field(15)?)?,
@@ -90,39 +94,40 @@ impl Stat {
     }
 
     fn write(&self, page: &mut Page) {
-        let help = "CPU time that this process has used, in seconds.";
+        let help = "Total user and system CPU time, in seconds.";
         let ticks_per_second = rustix::param::clock_ticks_per_second() as f64;
         let seconds = self.cpu_ticks as f64 / ticks_per_second;
         page.family(Kind::Counter, "process_cpu_seconds_total", help).sample(&[], seconds);
         let resident = self.resident_pages as f64 * rustix::param::page_size() as f64;
-        page.gauge("process_resident_memory_bytes", resident, "Memory that this process holds.");
-        let help = "Address space that this process has.";
+        page.gauge("process_resident_memory_bytes", resident, "Resident memory size, in bytes.");
+        let help = "Virtual memory size, in bytes.";
         page.gauge("process_virtual_memory_bytes", self.virtual_bytes as f64, help);
         let system = fs::read_to_string("/proc/stat").unwrap_or_default();
         if let Some(boot) = boot_time(&system) {
             let start = boot + self.start_ticks as f64 / ticks_per_second;
-            let help = "When this process began, in seconds since the epoch.";
+            let help = "Start time of the process, in seconds since the Unix epoch.";
             page.gauge("process_start_time_seconds", start, help);
         }
     }
 }
 
-/// Returns when the system began, in seconds since the epoch.
+/// Parses the system boot time, in Unix seconds, from the text of `/proc/stat`.
 fn boot_time(text: &str) -> Option<f64> {
     text.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
-/// Returns the soft limit of a resource.
+/// Parses the soft limit of `resource` from the text of `/proc/self/limits`.
 fn limit(text: &str, resource: &str) -> Option<f64> {
     let line = text.lines().find_map(|line| line.strip_prefix(resource))?;
     match line.split_whitespace().next()? {
-        // What Go's library says then.
+        // Go's Prometheus client reports the same value.
         "unlimited" => Some(u64::MAX as f64),
         number => number.parse().ok(),
     }
 }
 
-/// Returns the bytes that came in and went out by IP: a line of names, then one of numbers.
+/// Parses the IP bytes received and sent from the netstat text, which has a line of names followed
+/// by a line of values.
 fn octets(text: &str) -> Option<(f64, f64)> {
     let mut lines = text.lines().filter_map(|line| line.strip_prefix("IpExt:"));
     let (names, values) = (lines.next()?, lines.next()?);
@@ -138,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_the_program_hides_nothing() {
+    fn stat_parses_program_names_with_parentheses() {
         let text = "7 (a ) b) S 1 7 7 0 -1 4194304 9 0 0 0 11 5 0 0 20 0 4 0 300 4096000 77 18 1";
         let expected =
             Stat { cpu_ticks: 16, start_ticks: 300, virtual_bytes: 4_096_000, resident_pages: 77 };
@@ -148,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_shown_in_bytes() {
+    fn memory_is_reported_in_bytes() {
         let mut page = Page::default();
         write_runtime(&mut page, "VmRSS:\t 30 kB\nRssAnon:\t      20 kB\nThreads:\t7\n");
         let page = page.finish();
@@ -158,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_may_be_none() {
+    fn limits_may_be_unlimited_or_missing() {
         let text = "Limit                     Soft Limit           Hard Limit           Units\n\
                     Max open files            1024                 4096                 files\n\
                     Max address space         unlimited            unlimited            bytes\n";

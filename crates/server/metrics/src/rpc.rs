@@ -18,10 +18,10 @@ use super::value::{Counter, Histogram};
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
 
-/// Bounds of the time that handlers take, which are those of etcd's gRPC library.
+/// The bucket bounds of the handling time histogram, the same as in etcd's gRPC metrics library.
 const HANDLING_BOUNDS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
 
-/// What is counted of all methods.
+/// The metrics of all gRPC methods.
 #[derive(Debug)]
 pub struct Rpcs {
     methods: [RpcCounters; Rpc::ALL.len()],
@@ -30,7 +30,7 @@ pub struct Rpcs {
     sent_bytes: Counter,
 }
 
-/// What is counted of one method.
+/// The metrics of one gRPC method.
 #[derive(Debug)]
 struct RpcCounters {
     started: Counter,
@@ -57,7 +57,7 @@ impl Rpcs {
         }
     }
 
-    /// Returns the codes that calls of the method at this path ended with, each with how often.
+    /// Returns the nonzero status counts of the method at `path`, each as `code=count`.
     pub fn codes(&self, method: Rpc) -> Vec<String> {
         let rpc = &self.methods[method as usize];
         let counts = STATUS_NAMES.iter().zip(rpc.handled.iter().map(Counter::load));
@@ -65,16 +65,16 @@ impl Rpcs {
         counts.map(|(code, count)| format!("{code}={count}")).collect()
     }
 
-    /// Writes the families.
+    /// Writes the gRPC metrics to the page.
     pub fn write(&self, page: &mut Page) {
-        self.write_counter(page, "grpc_server_started_total", "RPCs that clients began.", |rpc| {
+        self.write_counter(page, "grpc_server_started_total", "Total RPCs started.", |rpc| {
             &rpc.started
         });
-        let help = "Messages that came from clients.";
+        let help = "Total number of gRPC messages received from clients.";
         self.write_counter(page, "grpc_server_msg_received_total", help, |rpc| &rpc.received);
-        let help = "Messages that went to clients.";
+        let help = "Total number of gRPC messages sent to clients.";
         self.write_counter(page, "grpc_server_msg_sent_total", help, |rpc| &rpc.sent);
-        let help = "RPCs that ended, by the code of their end.";
+        let help = "Total number of completed RPCs, by status code.";
         let mut family = page.family(Kind::Counter, "grpc_server_handled_total", help);
         for (method, rpc) in self.exported() {
             let [name, service, flow] = labels(method);
@@ -84,16 +84,16 @@ impl Rpcs {
             }
         }
         if self.measures_handlers {
-            let help = "Time from the beginning of an RPC to its end.";
+            let help = "Latency of RPCs from start to completion, in seconds.";
             let mut family = page.family(Kind::Histogram, "grpc_server_handling_seconds", help);
             for (method, rpc) in self.exported() {
                 family.histogram(&labels(method), &rpc.handling);
             }
         }
-        let help = "Bytes of the gRPC messages that came from clients.";
+        let help = "Total bytes of gRPC messages received from clients.";
         let name = "etcd_network_client_grpc_received_bytes_total";
         page.counter(name, self.received_bytes.load(), help);
-        let help = "Bytes of the gRPC messages that went to clients.";
+        let help = "Total bytes of gRPC messages sent to clients.";
         page.counter("etcd_network_client_grpc_sent_bytes_total", self.sent_bytes.load(), help);
     }
 
@@ -127,8 +127,8 @@ fn labels(method: Rpc) -> [(&'static str, &'static str); 3] {
     [("grpc_method", method.name()), ("grpc_service", method.service()), ("grpc_type", kind)]
 }
 
-/// A call whose request came as a whole and whose response leaves as a whole. It is a number and a
-/// time, so that nothing is shared for it: there may be hundreds of thousands in a second.
+/// Tracks a unary call with a fully buffered request and response. Unlike `Call`, it holds no
+/// `Arc`, because there may be hundreds of thousands of these calls per second.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
 pub struct WholeCall {
@@ -137,7 +137,7 @@ pub struct WholeCall {
 }
 
 impl Rpcs {
-    /// Begins a call with a request of so many bytes.
+    /// Records the start of a unary call and the size of its request.
     pub fn begin(&self, method: Rpc, request_bytes: usize) -> WholeCall {
         let rpc = &self.methods[method as usize];
         rpc.started.add(1);
@@ -146,14 +146,15 @@ impl Rpcs {
         WholeCall { method, began: self.measures_handlers.then(Instant::now) }
     }
 
-    /// Ends a call with a response of so many bytes.
+    /// Records the successful completion of a unary call and the size of its response.
     pub fn end(&self, call: WholeCall, response_bytes: usize) {
         self.methods[call.method as usize].sent.add(1);
         self.sent_bytes.add(response_bytes as u64);
         self.fail(call, 0);
     }
 
-    /// Ends a call with a code and without a response.
+    /// Records that a unary call completed with the gRPC status `code`, without counting a response
+    /// message.
     pub fn fail(&self, call: WholeCall, code: usize) {
         let rpc = &self.methods[call.method as usize];
         rpc.handled[if code < STATUS_NAMES.len() { code } else { UNKNOWN }].add(1);
@@ -163,7 +164,7 @@ impl Rpcs {
     }
 }
 
-/// A call that was begun. It is counted as handled when it ends, or is dropped.
+/// Tracks a call in flight. Dropping it without calling `end` counts the call as `Canceled`.
 #[derive(Debug)]
 pub struct Call {
     metrics: Arc<Metrics>,
@@ -172,7 +173,7 @@ pub struct Call {
     has_ended: bool,
 }
 
-/// Counts the messages that come with a call.
+/// A handle for counting the messages that a client sends on a call.
 #[derive(Clone, Debug)]
 pub struct Received {
     metrics: Arc<Metrics>,
@@ -190,29 +191,30 @@ impl Call {
         Some(Self { metrics: Arc::clone(metrics), method, began, has_ended: false })
     }
 
-    /// Returns a call that was begun as a whole one, and whose response leaves in parts after all.
+    /// Converts a `WholeCall` whose response turns out to be sent in several parts.
     pub fn of_whole(metrics: &Arc<Metrics>, call: WholeCall) -> Self {
         let WholeCall { method, began } = call;
         Self { metrics: Arc::clone(metrics), method, began, has_ended: false }
     }
 
-    /// Returns whether more than one message may come or go.
+    /// Returns whether the call is a streaming RPC.
     pub fn is_stream(&self) -> bool {
         self.method.streaming() != Streaming::Unary
     }
 
-    /// Returns who counts the messages of the client.
+    /// Returns a handle for counting the client's messages.
     pub fn received(&self) -> Received {
         Received { metrics: Arc::clone(&self.metrics), method: self.method }
     }
 
-    /// Counts messages to the client.
+    /// Counts messages sent to the client.
     pub fn sent(&self, messages: u64, bytes: u64) {
         self.metrics.rpcs.methods[self.method as usize].sent.add(messages);
         self.metrics.rpcs.sent_bytes.add(bytes);
     }
 
-    /// Ends the call with the text of a code, as headers have it.
+    /// Records the completion of the call, given the value of its `grpc-status` header. A missing
+    /// or invalid value counts as `Unknown`.
     pub fn end(mut self, code: Option<&[u8]>) {
         let code = code.and_then(|code| std::str::from_utf8(code).ok()?.parse().ok());
         self.handled(code.filter(|code| *code < STATUS_NAMES.len()).unwrap_or(UNKNOWN));
@@ -237,7 +239,7 @@ impl Drop for Call {
 }
 
 impl Received {
-    /// Counts a message of the client.
+    /// Counts one message of `bytes` received from the client.
     pub fn message(&self, bytes: usize) {
         self.metrics.rpcs.methods[self.method as usize].received.add(1);
         self.metrics.rpcs.received_bytes.add(bytes as u64);
@@ -249,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_call_is_counted_as_one_in_parts() {
+    fn buffered_and_streamed_calls_share_counters() {
         let metrics = Arc::new(Metrics::new(true));
         let method = Rpc::Put;
         let begin = || metrics.rpcs.begin(method, 7);
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_handled_once_and_one_that_nobody_waits_for_is_canceled() {
+    fn call_is_handled_once_and_dropped_call_is_canceled() {
         let metrics = Arc::new(Metrics::new(false));
         let begin = || Call::begin(&metrics, Rpc::Put).unwrap();
         begin().end(Some(b"0"));

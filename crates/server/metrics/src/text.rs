@@ -1,46 +1,49 @@
-//! The text form that Prometheus reads, version 0.0.4.
+//! The Prometheus text exposition format, version 0.0.4.
 //!
-//! Invariants: families come in the order of their names, each with one help and one type line
-//! before its samples; what stands between quotes is escaped, so no value can end its line.
+//! Invariants: metric families are sorted by name, and each has one `HELP` and one `TYPE` line
+//! before its samples. Label values are escaped, so they cannot break a line.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::value::{Histogram, Reading};
 
-/// The content type of the page, as etcd's library names it.
+/// The `Content-Type` of the metrics page, the same as etcd's.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-/// What a family is.
+/// The Prometheus type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A number that only grows.
+    /// A value that only increases.
     Counter,
-    /// A number of what is there now.
+    /// A value that can increase and decrease.
     Gauge,
-    /// How often values fell between which bounds.
+    /// Counts of observations in buckets.
     Histogram,
-    /// Values below which certain parts of all are.
+    /// Quantiles of observations.
     Summary,
 }
 
-/// The names and values of a sample.
+/// The labels of a sample, as name-value pairs.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// A page that is being written.
+/// A builder for the metrics page.
 #[derive(Debug, Default)]
 pub struct Page {
     families: BTreeMap<&'static str, String>,
 }
 
-/// One family of a page.
+/// A writer for the samples of one metric family.
 pub struct Family<'a> {
     name: &'static str,
     text: &'a mut String,
 }
 
 impl Page {
-    /// Begins a family, whose samples follow.
+    /// Starts a metric family and returns a writer for its samples.
+    ///
+    /// # Panics
+    /// Panics if the page already has a family with this name.
     pub fn family(&mut self, kind: Kind, name: &'static str, help: &'static str) -> Family<'_> {
         let kind = match kind {
             Kind::Counter => "counter",
@@ -70,7 +73,7 @@ impl Page {
         self.family(Kind::Histogram, name, help).histogram(&[], value);
     }
 
-    /// Ends the page.
+    /// Returns the text of the page, with the families sorted by name.
     pub fn finish(self) -> String {
         self.families.into_values().collect::<Vec<_>>().concat()
     }
@@ -93,14 +96,14 @@ impl Family<'_> {
         self.line("_count", labels, None, count as f64);
     }
 
-    /// Writes the samples of a histogram, unless there is nothing in it.
+    /// Writes the samples of a histogram, unless it has no observations.
     pub fn histogram_if_any(&mut self, labels: Labels<'_>, value: &Histogram) {
         if !value.is_empty() {
             self.histogram(labels, value);
         }
     }
 
-    /// Writes a summary of no values.
+    /// Writes a summary with no observations.
     pub(crate) fn empty_summary(&mut self) {
         self.line("_sum", &[], None, 0.0);
         self.line("_count", &[], None, 0.0);
@@ -127,7 +130,7 @@ impl Family<'_> {
 }
 
 fn append(text: &mut String, what: std::fmt::Arguments<'_>) {
-    text.write_fmt(what).expect("a string takes all");
+    text.write_fmt(what).expect("writing to a string cannot fail");
 }
 
 fn escape(text: &mut String, value: &str) {
@@ -141,8 +144,9 @@ fn escape(text: &mut String, value: &str) {
     }
 }
 
-/// Writes a number as Go does: the shortest digits that mean it, with an exponent below 0.0001 and
-/// from 1000000 on. Bounds of buckets are compared as text, so this must be the same.
+/// Formats a float as Go does: the shortest representation that round-trips, with an exponent below
+/// 0.0001 and from 1000000 up. Queries compare bucket bounds as text, so the format must match
+/// etcd's.
 fn number(value: f64) -> String {
     if value == 0.0 {
         return "0".to_owned();

@@ -1,17 +1,15 @@
-//! Families of etcd for work that is not done here. They stay at zero.
+//! etcd metrics that do not apply to quoin. They are exported with a value of zero.
 //!
-//! A panel or an alert that names a family which is not there shows "no data", or an error, and its
-//! reader cannot tell that from a broken server. Zero is what an etcd shows that does not do such
-//! work either.
-//!
-//! Not here: families that have a value (`process`, and the server's exporter).
+//! A dashboard or alert that refers to a missing metric shows "no data" or an error, which looks
+//! like a broken server. An etcd that does none of this work also reports zero.
 
 use std::time::Duration;
 
 use super::text::{Kind, Page};
 use super::value::Histogram;
 
-/// Steps that etcd takes to write its database and snapshots, and to serve watch streams.
+/// Latency histograms for etcd's internal steps in backend commits, snapshot saves and the watch
+/// send loop.
 const SECONDS: &[(&str, &str)] = &[
     ("etcd_debugging_disk_backend_commit_rebalance_duration_seconds", BACKEND),
     ("etcd_debugging_disk_backend_commit_spill_duration_seconds", BACKEND),
@@ -25,15 +23,21 @@ const SECONDS: &[(&str, &str)] = &[
     ("etcd_snap_db_fsync_duration_seconds", SNAP),
     ("etcd_snap_fsync_duration_seconds", SNAP),
 ];
-const BACKEND: &str = "Always empty: there is no such step. See etcd_disk_backend_commit.";
-const SEND_LOOP: &str = "Always empty: there is no such loop. See quoin_watch_queued_bytes.";
-const SNAP: &str = "Always empty: no such file is written. See etcd_disk_wal_fsync.";
+const BACKEND: &str = "Always empty: quoin has no bbolt commit phases. See \
+    etcd_disk_backend_commit_duration_seconds.";
+const SEND_LOOP: &str = "Always empty: quoin has no watch send loop. See quoin_watch_queued_bytes.";
+const SNAP: &str = "Always empty: quoin does not time this snapshot step. See \
+    etcd_disk_wal_fsync_duration_seconds.";
 
-/// Gauges and counters of the same kind.
+/// Gauges and counters that do not apply to quoin.
 const NUMBERS: &[(Kind, &str, &str)] = &[
     (Kind::Counter, "etcd_debugging_store_watch_requests_total", V2_WATCHERS),
     (Kind::Gauge, "etcd_debugging_store_watchers", V2_WATCHERS),
-    (Kind::Gauge, "etcd_mvcc_db_open_read_transactions", "Always 0: readers hold no transaction."),
+    (
+        Kind::Gauge,
+        "etcd_mvcc_db_open_read_transactions",
+        "Always 0: reads do not open transactions.",
+    ),
     (Kind::Gauge, "etcd_grpc_proxy_cache_hits_total", PROXY),
     (Kind::Gauge, "etcd_grpc_proxy_cache_keys_total", PROXY),
     (Kind::Gauge, "etcd_grpc_proxy_cache_misses_total", PROXY),
@@ -59,12 +63,12 @@ const NUMBERS: &[(Kind, &str, &str)] = &[
     (Kind::Gauge, "go_memstats_stack_inuse_bytes", COLLECTOR),
     (Kind::Gauge, "go_memstats_stack_sys_bytes", COLLECTOR),
 ];
-const V2_WATCHERS: &str = "Always 0: /v2/stats/store has the watchers of the v2 API.";
-const PROXY: &str = "Always 0: this process is no proxy.";
-const COLLECTOR: &str = "Always 0: there is no garbage collector.";
-const NOT_COUNTED: &str = "Always 0: allocations are not counted.";
+const V2_WATCHERS: &str = "Always 0: see /v2/stats/store for v2 watcher statistics.";
+const PROXY: &str = "Always 0: this process is not a gRPC proxy.";
+const COLLECTOR: &str = "Always 0: quoin has no garbage collector.";
+const NOT_COUNTED: &str = "Always 0: quoin does not count allocations.";
 
-/// Writes the families.
+/// Writes the always-zero metrics to the page.
 pub fn write(page: &mut Page) {
     for (name, help) in SECONDS {
         page.histogram(name, &Histogram::seconds(Duration::from_millis(1), 14), help);
@@ -74,7 +78,7 @@ pub fn write(page: &mut Page) {
         ("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds", 500, 14),
     ] {
         let empty = Histogram::milliseconds(Duration::from_micros(first), bounds);
-        page.histogram(name, &empty, "Always empty: nothing pauses for a compaction.");
+        page.histogram(name, &empty, "Always empty: compaction does not pause requests.");
     }
     for (kind, name, help) in NUMBERS {
         page.family(*kind, name, help).sample(&[], 0.0);

@@ -1,23 +1,22 @@
-//! Counters, gauges and histograms: atomics that any thread adds to and nobody waits for.
+//! Lock-free counters, gauges and histograms.
 //!
-//! Processors pass a number that several of them change back and forth, which costs more than the
-//! addition. So each number has some shards, and a thread adds to one of them; who reads it adds
-//! them up.
+//! When several CPUs update one atomic, cache line contention costs more than the addition. Each
+//! metric is therefore sharded: a thread updates one shard, and a reader sums all shards.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Shards of each number. More threads than that share them.
+/// The number of shards per metric. With more threads than this, threads share shards.
 const SHARDS: usize = 4;
-/// What processors pass back and forth, in numbers.
+/// The size of a cache line, in 64-bit words.
 const CACHE_LINE: usize = 8;
 
-/// A number that shares its cache line with no other.
+/// A value aligned to its own cache line, to prevent false sharing.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Alone<T>(T);
 
-/// Returns the shard of this thread.
+/// Returns the shard index of the current thread.
 fn shard() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {
@@ -26,52 +25,54 @@ fn shard() -> usize {
     SHARD.with(|shard| *shard)
 }
 
-/// A number that only grows.
+/// A sharded counter that only increases.
 #[derive(Debug, Default)]
 pub struct Counter([Alone<AtomicU64>; SHARDS]);
 
 impl Counter {
-    /// Adds to it.
+    /// Increments the counter by `amount`.
     pub fn add(&self, amount: u64) {
         if amount > 0 {
             self.0[shard()].0.fetch_add(amount, Ordering::Relaxed);
         }
     }
 
-    /// Returns it.
+    /// Returns the counter's value, summed over all shards.
     pub fn load(&self) -> u64 {
         self.0.iter().map(|shard| shard.0.load(Ordering::Relaxed)).sum()
     }
 }
 
-/// A number of things that are there now.
+/// A sharded value that can increase and decrease.
 #[derive(Debug, Default)]
 pub struct Gauge([Alone<AtomicI64>; SHARDS]);
 
-/// One of those things, until it is dropped.
+/// A guard that decrements its gauge when dropped.
 #[derive(Debug)]
 pub struct Present<'a>(&'a Gauge);
 
 impl Gauge {
-    /// Counts one more until the result is dropped.
+    /// Increments the gauge until the returned guard is dropped.
     pub fn enter(&self) -> Present<'_> {
         self.add(1);
         Present(self)
     }
 
-    /// Adds to it, or takes away, where what is counted passes from one thread to another.
+    /// Adds `change`, which may be negative. Use this instead of `enter` when the increment and the
+    /// decrement happen on different threads.
     pub fn add(&self, change: i64) {
         self.0[shard()].0.fetch_add(change, Ordering::Relaxed);
     }
 
-    /// Sets it, where not things are counted but a state is shown. One thread does that.
+    /// Sets the gauge. This overwrites only the calling thread's shard, so only one thread may ever
+    /// update such a gauge.
     pub fn set(&self, value: i64) {
         self.0[shard()].0.store(value, Ordering::Relaxed);
     }
 
-    /// Returns how many there are.
+    /// Returns the gauge's value, summed over all shards.
     pub fn load(&self) -> i64 {
-        // A shard is below zero if things that came on another thread went on this one.
+        // A single shard can be negative if one thread increments and another decrements.
         self.0.iter().map(|shard| shard.0.load(Ordering::Relaxed)).sum()
     }
 }
@@ -82,46 +83,49 @@ impl Drop for Present<'_> {
     }
 }
 
-/// How often values fell between which bounds. Values are whole numbers of a small unit, so that
-/// their sum is an atomic addition too.
+/// A sharded histogram. Values are integers in a small unit, such as nanoseconds, so that the sum
+/// is also a single atomic addition.
 #[derive(Debug)]
 pub struct Histogram {
-    /// The upper bounds, which belong to the bucket below them.
+    /// The inclusive upper bounds of the buckets.
     bounds: Box<[u64]>,
-    /// For each shard the sum, and then the counts: one more than there are bounds.
+    /// For each shard: the sum, one count per bound, and the count above the last bound.
     cells: Box<[AtomicU64]>,
-    /// Units in what the page shows as 1.
+    /// The number of internal units per exported unit, such as 1e9 for nanoseconds exported as
+    /// seconds.
     scale: f64,
 }
 
-/// A histogram as it was at some time.
+/// A point-in-time copy of a histogram.
 #[derive(Debug)]
 pub(crate) struct Reading {
-    /// Each bound, with how many values were not above it.
+    /// Each upper bound with the cumulative count of values at or below it.
     pub(crate) buckets: Vec<(f64, u64)>,
     /// The sum of all values.
     pub(crate) sum: f64,
-    /// How many values there are.
+    /// The number of values.
     pub(crate) count: u64,
 }
 
 impl Histogram {
-    /// Durations that are shown in seconds; each bound is twice the one before.
+    /// Creates a duration histogram exported in seconds, with `bounds` bucket bounds that start at
+    /// `first` and double.
     pub fn seconds(first: Duration, bounds: usize) -> Self {
         Self::new(doubling(nanos(first), bounds), 1e9)
     }
 
-    /// The same, shown in milliseconds.
+    /// Like `seconds`, but exported in milliseconds.
     pub fn milliseconds(first: Duration, bounds: usize) -> Self {
         Self::new(doubling(nanos(first), bounds), 1e6)
     }
 
-    /// Durations that are shown in seconds, with these bounds in milliseconds.
+    /// Creates a duration histogram exported in seconds, with explicit bucket bounds given in
+    /// milliseconds.
     pub fn seconds_at(bounds_ms: &[u64]) -> Self {
         Self::new(bounds_ms.iter().map(|bound| bound * 1_000_000).collect(), 1e9)
     }
 
-    /// Whole numbers; each bound is twice the one before.
+    /// Creates an integer histogram with `bounds` bucket bounds that start at `first` and double.
     pub fn plain(first: u64, bounds: usize) -> Self {
         Self::new(doubling(first, bounds), 1.0)
     }
@@ -139,17 +143,17 @@ impl Histogram {
         self.shards().map(|shard| shard[1 + bucket].load(Ordering::Relaxed)).sum()
     }
 
-    /// Takes a duration.
+    /// Records a duration.
     pub fn observe(&self, time: Duration) {
         self.observe_n(time, 1);
     }
 
-    /// The same for several values that are alike.
+    /// Records the same duration `count` times.
     pub fn observe_n(&self, time: Duration, count: u64) {
         self.observe_units(nanos(time), count);
     }
 
-    /// Takes a value in the unit of this histogram, so many times.
+    /// Records `value`, in the histogram's internal unit, `count` times.
     pub fn observe_units(&self, value: u64, count: u64) {
         if count == 0 {
             return;
@@ -160,12 +164,13 @@ impl Histogram {
         shard[1 + bucket].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Whether there is no value yet.
+    /// Returns whether no value has been recorded.
     pub(crate) fn is_empty(&self) -> bool {
         (0..=self.bounds.len()).all(|bucket| self.counts(bucket) == 0)
     }
 
-    /// The count is that of all buckets, whatever is added meanwhile.
+    /// Reads the histogram. The total count is derived from the buckets, so the two agree even
+    /// under concurrent updates.
     pub(crate) fn read(&self) -> Reading {
         let sum: u64 = self.shards().map(|shard| shard[0].load(Ordering::Relaxed)).sum();
         let sum = sum as f64 / self.scale;
@@ -180,8 +185,8 @@ impl Histogram {
     }
 }
 
-/// Cells from one shard of a histogram to the next. Between two there is a cache line that neither
-/// uses.
+/// Returns the number of cells per histogram shard, including one cache line of padding to prevent
+/// false sharing.
 fn stride(bounds: &[u64]) -> usize {
     1 + (bounds.len() + 1) + CACHE_LINE
 }
@@ -199,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_on_a_bound_belongs_below_it_and_buckets_add_up() {
+    fn bucket_bounds_are_inclusive_and_cumulative() {
         let histogram = Histogram::seconds(Duration::from_millis(1), 3);
         for micros in [0, 1000, 1001, 2000, 4000, 4001, 9_000_000] {
             histogram.observe(Duration::from_micros(micros));
@@ -211,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn alike_values_count_each() {
+    fn repeated_values_are_each_counted() {
         let histogram = Histogram::plain(1, 2);
         histogram.observe_units(2, 3);
         histogram.observe_units(9, 0);
@@ -220,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_threads_count_is_added_up() {
+    fn shards_are_summed_across_threads() {
         let (counter, gauge, histogram) =
             (Counter::default(), Gauge::default(), Histogram::plain(1, 2));
         std::thread::scope(|scope| {
@@ -239,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_present_is_counted_until_it_goes() {
+    fn gauge_guard_decrements_on_drop() {
         let gauge = Gauge::default();
         let (one, two) = (gauge.enter(), gauge.enter());
         assert_eq!(gauge.load(), 2);

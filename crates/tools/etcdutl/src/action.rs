@@ -1,6 +1,6 @@
-//! What the commands can do, and what a command and its call look like.
+//! The actions that commands perform, and the parsed invocation passed to them.
 //!
-//! Not here: which commands there are (see `command`).
+//! See `command` for the command tree.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use quoin_cli::flags::{Argument, Values};
 use quoin_cli::{tree, usage};
 use quoin_vfs::FileSystem;
 
-/// What a command does.
+/// The operation that a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Shows its help, because it only groups commands.
+    /// Prints help, because the command only groups subcommands.
     Group,
     Backup,
     BackupList,
@@ -34,12 +34,12 @@ pub(crate) enum Action {
     Manual,
 }
 
-/// A command of this program.
+/// An `etcdutl` command definition.
 pub(crate) type Command = tree::Command<Action>;
 
-/// A command as it was called.
+/// A parsed command line, with the file system to operate on.
 pub(crate) struct Invocation {
-    /// The command, after the commands that it belongs to.
+    /// The path from the root command to the invoked command.
     pub(crate) path: Vec<&'static Command>,
     pub(crate) flags: Values,
     pub(crate) arguments: Vec<Argument>,
@@ -47,12 +47,12 @@ pub(crate) struct Invocation {
 }
 
 impl Invocation {
-    /// Returns how long the command may wait for a file that is in use.
+    /// Returns how long the command may wait for a file lock.
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_nanos(u64::try_from(self.flags.int("timeout")).unwrap_or(0))
     }
 
-    /// Fails if a flag that the command cannot do without is missing.
+    /// Fails with a usage error if any of the named flags is not set.
     pub(crate) fn require(&self, names: &[&str]) -> Result<(), Exit> {
         let missing = names.iter().filter(|name| !self.flags.is_set(name));
         let missing: Vec<String> = missing.map(|name| format!("{name:?}")).collect();

@@ -1,26 +1,26 @@
-//! The cluster that a restored member belongs to, as flags describe it.
+//! Builds the cluster configuration of a restored member from flags.
 //!
-//! Invariants:
-//! - All members that are restored with the same cluster and token find the same IDs, those that
-//!   etcd computes.
+//! Invariant: all members restored with the same `--initial-cluster` and token compute the same
+//! member and cluster IDs, and these match etcd's.
 
 use std::collections::BTreeMap;
 
 use quoin_gocompat::quote;
 use quoin_store::{Member, cluster_id, member_id};
 
-/// A new cluster.
+/// The ID and membership of a restored cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cluster {
     pub(crate) id: u64,
-    /// The ID of the member that is restored.
+    /// The ID of the member being restored.
     pub(crate) local: u64,
-    /// All members, by their IDs.
+    /// All members, sorted by ID.
     pub(crate) members: Vec<Member>,
 }
 
 impl Cluster {
-    /// Reads `name=url,name=url`, of which `name` is restored and advertises `peer_urls`.
+    /// Parses an `--initial-cluster` value (`name=url,name=url`). `name` is the member being
+    /// restored, and `peer_urls` are its advertised URLs.
     pub(crate) fn read(
         text: &str,
         token: &str,
@@ -45,7 +45,7 @@ impl Cluster {
             ..Member::default()
         };
         let mut members: Vec<Member> = map.iter().map(member).collect();
-        // The ID of a cluster is a hash of its members' IDs in this order.
+        // The cluster ID is a hash of the member IDs in ascending order.
         members.sort_by_key(|member| member.id);
         let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
         let local = member_id(own, token, None);
@@ -53,11 +53,11 @@ impl Cluster {
     }
 }
 
-/// Names with their sorted URLs. A name that comes again adds a URL.
+/// Parses `name=url,name=url` into a map from name to sorted URLs. A repeated name adds a URL.
 pub(crate) fn url_map(text: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut map: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for part in text.split(',').filter(|part| !part.is_empty()) {
-        // A name without a URL is refused for the URL that it does not have.
+        // A name without `=` gets an empty URL, which then fails validation.
         let (name, url) = part.split_once('=').unwrap_or((part, ""));
         map.entry(name.trim().to_owned()).or_default().extend(urls([url].into_iter())?);
     }
@@ -69,7 +69,7 @@ fn urls<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<String>, String>
     texts.map(url).collect()
 }
 
-/// Checks a URL and returns it without the blanks around it.
+/// Validates a peer URL and returns it with surrounding whitespace trimmed.
 fn url(text: &str) -> Result<String, String> {
     let text = text.trim();
     let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
@@ -107,8 +107,8 @@ fn check_duplicates(map: &BTreeMap<String, Vec<String>>) -> Result<(), String> {
     Err(format!("initial cluster {} has duplicate url", pairs.join(",")))
 }
 
-/// The member must advertise what the cluster knows of it. Names of hosts are not looked up: the
-/// texts themselves are what IDs are made of.
+/// Checks that the member's advertised URLs equal its URLs in `--initial-cluster`. Host names are
+/// not resolved, because member IDs are derived from the URL strings.
 fn check_advertised(name: &str, own: &[String], advertised: &[String]) -> Result<(), String> {
     if own == advertised {
         return Ok(());
@@ -134,8 +134,8 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_those_of_etcd() {
-        // The default cluster of etcd, whose IDs every user has seen.
+    fn ids_match_etcd() {
+        // The well-known IDs of etcd's default single-member cluster.
         let alone = "default=http://localhost:2380";
         let cluster = read(alone, "default", "http://localhost:2380").unwrap();
         assert_eq!((cluster.local, cluster.id), (0x8e9e_05c5_2164_694d, 0xcdf8_1819_4e3a_8c32));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn every_member_finds_the_same_cluster() {
+    fn every_member_computes_the_same_cluster() {
         let text = "b=http://h:2,a=http://h:1,b=http://g:2";
         let one = read(text, "a", "http://h:1").unwrap();
         let two = read(text, "b", "http://h:2,http://g:2").unwrap();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_in_the_words_of_etcdutl() {
+    fn error_messages_match_etcdutl() {
         let local = "http://localhost:2380";
         let missing = "couldn't find local name \"m1\" in the initial cluster configuration";
         refused("default=http://localhost:2380", "m1", local, missing);

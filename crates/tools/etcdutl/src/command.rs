@@ -1,4 +1,5 @@
-//! The commands. Each has a file with its name, flags, help and work; here they are put together.
+//! The command tree and dispatch. Each submodule defines a command's name, flags, help and
+//! implementation.
 
 mod about;
 mod backup;
@@ -21,16 +22,16 @@ use quoin_cli::{completion, output, program, usage};
 
 use crate::action::{Action, Command, Invocation};
 
-/// The program itself. The commands stand in the order in which proposals list them.
+/// The root command. The order of the subcommands is the order of "did you mean" suggestions.
 pub(crate) static ROOT: Command = Command {
     short: concat!(
-        "Works on snapshots and on the files of etcd members that are not running (quoin ",
+        "Offline tools for etcd snapshots, backups and data directories (quoin ",
         env!("CARGO_PKG_VERSION"),
         ")."
     ),
     shared_flags: &[
-        Flag::duration("timeout", "10s", "longest time to wait for a file that is in use"),
-        Flag::text("write-out", "form of the output: simple, fields, json or table")
+        Flag::duration("timeout", "10s", "maximum time to wait for a file lock"),
+        Flag::text("write-out", "output format: simple, fields, json or table")
             .letter('w')
             .or("simple"),
     ],
@@ -54,18 +55,18 @@ pub(crate) static ROOT: Command = Command {
 };
 
 const SNAPSHOT: Command = Command {
-    short: "Works on snapshots",
+    short: "Inspects and restores snapshot files",
     subcommands: &[status::COMMAND, restore::COMMAND],
     ..Command::new("snapshot", Action::Group)
 };
 
 const HELP: Command = Command {
     arguments: "[command]",
-    short: "Shows the help of a command",
+    short: "Shows the help for a command",
     ..Command::new("help", Action::Help)
 };
 
-/// Runs the command that was called.
+/// Dispatches an invocation to its command.
 pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
     let action = invocation.path.last().map_or(Action::Group, |command| command.action);
     let _progress = Progress::start("working", Measure::Time);

@@ -9,7 +9,7 @@ fn check(value: f64, text: &str) {
 }
 
 #[test]
-fn numbers_are_written_as_go_writes_them() {
+fn numbers_are_formatted_like_go() {
     check(0.0, "0");
     check(-3.0, "-3");
     check(0.5, "0.5");
@@ -24,7 +24,7 @@ fn numbers_are_written_as_go_writes_them() {
 }
 
 #[test]
-fn families_come_by_name_and_nothing_escapes_its_quotes() {
+fn families_are_sorted_and_labels_are_escaped() {
     let mut page = Page::default();
     let mut family = page.family(Kind::Gauge, "zebra", "One \\ line\nonly.");
     family.sample(&[("name", "a\"b\\c\nd"), ("other", "")], 1.0);
@@ -52,7 +52,7 @@ fn buckets_are_cumulative_and_end_with_the_count() {
 
 #[test]
 #[should_panic(expected = "written once")]
-fn a_family_is_written_once() {
+fn writing_a_family_twice_panics() {
     let mut page = Page::default();
     page.counter("twice", 1, "Help.");
     page.counter("twice", 1, "Help.");

@@ -1,4 +1,4 @@
-//! What the program says of itself: `version`, `completion` and `manual`.
+//! The informational commands: `version`, `completion` and `manual`.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::manual::Page;
@@ -7,23 +7,23 @@ use quoin_cli::{completion, output};
 use crate::action::{Action, Command};
 
 pub(super) const VERSION: Command =
-    Command { short: "Shows the version of etcdutl", ..Command::new("version", Action::Version) };
+    Command { short: "Prints the version of etcdutl", ..Command::new("version", Action::Version) };
 
 pub(super) const COMPLETION: Command = Command {
     arguments: completion::SHELLS,
-    short: "Writes a script by which a shell completes command lines",
+    short: "Generates a shell completion script",
     ..Command::new("completion", Action::Completion)
 };
 
 pub(super) const MANUAL: Command = Command {
-    short: "Writes the manual page of etcdutl (etcdutl manual | man -l -)",
+    short: "Prints the etcdutl man page (etcdutl manual | man -l -)",
     needs_whole_name: true,
     ..Command::new("manual", Action::Manual)
 };
 
-/// The release of etcd whose commands and outputs these are.
+/// The etcd release whose commands and output this tool matches.
 const ETCD_VERSION: &str = "3.7.1";
-/// The version of the API that belongs to it.
+/// The API version of that release.
 const API_VERSION: &str = "3.7";
 
 pub(super) fn version() -> Result<(), Exit> {

@@ -1,21 +1,21 @@
-//! `backup`: a copy of a member that begins a cluster of its own, in the form that `etcdctl backup`
-//! had.
+//! `backup --backup-dir`: copies a member's data directory as the seed of a new cluster, in the
+//! layout of the old `etcdctl backup`.
 //!
 //! ```text
 //! <backup-dir>/member/snap/<term>-<index>.snap   the v2 store at the last snapshot, if any
-//! <backup-dir>/member/snap/db                    the keys of the v3 API, or none
-//! <backup-dir>/member/wal/                       a log of another member of another cluster
+//! <backup-dir>/member/snap/db                    the v3 keys, or an empty database
+//! <backup-dir>/member/wal/                       a WAL with new member and cluster IDs
 //! ```
 //!
-//! The source is what an etcd left or what a member of ours left; the copy is in etcd's form.
+//! The source can be an etcd or a quoin data directory. The copy is always in etcd's format.
 //!
 //! Invariants:
-//! - Nothing is written before the source has been read and found right, and the source is only
-//!   read.
-//! - Of the members of the source nothing is left: the copy knows one member, which is new.
-//! - Indexes stay. What is left out of the log becomes an entry that does nothing, because the
-//!   database counts on the index of every entry after it.
-//! - The log comes last and with one name, so a directory without it is no member's.
+//! - The source is never modified, and nothing is written until it has been read and validated.
+//! - The copy has exactly one member, with a new ID, and none of the source's members.
+//! - Log indexes are preserved. Omitted entries become no-ops, because the database's consistent
+//!   index refers to the original numbering.
+//! - The WAL is published last, with an atomic rename, so an incomplete copy is not a valid data
+//!   directory.
 
 pub(super) mod check;
 mod database;
@@ -47,43 +47,43 @@ use members::NewCluster;
 use source::Contents;
 
 const HELP: &str = "\
-With --to, backs up a running etcd continuously: snapshots on a schedule, and its log in between.
-Run it on the machine of the member: it reads the log in --data-dir and asks the member at
---endpoint. `etcdutl restore` restores such a backup.
+With --to, continuously backs up a running etcd: periodic snapshots, plus the log between them.
+Run it on the member's host: it reads the WAL in --data-dir and queries the member at --endpoint.
+Use `etcdutl restore` to restore such a backup.
 
-With --backup-dir, makes a directory from that of a member, on which a new cluster of one member
-begins.
+With --backup-dir, copies a member's data directory as the seed of a new single-member cluster.
 
-The source may be the directory of an etcd or of a member of this release. Keys of the
-v2 API are kept, those of the v3 API only with --with-v3; without it the member may be running.
-The members of the old cluster are forgotten: start an etcd on the copy with
---force-new-cluster, and give the member its URL with `member update` before others are added.
+The source can be an etcd or a quoin data directory. v2 keys are always copied, and v3 keys only
+with --with-v3. Without --with-v3, the member may be running.
+
+The copy omits the members of the old cluster. Start etcd on it with --force-new-cluster, and set
+the member's peer URL with `member update` before you add other members.
 ";
 
 static FLAGS: &[Flag] = &[
-    Flag::text("data-dir", "directory of the member (required)"),
-    Flag::text("wal-dir", "directory of its log (below the data-dir if not given)"),
-    Flag::text("backup-dir", "directory to make (required without --to)"),
-    Flag::text("backup-wal-dir", "directory of the new log (below the backup-dir if not given)"),
-    Flag::bool("with-v3", "keep the keys of the v3 API"),
+    Flag::text("data-dir", "path to the member's data directory (required)"),
+    Flag::text("wal-dir", "path to the member's WAL directory (default: inside --data-dir)"),
+    Flag::text("backup-dir", "path of the data directory copy to create (required without --to)"),
+    Flag::text("backup-wal-dir", "path of the copy's WAL directory (default: inside --backup-dir)"),
+    Flag::bool("with-v3", "with --backup-dir: also copy the v3 keys"),
     Flag::text("to", "back up continuously to file:///path or s3://bucket/prefix"),
-    Flag::text("key-file", "with --to: file whose first key encrypts the backup"),
-    Flag::duration("log-interval", "5s", "with --to: longest time before a write is shipped"),
-    Flag::duration("snapshot-interval", "6h0m0s", "with --to: time between two snapshots"),
-    Flag::duration("retention", "168h0m0s", "with --to: how far back to keep (0 keeps all)"),
-    Flag::bool("verify", "with --to: follow each snapshot with a test restore").or("true"),
+    Flag::text("key-file", "with --to: file of encryption keys; the first key encrypts"),
+    Flag::duration("log-interval", "5s", "with --to: maximum delay before a write is uploaded"),
+    Flag::duration("snapshot-interval", "6h0m0s", "with --to: interval between snapshots"),
+    Flag::duration("retention", "168h0m0s", "with --to: how long to keep backups (0 keeps all)"),
+    Flag::bool("verify", "with --to: run a test restore after each snapshot").or("true"),
     Flag::text("scratch-dir", "with --to: directory for temporary files").or("/var/tmp"),
-    Flag::text("metrics-file", "with --to: file that is kept up to date with the metrics"),
+    Flag::text("metrics-file", "with --to: file to keep updated with Prometheus metrics"),
     Flag::text("endpoint", "with --to: client URL of the member").or("127.0.0.1:2379"),
-    Flag::text("cacert", "with --to: authorities that may sign the member's certificate"),
-    Flag::text("cert", "with --to: certificate to show to the member"),
-    Flag::text("key", "with --to: key of that certificate"),
-    Flag::text("user", "with --to: user with the role root, if the cluster has users"),
-    Flag::text("password-file", "with --to: file with the password of that user"),
+    Flag::text("cacert", "with --to: CA bundle used to verify the member's certificate"),
+    Flag::text("cert", "with --to: TLS client certificate to present to the member"),
+    Flag::text("key", "with --to: private key for --cert"),
+    Flag::text("user", "with --to: user with the root role, if authentication is enabled"),
+    Flag::text("password-file", "with --to: file that contains the password for --user"),
 ];
 
 pub(super) const COMMAND: Command = Command {
-    short: "Backs up a running etcd continuously, or copies the directory of a member",
+    short: "Continuously backs up a running etcd, or copies a member's data directory",
     long: HELP,
     flags: FLAGS,
     subcommands: &[backup_from::LIST, backup_from::VERIFY],
@@ -96,13 +96,13 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     backup.run(&invocation.fs).map_err(|message| Exit::line(old_line(&message)))
 }
 
-/// What is to be copied, and to where.
+/// The source, destination and options of a data directory copy.
 struct Backup {
     source: DataDir,
     snap: PathBuf,
     wal: PathBuf,
     with_v3: bool,
-    /// How long to wait for a database that is in use.
+    /// How long to wait for the database lock.
     timeout: Duration,
     cluster: NewCluster,
 }
@@ -136,13 +136,13 @@ impl Backup {
             write_file(fs.as_ref(), &path, [Ok(snap.encode())])?;
         }
         self.write_database(fs.as_ref(), &contents)?;
-        // The names must be durable before the log has its own: from then on the directory counts
-        // as that of a member.
+        // Make the snapshot files durable before publishing the WAL, whose presence marks the
+        // directory as a valid member.
         sync_dir(fs.as_ref(), &self.snap)?;
         self.write_log(fs, &contents)
     }
 
-    /// Fails in etcd's words if something is in the way.
+    /// Fails with etcd's error message if the destination already has a snapshot or WAL.
     fn check_free(&self, fs: &dyn FileSystem) -> Result<(), String> {
         let exists = |path: &Path| fs.exists(path).map_err(|error| failed("stat", path, &error));
         if exists(&self.snap)? {

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use crate::action::{Action, Command, Invocation};
 
 pub(super) const FROM: Flag =
-    Flag::text("from", "the backup: file:///path or s3://bucket/prefix (required)");
-pub(super) const KEY_FILE: Flag = Flag::text("key-file", "file with the keys of the backup");
+    Flag::text("from", "backup URL: file:///path or s3://bucket/prefix (required)");
+pub(super) const KEY_FILE: Flag = Flag::text("key-file", "file with the backup's encryption keys");
 pub(super) const TIMELINE: Flag = Flag::text("timeline", "use only this timeline of the backup");
 
 pub(super) const LIST: Command = Command {
@@ -22,7 +22,7 @@ pub(super) const LIST: Command = Command {
 };
 
 pub(super) const VERIFY: Command = Command {
-    short: "Restores all of a continuous backup for a test, and names what is damaged or missing",
+    short: "Test-restores an entire continuous backup and reports corrupt or missing objects",
     flags: &[
         FROM,
         KEY_FILE,
@@ -32,14 +32,14 @@ pub(super) const VERIFY: Command = Command {
     ..Command::new("verify", Action::BackupVerify)
 };
 
-/// The backup that the flags name.
+/// The opened and listed backup that `--from` specifies.
 pub(super) struct Backup {
     pub(super) repository: Repository,
-    /// All timelines, oldest first, or the one that was asked for.
+    /// All timelines, oldest first, or only the one selected with `--timeline`.
     pub(super) timelines: Vec<Timeline>,
-    /// The timelines that were not asked for.
+    /// The timelines excluded by `--timeline`.
     pub(super) others: Vec<Timeline>,
-    /// The highest revision in any timeline, asked for or not.
+    /// The highest revision in any timeline, including the excluded ones.
     pub(super) highest_revision: i64,
 }
 
@@ -66,12 +66,12 @@ impl Backup {
         Ok(Self { repository, timelines, others, highest_revision })
     }
 
-    /// What can be restored, for a person.
+    /// Returns a human-readable description of the restorable ranges.
     pub(super) fn describe(&self) -> String {
         let mut lines = Vec::new();
         for timeline in &self.timelines {
             if let Some(Span { from, to }) = self.uncovered_before(timeline) {
-                lines.push(format!("GAP: no timeline has what came between {from} and {to}"));
+                lines.push(format!("GAP: no timeline covers the range from {from} to {to}"));
             }
             lines.push(format!("timeline {}", timeline.id));
             let Some(Span { from, to }) = timeline.span() else {
@@ -90,7 +90,8 @@ impl Backup {
         lines.join("\n")
     }
 
-    /// The time between the end of all earlier timelines and the start of this one, if any.
+    /// Returns the gap between the end of all earlier timelines and the start of `timeline`, if
+    /// any.
     fn uncovered_before(&self, timeline: &Timeline) -> Option<Span> {
         let to = timeline.span()?.from;
         let spans = self.timelines.iter().filter_map(Timeline::span);
@@ -143,6 +144,6 @@ pub(super) fn verify(invocation: &Invocation) -> Result<(), Exit> {
     match (problems, snapshots) {
         (0, 0) => Err(Exit::failure("the backup has no snapshot")),
         (0, _) => output::print("Every snapshot and the log after it passed a test restore\n"),
-        _ => Err(Exit::failure(format!("the backup failed its test; problems: {problems}"))),
+        _ => Err(Exit::failure(format!("backup verification failed; problems: {problems}"))),
     }
 }

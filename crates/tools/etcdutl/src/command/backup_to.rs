@@ -1,7 +1,8 @@
-//! `backup --to`: a continuous backup of a server that does not make one itself.
+//! `backup --to`: an external continuous backup for a server, such as etcd, that cannot back itself
+//! up.
 //!
-//! Entries come from the files of its log, which are only read. Snapshots, and how far it is, come
-//! from its API.
+//! Entries are read from the server's WAL files, which are never modified. Snapshots and the commit
+//! position come from its gRPC API.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::action::Invocation;
 use crate::files::{check_exists, failed};
 
-/// How long the server may take for a response, or for the next piece of a snapshot.
+/// The timeout for a response, or for the next chunk of a snapshot.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -59,7 +60,7 @@ fn settings(flags: &Values) -> Result<Settings, Error> {
     settings.checked()
 }
 
-/// Backs up until a signal comes. This task's event loop also drives the connections.
+/// Runs the backup until SIGTERM or SIGINT. This task's runtime also drives the client connections.
 async fn ship(flags: &Values, repository: Repository, settings: Settings) -> Result<(), Exit> {
     let server = Box::new(Server::connect(flags)?);
     let shipper = Shipper::start(repository, server, settings).map_err(Exit::failure)?;
@@ -83,7 +84,7 @@ async fn ship(flags: &Values, repository: Repository, settings: Settings) -> Res
     tokio::task::spawn_blocking(|| shipper.stop()).await.map_err(Exit::failure)
 }
 
-/// Replaces a file at once, so that no reader sees half of it.
+/// Replaces a file with an atomic rename, so that readers never see partial content.
 fn replace_file(path: &str, text: &str) -> Result<(), String> {
     let draft = format!("{path}.tmp");
     let written = std::fs::write(&draft, text).and_then(|()| std::fs::rename(&draft, path));
@@ -92,11 +93,11 @@ fn replace_file(path: &str, text: &str) -> Result<(), String> {
 
 const PASSWORD_FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The member, over its API.
+/// A backup source that queries a member over gRPC.
 struct Server {
     endpoint: String,
     client: Client,
-    /// A connection of its own, whose calls have no deadline.
+    /// A separate client without a request timeout, for streaming snapshots.
     snapshots: Client,
     runtime: Handle,
 }
@@ -112,7 +113,9 @@ impl Server {
         };
         let credentials = match (flags.text("user"), flags.text("password-file")) {
             (user, file) if user.is_empty() != file.is_empty() => {
-                return Err(Exit::bad_arguments("--user and --password-file go together"));
+                return Err(Exit::bad_arguments(
+                    "--user and --password-file must be used together",
+                ));
             }
             (user, _) if user.is_empty() => None,
             (user, file) => {
@@ -131,11 +134,12 @@ impl Server {
         Ok(Self { endpoint, client: connect(options)?, snapshots, runtime: Handle::current() })
     }
 
-    /// Waits until the member has applied everything that was committed before the call.
+    /// Performs a linearizable read, which waits until the member has applied everything committed
+    /// before the call.
     fn linearize(&self) -> Result<ResponseHeader, Error> {
         let request = RangeRequest { key: "backup".into(), count_only: true, ..Default::default() };
-        // Without a token, the server takes a client certificate for the user and does not ask for
-        // a login.
+        // Log in explicitly after a failure. Without a token, the server authenticates by client
+        // certificate and does not ask for a login.
         let response = self.call(self.client.range(request.clone())).or_else(|_| {
             self.call(self.client.authenticate())?;
             self.call(self.client.range(request))
@@ -154,16 +158,20 @@ impl Server {
         let endpoint = &self.endpoint;
         match self.runtime.block_on(async { tokio::time::timeout(SILENCE_MAX, call).await }) {
             Ok(response) => response.map_err(|error| Error::Local(format!("{endpoint}: {error}"))),
-            Err(_) => Err(Error::Local(format!("{endpoint} sent nothing for {SILENCE_MAX:?}"))),
+            Err(_) => {
+                Err(Error::Local(format!("{endpoint} did not respond within {SILENCE_MAX:?}")))
+            }
         }
     }
 }
 
 impl Source for Server {
     fn observe(&self) -> Result<Observation, Error> {
-        // The numbers in one response are not of one moment. Separate calls put them in order: the
-        // revision is not after the index, and the term is not before it.
-        // Some releases of etcd require the root role for the status, and `linearize` logs in.
+        // The fields of one status response are not read atomically. Separate calls order them: the
+        // revision is read before the index, and the term after it.
+        //
+        // Some etcd releases require the root role for `Status`, so on failure retry after
+        // `linearize`, which logs in.
         let status = self.status().or_else(|_| self.linearize().and_then(|_| self.status()));
         let revision = status?.header.unwrap_or_default().revision;
         self.linearize()?;

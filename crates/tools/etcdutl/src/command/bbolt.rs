@@ -1,6 +1,6 @@
-//! `bbolt check`: whether every page of a database file that its buckets lead to can be read.
+//! `bbolt check`: verifies that every page reachable from a database's buckets can be read.
 //!
-//! Not here: what the rows mean to etcd, which `snapshot status` looks at.
+//! It does not interpret the rows; `snapshot status` does.
 
 use std::path::Path;
 
@@ -13,16 +13,16 @@ use crate::action::{Action, Command, Invocation};
 use crate::files::{check_exists, path_of};
 
 const HELP: &str = "\
-Reads all buckets of a database file and says OK, or what is damaged.
+Reads all buckets of a database file, and prints OK or a description of the corruption.
 
-The file is that of a member that is not running (member/snap/db), or a snapshot.
+The file can be a snapshot or the database of a stopped member (member/snap/db).
 ";
 
 pub(super) const COMMAND: Command = Command {
-    short: "Works on bbolt files",
+    short: "Inspects bbolt database files",
     subcommands: &[Command {
         arguments: "<filename>",
-        short: "Checks the pages of a file",
+        short: "Checks the pages of a bbolt database file",
         long: HELP,
         ..Command::new("check", Action::BboltCheck)
     }],
@@ -30,7 +30,8 @@ pub(super) const COMMAND: Command = Command {
     ..Command::new("bbolt", Action::Group)
 };
 
-/// Buckets within buckets. etcd has none, and a damaged file must not lead in circles.
+/// Maximum bucket nesting depth. etcd has no nested buckets, and the limit stops cycles in a
+/// corrupt file.
 const DEPTH_MAX: usize = 16;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -61,7 +62,8 @@ fn read(bucket: &Bucket<'_>, path: &Path, depth: usize) -> Result<(), String> {
         }
         let inner = bucket.bucket(&pair.key).map_err(|error| error.to_string())?;
         let depth = depth.checked_sub(1);
-        let depth = depth.ok_or_else(|| format!("{path:?} has buckets within buckets for ever"))?;
+        let depth =
+            depth.ok_or_else(|| format!("{path:?} has buckets that are nested too deeply"))?;
         inner.map_or(Ok(()), |inner| read(&inner, path, depth))?;
     }
     Ok(())
@@ -73,12 +75,12 @@ mod tests {
     use crate::command::restore::tests::{SNAPSHOT, saved};
 
     #[test]
-    fn pages_that_are_damaged_are_found() {
+    fn corrupt_page_is_detected() {
         let fs = saved();
         let path = Path::new(SNAPSHOT);
         assert_eq!(check(&fs, path), Ok(()));
         let file = fs.open(path, quoin_vfs::OpenMode::ReadWrite).unwrap();
-        // The number of a page that is no meta page.
+        // Corrupt the page ID of the first page after the meta pages.
         file.write_at(&[0xff], 2 * 4096).unwrap();
         let error = check(&fs, path).unwrap_err();
         assert!(error.contains(SNAPSHOT), "{error}");

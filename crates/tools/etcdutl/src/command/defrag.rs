@@ -1,6 +1,6 @@
-//! `defrag`: writes the database of an etcd again, without the space that it does not use.
+//! `defrag`: rewrites an etcd database without its free pages.
 //!
-//! The files of a member of ours have no such space.
+//! A quoin data directory never needs defragmentation, so the command does nothing there.
 
 use std::time::{Duration, Instant};
 
@@ -14,16 +14,16 @@ use crate::database::{path_in, rewrite};
 use crate::files::{check_exists, failed, path_of};
 
 const HELP: &str = "\
-Writes the database in the directory of an etcd again, without the space that it does not use.
+Rewrites the database in an etcd data directory to reclaim unused space.
 
-The files of a member of this release give unused space back while it runs, so that there is nothing
-to do with its directory.
+A quoin member reclaims unused space while it runs, so this command does nothing to a quoin data
+directory.
 ";
 
 pub(super) const COMMAND: Command = Command {
-    short: "Gives unused space of the files of a member back",
+    short: "Reclaims unused space in a member's database",
     long: HELP,
-    flags: &[Flag::text("data-dir", "directory of a member that is not running (required)")],
+    flags: &[Flag::text("data-dir", "path to the data directory of a stopped member (required)")],
     ..Command::new("defrag", Action::Defrag)
 };
 
@@ -39,7 +39,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
 fn defragment(fs: &dyn FileSystem, data_dir: &str, timeout: Duration) -> Result<(), String> {
     let (data_dir, begin) = (path_of(data_dir.as_bytes()), Instant::now());
     let store = data_dir.join("member").join("store");
-    // Scripts wait for the words of the last line.
+    // Scripts wait for this message, so log it even if there is nothing to do.
     const DONE: &str = "finished defragmenting directory";
     if check_exists(fs, &store).is_ok() {
         info!(DONE, "path" => store.to_string_lossy().into_owned(),

@@ -1,7 +1,7 @@
-//! `export`: a data directory for etcd from that of a member of ours that is stopped.
+//! `export`: converts the data directory of a stopped quoin member to etcd's format.
 //!
-//! The work is in `quoin_node::export`, because it reads a member as recovery does: checkpoint,
-//! then the log after it.
+//! The implementation is in `quoin_node::export`, because it reads the member as recovery does: the
+//! checkpoint, then the WAL after it.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -16,34 +16,35 @@ use crate::files::{check_exists, create_dir_durably, path_of};
 use crate::version::{self, Version};
 
 const HELP: &str = "\
-Makes a data directory for etcd from that of a member that is stopped.
+Creates an etcd data directory from the data directory of a stopped quoin member.
 
-etcd starts on it with the same flags, as the same member of the same cluster, with every key and
-every vote. The directory of the member is only read. Start one of the two afterwards, never both.
+etcd starts on the result with the same flags, as the same member of the same cluster, with all keys
+and the member's Raft vote. The source is not modified. Start only one of the two, never both.
 
-An etcd refuses a cluster version above its own: --target-version lowers it, for all members alike.
+etcd rejects a cluster version above its own. Use --target-version to lower the cluster version,
+with the same value for all members.
 ";
 
 static FLAGS: &[Flag] = &[
-    Flag::text("data-dir", "directory of a member that is not running (required)"),
-    Flag::text("wal-dir", "directory of its log (below the data-dir if not given)"),
-    Flag::text("output-dir", "data directory to make for etcd (required)"),
-    Flag::text("target-version", "version of the etcd that will start on it, as 3.6"),
+    Flag::text("data-dir", "path to the data directory of a stopped member (required)"),
+    Flag::text("wal-dir", "path to the member's WAL directory (default: inside --data-dir)"),
+    Flag::text("output-dir", "path of the etcd data directory to create (required)"),
+    Flag::text("target-version", "etcd version that will use the exported directory, such as 3.6"),
 ];
 
 pub(super) const COMMAND: Command = Command {
-    short: "Makes a data directory for etcd from that of a member",
+    short: "Converts a quoin data directory to etcd's format",
     long: HELP,
     flags: FLAGS,
     ..Command::new("export", Action::Export)
 };
 
-/// The first etcd that does not start where there is something of the v2 API.
+/// The first etcd version that refuses to start if there is v2 data.
 const WITHOUT_V2: Version = Version { major: 3, minor: 6 };
-const NO_V2: &str = "Warning: the directory has keys, users or roles of the v2 API. etcd 3.6 and later refuse \
-                     to start on it; give --target-version=3.5 or 3.4 for an etcd of that version.\n";
+const NO_V2: &str = "Warning: the directory has v2 keys, users or roles, so etcd 3.6 and later \
+    refuse to start on it. Use --target-version=3.5 or 3.4, with an etcd of that version.\n";
 
-/// The oldest etcd that starts on an exported directory.
+/// The oldest etcd version that can start on an exported directory.
 const OLDEST: Version = Version { major: 3, minor: 4 };
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {

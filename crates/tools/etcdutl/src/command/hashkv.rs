@@ -1,4 +1,5 @@
-//! `hashkv`: the hash of the history in a database file, which is not changed.
+//! `hashkv`: prints the hash of the key-value history in a database file, without modifying the
+//! file.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -11,8 +12,8 @@ use crate::printer::{self, Format, Hash};
 
 pub(super) const COMMAND: Command = Command {
     arguments: "<filename>",
-    short: "Shows the hash of the history in a database file",
-    flags: &[Flag::int("rev", "last revision of the history (0 means the newest)")],
+    short: "Prints the hash of the key-value history in a database file",
+    flags: &[Flag::int("rev", "last revision to include in the hash (0 means the latest)")],
     ..Command::new("hashkv", Action::HashKv)
 };
 
@@ -28,7 +29,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     let membership = import.membership().clone();
     let view = import.into_loaded_with_members(0, membership).store.view();
     let hash = view.hash_kv(invocation.flags.int("rev")).map_err(|error| {
-        // The text is the one that servers send, which etcdutl shows without their name.
+        // Like etcdutl, print the server's error message without its `etcdserver:` prefix.
         let message = error.message();
         Exit::failure(message.strip_prefix("etcdserver: ").unwrap_or(message))
     })?;

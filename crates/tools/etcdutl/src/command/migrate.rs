@@ -1,9 +1,11 @@
-//! `migrate`: makes the database of an etcd one that another version takes.
+//! `migrate`: changes the storage version of an etcd database, so that another etcd version accepts
+//! it.
 //!
-//! Since 3.6 a database says of which version it is, in the row `storageVersion`; nothing else has
-//! changed since 3.5. The log needs no look: an etcd 3.5 reads every entry that a later one writes.
+//! Since 3.6, a database records its version in the `storageVersion` row. Nothing else in the
+//! schema has changed since 3.5. The WAL needs no check, because etcd 3.5 can read every entry that
+//! later versions write.
 //!
-//! Not here: directories of ours, whose files are the same for all versions.
+//! A quoin data directory is the same for all versions and is never migrated.
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
@@ -15,32 +17,33 @@ use crate::files::{check_exists, path_of};
 use crate::version::{self, Version};
 
 const HELP: &str = "\
-Makes the database in the directory of an etcd one that an etcd of another version takes.
+Migrates the database in an etcd data directory to the schema of another etcd version.
 
-The directory of a member of this release is the same for all versions: `etcdutl export` makes one for
-an etcd from it.
+A quoin data directory is the same for all versions and needs no migration. Use `etcdutl export` to
+convert it for a specific etcd version.
 ";
 
 static FLAGS: &[Flag] = &[
-    Flag::text("data-dir", "directory of a member that is not running (required)"),
-    Flag::text("target-version", "version of etcd to migrate to, as 3.6 (required)"),
-    Flag::bool("force", "write the version even if there is no way from one to the other"),
+    Flag::text("data-dir", "path to the data directory of a stopped member (required)"),
+    Flag::text("target-version", "etcd version to migrate to, such as 3.6 (required)"),
+    Flag::bool("force", "set the storage version even if there is no supported migration path"),
 ];
 
 pub(super) const COMMAND: Command = Command {
-    short: "Prepares the files of an etcd for another version",
+    short: "Migrates an etcd data directory to another etcd version",
     long: HELP,
     flags: FLAGS,
     ..Command::new("migrate", Action::Migrate)
 };
 
-/// The row with the version, and that of the last term, which exists since 3.5.
+/// Keys in the `meta` bucket: the storage version (since 3.6) and the last applied term (since
+/// 3.5).
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 const TERM: &[u8] = b"term";
 
-/// The oldest version that can be asked for.
+/// The oldest supported target version.
 const OLDEST: Version = Version { major: 3, minor: 5 };
-/// The first version that a database names.
+/// The first version that stores `storageVersion` in its database.
 const FIRST_NAMED: Version = Version { major: 3, minor: 6 };
 /// The newest version that this tool knows.
 const NEWEST: Version = Version { major: 3, minor: 7 };
@@ -53,8 +56,9 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     if check_exists(fs, &data_dir.join("member").join("store")).is_ok() {
         let data_dir = data_dir.display();
         return Err(Exit::failure(format!(
-            "{data_dir} has no schema to migrate: its files are the same for all versions of \
-             etcd; `etcdutl export` makes a directory for an etcd of some version"
+            "{data_dir} has no schema to migrate: a quoin data directory is the same for \
+             all versions; use `etcdutl export` to convert it for a specific etcd \
+             version"
         )));
     }
     let path = path_in(&data_dir);
@@ -64,7 +68,8 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     migrated.map_err(Exit::failure)
 }
 
-/// Changes the rows of the database. Returns false if it is of the wanted version.
+/// Updates the `meta` rows to the target version. Returns false if the database is already at that
+/// version.
 fn migrate(meta: &mut Meta, target: Version, force: bool) -> Result<bool, String> {
     let current = version_of(meta).inspect_err(|_| {
         error!(
@@ -99,14 +104,14 @@ fn migrate(meta: &mut Meta, target: Version, force: bool) -> Result<bool, String
     Ok(true)
 }
 
-/// Returns the version of a database.
+/// Detects the storage version from the `meta` rows.
 fn version_of(meta: &Meta) -> Result<Version, String> {
     if let Some(text) = meta.get(STORAGE_VERSION) {
         let text = String::from_utf8_lossy(text);
         let mut numbers = text.split('.').map(|number| number.parse().ok());
         let (major, minor) = (numbers.next().flatten(), numbers.next().flatten());
         let version = major.zip(minor).map(|(major, minor)| Version { major, minor });
-        return version.ok_or_else(|| format!("storage version {text:?} is none"));
+        return version.ok_or_else(|| format!("invalid storage version {text:?}"));
     }
     match meta.get(TERM) {
         Some(term) if term.iter().any(|byte| *byte != 0) => Ok(OLDEST),
@@ -114,12 +119,13 @@ fn version_of(meta: &Meta) -> Result<Version, String> {
     }
 }
 
-/// Fails if a version on the way is not known.
+/// Fails if the migration path from `current` to `target` includes an unknown version.
 fn check_way(current: Version, target: Version) -> Result<(), String> {
     if current.major != target.major {
         return Err("changing major storage version is not supported".to_owned());
     }
-    // Of two versions, the newer one says what is between them.
+    // Each migration step is defined by the newer of its two versions, so report the first such
+    // version that is unknown.
     let unknown = if current > NEWEST {
         current
     } else if target > NEWEST {
@@ -154,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_names_its_version_from_3_6_on() {
+    fn storage_version_is_stored_from_3_6() {
         check("", 5, Ok(""));
         check("", 6, Ok("3.6.0"));
         check("", 7, Ok("3.7.0"));
@@ -164,18 +170,18 @@ mod tests {
         let unknown = "cannot create migration plan: version \"3.8.0\" is not supported";
         check("3.6.0", 9, Err(unknown));
         check("3.8.0", 6, Err(unknown));
-        check("x", 6, Err("storage version \"x\" is none"));
+        check("x", 6, Err("invalid storage version \"x\""));
     }
 
     #[test]
-    fn force_writes_what_it_is_told() {
+    fn force_sets_an_unsupported_version() {
         let mut rows = meta("3.7.0");
         assert_eq!(migrate(&mut rows, Version { major: 3, minor: 9 }, true), Ok(true));
         assert_eq!(rows, meta("3.9.0"));
     }
 
     #[test]
-    fn an_older_database_is_refused() {
+    fn database_before_3_5_is_rejected() {
         let refused = migrate(&mut Meta::new(), OLDEST, true);
         assert_eq!(refused, Err("missing term information".to_owned()));
     }

@@ -1,7 +1,6 @@
-//! `snapshot restore`: the directory of a new member from a snapshot.
+//! `snapshot restore`: creates a new member's data directory from a snapshot file.
 //!
-//! Invariants:
-//! - Nothing is written before the whole snapshot has been read and found right.
+//! Invariant: nothing is written until the whole snapshot has been read and validated.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,40 +19,40 @@ use crate::files::{Checksum, check_sum, path_of};
 use crate::new_member::{FIRST_TERM, NewMember};
 
 const HELP: &str = "\
-Makes the directory of a new member from a snapshot.
+Restores a snapshot to a new member's data directory.
 
-Every member of the new cluster is restored from the same file, with the same --initial-cluster and
---initial-cluster-token and with a --name of its own. The members of the old cluster are forgotten.
-The file must match the checksum that stands behind it; a database file that was copied from a
-member has none and needs --skip-hash-check.
+Restore every member of the new cluster from the same file, with the same --initial-cluster and
+--initial-cluster-token and its own --name. The members of the old cluster are discarded.
 
-Keys, users and roles of the v2 API are restored if quoin saved the snapshot. etcd saves none.
-The history of v2 events is not, so restart v2 watchers.
+The file must match its trailing checksum. A database file copied from a data directory has no
+checksum and requires --skip-hash-check.
 
-Clients that have seen revisions which the snapshot does not have are told apart from others by
---bump-revision and --mark-compacted: revisions go on behind all that they can have seen, and older
-ones count as compacted.
+If quoin saved the snapshot, v2 keys, users and roles are restored too; etcd's snapshots omit them.
+The v2 event history is not restored, so restart v2 watchers.
+
+If clients may have seen revisions newer than the snapshot, use --bump-revision and
+--mark-compacted. New revisions then start above any that clients have seen, and all older
+revisions count as compacted.
 ";
 
 static FLAGS: &[Flag] = &[
-    Flag::text("data-dir", "directory to make (<name>.etcd if not given)"),
-    Flag::text("wal-dir", "directory of the log (below the data-dir if not given)"),
+    Flag::text("data-dir", "path of the data directory to create (default: <name>.etcd)"),
+    Flag::text("wal-dir", "path of the WAL directory to create (default: inside --data-dir)"),
     Flag::text("initial-cluster", "members of the new cluster, as name=url,name=url")
         .or("default=http://localhost:2380"),
-    Flag::text("initial-cluster-token", "text that makes the new cluster unlike others")
-        .or("etcd-cluster"),
-    Flag::text("initial-advertise-peer-urls", "where the others reach this member")
+    Flag::text("initial-cluster-token", "token that identifies the new cluster").or("etcd-cluster"),
+    Flag::text("initial-advertise-peer-urls", "peer URLs that the restored member advertises")
         .or("http://localhost:2380"),
-    Flag::text("name", "name of this member").or("default"),
-    Flag::bool("skip-hash-check", "take a file without a checksum, or with a wrong one"),
-    Flag::int("initial-memory-map-size", "accepted and not used"),
-    Flag::int("bump-revision", "how far to move the newest revision"),
-    Flag::bool("mark-compacted", "compact all before the moved revision (goes with the move)"),
+    Flag::text("name", "name of the member to restore").or("default"),
+    Flag::bool("skip-hash-check", "accept a snapshot whose checksum is missing or wrong"),
+    Flag::int("initial-memory-map-size", "no effect; accepted for etcdutl compatibility"),
+    Flag::int("bump-revision", "amount to add to the latest revision (requires --mark-compacted)"),
+    Flag::bool("mark-compacted", "mark old revisions as compacted (requires --bump-revision)"),
 ];
 
 pub(super) const COMMAND: Command = Command {
     arguments: "<filename> --data-dir {output dir} [options]",
-    short: "Makes the directory of a new member from a snapshot",
+    short: "Restores a snapshot to a new member's data directory",
     long: HELP,
     flags: FLAGS,
     ..Command::new("restore", Action::SnapshotRestore)
@@ -67,12 +66,12 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     restore.run(&invocation.fs).map_err(Exit::failure)
 }
 
-/// What is to be restored, and where.
+/// The source, destination and options of a snapshot restore.
 struct Restore {
     snapshot: PathBuf,
     member: NewMember,
     skip_hash_check: bool,
-    /// How far the revision moves; 0 for not at all.
+    /// The amount to add to the revision, or 0 to keep it.
     bump: i64,
 }
 
@@ -116,25 +115,27 @@ impl Restore {
         let mut store = store.refound_with_v2(self.member.cluster.members.clone());
         if self.bump > 0 {
             let moved = store.skip_revisions(self.bump);
-            let revision = moved
-                .map_err(|_| format!("--bump-revision {}: there is no such revision", self.bump))?;
-            info!("moved the revision and compacted all before", "revision" => revision);
+            let revision = moved.map_err(|_| {
+                format!("--bump-revision {}: the resulting revision is out of range", self.bump)
+            })?;
+            info!("bumped the revision and marked earlier revisions as compacted", "revision" => revision);
         }
         self.member.write(fs, &mut store)?;
         self.log("restored snapshot");
         Ok(())
     }
 
-    /// Reads the snapshot.
+    /// Verifies the snapshot's checksum and loads its state.
     fn load(&self, fs: &dyn FileSystem) -> Result<Store, String> {
         match Origin::read(fs, &self.snapshot) {
-            // Opening it explains the marker. The hash check would suggest --skip-hash-check.
+            // Open a marker file to get the error that explains it. The hash check would
+            // misleadingly suggest `--skip-hash-check`.
             Ok(Origin::Marker) => drop(Db::open(fs, &self.snapshot).map_err(|it| it.to_string())?),
             Ok(Origin::Copy(stamp)) => {
                 warn!("restoring a copy of member/snap/db, which may lack recent writes",
                     "written" => Timestamp::from_unix_ms(stamp.written_ms).to_string());
             }
-            // The steps below report a file that cannot be read.
+            // The steps below report an unreadable file.
             Ok(Origin::Other) | Err(_) => {}
         }
         let sum = check_sum(fs, &self.snapshot);
@@ -144,14 +145,14 @@ impl Restore {
             Ok(Checksum::Missing) => {
                 let path = self.snapshot.display();
                 return Err(format!(
-                    "snapshot missing hash but --skip-hash-check=false: {path} is cut off or was \
-                     not saved by a server"
+                    "snapshot missing hash but --skip-hash-check=false: {path} is \
+                     truncated or was not saved by a server"
                 ));
             }
             Err(error) => return Err(error),
         }
         let import = DbImport::read(fs, &self.snapshot).map_err(|error| error.to_string())?;
-        // Index, term and members of the old cluster do not matter, so any will do.
+        // The old cluster's index, term and members are discarded, so any term works here.
         let loaded = import.into_loaded_with_v2(FIRST_TERM.0).map_err(|reason| {
             format!("the v2 store in {} cannot be read: {reason}", self.snapshot.display())
         });

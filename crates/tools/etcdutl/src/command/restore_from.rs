@@ -1,10 +1,11 @@
-//! `restore`: the directories of a new cluster, from a point in a continuous backup.
+//! `restore`: creates the data directories of a new cluster from a point in a continuous backup.
 //!
 //! Invariants:
-//! - A member is built in a scratch directory within its data directory and appears with one
-//!   rename. A server refuses to start on a directory that has only the scratch directory.
-//! - The IDs of the cluster depend on what was restored. So members of the old cluster, and members
-//!   that were restored to different points, cannot join each other.
+//! - Each member is built in a scratch directory inside its data directory, and is published with
+//!   an atomic rename. A server refuses to start on a directory that contains only the scratch
+//!   directory.
+//! - The cluster and member IDs depend on the restored point. Members of the old cluster, and
+//!   members restored to different points, therefore cannot join each other.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,44 +26,50 @@ use crate::files::{create_dir_durably, failed, sync_dir};
 use crate::new_member::NewMember;
 
 const HELP: &str = "\
-Makes the directories of a new cluster from a continuous backup, at a revision or a time.
+Restores a continuous backup, at a revision or a time, to the data directories of a new cluster.
 
-The directory of one member, --name, is made at --data-dir. With --all-members, a directory
-<name>.etcd is made below --data-dir for every member of --initial-cluster.
+By default, the member --name is restored to --data-dir. With --all-members, every member of
+--initial-cluster is restored to a directory <name>.etcd inside --data-dir.
 
-The new cluster starts a billion revisions after the highest one in the backup, and all earlier
-revisions count as compacted, so that watchers and caches notice the restore and read again.
+The new cluster starts one billion revisions after the highest revision in the backup, and all
+earlier revisions count as compacted, so that watchers and caches detect the restore and resync.
 ";
 
 static FLAGS: &[Flag] = &[
     FROM,
-    Flag::text("at", "a revision, a time such as 2026-03-01T14:30:00Z, or entry:<index>")
-        .or("latest"),
+    Flag::text(
+        "at",
+        "restore point: revision, RFC 3339 time (2026-03-01T14:30:00Z) or entry:<index>",
+    )
+    .or("latest"),
     KEY_FILE,
     TIMELINE,
-    Flag::text("data-dir", "directory to make (required)"),
+    Flag::text("data-dir", "path of the data directory to create (required)"),
     Flag::text("initial-cluster", "members of the new cluster, as name=url,name=url")
         .or("default=http://localhost:2380"),
-    Flag::text("initial-cluster-token", "text that makes the new cluster unlike others")
-        .or("etcd-cluster"),
-    Flag::text("name", "member to restore (not needed if there is only one)"),
+    Flag::text("initial-cluster-token", "token that identifies the new cluster").or("etcd-cluster"),
+    Flag::text("name", "name of the member to restore (optional for a single-member cluster)"),
     Flag::bool("all-members", "restore every member of --initial-cluster"),
-    Flag::int("bump-revision", "move the revision this far instead; 0 keeps it, and the history"),
+    Flag::int(
+        "bump-revision",
+        "amount to add to the restored revision instead of the default; 0 keeps the history",
+    ),
 ];
 
 pub(super) const COMMAND: Command = Command {
-    short: "Makes a new cluster from a continuous backup, at a revision or a time",
+    short: "Restores a continuous backup to a new cluster, at a revision or a time",
     long: HELP,
     flags: FLAGS,
     needs_whole_name: true,
     ..Command::new("restore", Action::Restore)
 };
 
-/// More revisions than a cluster is likely to have made after its backup ended.
+/// The default revision bump: more revisions than a cluster is likely to have created after its
+/// last backed-up write.
 const REVISION_MARGIN: i64 = 1_000_000_000;
 const MEMBER: &str = "member";
-const ALARMS: &str = "Warning: the restored state has alarms, which refuse requests. See `etcdctl \
-                      alarm list` and `etcdctl alarm disarm`.\n";
+const ALARMS: &str = "Warning: the restored state has active alarms, which block requests. See \
+    `etcdctl alarm list` and `etcdctl alarm disarm`.\n";
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     invocation.require(&["from", "data-dir"])?;
@@ -94,10 +101,10 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     let has_others = cluster.members.len() > members.len();
     let mut store = store.refound_with_v2(cluster.members);
     if bump > 0 {
-        let too_far = |_| Exit::failure(format!("the revision cannot move by {bump}"));
+        let too_far = |_| Exit::failure(format!("cannot bump the revision by {bump}"));
         store.skip_revisions(bump).map_err(too_far)?;
     }
-    // All are written before the first appears, so that a full disk leaves none.
+    // Write all members before publishing any, so that a full disk leaves no partial cluster.
     for (member, scratch) in members.iter().zip(&scratches) {
         member.write(fs, scratch, &token, &mut store).map_err(Exit::failure)?;
     }
@@ -115,7 +122,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     output::print(&(lines.join("\n") + "\n"))
 }
 
-/// Reports which revisions are restored, and which are not.
+/// Returns the report lines that state which revisions are restored and which are omitted.
 fn report(backup: &Backup, plan: &Plan<'_>, restored: Point) -> Vec<String> {
     let (timeline, revision) = (plan.timeline, restored.revision);
     let mut lines = vec![format!("Restored revision {revision} from timeline {}", timeline.id)];
@@ -136,14 +143,14 @@ struct Destination {
 }
 
 impl Destination {
-    /// The members that the flags ask for: at least one.
+    /// Returns the members selected by `--name` or `--all-members`. The result is never empty.
     fn all(flags: &Values) -> Result<Vec<Self>, String> {
         let (initial_cluster, chosen) = (flags.text("initial-cluster"), flags.text("name"));
         let (root, wants_all) = (PathBuf::from(flags.text("data-dir")), flags.bool("all-members"));
         let mut urls = url_map(&initial_cluster)?;
         let is_clear = if chosen.is_empty() { wants_all || urls.len() < 2 } else { !wants_all };
         if !is_clear {
-            return Err("give either --name or --all-members".to_owned());
+            return Err("specify either --name or --all-members".to_owned());
         }
         urls.retain(|name, _| chosen.is_empty() || *name == chosen);
         if urls.is_empty() {
@@ -151,12 +158,14 @@ impl Destination {
         }
         let member = |(name, urls): (String, Vec<String>)| {
             if wants_all && name.contains('/') {
-                return Err(format!("{name:?} cannot name a directory; restore it with --name"));
+                return Err(format!(
+                    "{name:?} is not a valid directory name; restore it with --name"
+                ));
             }
             let data_dir = if wants_all { root.join(format!("{name}.etcd")) } else { root.clone() };
             let (peer_urls, initial_cluster) = (urls.join(","), initial_cluster.clone());
             let member = Self { name, peer_urls, initial_cluster, data_dir };
-            // Checked now, and not after a long download.
+            // Validate now, to fail before a long download.
             member.cluster("").map(|_| member)
         };
         urls.into_iter().map(member).collect()
@@ -166,14 +175,17 @@ impl Destination {
         Cluster::read(&self.initial_cluster, token, &self.name, &self.peer_urls)
     }
 
-    /// Makes the data directory, which must have no data, and a scratch directory in it.
+    /// Creates the data directory, checks that it is empty, and creates the scratch directory
+    /// inside it.
     fn claim(&self, fs: &dyn FileSystem) -> Result<Scratch, String> {
         let dir = &self.data_dir;
         create_dir_durably(fs, dir)?;
         let names = fs.list(dir).map_err(|error| failed("open", dir, &error))?;
-        // The root of a new volume is not quite empty.
+        // The root of a new volume contains `lost+found`.
         if names.iter().any(|name| name != RESTORE_SCRATCH && name != "lost+found") {
-            return Err(format!("data-dir {dir:?} is not empty; move it away or name another"));
+            return Err(format!(
+                "data-dir {dir:?} is not empty; move it away or choose another directory"
+            ));
         }
         let scratch = Scratch::create(&dir.join(RESTORE_SCRATCH));
         scratch.map(Scratch::without_reserve).map_err(|error| error.to_string())

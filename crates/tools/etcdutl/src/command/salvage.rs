@@ -1,8 +1,10 @@
-//! `salvage`: a snapshot of the intact keys in a corrupt data directory, and a list of the others.
+//! `salvage`: writes the intact keys of a corrupt data directory to a snapshot, and reports the
+//! lost keys.
 //!
 //! Invariants:
-//! - The source is only read.
-//! - The snapshot gets its name when it is complete and durable, and never replaces a file.
+//! - The source is never modified.
+//! - The snapshot is renamed to its final name only once it is complete and durable. The command
+//!   fails if that name already exists.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,9 +40,9 @@ The exit code is 0 if every key was recovered, and 3 if not; the snapshot is wri
 ";
 
 static FLAGS: &[Flag] = &[
-    Flag::text("data-dir", "directory of a member that is not running (required)"),
-    Flag::text("wal-dir", "directory of its log (below the data-dir if not given)"),
-    Flag::text("output", "snapshot file to create (only the report is printed if not given)"),
+    Flag::text("data-dir", "path to the data directory of a stopped member (required)"),
+    Flag::text("wal-dir", "path to the member's WAL directory (default: inside --data-dir)"),
+    Flag::text("output", "snapshot file to create (if omitted, only the report is printed)"),
 ];
 
 pub(super) const COMMAND: Command = Command {
@@ -50,7 +52,7 @@ pub(super) const COMMAND: Command = Command {
     ..Command::new("salvage", Action::Salvage)
 };
 
-/// The exit code when something is lost.
+/// The exit code if some data could not be recovered.
 const INCOMPLETE: u8 = 3;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -83,7 +85,8 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
     Err(Exit::of(INCOMPLETE, advice.to_owned()))
 }
 
-/// Describes why a member cannot be read, and points to this command if corruption is the reason.
+/// Formats an error from reading a member, and suggests `etcdutl salvage` if the cause is
+/// corruption.
 pub(super) fn with_remedy(error: &ExportDirError) -> String {
     let text = error.to_string();
     let is_corruption = matches!(error, ExportDirError::Source(source) if source.is_damage())
@@ -94,7 +97,8 @@ pub(super) fn with_remedy(error: &ExportDirError) -> String {
     }
 }
 
-/// Excludes a running member. No member runs on a log that is missing or cannot be opened.
+/// Locks the WAL to ensure that the member is not running. Other errors are ignored, because a
+/// member cannot run on a WAL that is missing or cannot be opened.
 fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Option<Arc<dyn Lock>>, ExportDirError> {
     match Wal::lock(fs, wal) {
         Err(WalError::Locked { .. }) => Err(ExportDirError::InUse { path: wal.to_owned() }),
@@ -139,7 +143,7 @@ fn write_snapshot(fs: &dyn FileSystem, path: &Path, store: &Store) -> Result<(),
     let written = write_file(fs, &draft, chunks)
         .and_then(|()| fs.rename(&draft, path).map_err(|error| failed("rename", &draft, &error)));
     if written.is_err() {
-        // The failure above is the one to report.
+        // Ignore cleanup errors and report the original failure.
         fs.remove(&draft).ok();
     }
     written.and_then(|()| sync_dir(fs, &parent_of(path)))

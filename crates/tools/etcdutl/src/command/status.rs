@@ -1,6 +1,6 @@
-//! `snapshot status`: what a snapshot holds.
+//! `snapshot status`: prints the hash, revision, key count, size and storage version of a snapshot.
 //!
-//! Every page and every row is read, so a file that gets a status can be restored.
+//! The command reads every page and row, so a file that passes can be restored.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,20 +17,21 @@ use crate::files::{check_exists, check_sum, path_of};
 use crate::printer::{self, Format, Status};
 
 const HELP: &str = "\
-Shows what a snapshot holds.
+Prints the status of a snapshot file.
 
-The simple output has these columns separated by commas: hash, revision, number of keys, size,
-version of the storage. A file that is cut off or damaged is refused.
+The simple output format has these comma-separated columns: hash, revision, number of keys, size and
+storage version. The command fails if the file is truncated or corrupt.
 ";
 
 pub(super) const COMMAND: Command = Command {
     arguments: "<filename>",
-    short: "Shows what a snapshot holds",
+    short: "Prints the status of a snapshot file",
     long: HELP,
     ..Command::new("status", Action::SnapshotStatus)
 };
 
-/// The length of the key of a row: main revision, a sign, sub revision. A deletion has one more.
+/// The length of a key in the `key` bucket: main revision, separator and sub revision. A tombstone
+/// has one extra byte.
 const ROW_KEY_BYTES: usize = 17;
 
 pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
@@ -50,7 +51,7 @@ fn status(fs: &dyn FileSystem, path: &Path) -> Result<Status, String> {
     let mut count = Count::default();
     for bucket in db.buckets() {
         let (name, bucket) = bucket.map_err(|error| error.to_string())?;
-        // One checksum goes over names, keys and values in the order of the file, as in etcdutl.
+        // Like etcdutl, compute one CRC over bucket names, keys and values in file order.
         count.hash = crc32c::crc32c_append(count.hash, &name);
         for pair in bucket.pairs() {
             count.add(&name, &pair.map_err(|error| error.to_string())?, path)?;
@@ -79,7 +80,7 @@ impl Count {
         self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);
         match bucket {
             b"key" => self.add_row(key, value).ok_or_else(|| {
-                format!("{path:?} has a bad row in bucket \"key\": not a record of a revision")
+                format!("{path:?} has a bad row in bucket \"key\": not a valid revision record")
             }),
             b"meta" if key.as_ref() == b"storageVersion" => {
                 self.version = String::from_utf8_lossy(value).into_owned();
@@ -96,7 +97,7 @@ impl Count {
             _ => return None,
         };
         self.revision = i64::from_be_bytes(*key.first_chunk()?);
-        // A page is freed as a whole, so a key that shared it would keep all of it.
+        // Copy the key, because a slice of the page would keep the whole page in memory.
         let pair = KeyValue::decode(value.clone()).ok()?;
         let key = Bytes::copy_from_slice(&pair.key);
         if is_deletion {
@@ -114,7 +115,7 @@ mod tests {
     use crate::command::restore::tests::{SNAPSHOT, saved};
 
     #[test]
-    fn a_snapshot_is_counted() {
+    fn status_reports_revision_keys_and_size() {
         let fs = saved();
         let status = status(&fs, Path::new(SNAPSHOT)).unwrap();
         assert_eq!((status.revision, status.total_keys), (5, 2));
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn no_damaged_byte_passes() {
+    fn any_corrupt_byte_is_detected() {
         let fs = saved();
         let file = fs.open(Path::new(SNAPSHOT), quoin_vfs::OpenMode::ReadWrite).unwrap();
         for offset in (0..file.len().unwrap()).step_by(97) {
@@ -137,10 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_cut_off_is_refused() {
+    fn truncated_file_is_rejected() {
         let fs = saved();
         let file = fs.open(Path::new(SNAPSHOT), quoin_vfs::OpenMode::ReadWrite).unwrap();
-        // The checksum alone may be missing: then the pages speak for themselves.
+        // A file that lacks only the checksum is accepted if its pages are valid.
         file.set_len(file.len().unwrap() - 32).unwrap();
         status(&fs, Path::new(SNAPSHOT)).unwrap();
         for length in [0, 100, 4096, 8192, file.len().unwrap() - 4096] {

@@ -1,4 +1,4 @@
-//! `check v2store`: whether a data directory holds v2 data that etcd 3.6 would refuse.
+//! `check v2store`: checks a data directory for v2 data that would prevent etcd 3.6 from starting.
 
 use std::sync::Arc;
 
@@ -19,10 +19,13 @@ use crate::files::path_of;
 pub(crate) const COMMAND: Command = Command {
     short: "Checks a data directory",
     subcommands: &[Command {
-        short: "Fails if the directory holds keys, users or roles of the v2 API",
+        short: "Fails if the data directory contains v2 keys, users or roles",
         flags: &[
-            Flag::text("data-dir", "directory of the member (required)"),
-            Flag::text("wal-dir", "directory of its log (below the data-dir if not given)"),
+            Flag::text("data-dir", "path to the member's data directory (required)"),
+            Flag::text(
+                "wal-dir",
+                "path to the member's WAL directory (default: inside --data-dir)",
+            ),
         ],
         ..Command::new("v2store", Action::CheckV2Store)
     }],
@@ -47,9 +50,10 @@ pub(crate) fn run(invocation: &Invocation) -> Result<(), Exit> {
     }))
 }
 
-/// Returns whether the v2 store has content, and whether the log after it writes any.
+/// Returns whether the v2 store has user content, and whether the WAL entries after it write any.
 fn find(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<(bool, bool), String> {
-    // An export applies the log, so etcd never replays these entries.
+    // For a quoin directory only the store matters: an export applies the WAL, so etcd never
+    // replays its entries.
     if is_ours(fs.as_ref(), source)? {
         let settled = settled_v2(fs, source).map_err(|error| error.to_string())?;
         return Ok((settled.view.v2().has_content(), false));

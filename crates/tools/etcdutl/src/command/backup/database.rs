@@ -1,11 +1,11 @@
-//! The database of a copy: none of the old members, and the one new one.
+//! Writes the database of a data directory copy, replacing the old members with the new one.
 //!
-//! | bucket | what becomes of it |
+//! | bucket | content in the copy |
 //! |---|---|
 //! | `members` | the new member |
 //! | `members_removed`, `cluster` | empty |
-//! | `meta` | `confState`, if there is one, has the new member |
-//! | all others | stay, rows that this release does not know included |
+//! | `meta` | unchanged, except that `confState`, if present, lists the new member |
+//! | all others | unchanged, including rows unknown to this release |
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,21 +27,21 @@ const CONF_STATE: &str = "confState";
 const CONSISTENT_INDEX: &str = "consistent_index";
 const TERM: &str = "term";
 
-/// Where the keys of the v3 API come from.
+/// The source of the v3 keys in the copy.
 pub(super) enum Database {
-    /// They are not wanted.
+    /// No v3 keys are copied.
     Empty,
-    /// The database of an etcd.
+    /// An etcd database file.
     File {
         path: PathBuf,
-        /// The file must not change until it was copied.
+        /// Keeps the file from changing until it has been copied.
         _lock: Box<dyn Lock>,
     },
-    /// A member of ours.
+    /// The recovered state of a quoin member.
     State(Box<View>),
 }
 
-/// The index of the last entry in the database of an etcd.
+/// Returns the consistent index of an etcd database, or 0 if it has none.
 pub(super) fn index(fs: &dyn FileSystem, path: &Path) -> Result<u64, String> {
     let read = || -> Result<Option<Bytes>, BoltError> {
         let db = Db::open(fs, path)?;
@@ -50,11 +50,11 @@ pub(super) fn index(fs: &dyn FileSystem, path: &Path) -> Result<u64, String> {
     };
     let Some(value) = read().map_err(|error| error.to_string())? else { return Ok(0) };
     let bytes = value.as_ref().try_into();
-    let bytes = bytes.map_err(|_| format!("{} has an index that is no number", path.display()))?;
+    let bytes = bytes.map_err(|_| format!("{} has an invalid consistent index", path.display()))?;
     Ok(u64::from_be_bytes(bytes))
 }
 
-/// A database without keys at an entry.
+/// Returns the chunks of a database that has no keys, at the given log index and term.
 pub(super) fn empty(
     index: Index,
     term: Term,
@@ -67,7 +67,8 @@ pub(super) fn empty(
         row(META, CONSISTENT_INDEX, number(index.0)),
         row(META, TERM, number(term.0)),
     ];
-    // An etcd makes the buckets that it misses, but a database without keys is taken for none.
+    // etcd creates missing buckets, but a file without a `key` bucket is not recognized as a
+    // database.
     let names = [CLUSTER, KEY, MEMBERS, MEMBERS_REMOVED, META];
     let layout: Result<Layout, WriteError> = Layout::of(&names, rows.iter().cloned().map(Ok));
     let layout = layout.map_err(|error| error.to_string())?;
@@ -75,7 +76,7 @@ pub(super) fn empty(
     Ok(chunks.map(|chunk: Result<Bytes, WriteError>| chunk.map_err(|e| e.to_string())).collect())
 }
 
-/// Gives the bytes of a copy of a database to `write`.
+/// Streams a copy of the database at `path`, with its membership replaced, to `write`.
 pub(super) fn copy(
     fs: &dyn FileSystem,
     path: &Path,
@@ -90,7 +91,8 @@ pub(super) fn copy(
     write(&mut chunks.map(|chunk| chunk.map_err(|Failure(text)| text)))
 }
 
-/// The bytes of a database with the keys of a member of ours.
+/// Returns the chunks of a database exported from a quoin member's state, with its membership
+/// replaced.
 pub(super) fn of_state(
     view: &View,
     cluster: &NewCluster,
@@ -100,7 +102,7 @@ pub(super) fn of_state(
     Ok(export.map(|chunk| chunk.map_err(|error| error.to_string())))
 }
 
-/// The buckets of the copy in ascending order.
+/// Returns the bucket names of the copy, in ascending order.
 fn names(db: &Db) -> Result<Vec<String>, String> {
     let mut names = buckets(db)?;
     names.extend([MEMBERS.to_owned(), META.to_owned()]);
@@ -109,7 +111,7 @@ fn names(db: &Db) -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-/// The rows of the copy in ascending order.
+/// Returns the rows of the copy, in ascending order.
 fn rows<'a>(
     db: &'a Db,
     names: &'a [String],

@@ -1,4 +1,4 @@
-//! What becomes of the entries of a log in a copy.
+//! Rewrites WAL entries for a data directory copy.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,11 @@ use quoin_raft::{ConfState, Entry, EntryKind, NodeId};
 
 use super::members::NewCluster;
 
-/// Leaves out of the log what the new cluster must not learn: changes of members, what members said
-/// of themselves, and without `with_v3` all of the v3 API. What is left out becomes an entry that
-/// does nothing. Says so as etcd does.
+/// Replaces with no-ops the entries that the new cluster must not apply: membership changes, member
+/// attribute updates and, unless `with_v3` is set, all v3 requests. Prints etcd's message for each.
 ///
-/// If the copy has no snapshot, nothing says who the members are; then the first change of members
-/// becomes the addition of the new one.
+/// If the copy has no snapshot to define its membership, the first membership change is instead
+/// replaced with the addition of the new member.
 pub(super) fn translate(
     entries: &mut [Entry],
     has_snapshot: bool,
@@ -45,18 +44,19 @@ pub(super) fn translate(
     Ok(())
 }
 
-/// Returns the v2 request of an entry and its v3 envelope, as far as it has them.
+/// Decodes an entry into its v2 request and its `InternalRaftRequest` envelope. Either may be
+/// absent.
 pub(super) fn decode(
     data: &Bytes,
 ) -> Result<(Option<Request>, Option<InternalRaftRequest>), prost::DecodeError> {
     Ok(match InternalRaftRequest::decode(data.clone()) {
         Ok(mut envelope) => (envelope.v2.take(), Some(envelope)),
-        // What is no envelope is a request of the v2 API.
+        // An entry that is not an envelope is a bare v2 request.
         Err(_) => (Some(Request::decode(data.clone())?), None),
     })
 }
 
-/// Why an entry is left out, if it is.
+/// Returns the message to print if the entry must be omitted, or `None` to keep it.
 fn ignored(data: &Bytes, with_v3: bool) -> Result<Option<String>, prost::DecodeError> {
     let (request, envelope) = decode(data)?;
     if let Some(request) = request {
@@ -68,12 +68,12 @@ fn ignored(data: &Bytes, with_v3: bool) -> Result<Option<String>, prost::DecodeE
     if envelope.cluster_member_attr_set.is_some() {
         return Ok(Some("ignoring cluster_member_attr_set".to_owned()));
     }
-    // An entry without a header is none of a client.
+    // An entry without a header is not a client request.
     let is_ignored = !with_v3 && envelope.header.is_some();
     Ok(is_ignored.then(|| "ignoring v3 raft entry".to_owned()))
 }
 
-/// Whether a path is that of what a member says of itself.
+/// Returns whether a v2 path has the form `/0/members/<id>/attributes`.
 fn is_attributes(path: &str) -> bool {
     let id = path.strip_prefix("/0/members/").and_then(|rest| rest.strip_suffix("/attributes"));
     id.is_some_and(|id| {
@@ -81,8 +81,8 @@ fn is_attributes(path: &str) -> bool {
     })
 }
 
-/// Whether a member was the only voter after these entries: then all that is in its log is
-/// committed, whether or not it has written so.
+/// Returns whether `node` is the only voter after applying the membership changes in `entries`. If
+/// so, its whole log is committed, regardless of the stored commit index.
 pub(super) fn is_alone(
     node: NodeId,
     conf: &ConfState,

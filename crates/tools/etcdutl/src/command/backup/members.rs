@@ -1,7 +1,7 @@
-//! The one member of the cluster that begins with a copy.
+//! The single member of the cluster that starts from a data directory copy.
 //!
-//! etcd's `--force-new-cluster` keeps a member that has the ID of the log and removes all others.
-//! So the copy has this one from the beginning, with the URL that etcd would give it.
+//! etcd's `--force-new-cluster` keeps the member whose ID is in the WAL and removes all others. The
+//! copy therefore contains that member from the start, with the peer URL that etcd would assign.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
@@ -12,10 +12,10 @@ use quoin_raft::NodeId;
 use quoin_store::{ConfState, Member};
 use quoin_wal::Metadata;
 
-/// Where etcd says that such a member is, until its operator says better.
+/// The peer URL that etcd assigns to such a member until the operator updates it.
 const PEER_URL: &str = "http://localhost:2380";
 
-/// Who the new member is, and of which cluster.
+/// The member ID and cluster ID of the copy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewCluster {
     pub(super) node: u64,
@@ -23,9 +23,9 @@ pub(super) struct NewCluster {
 }
 
 impl NewCluster {
-    /// IDs that no other member has.
+    /// Generates random member and cluster IDs.
     pub(super) fn random() -> Self {
-        // Zero means no member.
+        // Avoid zero, which means "no member".
         let number = || RandomState::new().build_hasher().finish().max(1);
         Self { node: number(), cluster: number() }
     }
@@ -42,7 +42,7 @@ impl NewCluster {
         ConfState { voters: vec![self.node], learners: Vec::new() }
     }
 
-    /// The payload of the entry that adds the member.
+    /// Returns the encoded `ConfChange` that adds the new member.
     pub(super) fn addition(&self) -> Bytes {
         let change = raftpb::ConfChange {
             r#type: raftpb::ConfChangeType::ConfChangeAddNode.into(),

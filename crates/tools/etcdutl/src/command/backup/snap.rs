@@ -1,10 +1,10 @@
-//! A snapshot file of etcd with other members in it.
+//! Reads etcd `.snap` files and replaces their membership.
 //!
-//! It holds the v2 store as JSON, where `/0` has the members and the cluster version, `/1` the keys
-//! of clients, and `/2` users and roles.
+//! A snap file holds the v2 store as JSON: `/0` has the members and the cluster version, `/1` the
+//! clients' keys, and `/2` users and roles.
 //!
-//! Only the three objects around `/0` are taken apart. The rest stays byte for byte as it was,
-//! however deep it is.
+//! Only the three JSON objects that enclose `/0` are parsed. Everything else is preserved byte for
+//! byte, however deeply it is nested.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,15 +19,15 @@ use serde_json::value::RawValue;
 use super::members::NewCluster;
 use crate::files::failed;
 
-/// The largest file that is read.
+/// The maximum size of a snap file.
 const FILE_BYTES_MAX: u64 = 1 << 30;
-/// Go's time before all others, for nodes that do not end.
+/// Go's zero time, used for v2 nodes that never expire.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// An object whose fields are not looked into.
+/// A JSON object whose values are left unparsed.
 type Object = BTreeMap<String, Box<RawValue>>;
 
-/// Reads a file. None if there is no such file.
+/// Reads a snap file. Returns `None` if it does not exist.
 pub(super) fn read(fs: &dyn FileSystem, path: &Path) -> Result<Option<SnapFile>, String> {
     let file = match fs.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -42,14 +42,15 @@ pub(super) fn read(fs: &dyn FileSystem, path: &Path) -> Result<Option<SnapFile>,
     SnapFile::read(&bytes).map(Some)
 }
 
-/// The entry and the members of a snapshot, as a log has them.
+/// Returns the snapshot's index, term and membership in the form used by the WAL.
 pub(super) fn meta(snap: &SnapFile) -> SnapshotMeta {
     let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
     let conf = ConfState { voters: ids(&snap.conf.voters), learners: ids(&snap.conf.learners) };
     SnapshotMeta { index: Index(snap.index), term: Term(snap.term), conf }
 }
 
-/// The same snapshot with the members of a new cluster, which has no version yet.
+/// Returns the snapshot with its membership replaced by that of `cluster`, and without a cluster
+/// version.
 pub(super) fn given_to(snap: SnapFile, cluster: &NewCluster) -> Result<SnapFile, String> {
     let v2_store = with_members(&snap.v2_store, cluster)
         .map_err(|error| format!("the v2 store in the snapshot cannot be read: {error}"))?;
@@ -59,7 +60,7 @@ pub(super) fn given_to(snap: SnapFile, cluster: &NewCluster) -> Result<SnapFile,
 fn with_members(json: &[u8], cluster: &NewCluster) -> serde_json::Result<Vec<u8>> {
     let mut store: Object = serde_json::from_slice(json)?;
     let mut root: Object = inner(&store, "Root")?;
-    // No nodes at all are null.
+    // `Children` is null in an empty store.
     let children: Option<Object> = inner(&root, "Children")?;
     let mut children = children.unwrap_or_default();
     children.insert("0".to_owned(), serde_json::value::to_raw_value(&cluster_node(cluster))?);
@@ -72,7 +73,7 @@ fn inner<'a, T: serde::Deserialize<'a>>(object: &'a Object, name: &str) -> serde
     serde_json::from_str(object.get(name).map_or("null", |value| value.get()))
 }
 
-/// The directory `/0` with one member.
+/// Builds the v2 directory `/0`, containing only the new member.
 fn cluster_node(cluster: &NewCluster) -> serde_json::Value {
     let member = cluster.member();
     let id = format!("{:x}", member.id);
@@ -83,12 +84,12 @@ fn cluster_node(cluster: &NewCluster) -> serde_json::Value {
     directory("/0", "members", directory("/0/members", &id, member))
 }
 
-/// A directory with one node in it.
+/// Builds a v2 directory node with one child.
 fn directory(path: &str, name: &str, child: serde_json::Value) -> serde_json::Value {
     node(path, "", Some(BTreeMap::from([(name, child)])))
 }
 
-/// A file, or a directory if it has children.
+/// Builds a v2 node: a directory if `children` is given, and a key otherwise.
 fn node(
     path: &str,
     value: &str,

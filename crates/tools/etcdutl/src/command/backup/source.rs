@@ -1,7 +1,8 @@
-//! The directory that is copied: what an etcd left, or what a member of ours left.
+//! Reads the source of a data directory copy, which is an etcd or a quoin directory.
 //!
-//! A directory is ours if it has a checkpoint. An etcd's has a log, the snapshot files that the log
-//! speaks of, and a database, which is anywhere between the last snapshot and the end of the log.
+//! A quoin directory is recognized by its checkpoints. An etcd directory has a WAL, the snap files
+//! that the WAL references, and a database whose index lies between the last snapshot and the end
+//! of the WAL.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,9 +26,9 @@ use super::snap;
 use crate::command::salvage::with_remedy;
 use crate::files::{failed, wait_for_lock};
 
-/// What the copy gets.
+/// The data to write to the copy.
 pub(super) struct Contents {
-    /// The v2 store, given to the new cluster.
+    /// The snap file with the v2 store, with its membership already replaced.
     pub(super) snap: Option<SnapFile>,
     pub(super) hard_state: HardState,
     pub(super) entries: Vec<Entry>,
@@ -48,7 +49,7 @@ impl Contents {
         Self::of_etcd(fs.as_ref(), source, backup)
     }
 
-    /// The last entry that is known to be committed, and its term.
+    /// Returns the index and term of the last entry known to be committed.
     pub(super) fn commit(&self) -> (Index, Term) {
         if let Some(last) = self.entries.last() {
             return (last.index, last.term);
@@ -58,7 +59,7 @@ impl Contents {
             .map_or_else(Default::default, |snap| (Index(snap.index), Term(snap.term)))
     }
 
-    /// A member of ours: its state, and no entries.
+    /// Builds the contents from a quoin member's recovered state, which needs no log entries.
     fn of_member(settled: Settled, backup: &Backup) -> Result<Self, String> {
         let Settled { hard_state, view, snap_file, .. } = &settled;
         let snap = snap::given_to(snap_file.clone(), &backup.cluster)?;
@@ -112,17 +113,18 @@ pub(super) fn is_ours(fs: &dyn FileSystem, source: &DataDir) -> Result<bool, Str
     if !checkpoints.is_empty() || !exists(&database)? {
         return Ok(true);
     }
-    // A member without a checkpoint has everything in its log, and its database is only a copy.
+    // A quoin member without a checkpoint has all its data in the WAL. Recognize it by the origin
+    // stamp in `member/snap/db`.
     Ok(Origin::read(fs, &database).map_err(|error| error.to_string())? != Origin::Other)
 }
 
-/// Fails in Go's words if a directory cannot be read.
+/// Fails with a Go-style error message if the directory cannot be read.
 fn check_there(fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
     fs.list(path).map(drop).map_err(|error| failed("open", path, &error))
 }
 
-/// The newest snapshot that the log speaks of and whose file can be read, and the index of the
-/// newest one of all.
+/// Returns the newest readable snap file that the WAL references, and the index of the newest
+/// referenced snapshot, readable or not.
 pub(super) fn newest_snap(
     fs: &dyn FileSystem,
     source: &DataDir,
@@ -136,7 +138,9 @@ pub(super) fn newest_snap(
                 return Ok((Some(snap), newest));
             }
             Ok(None) => {}
-            Ok(Some(_)) => complain(&old_line(&format!("{} is of another entry", path.display()))),
+            Ok(Some(_)) => {
+                complain(&old_line(&format!("{} has the wrong index or term", path.display())))
+            }
             Err(error) => {
                 let reason = format!("cannot read snap file {}: {error}", path.display());
                 complain(&old_line(&reason));
@@ -146,15 +150,15 @@ pub(super) fn newest_snap(
     Ok((None, newest))
 }
 
-/// A database that was found and locked.
+/// A locked etcd database file and its consistent index.
 struct Found {
     path: PathBuf,
     lock: Box<dyn Lock>,
     index: Index,
 }
 
-/// Finds the database that goes with the log. One that the leader sent lies beside the old one if a
-/// crash cut off its installation.
+/// Finds and locks the database that matches the WAL. If a crash interrupted the installation of a
+/// snapshot from the leader, that is the received `.snap.db` file rather than `db`.
 fn find_database(
     fs: &dyn FileSystem,
     source: &DataDir,
@@ -171,7 +175,7 @@ fn find_database(
         let received = source.snap().join(format!("{:016x}.snap.db", newest.0));
         if !fs.exists(&received).map_err(|error| failed("stat", &received, &error))? {
             return Err(format!(
-                "{} is at index {index}, but the log goes on from a snapshot at index {newest}",
+                "{} is at index {index}, but the WAL continues from a snapshot at index {newest}",
                 path.display()
             ));
         }
@@ -181,7 +185,7 @@ fn find_database(
     Ok(Found { path, lock, index })
 }
 
-/// The last entry that is known to be committed.
+/// Returns the index of the last entry known to be committed.
 fn committed(
     replay: &Replay,
     start: &SnapshotMeta,
@@ -190,10 +194,11 @@ fn committed(
     let Replay { metadata, hard_state, entries, .. } = replay;
     let last = entries.last().map_or(start.index, |entry| entry.index);
     let alone = entries::is_alone(metadata.node, &start.conf, entries);
-    if alone.map_err(|error| format!("a change of members is not readable: {error}"))? {
+    if alone.map_err(|error| format!("failed to decode a membership change: {error}"))? {
         return Ok(last);
     }
-    // A commit index is not always synced, but what is in the database was committed.
+    // The stored commit index can be stale because it is not always synced, but every entry applied
+    // to the database was committed.
     let commit = hard_state.commit.max(database.map_or(Index::ZERO, |found| found.index));
     if commit > last {
         return Err(format!("index {commit} is committed, but the log ends at {last}"));

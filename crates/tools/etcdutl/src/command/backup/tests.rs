@@ -1,4 +1,4 @@
-//! Copies in memory, of directories as an etcd leaves them and of one of ours.
+//! Tests of data directory copies from etcd and quoin sources, on an in-memory file system.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ use crate::command::backup::snap;
 
 const TERM: Term = Term(2);
 const NEW: NewCluster = NewCluster { node: 0xabc, cluster: 0xdef };
-/// Where the database of the source stands.
+/// The consistent index of the source database.
 const DATABASE_INDEX: u64 = 6;
 const SNAPSHOT_INDEX: u64 = 3;
 
@@ -49,7 +49,8 @@ fn put_v2(path: &str) -> Bytes {
     )
 }
 
-/// Two members, what one of them says of itself, and keys of both kinds. The last is not committed.
+/// Returns a log with two member additions, an attribute update, and v2 and v3 puts. The last entry
+/// is uncommitted.
 fn entries() -> Vec<Entry> {
     let payloads = [
         (EntryKind::ConfChange, addition(1)),
@@ -58,7 +59,7 @@ fn entries() -> Vec<Entry> {
         (EntryKind::Normal, put_v2("/0/members/1/attributes")),
         (EntryKind::Normal, put_v2("/1/a")),
         (EntryKind::Normal, put_v3("a")),
-        // A key of a client whose path ends like that of a member's attributes.
+        // A client key whose path has the same suffix as a member's attributes path.
         (EntryKind::Normal, put_v2("/1/0/members/1/attributes")),
         (EntryKind::Normal, put_v3("b")),
         (EntryKind::Normal, put_v3("c")),
@@ -67,7 +68,7 @@ fn entries() -> Vec<Entry> {
     (1..).zip(payloads).map(entry).collect()
 }
 
-/// What becomes of the entries: the kind and the data.
+/// Returns the expected kind and data of each entry in the copy.
 fn translated(with_v3: bool) -> Vec<(EntryKind, Bytes)> {
     let kept = [3, 5, 7].into_iter().chain(with_v3.then_some([6, 8]).into_iter().flatten());
     let kept: Vec<u64> = kept.collect();
@@ -81,7 +82,7 @@ fn translated(with_v3: bool) -> Vec<(EntryKind, Bytes)> {
         .collect()
 }
 
-/// The v2 store of an etcd, with a tree that is deeper than a careful reader of JSON likes.
+/// Returns an etcd v2 store that is nested more deeply than a JSON parser's usual recursion limit.
 fn v2_store() -> String {
     let mut deep = r#"{"Path":"/1/x","Value":"bottom","Children":null}"#.to_owned();
     for _ in 0..500 {
@@ -110,7 +111,7 @@ fn snap_file(index: u64) -> Vec<u8> {
     SnapFile { index, term: TERM.0, conf, v2_store: Bytes::from(v2_store()) }.encode()
 }
 
-/// A database of an etcd 3.5: rows of a bucket that we do not know are there as well.
+/// Returns an etcd 3.5 database that also has a bucket unknown to quoin.
 fn database() -> Vec<u8> {
     let rows: Vec<(&str, &str, Vec<u8>)> = vec![
         ("cluster", "clusterVersion", b"3.5.0".to_vec()),
@@ -134,7 +135,8 @@ fn database() -> Vec<u8> {
     chunks.concat()
 }
 
-/// What a member of a cluster of two etcd left, with a snapshot or before the first one.
+/// Builds the data directory of one member of a two-member etcd cluster, with or without a
+/// snapshot.
 fn etcd(has_snapshot: bool) -> MemFs {
     let fs = MemFs::new();
     fs.create_dir_all(Path::new("d/member/snap")).unwrap();
@@ -185,7 +187,7 @@ fn check_new_member_only(fs: &MemFs) {
 }
 
 #[test]
-fn a_log_without_a_snapshot_begins_with_the_new_member() {
+fn log_without_snapshot_starts_by_adding_the_new_member() {
     for with_v3 in [false, true] {
         let fs = etcd(false);
         let flag = if with_v3 { "--with-v3" } else { "" };
@@ -201,7 +203,7 @@ fn a_log_without_a_snapshot_begins_with_the_new_member() {
 }
 
 #[test]
-fn a_snapshot_keeps_all_but_the_members() {
+fn snapshot_keeps_everything_but_the_members() {
     let fs = etcd(true);
     backup(&fs, "--data-dir d --backup-dir b").unwrap();
     let name = SnapFile::name(SNAPSHOT_INDEX, TERM.0);
@@ -213,11 +215,14 @@ fn a_snapshot_keeps_all_but_the_members() {
     for kept in ["bottom", "\"CurrentIndex\":12", "/0/members/abc/raftAttributes"] {
         assert!(text.contains(kept), "{kept}");
     }
-    assert!(!text.contains("3.4.0") && !text.contains("\"1\":{}}"), "of the old cluster");
+    assert!(
+        !text.contains("3.4.0") && !text.contains("\"1\":{}}"),
+        "the old cluster's data remains"
+    );
 }
 
 #[test]
-fn the_database_comes_along_if_it_is_wanted() {
+fn database_is_copied_only_with_v3() {
     let fs = etcd(true);
     backup(&fs, "--data-dir d --backup-dir b --with-v3").unwrap();
     check_new_member_only(&fs);
@@ -231,11 +236,11 @@ fn the_database_comes_along_if_it_is_wanted() {
     let index = rows_of(&fs, "meta").remove(1).1;
     assert_eq!(index.as_ref(), 8_u64.to_be_bytes(), "at the end of the log");
     let import = DbImport::read(&fs, Path::new("b/member/snap/db")).unwrap();
-    assert!(import.is_empty(), "it must pass for a database all the same");
+    assert!(import.is_empty(), "an empty database must still be importable");
 }
 
 #[test]
-fn a_snapshot_file_that_is_damaged_is_passed_over() {
+fn corrupt_snap_file_is_skipped() {
     let fs = etcd(true);
     let path = format!("d/member/snap/{}", SnapFile::name(SNAPSHOT_INDEX, TERM.0));
     let mut bytes = snap_file(SNAPSHOT_INDEX);
@@ -245,7 +250,7 @@ fn a_snapshot_file_that_is_damaged_is_passed_over() {
     assert_eq!(kinds(&log_of(&fs, None).entries), translated(false));
 }
 
-/// A member of ours alone: what it has in its log is committed.
+/// Builds the data directory of a single-member quoin cluster, whose whole log counts as committed.
 fn ours() -> MemFs {
     let fs = MemFs::new();
     let shared: Arc<dyn FileSystem> = Arc::new(fs.clone());
@@ -271,7 +276,7 @@ fn ours() -> MemFs {
 }
 
 #[test]
-fn a_member_of_ours_becomes_a_directory_of_etcd() {
+fn quoin_directory_is_copied_in_etcd_format() {
     for with_v3 in [false, true] {
         let fs = ours();
         let flag = if with_v3 { "--with-v3" } else { "" };
@@ -293,9 +298,9 @@ fn a_member_of_ours_becomes_a_directory_of_etcd() {
     }
 }
 
-/// What was copied must not be lost when the machine stops right after the tool has ended.
+/// The copy must be durable as soon as the command exits.
 #[test]
-fn a_copy_survives_a_power_cut() {
+fn copy_survives_power_loss() {
     let fs = etcd(true);
     backup(&fs, "--data-dir d --backup-dir deep/b --with-v3 --backup-wal-dir other/log").unwrap();
     let fs = fs.crash(CrashMode::KeepSynced);
@@ -311,11 +316,11 @@ fn refused(fs: &MemFs, line: &str, expected: &str) {
 }
 
 #[test]
-fn errors_are_in_the_words_of_etcd() {
+fn error_messages_match_etcd() {
     let fs = etcd(true);
     let line = "--data-dir nope --backup-dir b";
     refused(&fs, line, "open nope/member/snap: no such file or directory");
-    assert!(!fs.exists(Path::new("b")).unwrap(), "nothing is begun");
+    assert!(!fs.exists(Path::new("b")).unwrap(), "nothing is created");
     fs.create_dir_all(Path::new("no-log/member/snap")).unwrap();
     let line = "--data-dir no-log --backup-dir b";
     refused(&fs, line, "open no-log/member/wal: no such file or directory");
@@ -331,7 +336,7 @@ fn errors_are_in_the_words_of_etcd() {
 }
 
 #[test]
-fn a_database_that_is_in_use_is_waited_for() {
+fn locked_database_blocks_only_a_v3_copy() {
     let fs = etcd(true);
     let lock = fs.lock(Path::new("d/member/snap/db")).unwrap();
     let line = "--data-dir d --backup-dir b --timeout 0s";

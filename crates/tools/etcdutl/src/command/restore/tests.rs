@@ -1,4 +1,5 @@
-//! Restores in memory, read back as the server would.
+//! Tests of snapshot restores on an in-memory file system. Results are read back as the server
+//! would read them.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -14,7 +15,7 @@ use sha2::{Digest, Sha256};
 use super::*;
 use crate::new_member::addition;
 
-/// Where [`saved`] puts the snapshot.
+/// The path at which [`saved`] writes the snapshot.
 pub(in crate::command) const SNAPSHOT: &str = "saved.db";
 
 fn request(put: Option<&str>, delete: Option<&str>) -> InternalRaftRequest {
@@ -27,7 +28,7 @@ fn request(put: Option<&str>, delete: Option<&str>) -> InternalRaftRequest {
     }
 }
 
-/// A file system with a snapshot of a server: the keys a and b, and a deleted one.
+/// Returns a file system with a snapshot that has the keys `a` and `b`, and the deleted key `c`.
 pub(in crate::command) fn saved() -> MemFs {
     let mut store = Store::new();
     let old = Member { id: 7, peer_urls: vec!["http://old:1".to_owned()], ..Member::default() };
@@ -75,7 +76,7 @@ const CLUSTER: &str = "--name m1 --initial-advertise-peer-urls http://h:1 \
                        --initial-cluster m1=http://h:1,m2=http://h:2";
 
 #[test]
-fn a_member_of_a_new_cluster_with_the_old_keys() {
+fn restore_keeps_keys_and_replaces_members() {
     let fs = saved();
     restore(&fs, &format!("{CLUSTER} --data-dir d")).unwrap();
     let (loaded, replay) = read_back(&fs, "d", "d/member/wal");
@@ -114,18 +115,18 @@ fn all_members_get_the_same_state() {
 }
 
 #[test]
-fn the_revision_moves_on_and_older_ones_are_compacted() {
+fn bump_revision_advances_and_compacts() {
     let fs = saved();
     restore(&fs, "--data-dir d --bump-revision 1000 --mark-compacted").unwrap();
     let (loaded, _) = read_back(&fs, "d", "d/member/wal");
     let view = loaded.store.view();
     assert_eq!((view.revision(), view.compact_revision()), (1005, 1005));
-    // The empty key stands at the new revision, as etcd's tool leaves it.
+    // The count includes an empty key at the new revision, which etcdutl also writes.
     assert_eq!(view.keys(), 3);
 }
 
 #[test]
-fn one_of_the_two_flags_is_refused() {
+fn bump_revision_and_mark_compacted_require_each_other() {
     let message = "--mark-compacted required if --revision-bump > 0";
     for line in ["--bump-revision 5", "--mark-compacted"] {
         assert_eq!(restore(&saved(), line), Err(Exit::bad_arguments(message)));
@@ -133,7 +134,7 @@ fn one_of_the_two_flags_is_refused() {
 }
 
 #[test]
-fn what_is_there_is_not_overwritten() {
+fn existing_data_is_not_overwritten() {
     let fs = saved();
     restore(&fs, "--data-dir d").unwrap();
     let error = "data-dir \"d\" not empty or could not be read";
@@ -147,7 +148,7 @@ fn what_is_there_is_not_overwritten() {
 }
 
 #[test]
-fn a_damaged_snapshot_leaves_nothing_behind() {
+fn corrupt_snapshot_leaves_no_files() {
     let fs = saved();
     let file = fs.open(Path::new(SNAPSHOT), OpenMode::ReadWrite).unwrap();
     file.write_at(&[0xff], 5000).unwrap();
@@ -156,14 +157,14 @@ fn a_damaged_snapshot_leaves_nothing_behind() {
     file.set_len(file.len().unwrap() - 100).unwrap();
     let text = format!("{:?}", restore(&fs, "--data-dir d").unwrap_err());
     assert!(text.contains("missing hash") && text.contains(SNAPSHOT), "{text}");
-    // Without the check the pages themselves give the damage away.
+    // Without the hash check, page validation still detects the corruption.
     let text = format!("{:?}", restore(&fs, "--data-dir d --skip-hash-check").unwrap_err());
     assert!(text.contains(SNAPSHOT), "{text}");
     assert!(!fs.exists(Path::new("d")).unwrap());
 }
 
 #[test]
-fn a_database_without_a_checksum_needs_a_flag() {
+fn missing_checksum_requires_skip_hash_check() {
     let fs = saved();
     let file = fs.open(Path::new(SNAPSHOT), OpenMode::ReadWrite).unwrap();
     file.set_len(file.len().unwrap() - 32).unwrap();
@@ -171,9 +172,9 @@ fn a_database_without_a_checksum_needs_a_flag() {
     restore(&fs, "--data-dir d --skip-hash-check").unwrap();
 }
 
-/// What is restored must not be lost when the machine stops right after the tool has ended.
+/// The restored member must be durable as soon as the command exits.
 #[test]
-fn a_restored_member_survives_a_power_cut() {
+fn restored_member_survives_power_loss() {
     let fs = saved();
     file_is_durable(&fs);
     restore(&fs, "--data-dir new/deep/d --wal-dir other/log").unwrap();
@@ -188,7 +189,7 @@ fn file_is_durable(fs: &MemFs) {
 }
 
 #[test]
-fn a_failed_restore_leaves_nothing_behind() {
+fn failed_restore_leaves_no_files() {
     let run = |faulty: &FaultFs| {
         let words = vec![b"--data-dir=new/data".to_vec(), b"--wal-dir=logs/wal/".to_vec()];
         let parsed = flags::parse(FLAGS.iter().collect(), words).unwrap();
