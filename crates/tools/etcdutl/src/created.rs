@@ -1,4 +1,4 @@
-//! What a restore has created, so that a failed one removes that and nothing else.
+//! Tracks what a restore has created, so that a failed restore removes exactly that.
 
 use std::path::{Path, PathBuf};
 
@@ -6,23 +6,24 @@ use quoin_vfs::{FileSystem, Lock};
 
 use crate::files::{failed, parent_of, sync_dir};
 
-/// What a freshly formatted mount point contains.
+/// The only entry in a freshly formatted file system.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
-/// Levels below `member`.
+/// The maximum directory depth below `member`.
 const DEPTH_MAX: usize = 2;
 
 #[derive(Default)]
 pub(crate) struct Created {
-    /// Directories that did not exist, parents first. They are removed only if they are empty.
+    /// Directories that the restore created, parents first. They are removed only if empty.
     pub(crate) directories: Vec<PathBuf>,
-    /// Directories in which everything was written by this restore.
+    /// Directories whose entire contents were written by this restore.
     pub(crate) filled: Vec<PathBuf>,
-    /// Keeps other processes out until the removal is complete.
+    /// Keeps other processes out until the cleanup is complete.
     pub(crate) lock: Option<Box<dyn Lock>>,
 }
 
 impl Created {
-    /// Creates a directory and its parents durably. A dangling link is an error, and stays.
+    /// Durably creates a directory and its parents, and records the new ones. Fails on a dangling
+    /// symbolic link and leaves it in place.
     pub(crate) fn directory(&mut self, fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
         let mut dir = PathBuf::new();
         for component in path.components() {
@@ -36,8 +37,9 @@ impl Created {
         Ok(())
     }
 
-    /// Removes everything, newest first: without its log the rest is no member. Errors are ignored,
-    /// because the caller reports the one that made the restore fail.
+    /// Removes everything that the restore created, newest first, so that the WAL goes first and
+    /// the remainder is not a valid member. Errors are ignored, because the caller reports the
+    /// original failure.
     pub(crate) fn remove(&self, fs: &dyn FileSystem) {
         self.filled.iter().rev().for_each(|dir| remove_contents(fs, dir, DEPTH_MAX));
         self.directories.iter().rev().for_each(|dir| drop(fs.remove(dir)));

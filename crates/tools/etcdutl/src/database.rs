@@ -1,8 +1,7 @@
-//! Databases of etcd, which are read row by row and written as a whole, because there is no way to
-//! change one in place.
+//! Reads etcd databases row by row and rewrites them whole. The bbolt writer cannot modify a file
+//! in place.
 //!
-//! Invariants:
-//! - A database that is written again has its name only when it is whole and durable.
+//! Invariant: a rewritten database replaces the original only once it is complete and durable.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,19 +13,19 @@ use quoin_vfs::FileSystem;
 
 use crate::files::{failed, parent_of, sync_dir, wait_for_lock, write_file};
 
-/// The bucket of what is known about the database itself.
+/// The name of the bucket that holds the database's metadata.
 pub(crate) const META: &str = "meta";
 
-/// The rows of that bucket.
+/// The rows of the `meta` bucket.
 pub(crate) type Meta = BTreeMap<Bytes, Bytes>;
 
-/// Where an etcd has its database.
+/// Returns the path of the database in an etcd data directory.
 pub(crate) fn path_in(data_dir: &Path) -> PathBuf {
     data_dir.join("member").join("snap").join("db")
 }
 
-/// Writes a database again, without the pages that it does not use, after `change` has seen its
-/// bucket `meta`. If that returns false, nothing is written.
+/// Rewrites a database without its free pages. `change` may edit the `meta` bucket first; if it
+/// returns false, nothing is written.
 pub(crate) fn rewrite(
     fs: &dyn FileSystem,
     path: &Path,
@@ -55,17 +54,18 @@ pub(crate) fn rewrite(
     let written = write_file(fs, &draft, chunks)
         .and_then(|()| fs.rename(&draft, path).map_err(|error| failed("rename", &draft, &error)));
     if written.is_err() {
-        // What cannot be removed either was reported by the failure before.
+        // Ignore cleanup errors and report the original failure.
         fs.remove(&draft).ok();
     }
     written?;
     sync_dir(fs, &parent_of(path))?;
-    // An etcd that waits for the lock has the old file open, and must not serve from it.
+    // An etcd that is waiting for the lock has the old file open. Invalidate that file, so that
+    // etcd cannot serve stale data from it.
     let invalidated = lock.invalidate_if_unlinked(&Origin::marker("Replaced."));
     invalidated.map_err(|error| failed("write", path, &error))
 }
 
-/// The rows of one bucket; those of `meta` are given.
+/// Returns the rows of one bucket, substituting `meta` for the `meta` bucket's rows.
 fn changed_rows<'a>(
     db: &'a Db,
     name: &'a str,
@@ -86,12 +86,14 @@ pub(crate) fn buckets(db: &Db) -> Result<Vec<String>, String> {
     for bucket in db.buckets() {
         let (name, _) = bucket.map_err(|error| error.to_string())?;
         let name = String::from_utf8(name.to_vec());
-        names.push(name.map_err(|_| format!("{} has an odd bucket", db.path().display()))?);
+        names.push(name.map_err(|_| {
+            format!("{} has a bucket name that is not valid UTF-8", db.path().display())
+        })?);
     }
     Ok(names)
 }
 
-/// The rows of one bucket as they are.
+/// Returns the unmodified rows of one bucket.
 pub(crate) fn bucket_rows<'a>(
     db: &'a Db,
     name: &str,
@@ -108,7 +110,7 @@ pub(crate) fn bucket_rows<'a>(
     error.into_iter().chain(rows)
 }
 
-/// An error of either side.
+/// The message of an error from either reading or writing a database.
 #[derive(Debug)]
 pub(crate) struct Failure(pub(crate) String);
 

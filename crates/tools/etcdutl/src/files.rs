@@ -1,4 +1,5 @@
-//! Files as the tool needs them: errors in the words of Go, and the checksum after a snapshot.
+//! File helpers: Go-style error messages, durable writes, locking, and the checksum that follows a
+//! snapshot.
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -12,24 +13,24 @@ use quoin_node::export::ExportDirError;
 use quoin_vfs::{File, FileSystem, Lock, OpenMode};
 use sha2::{Digest, Sha256};
 
-/// The length of the checksum.
+/// The length of the SHA-256 checksum, in bytes.
 const CHECKSUM: usize = 32;
-/// Databases are whole pages, which are multiples of this, the size of a disk's sector: what is
-/// left of a snapshot beyond them is the checksum.
+/// A database's size is a multiple of this sector size, so a remainder of `CHECKSUM` bytes
+/// indicates a trailing checksum.
 const SECTOR: u64 = 512;
-/// Bytes that are read at once.
+/// The read buffer size for hashing.
 const CHUNK: usize = 64 * 1024;
-/// Pause between two attempts to lock a database.
+/// The interval between attempts to lock a database.
 const LOCK_RETRY: Duration = Duration::from_millis(100);
-/// After this time the tool says what it waits for, as etcd's does.
+/// After waiting this long for a lock, the tool prints a notice, as etcdutl does.
 const LOCK_QUIET: Duration = Duration::from_secs(1);
 
-/// A path as it stands on the command line.
+/// Converts a raw command-line argument to a path.
 pub(crate) fn path_of(argument: &[u8]) -> PathBuf {
     PathBuf::from(std::ffi::OsStr::from_bytes(argument))
 }
 
-/// Words a failure as Go does.
+/// Formats an I/O error as Go does: `<operation> <path>: <reason>`.
 pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> String {
     let reason = match error.kind() {
         io::ErrorKind::NotFound => "no such file or directory".to_owned(),
@@ -38,7 +39,7 @@ pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> String {
     format!("{what} {}: {reason}", path.display())
 }
 
-/// Fails if there is no such file.
+/// Fails with a Go-style `stat` error if `path` does not exist.
 pub(crate) fn check_exists(fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
     match fs.exists(path) {
         Ok(true) => Ok(()),
@@ -47,16 +48,16 @@ pub(crate) fn check_exists(fs: &dyn FileSystem, path: &Path) -> Result<(), Strin
     }
 }
 
-/// What stands after the pages of a snapshot.
+/// The result of checking a snapshot's trailing checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Checksum {
-    /// No checksum: the file is not from the snapshot API, or it was cut off.
+    /// There is no checksum: the file did not come from the snapshot API, or is truncated.
     Missing,
-    /// The right one.
+    /// The checksum is present and correct.
     Right,
 }
 
-/// Compares a file with the checksum after it.
+/// Verifies a file's trailing SHA-256 checksum, if it has one. A mismatch is an error.
 pub(crate) fn check_sum(fs: &dyn FileSystem, path: &Path) -> Result<Checksum, String> {
     let file = fs.open(path, OpenMode::Read).map_err(|error| failed("open", path, &error))?;
     let read = |error: io::Error| failed("read", path, &error);
@@ -72,7 +73,7 @@ pub(crate) fn check_sum(fs: &dyn FileSystem, path: &Path) -> Result<Checksum, St
         return Ok(Checksum::Right);
     }
     let (expected, found) = (decimal(&expected), decimal(&found));
-    Err(format!("expected sha256 {expected}, got {found}: {} is damaged", path.display()))
+    Err(format!("expected sha256 {expected}, got {found}: {} is corrupt", path.display()))
 }
 
 fn sum_of(file: &dyn File, end: u64) -> io::Result<[u8; CHECKSUM]> {
@@ -88,14 +89,14 @@ fn sum_of(file: &dyn File, end: u64) -> io::Result<[u8; CHECKSUM]> {
     Ok(hash.finalize().into())
 }
 
-/// Bytes as Go prints them.
+/// Formats bytes as Go prints a byte slice, such as `[1 2 3]`.
 fn decimal(bytes: &[u8]) -> String {
     let bytes: Vec<String> = bytes.iter().map(u8::to_string).collect();
     format!("[{}]", bytes.join(" "))
 }
 
-/// Creates a directory that a crash does not take away again: what becomes durable in it is lost
-/// with its name, or with the name of one above it.
+/// Creates a directory and its missing ancestors, and syncs their parents. Otherwise a crash could
+/// lose the directory along with the synced files in it.
 pub(crate) fn create_dir_durably(fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
     let make = || {
         let mut unsynced = Vec::new();
@@ -111,7 +112,7 @@ pub(crate) fn create_dir_durably(fs: &dyn FileSystem, path: &Path) -> Result<(),
     make().map_err(|error| failed("mkdir", path, &error))
 }
 
-/// The directory that holds a name.
+/// Returns the parent directory of `path`, or `.` if it has none.
 pub(crate) fn parent_of(path: &Path) -> PathBuf {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
@@ -119,7 +120,7 @@ pub(crate) fn parent_of(path: &Path) -> PathBuf {
     }
 }
 
-/// Creates a file with these bytes, which are durable then.
+/// Creates a file from `chunks` and syncs it.
 pub(crate) fn write_file<B: AsRef<[u8]>>(
     fs: &dyn FileSystem,
     path: &Path,
@@ -136,12 +137,12 @@ pub(crate) fn write_file<B: AsRef<[u8]>>(
     file.sync_all().map_err(write)
 }
 
-/// Makes the names in a directory durable.
+/// Syncs a directory, which makes its entries durable.
 pub(crate) fn sync_dir(fs: &dyn FileSystem, path: &Path) -> Result<(), String> {
     fs.sync_dir(path).map_err(|error| failed("sync", path, &error))
 }
 
-/// Waits until nobody else uses a database of etcd, for so long.
+/// Locks an etcd database, waiting up to `timeout` for another process to release it.
 pub(crate) fn wait_for_lock(
     fs: &dyn FileSystem,
     path: &Path,
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checksum_tells_a_whole_file() {
+    fn checksum_detects_corruption() {
         let pages = vec![7; 1024];
         let sum = Sha256::digest(&pages);
         let check = |bytes: &[u8]| check_sum(&written(bytes), Path::new("f"));
@@ -189,11 +190,11 @@ mod tests {
         let mut flipped = [pages.as_slice(), &sum].concat();
         flipped[100] ^= 1;
         let error = check(&flipped).unwrap_err();
-        assert!(error.starts_with("expected sha256 [") && error.ends_with(": f is damaged"));
+        assert!(error.starts_with("expected sha256 [") && error.ends_with(": f is corrupt"));
     }
 
     #[test]
-    fn failures_are_in_the_words_of_go() {
+    fn error_messages_match_go() {
         let fs = MemFs::new();
         let path = Path::new("no/file");
         let missing = "no/file: no such file or directory";

@@ -1,10 +1,10 @@
-//! The program `etcdutl`: works on the files of a member that is not running, and on snapshots.
+//! `etcdutl`: offline tools for snapshots, backups and the data directories of stopped members.
 //!
-//! The outputs, the errors and the exit codes are those of etcdutl 3.7.1 where it has the command;
-//! only the help is in words of our own, and a damaged file is named and refused, never mended.
+//! For the commands that etcdutl 3.7.1 also has, output, errors and exit codes match it. The
+//! exceptions are the help texts, and that a corrupt file is reported by name and rejected, never
+//! repaired.
 //!
-//! Not here: how a command line is read (the crate `quoin-cli`), what a database file holds
-//! (`quoin-store`), and servers.
+//! See `quoin-cli` for command-line parsing and `quoin-store` for the database contents.
 
 mod action;
 mod cluster;
@@ -29,7 +29,7 @@ use quoin_vfs::OsFs;
 
 use action::Invocation;
 
-/// Runs the program with the arguments and the environment of this process.
+/// Runs `etcdutl` with this process's arguments and environment.
 pub fn main() -> ExitCode {
     process::exit_on_signals();
     process::raise_file_limit();

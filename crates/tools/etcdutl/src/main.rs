@@ -1,4 +1,4 @@
-//! The program `etcdutl` as a file of its own.
+//! The standalone `etcdutl` binary.
 
 fn main() -> std::process::ExitCode {
     quoin_utl::main()

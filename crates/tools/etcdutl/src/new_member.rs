@@ -1,14 +1,15 @@
-//! The files of a member of a restored cluster.
+//! Writes the data directory of a member of a restored cluster.
 //!
 //! ```text
-//! <data-dir>/member/store/  a checkpoint: the keys of the snapshot, the members of the new cluster
-//! <data-dir>/member/snap/   the same state as an etcd database, which installers look for
-//! <data-dir>/member/wal/    a log of as many entries as there are members, each of which adds one
+//! <data-dir>/member/store/  a checkpoint with the restored keys and the new cluster's members
+//! <data-dir>/member/snap/   the same state as an etcd database, which installers expect
+//! <data-dir>/member/wal/    a WAL with one membership entry for each member
 //! ```
 //!
-//! The log comes last and with one name, so a directory without it is no member's.
+//! The WAL is written last and appears atomically, so an incomplete directory is not a valid
+//! member.
 //!
-//! Not here: the contents of the files (`quoin_node::recover::restored`).
+//! See `quoin_node::recover::restored` for the file contents.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,9 +31,9 @@ use crate::cluster::Cluster;
 use crate::created::{Created, LOST_AND_FOUND};
 use crate::files::failed;
 
-/// All entries of a new log are of this term.
+/// The term of all entries in a restored member's WAL.
 pub(crate) const FIRST_TERM: Term = Term(1);
-/// Which member is written, and where.
+/// The member to write and its destination directories.
 pub(crate) struct NewMember {
     pub(crate) data_dir: PathBuf,
     pub(crate) wal_dir: PathBuf,
@@ -54,14 +55,15 @@ impl NewMember {
         Ok(())
     }
 
-    /// Writes the member. After a failure it removes what it has created.
+    /// Writes the member's files. On failure, removes everything that it created.
     pub(crate) fn write(&self, fs: &Arc<dyn FileSystem>, store: &mut Store) -> Result<(), String> {
-        // Again, because reading a snapshot takes long and only our own files may be removed.
+        // Check again: reading the snapshot takes a while, and cleanup must remove only files that
+        // this restore created.
         self.check_free(fs.as_ref())?;
         self.write_files(fs, store)
     }
 
-    /// The same for a data directory that is known to have no member.
+    /// Like `write`, for a data directory that is already known to have no member.
     pub(crate) fn write_files(
         &self,
         fs: &Arc<dyn FileSystem>,
@@ -79,7 +81,7 @@ impl NewMember {
     ) -> Result<(), String> {
         let (fs, dir, member) = (shared.as_ref(), self.dir(), self.data_dir.join("member"));
         created.directory(fs, &member)?;
-        // A path with `..` shows what it leads to only once its parents exist.
+        // A path with `..` can resolve to an existing member once its parents have been created.
         if !created.directories.contains(&member) {
             return Err(format!("{} exists", member.display()));
         }
@@ -89,7 +91,8 @@ impl NewMember {
             created.filled.push(member);
         }
         created.lock = Some(lock.map_err(|error| error.to_string())?);
-        // Created here, so that the log is written in place and leaves no draft beside it.
+        // Create the directory first, so that the WAL is written in place and leaves no temporary
+        // sibling directory.
         created.directory(fs, &dir.wal())?;
         if !Wal::is_vacant(fs, &dir.wal()).map_err(|error| error.to_string())? {
             return Err(format!("wal-dir {:?} exists", dir.wal()));

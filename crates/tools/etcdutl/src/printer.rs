@@ -1,4 +1,4 @@
-//! How results are shown, byte for byte as etcdutl 3.7.1 does.
+//! Formats command results, byte for byte like etcdutl 3.7.1.
 
 use std::io::Write;
 
@@ -7,21 +7,21 @@ use quoin_cli::flags::Values;
 use quoin_cli::{output, table};
 use quoin_gocompat::{json_string, size};
 
-/// What a snapshot holds.
+/// The result of `snapshot status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {
-    /// Checksum over all rows of all buckets.
+    /// The CRC over all rows of all buckets.
     pub(crate) hash: u32,
     pub(crate) revision: i64,
-    /// Keys that are not deleted.
+    /// The number of live keys.
     pub(crate) total_keys: u64,
-    /// Bytes of all pages, without the checksum after them.
+    /// The size of all pages, excluding the trailing checksum.
     pub(crate) total_bytes: u64,
-    /// Storage version; empty before etcd 3.6.
+    /// The storage version. Empty before etcd 3.6.
     pub(crate) version: String,
 }
 
-/// The hash of a history.
+/// The result of `hashkv`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hash {
     pub(crate) hash: u32,
@@ -29,14 +29,14 @@ pub(crate) struct Hash {
     pub(crate) compact_revision: i64,
 }
 
-/// The forms of the output.
+/// The output format, from `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Simple,
     Fields,
     Json,
     Table,
-    /// Known, but no result has this form.
+    /// Accepted as a flag value, but not supported by any command.
     Protobuf,
 }
 
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn results_in_every_form() {
+    fn results_print_in_every_format() {
         let status = Status {
             hash: 0x2078_023b,
             revision: 9,

@@ -1,11 +1,11 @@
-//! Versions of etcd to go to, as users write them.
+//! Parses `--target-version` values.
 
 use std::fmt;
 
 use quoin_cli::exit::Exit;
 use quoin_gocompat::quote;
 
-/// A version without its patch release.
+/// A major and minor etcd version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version {
     pub(crate) major: u64,
@@ -18,7 +18,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// Reads `X.Y`, which must not be before `oldest`, in the words of etcdutl.
+/// Parses `X.Y` and rejects versions before `oldest`, with etcdutl's error messages.
 pub(crate) fn read(text: &str, oldest: Version) -> Result<Version, Exit> {
     let numbers: Vec<&str> = text.split('.').collect();
     let [major, minor] = numbers.as_slice() else {
