@@ -186,7 +186,7 @@ impl Legacy {
             }
             Gate(feature) => {
                 let gate = feature.name();
-                record!(Warn, "flag has been replaced by a feature gate", "flag" => name, "gate" => gate)
+                record!(Warn, "flag was replaced by a feature gate", "flag" => name, "gate" => gate)
             }
             Debug => {
                 record!(Warn, "flag has been renamed", "flag" => name, "use" => "log-level")

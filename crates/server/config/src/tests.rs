@@ -943,7 +943,7 @@ fn legacy_and_deprecated_flags_log_warnings() {
     let lines = lines(&parsed.notes);
     for line in [
         "warn flag has been renamed flag=experimental-max-learners use=max-learners",
-        "warn flag has been replaced by a feature gate \
+        "warn flag was replaced by a feature gate \
          flag=experimental-initial-corrupt-check gate=InitialCorruptCheck",
         "warn --max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
     ] {

@@ -118,7 +118,7 @@ impl Restore {
             let revision = moved.map_err(|_| {
                 format!("--bump-revision {}: the resulting revision is out of range", self.bump)
             })?;
-            info!("bumped the revision and marked earlier revisions as compacted", "revision" => revision);
+            info!("bumped the revision and marked it compacted", "revision" => revision);
         }
         self.member.write(fs, &mut store)?;
         self.log("restored snapshot");
