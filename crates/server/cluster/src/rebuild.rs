@@ -74,11 +74,11 @@ pub async fn others_go_on(dialer: &Dialer, urls: &[String], own: &Metadata) -> R
         }
         if !has_told {
             has_told = true;
-            log::warn!("waiting for the other members to form a healthy quorum before rebuilding",
+            log::warn!("waiting to rebuild: the other members have no quorum without this member",
                 "local-member-id" => format!("{:x}", own.node.0));
         }
         if Instant::now() >= deadline {
-            return Err("the other members do not form a healthy quorum".to_owned());
+            return Err("the other members have no quorum without this member".to_owned());
         }
         sleep(PAUSE).await;
     }
@@ -130,7 +130,7 @@ pub async fn watch(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
             Some(_) | None => {
                 has_told = true;
                 log::error!("found corruption; the affected data is not served, and the other \
-                    members lack the quorum for a rebuild", "error" => reason);
+                    members have no quorum without this member", "error" => reason);
             }
         }
         member.damage.set_leaving(false);
