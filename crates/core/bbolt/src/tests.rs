@@ -93,7 +93,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn written_files_round_trip(content in content(), probe in prop::collection::vec(any::<u8>(), 0..3)) {
+    fn written_files_round_trip(
+        content in content(),
+        probe in prop::collection::vec(any::<u8>(), 0..3),
+    ) {
         let bytes = encode(&content);
         check_branches(&bytes);
         let db = open(&bytes).unwrap();

@@ -53,7 +53,7 @@
 //!
 //! | bytes | content |
 //! |---|---|
-//! | n x .., 1 | records: tag 1 (put) or 2 (delete), main revision 8, sub revision 4, bytes; then 0 |
+//! | n x .., 1 | records: 1 (put) or 2 (delete), main revision 8, sub revision 4, bytes; then 0 |
 //!
 //! An index continues with:
 //!

@@ -18,7 +18,7 @@ pub enum CheckpointError {
         source: io::Error,
     },
     /// The file is corrupt.
-    #[error("{} is damaged at byte {offset}: {what}", path.display())]
+    #[error("{} is corrupt at byte {offset}: {what}", path.display())]
     Damaged {
         /// Path of the corrupt file.
         path: PathBuf,

@@ -1,6 +1,4 @@
-//! The same keys as the beginning of another cluster, for the offline tool.
-//!
-//! Not here: which members the new cluster has, and its log.
+//! Turns a store into the initial state of a new cluster, for offline restores.
 
 use bytes::Bytes;
 use quoin_api::error::Error;
@@ -11,13 +9,13 @@ use crate::membership::Member;
 use crate::revision::Revision;
 use crate::store::Store;
 
-/// Records of garbage that are looked at in one step.
+/// Number of compacted records to collect per step.
 const COLLECT_STEP: usize = 4096;
 
 impl Store {
-    /// Gives the store to a new cluster: its state is that after one entry for each member, all
-    /// of term 1. Keys, leases, alarms and what the cluster agreed on stay; members and those that
-    /// were removed do not.
+    /// Converts the store into the initial state of a new cluster with `members`. The applied
+    /// position becomes one entry per member, at term 1. Keys, leases, alarms and the cluster
+    /// version are kept. The old members and removed IDs are dropped.
     #[must_use]
     pub fn refound(mut self, members: Vec<Member>) -> Self {
         self.restart_log(members.len());
@@ -25,7 +23,7 @@ impl Store {
         self
     }
 
-    /// As [`Self::refound`], but keys, users and roles of the v2 API stay too.
+    /// Like [`Self::refound`], but also keeps the v2 keys, users and roles.
     #[must_use]
     pub fn refound_with_v2(mut self, members: Vec<Member>) -> Self {
         self.restart_log(members.len());
@@ -33,8 +31,9 @@ impl Store {
         self
     }
 
-    /// Terms start again, so lease checkpoints are dropped: each names a term of the old log, and
-    /// the leader after the new term of that number would trust it despite later renewals.
+    /// Resets the applied position for a new log and drops lease checkpoints. Each checkpoint
+    /// refers to a term of the old log. Once the new log reached that term, the next leader would
+    /// trust the checkpoint despite later renewals.
     fn restart_log(&mut self, members: usize) {
         self.applied = (members as u64, 1);
         let checkpointed = self.leases().filter(|lease| lease.remaining_ttl_s != 0);
@@ -43,30 +42,31 @@ impl Store {
         }
     }
 
-    /// Drops keys, users and roles of the v2 API.
+    /// Drops the v2 keys, users and roles.
     pub fn forget_v2(&mut self) {
         self.cluster = Cluster::of_members(self.membership().clone());
     }
 
-    /// Moves the revision `count` further and compacts all before it, so that clients which saw
-    /// revisions that are lost now find out. Returns the new revision. It gets an empty record, the
-    /// one of the empty key, which no request can ask for: so does that of etcd's tool, and all
-    /// members of the new cluster must have the same hash, whichever tool restored them.
+    /// Advances the revision by `count` and compacts everything before it, so that clients that saw
+    /// lost revisions get an error. Returns the new revision.
+    ///
+    /// Like etcd's restore tool, writes an empty record for the empty key at that revision. No
+    /// request can read it, but all members must have the same hash, whichever tool restored them.
     ///
     /// # Errors
-    /// If there is no such revision.
+    /// Fails if `count` is not positive or the revision would overflow.
     pub fn skip_revisions(&mut self, count: i64) -> Result<i64, Error> {
         let revision = self.kv.revision.checked_add(count).filter(|_| count > 0);
         let revision = revision.ok_or(Error::FutureRevision)?;
         self.kv.revision = revision;
         let main = Revision::first_of(revision);
-        // As etcd reads its row back: a put of a key that was never created.
+        // etcd loads this row as a put of a key with no create revision, so do the same.
         self.kv.index.upsert(b"", |state| {
             state.restore(Change { revision: main, tombstone: false }, 0, 0, 0)
         });
         self.kv.history.append(main, false, Bytes::new());
-        // Clients that remember a revision which was lost have to be refused. Without the
-        // compaction they would be given other changes under the same number.
+        // Without the compaction, a client that remembers a lost revision could get different
+        // changes under the same revision number.
         self.kv.compact(revision)?;
         while self.collect(COLLECT_STEP) {}
         Ok(revision)
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stay_and_members_are_new() {
+    fn restore_keeps_keys_and_replaces_members() {
         let store = store().refound(vec![member(1), member(2)]);
         assert_eq!(store.applied(), (2, 1));
         assert_eq!(store.membership().members().count(), 2);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn moved_revisions_survive_both_kinds_of_files() {
+    fn bumped_revision_survives_checkpoint_and_export() {
         let mut store = store().refound(vec![member(1)]);
         assert_eq!(store.skip_revisions(1000), Ok(1005));
         assert_eq!(store.skip_revisions(0), Err(Error::FutureRevision));

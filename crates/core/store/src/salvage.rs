@@ -1,12 +1,11 @@
 //! Recovers the intact keys from corrupt files.
 //!
-//! A [`Salvage`] starts from the best state that can still be read, applies the log entries that
-//! are left, and finishes with a store that has no unreadable record. It never guesses a value.
+//! A [`Salvage`] starts from the best readable state, applies the remaining log entries, and
+//! produces a store in which every record is readable. It never guesses a value.
+//! `quoin_node::salvage` chooses the files to start from.
 //!
-//! Invariant: unless [`Report::losses`] reports otherwise, every key that is not in
-//! [`Report::keys`] is as the member had it.
-//!
-//! Not here: which files to start from (`quoin_node::salvage`).
+//! Invariant: unless [`Report::losses`] states otherwise, every key that is not in [`Report::keys`]
+//! has the same state as on the member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -32,48 +31,48 @@ use writes::Writes;
 /// The TTL of a lease whose grant is lost. It gives clients time to renew or rewrite their keys.
 const UNKNOWN_LEASE_TTL_S: i64 = 3600;
 
-/// A recovery in progress.
+/// An in-progress recovery of a store from corrupt files.
 #[derive(Debug)]
 pub struct Salvage {
     store: Store,
     report: Report,
-    /// Leases that keys name and whose grants are lost.
+    /// IDs of leases that keys reference but whose grants are lost.
     unknown_leases: BTreeSet<i64>,
 }
 
-/// The recovered state.
+/// The result of a salvage: the recovered store and a report of the losses.
 #[derive(Debug)]
 pub struct Salvaged {
-    /// Every record in it can be read, as long as the source files stay in place.
+    /// The recovered store. All its records are readable as long as the source files exist.
     pub store: Store,
-    /// How it differs from the state that the member had.
+    /// How the recovered store may differ from the member's original state.
     pub report: Report,
 }
 
 /// The findings of a recovery, for the operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The keys that are known to be affected.
+    /// The keys that are known to be lost or uncertain.
     pub keys: BTreeMap<Vec<u8>, KeyLoss>,
-    /// Losses that may affect more than those keys.
+    /// Descriptions of losses that may also affect keys that are not listed in `keys`.
     pub losses: Vec<String>,
-    /// Findings that cost nothing beyond the above.
+    /// Informational findings that imply no further data loss.
     pub notes: Vec<String>,
-    /// Whether everything before the newest revision was compacted, because parts of it are lost.
+    /// Whether the history was compacted at the latest revision because parts of it are lost.
     pub is_history_dropped: bool,
 }
 
-/// The way in which a key is affected.
+/// How corruption affects a salvaged key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyLoss {
-    /// Its value cannot be read. The key is left out.
+    /// The key's value is unreadable, so the key is omitted.
     Lost,
-    /// A write or a deletion of it may be missing or wrongly applied, or no checksum covers it.
+    /// A put or delete of the key may be missing or misapplied, or its value has no checksum.
     Uncertain,
 }
 
 impl Report {
-    /// Whether the recovered state has every key of the member.
+    /// Returns whether the recovery lost nothing and has no uncertain keys.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.keys.is_empty() && self.losses.is_empty()
@@ -81,8 +80,8 @@ impl Report {
 }
 
 impl Salvaged {
-    /// Whether every key that has the same revision in both states has the same record. A database
-    /// of etcd has no checksums, and may be of another history.
+    /// Returns whether every key with the same mod revision in both states has the same record. An
+    /// etcd database needs this check: it has no checksums and may belong to a different history.
     #[must_use]
     pub fn agrees_with(&self, other: &Self) -> bool {
         let (own, other) = (self.store.kv.reader(), other.store.kv.reader());
@@ -93,8 +92,9 @@ impl Salvaged {
         })
     }
 
-    /// Lists the keys up to `revision` as uncertain, because they come from a file without
-    /// checksums. Exempts those that a `witness` which [agrees](Self::agrees_with) is certain of.
+    /// Marks keys last modified at or before `revision` as uncertain, because they come from a file
+    /// without checksums. Exempts keys that `witness`, a recovery that [agrees](Self::agrees_with)
+    /// with this one, has intact at the same revision.
     pub fn doubt_until(&mut self, revision: i64, witness: Option<&Self>) {
         for slot in self.store.kv.index.iter().live_only() {
             let (key, modified) = (slot.key(), slot.latest().modified);
@@ -108,7 +108,7 @@ impl Salvaged {
         }
     }
 
-    /// Takes the v2 keys from another recovery of the same member.
+    /// Copies the v2 store from another recovery of the same member, if it has been used.
     pub fn take_v2_of(&mut self, other: Self) {
         if other.store.v2().is_used() {
             self.store.cluster = other.store.cluster;
@@ -120,53 +120,55 @@ impl Salvaged {
 }
 
 impl Salvage {
-    /// Starts from an intact state.
+    /// Starts a recovery from an intact store.
     #[must_use]
     pub fn new(store: Store) -> Self {
         Self { store, report: Report::default(), unknown_leases: BTreeSet::new() }
     }
 
-    /// Starts from a checkpoint whose segments may be corrupt or missing.
+    /// Starts a recovery from a checkpoint whose segments may be corrupt or missing.
     ///
     /// # Errors
-    /// If the checkpoint file itself cannot be used.
+    /// Fails if the checkpoint's index file is unreadable or corrupt.
     pub fn of_checkpoint(fs: &dyn FileSystem, path: &Path) -> Result<Self, CheckpointError> {
         checkpoint::load_unchecked(fs, path).map(|loaded| Self::new(loaded.store))
     }
 
-    /// The state so far.
+    /// Returns the state recovered so far.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Records a loss. The state may differ from the member's from here on, and so may the outcome
-    /// of every conditional write.
+    /// Records a loss. From this point the state may differ from the member's, so the outcome of
+    /// every later conditional write is uncertain.
     pub fn lose(&mut self, what: String) {
         self.report.losses.push(what);
     }
 
-    /// Takes the v2 keys from `json`, the v2 store after log entry `index`. Returns false if that
-    /// cannot be read.
+    /// Restores the v2 keys from `json`, the v2 store as of log entry `index`. Returns false if the
+    /// JSON is malformed.
     pub fn restore_v2(&mut self, json: &Bytes, index: u64) -> bool {
         let Ok(cluster) = Cluster::of_v2_json(json) else { return false };
         if cluster.v2().is_used() {
             self.store.cluster = cluster;
             if index != self.store.applied.0 {
-                self.lose(format!("v2 keys are those of entry {index}, and may miss writes"));
+                self.lose(format!("v2 keys are as of entry {index} and may be missing writes"));
             }
         }
         true
     }
 
-    /// Skips the lost entries up to `last`. `unverified` has corrupt bytes of some of them.
+    /// Skips the lost log entries up to index `last`. `unverified` holds the corrupt payloads of
+    /// some of them, and any keys that those mention are marked uncertain.
     pub fn skip_to<'a>(&mut self, last: u64, unverified: impl Iterator<Item = &'a Bytes>) {
         let first = self.store.applied.0 + 1;
         self.lose(match first == last {
             true => format!("log entry {first} is lost"),
             false => format!("log entries {first} to {last} are lost"),
         });
-        // Later transactions compare revisions. Most entries take one, so these are assumed to.
+        // Later transactions compare revisions, so estimate the revision. Assume one per lost
+        // entry, unless its payload shows otherwise.
         let mut revisions = last - self.store.applied.0;
         for writes in unverified.filter_map(Writes::of) {
             revisions = revisions.saturating_sub(writes.keeps_revision.into());
@@ -176,7 +178,7 @@ impl Salvage {
         self.store.applied.0 = last;
     }
 
-    /// Applies the next entry.
+    /// Applies the next log entry and tracks which keys it makes certain or uncertain.
     pub fn apply(&mut self, index: u64, term: u64, entry: EntryData<'_>) {
         let writes = match entry {
             EntryData::Normal(data) => Writes::of(data).unwrap_or_default(),
@@ -203,7 +205,7 @@ impl Salvage {
         }
     }
 
-    /// Reads every record, and drops the keys whose values cannot be read.
+    /// Verifies every record, deletes the keys whose values are unreadable and returns the result.
     #[must_use]
     pub fn finish(mut self) -> Salvaged {
         for lease in self.unknown_leases.iter().filter_map(|id| self.store.lease(*id)) {
@@ -222,7 +224,7 @@ impl Salvage {
             self.drop_with_history(&lost);
         }
         self.report.keys.extend(lost.into_iter().map(|key| (key, KeyLoss::Lost)));
-        // The alarm would make the restored cluster refuse every request.
+        // A CORRUPT alarm would make the restored cluster reject every request.
         for alarm in view.alarms(AlarmType::Corrupt) {
             Arc::make_mut(&mut self.store.alarms).clear(alarm);
             let member = alarm.member_id;
@@ -231,7 +233,8 @@ impl Salvage {
         Salvaged { store: self.store, report: self.report }
     }
 
-    /// The revisions of the kept records that cannot be read. Notes which files they are in.
+    /// Returns the revisions of the live records that are unreadable, and adds the affected
+    /// segments to the report.
     fn unreadable(&mut self) -> BTreeSet<Revision> {
         let view = self.store.view();
         let (kept, mut unreadable) = (KeptRevisions::of(&view), BTreeSet::new());
@@ -245,8 +248,8 @@ impl Salvage {
         unreadable
     }
 
-    /// Deletes keys and compacts at a new revision, so that no client reads or watches a history
-    /// with holes.
+    /// Deletes `keys` and compacts at a new revision, so that no client can read or watch a history
+    /// with gaps.
     fn drop_with_history(&mut self, keys: &[Vec<u8>]) {
         let Store { kv, leases, .. } = &mut self.store;
         let revision = kv.revision.saturating_add(1);
@@ -260,7 +263,7 @@ impl Salvage {
         self.report.is_history_dropped = true;
     }
 
-    /// The keys that an entry may change in the present state.
+    /// Returns the keys that `writes` may modify in the current state.
     fn keys_of(&self, writes: &Writes) -> Vec<Vec<u8>> {
         let reader = self.store.kv.reader();
         let deletes = writes.deletes.iter();

@@ -1,11 +1,11 @@
-//! The store of the v2 API: a tree of directories and files, with its history of events.
+//! The v2 store: a tree of directories and files, with a history of recent events.
 //!
-//! A path is what stands in etcd's log: `/0/...` is the cluster's, `/1/...` the keys of clients,
-//! `/2/...` users and roles. Every change takes the next v2 index, also one of the cluster.
-//! Applying a request is a pure function of the store and the request: a node ends when a SYNC
-//! request says that its time has come.
+//! Paths have the prefixes used in etcd's log: `/0` for cluster state, `/1` for client keys, and
+//! `/2` for users and roles. Every change increments the v2 index, including changes to cluster
+//! state.
 //!
-//! Not here: HTTP, who may do what, which prefix clients see, the clock.
+//! Applying a request is a pure function of the store and the request. Nodes expire only when a
+//! SYNC request carries a time at or after their expiration.
 
 use std::sync::Arc;
 
@@ -33,64 +33,65 @@ pub(crate) use refusal::Refusal;
 pub use store::V2Store;
 pub use view::V2View;
 
-/// The error codes of the v2 API that a store can answer with.
+/// The v2 API error codes that the store can return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum V2ErrorCode {
-    /// There is no such node.
+    /// The node does not exist.
     KeyNotFound = 100,
-    /// A comparison failed.
+    /// A `prevValue` or `prevIndex` comparison failed.
     TestFailed = 101,
-    /// The node is a directory.
+    /// The operation requires a file, but the node is a directory.
     NotFile = 102,
-    /// A part of the path is a file.
+    /// An ancestor in the path is a file.
     NotDir = 104,
-    /// There is such a node already.
+    /// The node already exists.
     NodeExists = 105,
-    /// The node may not be changed.
+    /// The path is a read-only root directory.
     RootReadOnly = 107,
-    /// The directory has nodes.
+    /// The directory is not empty.
     DirNotEmpty = 108,
-    /// The path has more names or bytes than this store takes. etcd has no such bound.
+    /// The path is too deep or too long. etcd has no such limit.
     InvalidField = 209,
-    /// The wanted event is older than the history.
+    /// The requested index is older than the event history.
     EventIndexCleared = 401,
 }
 
-/// Why a request of the v2 API was refused.
+/// The error for a rejected v2 API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Error {
-    /// Which rule was broken.
+    /// The v2 API error code.
     pub code: V2ErrorCode,
-    /// The path or the failed comparison, as etcd prints it. Paths have their prefix (`/1/a`).
+    /// The path or the failed comparison, formatted as in etcd. Paths include their prefix
+    /// (`/1/a`).
     pub cause: Bytes,
-    /// The v2 index when it was refused.
+    /// The v2 index at the time of the error.
     pub index: u64,
 }
 
-/// What an event is about.
+/// The operation that a v2 event describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum V2Action {
-    /// A read; only in answers, never in the history.
+    /// A read. It appears only in responses, never in the history.
     Get,
     /// A node was created.
     Create,
     /// A node was created or replaced.
     Set,
-    /// The value or the time to live of a node was replaced.
+    /// A node's value or TTL was updated.
     Update,
     /// A node was removed.
     Delete,
-    /// A file was replaced after a comparison.
+    /// A file was updated by a successful compare-and-swap.
     CompareAndSwap,
-    /// A file was removed after a comparison.
+    /// A file was removed by a successful compare-and-delete.
     CompareAndDelete,
-    /// The time of a node was over.
+    /// A node's TTL expired.
     Expire,
 }
 
 impl V2Action {
-    /// All of them.
+    /// All actions.
     pub(crate) const ALL: [Self; 8] = [
         Self::Get,
         Self::Create,
@@ -102,7 +103,7 @@ impl V2Action {
         Self::Expire,
     ];
 
-    /// The name in answers and snapshots (`compareAndSwap`).
+    /// Returns the name used in responses and snapshots, such as `compareAndSwap`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -118,44 +119,44 @@ impl V2Action {
     }
 }
 
-/// A node as an event shows it, without the nodes below it.
+/// A node as it appears in an event or a listing, without its children.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct V2Node {
-    /// The path with its prefix (`/1/a`).
+    /// The full path, including its prefix (`/1/a`).
     pub key: Bytes,
-    /// The value; absent for a directory, and for a node that is gone.
+    /// The value, or `None` for a directory or a deleted node.
     pub value: Option<Bytes>,
-    /// Whether it is a directory.
+    /// Whether the node is a directory.
     pub dir: bool,
-    /// When its time is over, in nanoseconds since the epoch.
+    /// The expiration time, in nanoseconds since the epoch.
     pub expiration_ns: Option<i64>,
-    /// The v2 index of the last change.
+    /// The v2 index of the node's last modification.
     pub modified_index: u64,
-    /// The v2 index at which it was created.
+    /// The v2 index at which the node was created.
     pub created_index: u64,
 }
 
-/// A change of one node.
+/// A change to one v2 node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Event {
-    /// What happened.
+    /// The operation that caused the change.
     pub action: V2Action,
-    /// The node after it.
+    /// The node after the change.
     pub node: V2Node,
-    /// The node before it.
+    /// The node before the change, if it existed.
     pub prev_node: Option<V2Node>,
-    /// Whether only the time to live was renewed, of which watchers are not notified.
+    /// Whether the change only refreshed the TTL. Watchers are not notified of refreshes.
     pub refresh: bool,
 }
 
 impl V2Event {
-    /// The v2 index of the change.
+    /// Returns the v2 index of the change.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.node.modified_index
     }
 
-    /// Whether the answer is 201: created, or set where there was nothing.
+    /// Returns whether the event created a node, in which case the HTTP status is 201.
     #[must_use]
     pub fn is_created(&self) -> bool {
         self.action == V2Action::Create
@@ -163,119 +164,119 @@ impl V2Event {
     }
 }
 
-/// An event for those who watch, in the order of events.
+/// An event to dispatch to v2 watchers, with the paths that it removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Notice {
     /// The event.
     pub event: Arc<V2Event>,
-    /// The paths of all nodes that a removal took away, in the order in which etcd notifies their
-    /// watchers (children before their directory). Empty for other events.
+    /// The paths of all nodes that a delete or expiration removed, in etcd's notification order
+    /// (children before their directory). Empty for other events.
     pub removed: Vec<Bytes>,
 }
 
-/// What a request did.
+/// The result of applying a v2 request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum V2Outcome {
-    /// It changed a node.
+    /// The request changed a node.
     Event(Arc<V2Event>),
-    /// It is a read: evaluate it on the view after it.
+    /// The request is a quorum read, which the caller must evaluate on the resulting view.
     Read,
-    /// It has no answer.
+    /// The request has no response.
     None,
 }
 
-/// Counts of requests, as `/v2/stats/store` shows them.
+/// Operation counters, as reported by `/v2/stats/store`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct V2Stats {
-    /// Reads that succeeded.
+    /// Number of successful gets.
     pub get_success: u64,
-    /// Reads that failed.
+    /// Number of failed gets.
     pub get_fail: u64,
-    /// Sets that succeeded.
+    /// Number of successful sets.
     pub set_success: u64,
-    /// Sets that failed.
+    /// Number of failed sets.
     pub set_fail: u64,
-    /// Removals that succeeded.
+    /// Number of successful deletes.
     pub delete_success: u64,
-    /// Removals that failed.
+    /// Number of failed deletes.
     pub delete_fail: u64,
-    /// Updates that succeeded.
+    /// Number of successful updates.
     pub update_success: u64,
-    /// Updates that failed.
+    /// Number of failed updates.
     pub update_fail: u64,
-    /// Creations that succeeded.
+    /// Number of successful creates.
     pub create_success: u64,
-    /// Creations that failed.
+    /// Number of failed creates.
     pub create_fail: u64,
-    /// Comparisons with a swap that succeeded.
+    /// Number of successful compare-and-swap operations.
     pub compare_and_swap_success: u64,
-    /// Comparisons with a swap that failed.
+    /// Number of failed compare-and-swap operations.
     pub compare_and_swap_fail: u64,
-    /// Comparisons with a removal that succeeded.
+    /// Number of successful compare-and-delete operations.
     pub compare_and_delete_success: u64,
-    /// Comparisons with a removal that failed.
+    /// Number of failed compare-and-delete operations.
     pub compare_and_delete_fail: u64,
-    /// Nodes whose time was over.
+    /// Number of expired nodes.
     pub expire_count: u64,
 }
 
-/// A node that was read, with what is below it as far as it was asked for.
+/// The result of a v2 read: a node and the requested descendants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Listing {
-    /// The node; its `nodes` are the direct children (one level) or everything (recursive).
+    /// The requested node.
     pub node: V2Node,
-    /// What is below a directory, in the order of the paths, parents before their children, without
-    /// hidden nodes and what is below them. A child directory of a listing that is not recursive
-    /// has nothing below it here.
+    /// A directory's children, or all its descendants if the read is recursive. They are in path
+    /// order, with parents first. Hidden nodes and their subtrees are omitted.
     pub below: Vec<V2Node>,
 }
 
-/// A node as it is kept, for checkpoints.
+/// A v2 node in the form that checkpoints store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Row {
-    /// The path with its prefix (`/1/a`).
+    /// The full path, including its prefix (`/1/a`).
     pub path: Bytes,
-    /// The v2 index at which it was created.
+    /// The v2 index at which the node was created.
     pub created_index: u64,
-    /// The v2 index of the last change.
+    /// The v2 index of the node's last modification.
     pub modified_index: u64,
-    /// When its time is over, in nanoseconds since the epoch.
+    /// The expiration time, in nanoseconds since the epoch.
     pub expiration_ns: Option<i64>,
-    /// The value; absent for a directory.
+    /// The value, or `None` for a directory.
     pub value: Option<Bytes>,
 }
 
-/// What a watcher wants.
+/// The parameters of a v2 watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2WatchOptions {
-    /// The path with its prefix.
+    /// The path to watch, including its prefix.
     pub path: Bytes,
-    /// Whether changes below it count.
+    /// Whether to also watch the path's descendants.
     pub recursive: bool,
-    /// Whether it stays after the first event.
+    /// Whether the watcher stays registered after its first event.
     pub stream: bool,
-    /// The first index that counts; 0 for what comes after `view_index`.
+    /// The lowest event index to deliver, or 0 to start after `view_index`.
     pub since: u64,
 }
 
-/// Names a watcher of a [`V2WatchHub`].
+/// Identifies a watcher in a [`V2WatchHub`].
 pub type V2WatcherId = u64;
 
-/// What became of a new watcher.
+/// The result of starting a v2 watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum V2Watch {
-    /// The history has its first event; there is no watcher (also with `stream`, as in etcd).
+    /// The history already has a matching event. As in etcd, no watcher is registered, even with
+    /// `stream`.
     Found(Arc<V2Event>),
-    /// It waits.
+    /// A watcher was registered and is waiting for an event.
     Waits(V2WatcherId),
 }
 
-/// An event for a watcher, in order. A watcher that streams gets the event of its removed node
-/// twice, as from etcd.
+/// An event addressed to one watcher. As in etcd, a streaming watcher receives the removal of its
+/// own node twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Delivery {
-    /// To whom.
+    /// The watcher to notify.
     pub watcher: V2WatcherId,
-    /// What happened.
+    /// The event to deliver.
     pub event: Arc<V2Event>,
 }

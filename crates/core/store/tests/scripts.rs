@@ -1,8 +1,8 @@
-//! Golden scripts: requests to a store and what it answers, as text.
+//! Golden script tests: text files of store requests and their expected output.
 //!
-//! Each file in `scripts/` is a sequence of blocks: comments, commands, a line `---`, and the
-//! expected output, with an empty line between blocks. A store lives as long as its file. Set
-//! `UPDATE_SCRIPTS=1` to write the output that the store gives now, and read the difference.
+//! Each file in `scripts/` is a sequence of blocks separated by blank lines. A block has comments,
+//! commands, a `---` line and the expected output. Each file runs against a new store. Set
+//! `UPDATE_SCRIPTS=1` to rewrite the expected output, then review the diff.
 //!
 //! Commands (`key=value` options come last):
 //!
@@ -18,7 +18,7 @@
 //! collect            reload
 //! ```
 //!
-//! Those about watching are listed in `scripts/watch.rs`.
+//! See `scripts/watch.rs` for the watch commands.
 
 #![expect(clippy::unwrap_used, reason = "a script that cannot be run fails the test")]
 
@@ -67,7 +67,7 @@ fn scripts() {
     }
 }
 
-/// Runs a script and returns it with the output that the store gave.
+/// Runs a script and returns its text with the actual output in place of the expected output.
 fn run_script(script: &str) -> String {
     let mut runner = Runner { store: Store::new(), watching: watch::Watching::default() };
     let blocks: Vec<String> = script
@@ -145,7 +145,7 @@ impl Runner {
                 let result = check_range(&range).and_then(|()| self.store.view().range(&range));
                 result.map_or_else(show_error, |response| show_range(&response))
             }
-            Request::RequestTxn(_) => unreachable!("transactions are read on their own"),
+            Request::RequestTxn(_) => unreachable!("transactions are parsed by read_txn"),
         }
     }
 
@@ -236,7 +236,7 @@ impl Runner {
 }
 
 fn number<T: std::str::FromStr>(text: &str) -> T {
-    text.parse().unwrap_or_else(|_| panic!("{text:?} is no number"))
+    text.parse().unwrap_or_else(|_| panic!("{text:?} is not a number"))
 }
 
 fn text(text: &str) -> Bytes {
@@ -303,9 +303,9 @@ fn read_operation(words: &[&str]) -> Request {
     }
 }
 
-/// Reads `txn a.version=1 & b.value=x ? put c=1 ; range a : del c`.
+/// Parses a command such as `txn a.version=1 & b.value=x ? put c=1 ; range a : del c`.
 fn read_txn(command: &str) -> TxnRequest {
-    let command = command.strip_prefix("txn").expect("a transaction begins with its name");
+    let command = command.strip_prefix("txn").expect("a transaction starts with `txn`");
     let (compares, branches) = command.split_once('?').expect("a transaction has a `?`");
     let (success, failure) = branches.split_once(" : ").unwrap_or((branches, ""));
     let branch = |text: &str| {
@@ -325,7 +325,7 @@ fn read_txn(command: &str) -> TxnRequest {
 }
 
 fn read_compare(compare: &str) -> Compare {
-    let at = compare.find(['=', '!', '<', '>']).expect("a comparison compares");
+    let at = compare.find(['=', '!', '<', '>']).expect("a comparison has an operator");
     let (what, rest) = compare.split_at(at);
     let (result, operand) = rest.split_at(1);
     let (key, target) = what.rsplit_once('.').expect("a comparison names key and target");

@@ -1,7 +1,7 @@
-//! Creates an empty log. A crash leaves a whole log or none.
+//! Creates an empty log atomically: a crash leaves either a complete log or none.
 //!
-//! A missing directory is written under another name and renamed. An existing one may be a mount
-//! point or a symbolic link, which cannot be replaced, so its first segment is renamed instead.
+//! A missing directory is built under a temporary name and renamed. An existing directory may be a
+//! mount point or a symbolic link and cannot be replaced, so its first segment is renamed instead.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,25 +19,26 @@ use crate::wal::SpareState;
 use crate::{Metadata, Options, Wal, WalError};
 
 const FIRST: SegmentName = SegmentName { sequence: 0, first: Index::ZERO };
-/// The name of the first segment in an existing directory until it is complete.
+/// Temporary name of the first segment when the log is created in an existing directory.
 const DRAFT: &str = "first.tmp";
 
 impl Wal {
-    /// Returns true if the directory exists and holds nothing of a log or of another program.
+    /// Returns true if `dir` exists and is empty, apart from `lost+found` and the temporary file of
+    /// an interrupted creation.
     ///
     /// # Errors
-    /// If the directory cannot be read.
+    /// Fails if the directory is unreadable.
     pub fn is_vacant(fs: &dyn FileSystem, dir: &Path) -> Result<bool, WalError> {
         let is_harmless = |name: &String| name == "lost+found" || name == DRAFT;
         Ok(fs.exists(dir).context("look for", dir)?
             && fs.list(dir).context("list", dir)?.iter().all(is_harmless))
     }
 
-    /// Creates an empty log in `dir`, which is missing or vacant. The parent directory must exist.
+    /// Creates an empty log in `dir`, which must be missing or vacant. Its parent must exist.
     ///
     /// # Errors
-    /// [`WalError::Exists`] if there is a log already, [`WalError::Locked`] if another process
-    /// is creating it, and errors of the file system.
+    /// Returns [`WalError::Exists`] if a log already exists, [`WalError::Locked`] if another
+    /// process is creating one, or an I/O error.
     pub fn create(
         fs: Arc<dyn FileSystem>,
         dir: &Path,
@@ -55,7 +56,7 @@ impl Wal {
         } else {
             Self::create_beside(fs, dir, metadata, options)?
         };
-        // A relative path of one name has the parent "", which cannot be opened.
+        // The parent of a single-component relative path is "", which cannot be opened.
         let parent = dir.parent().filter(|parent| *parent != Path::new(""));
         let parent = parent.unwrap_or(Path::new("."));
         wal.fs.sync_dir(parent).context("sync", parent)?;
@@ -70,14 +71,14 @@ impl Wal {
         metadata: &Metadata,
         options: &Options,
     ) -> Result<Self, WalError> {
-        // The name that etcd uses.
+        // Use the same temporary name as etcd.
         let mut draft = dir.as_os_str().to_owned();
         draft.push(".tmp");
         let draft = PathBuf::from(draft);
         fs.create_dir_all(&draft).context("create", &draft)?;
         let lock = lock_dir(&*fs, &draft)?;
-        // Nothing in an earlier draft was acknowledged. It is emptied under the lock, because
-        // another process may be creating its log here.
+        // Files from an earlier attempt were never acknowledged. Remove them only under the lock,
+        // because another process may be creating its log here.
         for name in fs.list(&draft).context("list", &draft)? {
             let path = draft.join(name);
             fs.remove(&path).context("remove", &path)?;
@@ -86,7 +87,7 @@ impl Wal {
         let mut wal = Self::begin(fs, FIRST.path(&draft), lock, metadata, options)?;
         wal.mark = Some(mark);
         wal.sync()?;
-        // Otherwise a crash could leave the directory of a log without its segment.
+        // Sync before the rename, or a crash could leave a log directory without its segment.
         wal.fs.sync_dir(&draft).context("sync", &draft)?;
         wal.fs.rename(&draft, dir).context("rename", &draft)?;
         Ok(wal)
@@ -99,7 +100,7 @@ impl Wal {
         options: &Options,
     ) -> Result<Self, WalError> {
         let lock = lock_dir(&*fs, dir)?;
-        // Another process may have created its log and exited before the lock was taken.
+        // Another process may have created a log and exited before this one took the lock.
         if Self::exists(&*fs, dir)? {
             return Err(WalError::Exists { dir: dir.to_owned() });
         }
@@ -111,14 +112,14 @@ impl Wal {
         wal.sync()?;
         wal.fs.rename(&draft, &FIRST.path(dir)).context("rename", &draft)?;
         wal.fs.sync_dir(dir).context("sync", dir)?;
-        // Last, because a mark without a segment means that a log was lost.
+        // Create the synced mark last, because a mark without a segment indicates a lost log.
         wal.mark = Some(MarkFile::create(&*wal.fs, dir)?);
         wal.write_mark()?;
         wal.fs.sync_dir(dir).context("sync", dir)?;
         Ok(wal)
     }
 
-    /// Creates the first segment at `path` and buffers its first records.
+    /// Creates the first segment at `path` and buffers its header records.
     fn begin(
         fs: Arc<dyn FileSystem>,
         path: PathBuf,
@@ -148,8 +149,8 @@ impl Wal {
             written: 0,
             spare: SpareState::default(),
         };
-        // etcd's readers look for the snapshot that they start from. A member without one starts
-        // from this empty record.
+        // etcd requires a record for the snapshot that it starts from. A member without a snapshot
+        // starts from this empty one.
         wal.encoder.put_checksum();
         wal.encoder.put_metadata(&wal.metadata);
         wal.encoder.put_snapshot(&SnapshotMeta::default());

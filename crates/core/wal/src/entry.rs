@@ -1,30 +1,31 @@
-//! Entries as bytes (`raftpb.Entry`): what an entry record holds, and what peers send.
+//! The protobuf encoding of `raftpb.Entry`, used in WAL records and in peer messages.
 //!
 //! | field | type | content | written |
 //! |---|---|---|---|
-//! | 1 | number | kind: 0 normal, 1 change of members, 2 the same in its second version | always |
-//! | 2 | number | term | always |
-//! | 3 | number | index | always |
+//! | 1 | varint | type: 0 normal, 1 `ConfChange`, 2 `ConfChangeV2` | always |
+//! | 2 | varint | term | always |
+//! | 3 | varint | index | always |
 //! | 4 | bytes | payload | unless empty |
 //!
-//! etcd writes a kind of 0 up to version 3.6, and leaves it out since; its `etcd-dump-logs` of
-//! version 3.7 fails where it is left out.
+//! etcd writes type 0 explicitly up to version 3.6 and omits it afterward. quoin always writes it,
+//! because `etcd-dump-logs` 3.7 fails if it is missing.
 
 use bytes::Bytes;
 use quoin_raft::{Entry, EntryKind, Index, Term};
 
 use crate::wire::{self, DecodeError, Fields};
 
-/// Appends the bytes of an entry to `buffer`.
+/// Appends the protobuf encoding of `entry` to `buffer`.
 pub fn encode_entry(buffer: &mut Vec<u8>, entry: &Entry) {
     put_head(buffer, entry);
     buffer.extend_from_slice(&entry.data);
 }
 
-/// Returns the entry that `message` is the bytes of. The payload shares the memory of `message`.
+/// Decodes an entry. Its payload shares the buffer of `message`. Unknown fields are skipped, and
+/// missing numbers default to 0.
 ///
 /// # Errors
-/// If the bytes are no entry. Unknown fields are skipped, missing numbers are 0.
+/// Fails if `message` is not a valid entry.
 pub fn decode_entry(message: &Bytes) -> Result<Entry, DecodeError> {
     let mut entry = Entry::default();
     let mut fields = Fields::new(message);
@@ -40,7 +41,7 @@ pub fn decode_entry(message: &Bytes) -> Result<Entry, DecodeError> {
     Ok(entry)
 }
 
-/// Writes everything of an entry that comes before its payload.
+/// Encodes all of an entry except the payload bytes.
 pub(crate) fn put_head(buffer: &mut Vec<u8>, entry: &Entry) {
     wire::put_field(buffer, 1, entry.kind as u64);
     wire::put_field(buffer, 2, entry.term.0);
@@ -55,7 +56,7 @@ fn kind(number: u64) -> Result<EntryKind, DecodeError> {
         0 => Ok(EntryKind::Normal),
         1 => Ok(EntryKind::ConfChange),
         2 => Ok(EntryKind::ConfChangeV2),
-        // Skipping what this version cannot apply would make this member differ from the others.
+        // Skipping an entry that this version cannot apply would make the member diverge.
         _ => Err(DecodeError("an entry has an unknown kind")),
     }
 }
@@ -72,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_written_as_etcd_writes_them() {
+    fn entry_encoding_matches_etcd() {
         let empty = Entry { term: Term(2), index: Index(2), ..Entry::default() };
         check(&empty, &[0x08, 0, 0x10, 2, 0x18, 2]);
         let data = Bytes::from_static(b"ab");
@@ -81,8 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn what_older_and_newer_versions_write_is_read() {
-        // Zeros written out, fields in another order, and unknown fields of each type.
+    fn decoder_accepts_other_valid_encodings() {
+        // Explicit zeros, reordered fields, and unknown fields of each wire type.
         let bytes: &[u8] = &[
             0x22, 0, 0x18, 7, 0x10, 3, 0x08, 0, 0x28, 1, 0x32, 1, 9, 0x39, 1, 2, 3, 4, 5, 6, 7, 8,
             0x45, 1, 2, 3, 4,
@@ -92,14 +93,14 @@ mod tests {
     }
 
     #[test]
-    fn the_payload_is_not_copied() {
+    fn decoding_does_not_copy_the_payload() {
         let message = Bytes::from_static(&[0x22, 3, 1, 2, 3]);
         let entry = decode_entry(&message).unwrap();
         assert_eq!(entry.data.as_ptr(), message[2..].as_ptr());
     }
 
     #[test]
-    fn every_cut_and_wrong_type_is_refused() {
+    fn truncation_and_wrong_wire_types_are_rejected() {
         let bytes: &[u8] = &[0x08, 1, 0x10, 1, 0x18, 0xac, 2, 0x22, 2, b'a', b'b'];
         for len in [1, 3, 5, 6, 8, 9, 10] {
             decode_entry(&Bytes::copy_from_slice(&bytes[..len])).unwrap_err();

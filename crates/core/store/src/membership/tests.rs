@@ -44,7 +44,7 @@ fn remove(id: u64) -> ConfChange {
     change(REMOVE, id, String::new())
 }
 
-/// Applies changes that are valid.
+/// Builds a membership from `changes`, asserting that each is accepted.
 fn grown(changes: &[ConfChange]) -> Membership {
     let mut membership = Membership::default();
     for change in changes {
@@ -57,16 +57,16 @@ fn check_refused(membership: &Membership, change: &ConfChange, expected: Error) 
     let mut after = membership.clone();
     assert_eq!(apply(&mut after, change), Ok(Err(expected)));
     after.deferred.clear();
-    assert_eq!(after, *membership, "a refused change changes nothing");
+    assert_eq!(after, *membership, "a rejected change is a no-op");
 }
 
 fn urls(urls: &[&str]) -> Vec<String> {
     urls.iter().map(|&url| url.to_owned()).collect()
 }
 
-/// The IDs are etcd's, seen in real clusters.
+/// The expected IDs come from real etcd clusters.
 #[test]
-fn ids_are_those_of_etcd() {
+fn member_and_cluster_ids_match_etcd() {
     let id = |url: &str, token| member_id(&urls(&[url]), token, None);
     assert_eq!(id("http://30.1.3.42:2380", "etcd-cluster-token"), 0xe8e5_aa3e_0acd_f16b);
     assert_eq!(id("http://30.1.3.43:2380", "etcd-cluster-token"), 0x6f84_0018_249f_939b);
@@ -84,7 +84,7 @@ fn ids_are_those_of_etcd() {
 }
 
 #[test]
-fn members_are_written_as_go_does() {
+fn member_json_matches_go_encoding() {
     let full = Member {
         id: 0xffff_ffff_ffff_ffff,
         peer_urls: urls(&["http://a:1", "http://b:1"]),
@@ -106,14 +106,14 @@ fn members_are_written_as_go_does() {
 }
 
 #[test]
-fn members_are_read_as_etcd_writes_them() {
+fn member_json_accepts_nulls_and_unknown_fields() {
     let json = r#"{"id":5,"peerURLs":["http://a:1"],"name":null,"clientURLs":null,"later":[1]}"#;
     let grown = grown(&[change(ADD, 5, json.to_owned())]);
     assert_eq!(grown.member(5), Some(&member(5, "http://a:1")));
 }
 
 #[test]
-fn members_come_and_go() {
+fn add_promote_update_and_remove_are_applied() {
     let mut membership = grown(&[
         add(&member(1, "http://a:1")),
         add(&learner(2, "http://b:1")),
@@ -132,7 +132,7 @@ fn members_come_and_go() {
 }
 
 #[test]
-fn what_is_refused() {
+fn invalid_changes_are_rejected() {
     let membership = grown(&[
         add(&member(1, "http://a:1")),
         add(&learner(2, "http://b:1")),
@@ -155,7 +155,7 @@ fn what_is_refused() {
 }
 
 #[test]
-fn the_proposer_checks_its_own_learner_limit() {
+fn proposer_enforces_its_own_learner_limit() {
     let mut membership = grown(&[add(&member(1, "http://a:1")), add(&learner(2, "http://b:1"))]);
     let new = learner(3, "http://c:1");
     assert_eq!(membership.validate_learner(&new, 1), Err(Error::TooManyLearners));
@@ -166,9 +166,9 @@ fn the_proposer_checks_its_own_learner_limit() {
     assert_eq!(membership.validate_learner(&new, 2), Err(Error::TooManyLearners));
 }
 
-/// An etcd member proposes a second learner. The entry does not say whether etcd accepts it.
+/// An etcd member proposes a second learner. The entry does not show whether etcd accepted it.
 #[test]
-fn a_deferred_learner_is_admitted_by_a_later_entry() {
+fn deferred_learner_is_admitted_by_a_later_entry() {
     let mut deferred = grown(&[add(&member(1, "http://a:1")), add(&learner(2, "http://b:1"))]);
     let new = learner(3, "http://c:1");
     assert_eq!(apply(&mut deferred, &add(&new)), Ok(Err(Error::TooManyLearners)));
@@ -182,16 +182,16 @@ fn a_deferred_learner_is_admitted_by_a_later_entry() {
     assert_eq!((checked.member(3), checked.deferred_learners()), (Some(&new), &[][..]));
     assert_eq!(after(&promote(3)).conf().voters, [1, 3]);
     assert!(after(&remove(3)).is_removed(3));
-    // If etcd rejected it, its URL is free.
+    // etcd may have rejected the learner, so its URL is still available.
     assert_eq!(after(&add(&member(4, "http://c:1"))).conf().voters, [1, 4]);
-    // If it has started, etcd accepted it.
+    // A learner that has started must have been accepted by etcd, so its URL is taken.
     deferred.set_attributes(3, "m3".to_owned(), Vec::new());
     let rival = add(&member(4, "http://c:1"));
     assert_eq!(apply(&mut deferred, &rival), Ok(Err(Error::PeerUrlExists)));
 }
 
 #[test]
-fn what_cannot_be_understood_is_not_applied() {
+fn malformed_changes_are_fatal() {
     let mut membership = grown(&[add(&member(1, "http://a:1"))]);
     let mut apply = |change: ConfChange| apply(&mut membership, &change).unwrap_err();
     assert!(matches!(apply(change(ADD, 2, "{".to_owned())), BadChange::Context(_)));
@@ -202,7 +202,7 @@ fn what_cannot_be_understood_is_not_applied() {
 }
 
 #[test]
-fn versions_are_three_numbers() {
+fn version_must_have_three_numbers() {
     let version = ClusterVersion { major: 3, minor: 7, patch: 0 };
     assert_eq!("3.7.0".parse(), Ok(version));
     assert_eq!(version.to_string(), "3.7.0");

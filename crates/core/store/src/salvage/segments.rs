@@ -1,8 +1,8 @@
 //! Rebuilds the keys from the segments alone, when the checkpoint that indexes them is lost.
 //!
-//! The newest intact record of a key is taken as its state. That is wrong if a later record is
-//! corrupt, or was a deletion that compaction has removed. Both leave a revision without a record,
-//! so every key older than such a revision is reported as uncertain.
+//! The newest intact record of each key becomes its state. That is wrong if a later record is
+//! corrupt, or was a tombstone that compaction removed. Both cases leave a revision without a
+//! record, so every key older than such a gap is reported as uncertain.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,17 +19,17 @@ use crate::index::{Change, IndexBuilder, KeyState, Latest};
 use crate::kv::{FIRST_REVISION, Kv};
 use crate::store::Store;
 
-/// The intact records of all segments.
+/// The result of scanning all segments for intact records.
 #[derive(Default)]
 struct Records {
     newest: BTreeMap<Vec<u8>, Newest>,
-    /// The main revisions that have a record.
+    /// Sorted main revisions that have an intact record.
     revisions: Vec<i64>,
-    /// The segments with bytes that are no record.
+    /// Numbers of the segments that contain corrupt bytes.
     corrupt: Vec<u64>,
 }
 
-/// The newest record of a key.
+/// The metadata and location of a key's newest intact record.
 struct Newest {
     state: Latest,
     segment: Arc<Segment>,
@@ -38,18 +38,19 @@ struct Newest {
 }
 
 impl Salvage {
-    /// The users, leases, members and revision at the start of a corrupt checkpoint, without keys.
+    /// Loads the users, leases, members and revision from the header of a corrupt checkpoint,
+    /// without the keys. Returns `None` if the header is unreadable too.
     #[must_use]
     pub fn head_of(fs: &dyn FileSystem, checkpoint: &Path) -> Option<Store> {
         checkpoint::load_head(fs, checkpoint).ok()
     }
 
-    /// Starts from the records in the segments of `dir`, which belong to the checkpoint at log
-    /// entry `index`. Everything but the keys comes from `rest`, which may be an older state.
-    /// Returns nothing if there is no intact record.
+    /// Starts a recovery from the segments in `dir`, which belong to the checkpoint at log index
+    /// `index`. All state except the keys comes from `rest`, which may be older. Returns `None` if
+    /// there is no intact record.
     ///
     /// # Errors
-    /// If a file cannot be read for another reason than corruption.
+    /// Fails if a file is unreadable for a reason other than corruption.
     pub fn of_segments(
         fs: &dyn FileSystem,
         dir: &Path,
@@ -80,13 +81,13 @@ impl Salvage {
     }
 
     fn replace_keys(&mut self, records: Records, revision: i64, certain_after: i64) {
-        // The leases stay, without the keys that they had.
+        // Keep the leases, but detach their keys.
         let leases = std::mem::take(&mut self.store.leases);
         for lease in leases.iter_from(i64::MIN) {
             self.store.leases.restore(lease.id, lease.ttl_s, lease.remaining_ttl_s);
         }
         let (mut index, mut locations) = (IndexBuilder::new(), Gathered::default());
-        // Segments of another history could give one revision to two keys.
+        // Segments from a different history could assign one revision to two keys.
         let mut taken = std::collections::BTreeSet::new();
         for (key, Newest { state, segment, offset, length }) in records.newest {
             let Latest { modified: revision, tombstone, created, version, lease } = state;
@@ -127,7 +128,7 @@ impl Records {
                 }
                 records.revisions.push(modified.main);
                 let known = records.newest.get(&pair.key[..]);
-                // The empty key only marks a revision that a restore moved to.
+                // Skip the empty key, which only marks a revision bump from a restore.
                 if !pair.key.is_empty() && known.is_none_or(|it| it.state.modified < modified) {
                     let (created, version, lease) =
                         (pair.create_revision, pair.version, pair.lease);

@@ -1,24 +1,24 @@
-//! Which keys a log entry may change.
+//! Determines which keys a log entry may modify.
 
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest};
 
-/// The writes in all branches of an entry.
+/// The writes of a log entry, from all branches of its transactions.
 #[derive(Default)]
 pub(super) struct Writes {
     pub(super) puts: Vec<PutRequest>,
     pub(super) deletes: Vec<DeleteRangeRequest>,
     pub(super) revoked: Option<i64>,
-    /// Whether the outcome depends on the keys that are there.
+    /// Whether the entry's outcome depends on the current state of the keys.
     pub(super) is_conditional: bool,
-    /// Whether the entry is a common request that never takes a revision.
+    /// Whether the entry is one of the common requests that never increment the revision.
     pub(super) keeps_revision: bool,
 }
 
 impl Writes {
-    /// Returns nothing if the entry is no v3 request.
+    /// Extracts the writes of `entry`. Returns `None` if it does not decode as a v3 request.
     pub(super) fn of(entry: &Bytes) -> Option<Self> {
         let request = InternalRaftRequest::decode(entry.clone()).ok()?;
         let mut writes = Self {

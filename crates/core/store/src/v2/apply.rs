@@ -1,6 +1,4 @@
-//! What requests do: the rules of etcd 3.4, with the counts as it keeps them.
-//!
-//! Not here: reading for an answer, and what the tree must keep in step.
+//! Applies v2 requests to the store, following the semantics and statistics of etcd 3.4.
 
 use std::sync::Arc;
 
@@ -12,34 +10,34 @@ use super::refusal::{Cause, Comparison, Refusal};
 use super::store::V2Store;
 use super::{V2Action, V2Error, V2ErrorCode, V2Event, V2Node, V2Outcome, V2Stats, path};
 
-/// A time before the year 2000, in nanoseconds since the epoch, is no time for a node that is
-/// created.
+/// The start of the year 2000, in nanoseconds since the epoch. A new node with an earlier
+/// expiration time never expires.
 const MIN_EXPIRATION_NS: i64 = 946_684_800_000_000_000;
 
-/// A request that changes one node.
+/// The parameters of a request that modifies one node.
 struct Change<'a> {
-    /// The path as it came, and cleaned, and the key of the latter.
+    /// The path as sent. `path` is its normalized form, and `key` is the tree key for `path`.
     raw_path: &'a [u8],
     path: Bytes,
     key: Bytes,
     dir: bool,
     value: Bytes,
-    /// The comparisons; empty and 0 for none.
+    /// The comparison operands. An empty `prev_value` or a zero `prev_index` is not compared.
     prev_value: Bytes,
     prev_index: u64,
     expiration_ns: Option<i64>,
-    /// Whether the value stays and no watcher is notified.
+    /// Whether to update only the TTL, keeping the value and notifying no watchers.
     refresh: bool,
 }
 
 type Changed = Result<Arc<V2Event>, Refusal>;
 
-/// The two counts of a kind of change.
+/// Selects the success and failure counters of an operation.
 type Counts = fn(&mut V2Stats) -> (&mut u64, &mut u64);
 
 impl<'a> Change<'a> {
     fn new(request: &'a Request) -> Self {
-        // What is kept must not keep all of the entry in memory.
+        // Copy the value, so that the stored node does not pin the whole log entry in memory.
         let value = Bytes::copy_from_slice(&request.val);
         Self {
             dir: request.dir,
@@ -70,14 +68,14 @@ impl<'a> Change<'a> {
         self.prev_index > 0 || !self.prev_value.is_empty()
     }
 
-    /// The change below its path, under a name that is the index of the change.
+    /// Appends the zero-padded `index` to the path, to create an in-order key.
     fn in_order(self, index: u64) -> Self {
         let below = [self.raw_path, format!("/{index:020}").as_bytes()].concat();
         let path = Bytes::from(path::clean(&below));
         Self { key: Bytes::from(path::encode(&path)), path, ..self }
     }
 
-    /// Tells whether the comparisons hold; the error says what they found.
+    /// Evaluates `prev_value` and `prev_index` against `node`. The error holds the mismatch.
     fn compare(&self, node: &Node) -> Result<(), Cause> {
         let comparison = Comparison {
             wanted_value: self.prev_value.clone(),
@@ -90,12 +88,12 @@ impl<'a> Change<'a> {
 }
 
 impl V2Store {
-    /// Carries out a request of the log. A method that does not exist does nothing, as in etcd.
+    /// Applies a v2 request from the log. As in etcd, an unknown method is a no-op.
     pub fn apply(&mut self, request: &Request) -> Result<V2Outcome, V2Error> {
         self.run(request).map_err(|refusal| refusal.to_error())
     }
 
-    /// The same, without writing out why a request is refused.
+    /// Like `apply`, but returns the error without formatting its cause.
     pub(crate) fn run(&mut self, request: &Request) -> Result<V2Outcome, Refusal> {
         let changed = match &request.method[..] {
             "POST" => self.create(Change::new(request).in_order(self.state.index + 1)),
@@ -110,15 +108,15 @@ impl V2Store {
             }
             "QGET" => {
                 let key = Bytes::from(path::encode(&path::clean(&request.path)));
-                // Only counted here, as every member counts it. The client that waits lists the
-                // tree on a view.
+                // Only update the statistics, which are replicated. The member that serves the
+                // client reads the result from a view.
                 let found = self.state.lookup(&key).is_ok();
                 let stats = &mut self.state.stats;
                 count(found, &mut stats.get_success, &mut stats.get_fail);
                 return Ok(V2Outcome::Read);
             }
-            // Members have clocks that differ, so the leader sends its time through the log and
-            // nodes end by that alone.
+            // Members' clocks differ, so the leader replicates its time, and only that expires
+            // nodes.
             "SYNC" => {
                 self.expire(request.time);
                 return Ok(V2Outcome::None);
@@ -131,8 +129,7 @@ impl V2Store {
     fn apply_put(&mut self, request: &Request) -> Changed {
         let change = Change::new(request);
         match request.prev_exist {
-            // As in etcd 3.4: a request that wants no node there creates one, whatever else it
-            // compares.
+            // As in etcd 3.4, `prevExist=false` means create and ignores any other comparison.
             Some(false) => self.create(change),
             Some(true) if !change.compares() => self.update(change),
             Some(true) => self.compare_and_swap(change),
@@ -141,22 +138,22 @@ impl V2Store {
         }
     }
 
-    /// Creates a file for the cluster, with the directories above it.
+    /// Creates a cluster metadata file and any missing parent directories.
     pub(crate) fn create_file(&mut self, path: &str, value: &str) -> Result<(), Refusal> {
         self.create(cluster_file(path, value)).map(drop)
     }
 
-    /// Sets a file for the cluster.
+    /// Creates or replaces a cluster metadata file.
     pub(crate) fn set_file(&mut self, path: &str, value: &str) -> Result<(), Refusal> {
         self.set(cluster_file(path, value)).map(drop)
     }
 
-    /// Replaces the value of a file for the cluster.
+    /// Updates the value of an existing cluster metadata file.
     pub(crate) fn update_file(&mut self, path: &str, value: &str) -> Result<(), Refusal> {
         self.update(cluster_file(path, value)).map(drop)
     }
 
-    /// Removes a node of the cluster with all below it.
+    /// Recursively removes a cluster metadata node.
     pub(crate) fn remove(&mut self, path: &str) -> Result<(), Refusal> {
         self.delete(&cluster_file(path, ""), true).map(drop)
     }
@@ -175,8 +172,8 @@ impl V2Store {
     fn try_set(&mut self, mut change: Change<'_>) -> Changed {
         let before = match self.state.lookup(&change.key) {
             Ok(node) => Some(node),
-            // A refresh keeps the value of the node and so needs one. Any other set may find
-            // nothing, but no file in the place of a directory above it.
+            // A refresh needs an existing node. Other sets tolerate a missing node, but not an
+            // ancestor that is a file.
             Err(error) if change.refresh || error.code != V2ErrorCode::KeyNotFound => {
                 return Err(error);
             }
@@ -188,35 +185,34 @@ impl V2Store {
             change.value = node.value.clone().unwrap_or_default();
         }
         let mut event = self.insert(&change, V2Action::Set)?;
-        // etcd shows the former node under the path as it came.
+        // etcd reports the previous node under the unnormalized request path.
         let raw_path = Bytes::copy_from_slice(change.raw_path);
         event.prev_node = before.map(|node| node.shown(raw_path));
         event.refresh = change.refresh;
         Ok(self.record(event, Vec::new()))
     }
 
-    /// Puts a new node, for a set also in the place of a file. The index is not taken yet.
+    /// Inserts a new node. A set may also replace an existing file. Does not advance the index.
     fn insert(&mut self, change: &Change<'_>, action: V2Action) -> Result<V2Event, Refusal> {
         let Change { path, key, .. } = change;
         if path::is_read_only(path) {
             return Err(self.read_only());
         }
-        // Before the directories above the node are made, because nothing would take them away
-        // again.
+        // Check before creating the parent directories, which would not be rolled back.
         if !path::is_within_bounds(path) {
             let cause = Cause::Text(Bytes::from_static(b"the path is too long or too deep"));
             return Err(self.state.refusal(V2ErrorCode::InvalidField, cause));
         }
         if let Err(file) = self.make_directories(key) {
-            // etcd counts this as a failed set, whatever it is.
+            // etcd counts this as a failed set, regardless of the operation.
             let fail = &mut self.state.stats.set_fail;
             *fail = fail.wrapping_add(1);
             let file = Cause::Node(key.slice(..file));
             return Err(self.state.refusal(V2ErrorCode::NotDir, file));
         }
         if let Some(node) = self.state.nodes.get(key) {
-            // Only a set may replace a node, and only a file: what is below a directory would be
-            // lost without an event.
+            // Only a set may replace a node, and only a file: replacing a directory would drop its
+            // children without an event.
             if action != V2Action::Set {
                 return Err(self.refusal(V2ErrorCode::NodeExists, change));
             }
@@ -225,8 +221,8 @@ impl V2Store {
             }
         }
         let index = self.state.index + 1;
-        // etcd takes a time so long ago for none, because a time that was never set can turn into
-        // one on its way through JSON.
+        // etcd treats a time before 2000 as no expiration, because an unset time can become such a
+        // time after a JSON round trip.
         let node = Node {
             expiration_ns: change.expiration_ns.filter(|time_ns| *time_ns >= MIN_EXPIRATION_NS),
             value: (!change.dir).then(|| change.value.clone()),
@@ -245,7 +241,7 @@ impl V2Store {
     fn try_update(&mut self, change: &Change<'_>) -> Changed {
         self.check_writable(change)?;
         let node = self.state.lookup(&change.key)?;
-        // Without a value the request is about the time to live, which a directory has, too.
+        // An update without a value only changes the TTL, which is valid for directories too.
         if node.is_directory() && !change.value.is_empty() {
             return Err(self.refusal(V2ErrorCode::NotFile, change).counted_as_success());
         }
@@ -271,11 +267,11 @@ impl V2Store {
         Ok(self.replace(change, node, V2Action::CompareAndSwap))
     }
 
-    /// Replaces value and time to live of a node that is there. A directory has only the latter,
-    /// and keeps the index of its last change.
+    /// Replaces the value and TTL of an existing node. For a directory, only the TTL changes, and
+    /// the modified index stays the same.
     fn replace(&mut self, change: &Change<'_>, before: Node, action: V2Action) -> Arc<V2Event> {
         let index = self.state.index + 1;
-        // A request without a time to live takes away the one that the node had.
+        // A request without a TTL clears the node's TTL.
         let mut node = before.clone();
         node.expiration_ns = change.expiration_ns;
         if let Some(value) = &mut node.value {
@@ -284,8 +280,8 @@ impl V2Store {
                 *value = change.value.clone();
             }
         }
-        // The event has its own index also if the node is a directory, which keeps the one that it
-        // had. Watchers continue from the index of the event.
+        // The event gets the new index even for a directory, because watchers resume from the
+        // event's index.
         let shown = V2Node { modified_index: index, ..node.shown(change.path.clone()) };
         self.put(&change.key, node);
         let prev_node = Some(before.shown(change.path.clone()));
@@ -303,7 +299,7 @@ impl V2Store {
         let node = self.state.lookup(&change.key)?;
         if node.is_directory() && !recursive {
             let (from, end) = path::below(&change.key);
-            // etcd wants a directory to be named as one, also if there is nothing in it.
+            // etcd requires `dir=true` to delete a directory, even an empty one.
             if !change.dir {
                 return Err(self.refusal(V2ErrorCode::NotFile, change));
             }
@@ -321,7 +317,8 @@ impl V2Store {
         })
     }
 
-    /// There is no check for directories that nobody may change: they are no files.
+    /// Applies a compare-and-delete. It needs no read-only check, because it rejects all
+    /// directories.
     fn try_compare_and_delete(&mut self, change: &Change<'_>) -> Changed {
         let node = self.state.lookup(&change.key)?;
         if node.is_directory() {
@@ -334,10 +331,10 @@ impl V2Store {
         Ok(self.remove_node(&change.key, &node, V2Action::CompareAndDelete))
     }
 
-    /// Removes the nodes whose time is not after the time of a SYNC request, each with its event.
+    /// Removes all nodes that expire at or before `time_ns`, with one event per expiration.
     fn expire(&mut self, time_ns: i64) {
-        // One event and one index for each node, in the order of their times. That order is kept in
-        // the tree, so it is the same on all members; a directory takes along what is in it.
+        // Expire in a deterministic order, by time and then by key, so that all members assign the
+        // same indexes. An expiring directory removes its subtree.
         while let Some(key) = self.first_ended(time_ns) {
             let Ok(node) = self.state.lookup(&key) else { return };
             self.remove_node(&key, &node, V2Action::Expire);
@@ -346,7 +343,7 @@ impl V2Store {
         }
     }
 
-    /// Removes a node with all below it.
+    /// Removes a node and its descendants, and records the event.
     fn remove_node(&mut self, key: &[u8], before: &Node, action: V2Action) -> Arc<V2Event> {
         let path = path::decode(key);
         let node = V2Node {
@@ -356,7 +353,7 @@ impl V2Store {
             created_index: before.created_index,
             ..V2Node::default()
         };
-        // What was below is named for its watchers, who get the event of the node above.
+        // Watchers of the removed descendants also receive this event, so keep their paths.
         let removed = self.take_away(key);
         let prev_node = Some(before.shown(path));
         self.record(V2Event { action, node, prev_node, refresh: false }, removed)
@@ -369,20 +366,20 @@ impl V2Store {
         Ok(())
     }
 
-    /// A refusal that names the path of the request.
+    /// Returns an error whose cause is the request's path.
     fn refusal(&self, code: V2ErrorCode, change: &Change<'_>) -> Refusal {
         self.state.refusal(code, Cause::Text(change.path.clone()))
     }
 
-    /// etcd names the root, whichever of its own directories it was.
+    /// Returns the read-only error. etcd reports `/` as the cause for any of its root directories.
     fn read_only(&self) -> Refusal {
         self.state.refusal(V2ErrorCode::RootReadOnly, Cause::Text(Bytes::from_static(b"/")))
     }
 
-    /// Counts a change by what became of it.
+    /// Increments the success or failure counter for `changed` and passes the result through.
     fn counted(&mut self, changed: Changed, counts: Counts) -> Changed {
-        // The counts are part of snapshots and so of the state: all members count alike, also where
-        // etcd is wrong.
+        // The counters are replicated state and appear in snapshots, so they must match etcd's,
+        // even where etcd counts a failure as a success.
         let (success, fail) = counts(&mut self.state.stats);
         let is_success =
             changed.as_ref().map_or_else(|refusal| refusal.counts_as_success, |_| true);
@@ -395,7 +392,7 @@ fn cluster_file<'a>(path: &'a str, value: &str) -> Change<'a> {
     Change::of_file(path.as_bytes(), Bytes::copy_from_slice(value.as_bytes()))
 }
 
-/// Counts as etcd does, whose counts wrap.
+/// Increments one of the two counters, wrapping on overflow as in etcd.
 fn count(is_success: bool, success: &mut u64, fail: &mut u64) {
     let counted = if is_success { success } else { fail };
     *counted = counted.wrapping_add(1);

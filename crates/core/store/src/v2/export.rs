@@ -1,13 +1,13 @@
-//! The store as JSON, as etcd keeps it in snapshots.
+//! Serializes the v2 store in the JSON format of etcd's snapshots.
 //!
 //! | field | content |
 //! |---|---|
 //! | `Root` | the tree: `Path`, `CreatedIndex`, `ModifiedIndex`, `ExpireTime`, `Value`, `Children` |
 //! | `WatcherHub.EventHistory` | `Queue`, a ring of [`MAX_EVENTS`] slots; first and last index |
 //! | `CurrentIndex`, `CurrentVersion` | the index of the last change; 2 |
-//! | `Stats` | the counts |
+//! | `Stats` | the operation counters |
 //!
-//! `Children` of a file is null. The ring is written with its first event in its first slot.
+//! A file's `Children` is null. The ring is written with the oldest event in slot 0.
 
 use std::io::Write as _;
 
@@ -16,8 +16,8 @@ use super::node::Node;
 use super::{V2Event, V2Node, V2Stats, V2View, path, push_json_string, time};
 
 impl V2View {
-    /// The whole store as JSON, as etcd keeps it in snapshots (`{"Root":{"Path":"/",...},...}`).
-    /// Events have the end of their time and not what was left of it.
+    /// Serializes the store as etcd's snapshot JSON (`{"Root":{"Path":"/",...},...}`). Events
+    /// include their expiration time, but not their remaining `ttl`.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -31,7 +31,7 @@ impl V2View {
             push_event(&mut out, event);
             comma = ",";
         }
-        // etcd counts on every slot being there.
+        // etcd requires every slot of the ring to be present.
         for _ in count..MAX_EVENTS {
             out.extend_from_slice(comma.as_bytes());
             out.extend_from_slice(b"null");
@@ -40,7 +40,7 @@ impl V2View {
         out.push(b']');
         push_number(&mut out, ",\"Size\":", count as u64);
         push_number(&mut out, ",\"Front\":", 0);
-        // A full ring ends where it began.
+        // In a full ring, `Back` wraps around to `Front`.
         push_number(&mut out, ",\"Back\":", (count % MAX_EVENTS) as u64);
         push_number(&mut out, ",\"Capacity\":", MAX_EVENTS as u64);
         push_number(&mut out, "},\"StartIndex\":", self.history.start_index());
@@ -56,10 +56,10 @@ impl V2View {
     }
 
     fn push_tree(&self, out: &mut Vec<u8>) {
-        // How many directories have begun and not ended.
+        // Number of directories whose JSON object is still open.
         let mut open = 0;
-        // A loop rather than a recursion: a client decides how deep the tree is, and must not
-        // decide how deep the stack gets.
+        // Iterate instead of recursing: clients control the tree depth and could overflow the
+        // stack.
         for slot in self.nodes.iter() {
             let key = slot.key();
             let depth = path::steps(&key).count();
@@ -69,7 +69,7 @@ impl V2View {
             }
             let path = path::decode(&key);
             if depth > 0 {
-                // The first node of a directory follows its brace, and takes no comma.
+                // No comma before a directory's first child.
                 if out.last() != Some(&b'{') {
                     out.push(b',');
                 }
@@ -89,7 +89,7 @@ impl V2View {
     }
 }
 
-/// Appends a node up to its children.
+/// Appends a node's JSON object up to and including the `Children` field name.
 fn push_node(out: &mut Vec<u8>, path: &[u8], node: &Node) {
     out.extend_from_slice(b"{\"Path\":");
     push_json_string(out, path);
@@ -119,7 +119,7 @@ fn push_event(out: &mut Vec<u8>, event: &V2Event) {
     out.push(b'}');
 }
 
-/// Appends a node of an event, without the fields that are empty.
+/// Appends an event's node as JSON, omitting empty fields.
 fn push_event_node(out: &mut Vec<u8>, node: &V2Node) {
     let V2Node { key, value, dir, expiration_ns, modified_index, created_index } = node;
     out.extend_from_slice(b"{");
@@ -137,7 +137,7 @@ fn push_event_node(out: &mut Vec<u8>, node: &V2Node) {
     }
     if let Some(time_ns) = *expiration_ns {
         out.extend_from_slice(b",\"expiration\":");
-        // What was left of it depends on the clock, and etcd does without.
+        // Omit `ttl`: it depends on the clock, and etcd does not need it.
         push_json_string(out, time::format(time_ns).as_bytes());
     }
     if *modified_index != 0 {
@@ -146,7 +146,7 @@ fn push_event_node(out: &mut Vec<u8>, node: &V2Node) {
     if *created_index != 0 {
         push_number(out, ",\"createdIndex\":", *created_index);
     }
-    // Each field was written with a comma before it, and the first one must have none.
+    // Every field was written with a leading comma, so remove the first.
     if out.len() > begin {
         out.remove(begin);
     }
@@ -154,20 +154,20 @@ fn push_event_node(out: &mut Vec<u8>, node: &V2Node) {
 }
 
 fn push_number(out: &mut Vec<u8>, before: &str, number: u64) {
-    write!(out, "{before}{number}").expect("memory takes all");
+    write!(out, "{before}{number}").expect("writing to a Vec cannot fail");
 }
 
-/// The counts under their names in JSON, in the order of etcd.
+/// Returns each counter with its JSON name, in etcd's order.
 fn counts(stats: &V2Stats) -> [(&'static str, u64); 15] {
     let mut stats = *stats;
     V2Stats::COUNTS.map(|(name, count)| (name, *count(&mut stats)))
 }
 
-/// Finds a count.
+/// An accessor for one counter of `V2Stats`.
 type Count = fn(&mut V2Stats) -> &mut u64;
 
 impl V2Stats {
-    /// The counts by their names in JSON, in the order of etcd.
+    /// The JSON name and accessor of each counter, in etcd's order.
     pub(super) const COUNTS: [(&'static str, Count); 15] = [
         ("getsSuccess", |stats| &mut stats.get_success),
         ("getsFail", |stats| &mut stats.get_fail),

@@ -1,8 +1,8 @@
-//! The last events, which watchers can ask for.
+//! A bounded history of recent v2 events, for watches that start at a past index.
 //!
 //! Invariants:
-//! - Events ascend by their index, and there are at most [`MAX_EVENTS`].
-//! - Every chunk is full, so that a position says where its event is.
+//! - Events are sorted by index, and there are at most [`MAX_EVENTS`].
+//! - Every chunk is full, so an event's chunk can be computed from its position.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,27 +11,27 @@ use bytes::Bytes;
 
 use super::{V2Action, V2Event, path};
 
-/// How many events are kept, as by etcd.
+/// Maximum number of events in the history, as in etcd.
 pub(super) const MAX_EVENTS: usize = 1000;
-/// How many events share a pointer. A writer copies the pointers of all chunks and one chunk when a
-/// view still has the history.
+/// Number of events per shared chunk. When a view shares the history, a write copies only the chunk
+/// pointers and the tail.
 const CHUNK: usize = 32;
 
-/// The events, the oldest first.
+/// The most recent events, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     chunks: VecDeque<Arc<[Arc<V2Event>]>>,
-    /// The newest events, fewer than a chunk.
+    /// The newest events, which do not fill a chunk yet.
     tail: Vec<Arc<V2Event>>,
-    /// How many events of the first chunk are no longer kept.
+    /// Number of evicted events at the start of the first chunk.
     skipped: usize,
-    /// How many events are not the cluster's.
+    /// Number of events outside `/0`, which are caused by clients.
     of_clients: usize,
 }
 
 impl History {
     pub(super) fn push(&mut self, event: Arc<V2Event>) {
-        // Before the new event comes: the ring in a snapshot has exactly this many places.
+        // Evict first: the ring in a snapshot has exactly `MAX_EVENTS` slots.
         if self.len() == MAX_EVENTS {
             self.drop_oldest();
         }
@@ -45,8 +45,8 @@ impl History {
     fn drop_oldest(&mut self) {
         let oldest = self.at(0).expect("the history is full");
         self.of_clients -= is_of_client(oldest);
-        // Views share the chunks, so the first one is not changed but passed over from the front,
-        // and goes as a whole.
+        // Views share the chunks, so skip the event instead of mutating the chunk, and drop the
+        // chunk once all its events are skipped.
         self.skipped += 1;
         if self.skipped == CHUNK {
             self.chunks.pop_front();
@@ -58,7 +58,7 @@ impl History {
         self.chunks.len() * CHUNK + self.tail.len() - self.skipped
     }
 
-    /// Whether a client caused one of the events.
+    /// Returns whether any event in the history was caused by a client.
     pub(super) fn has_clients(&self) -> bool {
         self.of_clients > 0
     }
@@ -75,18 +75,18 @@ impl History {
         }
     }
 
-    /// The index of the first event, or 0.
+    /// Returns the index of the oldest event, or 0 if the history is empty.
     pub(super) fn start_index(&self) -> u64 {
         self.at(0).map_or(0, |event| event.index())
     }
 
-    /// The index of the last event, or 0.
+    /// Returns the index of the newest event, or 0 if the history is empty.
     pub(super) fn last_index(&self) -> u64 {
         self.len().checked_sub(1).and_then(|last| self.at(last)).map_or(0, |event| event.index())
     }
 
-    /// The first event from an index on that concerns a clean path. The error is what etcd says of
-    /// an index before the history.
+    /// Returns the first event at or after index `since` that matches the normalized `path`. Fails
+    /// with etcd's error text if `since` is older than the history.
     pub(super) fn scan(
         &self,
         path: &[u8],
@@ -94,16 +94,14 @@ impl History {
         since: u64,
     ) -> Result<Option<Arc<V2Event>>, Bytes> {
         let start = self.start_index();
-        // The event that was asked for may have been one of those that are gone, so an answer from
-        // the rest could leave it out.
+        // The matching event may have been evicted, so searching the rest could skip it.
         if since < start {
             let cause = format!("the requested history has been cleared [{start}/{since}]");
             return Err(Bytes::from(cause));
         }
         let mut position = self.position(since);
         while let Some(event) = self.at(position) {
-            // Watchers are not notified of a refresh, and those that ask later get the same events
-            // as those that waited.
+            // Skip refreshes, as live watchers do, so that both see the same events.
             if !event.refresh && concerns(event, path, recursive) {
                 return Ok(Some(Arc::clone(event)));
             }
@@ -112,7 +110,7 @@ impl History {
         Ok(None)
     }
 
-    /// Where the first event is that is not before an index.
+    /// Returns the position of the first event whose index is at least `index`.
     fn position(&self, index: u64) -> usize {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -127,7 +125,7 @@ impl History {
     }
 }
 
-/// Counts an event: 1 if it is not the cluster's.
+/// Returns 1 if the event is outside the cluster's `/0` subtree, and 0 otherwise.
 fn is_of_client(event: &V2Event) -> usize {
     usize::from(!path::is_of_cluster(&event.node.key))
 }
@@ -137,8 +135,8 @@ fn concerns(event: &V2Event, path: &[u8], recursive: bool) -> bool {
     let is_below =
         || path == b"/" || key.strip_prefix(path).is_some_and(|rest| rest.first() == Some(&b'/'));
     let is_removal = matches!(event.action, V2Action::Delete | V2Action::Expire);
-    // etcd compares without a slash at the end: the removal of the directory `/1/a` is also found
-    // by a watcher of `/1/ab`.
+    // etcd uses a plain prefix match here, so removing directory `/1/a` also matches a watch on
+    // `/1/ab`.
     let took_away = |node: &super::V2Node| node.dir && path.starts_with(&node.key);
     key == path
         || recursive && is_below()

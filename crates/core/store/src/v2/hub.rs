@@ -1,9 +1,7 @@
-//! Who watches which path.
+//! Dispatches v2 events to watchers by path.
 //!
-//! A watcher costs a row in two maps. An event looks for watchers at its path, at each directory
-//! above it and at each path that it took away, so that those elsewhere cost it nothing.
-//!
-//! Not here: how much may wait for a slow client.
+//! Each watcher has one entry in each of two maps. An event looks up watchers only at its path, its
+//! ancestors and the paths that it removed, so unrelated watchers add no cost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +14,7 @@ use super::{
     V2WatcherId, path,
 };
 
-/// The watchers of one member, and the events that they can still ask for. Not replicated.
+/// The v2 watchers of one member, and the event history for new watches. Not replicated.
 #[derive(Debug)]
 pub struct V2WatchHub {
     history: Arc<History>,
@@ -25,7 +23,7 @@ pub struct V2WatchHub {
     last_id: V2WatcherId,
 }
 
-/// Where a watcher stands. Those at one path are next to each other, the recursive ones last.
+/// The sort key of a watcher. Watchers of the same path are adjacent, with the recursive ones last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     path: Bytes,
@@ -40,7 +38,7 @@ struct Watcher {
 }
 
 impl V2WatchHub {
-    /// A hub that begins with the history of a store.
+    /// Creates a hub without watchers, starting from the event history of `store`.
     pub fn new(store: &V2Store) -> Self {
         Self {
             history: store.history(),
@@ -50,21 +48,22 @@ impl V2WatchHub {
         }
     }
 
-    /// Begins again with the history of another store, after a snapshot. Watchers stay, as in etcd.
+    /// Replaces the event history after a snapshot is installed. As in etcd, existing watchers
+    /// remain.
     pub fn replace_history(&mut self, store: &V2Store) {
         self.history = store.history();
     }
 
-    /// Adds a watcher, or answers it from the history. `view_index` is the v2 index that its client
-    /// can have seen.
+    /// Returns a matching event from the history, or else registers a watcher. `view_index` is the
+    /// latest v2 index that the client may have seen.
     pub fn watch(&mut self, options: V2WatchOptions, view_index: u64) -> Result<V2Watch, V2Error> {
         let V2WatchOptions { path, recursive, stream, since } = options;
         let path = path::clean(&path);
         let since = if since == 0 { view_index.saturating_add(1) } else { since };
         let cleared =
             |cause| V2Error { code: V2ErrorCode::EventIndexCleared, cause, index: view_index };
-        // The history first: an event that is there ends the watch at once, as in etcd, also one
-        // that was to stream.
+        // As in etcd, a match in the history completes the watch immediately, even a streaming
+        // watch.
         if let Some(event) = self.history.scan(&path, recursive, since).map_err(cleared)? {
             return Ok(V2Watch::Found(event));
         }
@@ -76,27 +75,25 @@ impl V2WatchHub {
         Ok(V2Watch::Waits(id))
     }
 
-    /// Forgets a watcher.
+    /// Removes a watcher. Does nothing if it is not registered.
     pub fn cancel(&mut self, watcher: V2WatcherId) {
         if let Some(place) = self.places.remove(&watcher) {
             self.watchers.remove(&place);
         }
     }
 
-    /// Takes in the next event and appends whom it concerns, as etcd does: a watcher that does not
-    /// stream is forgotten with its event.
+    /// Records the next event and appends a delivery for each matching watcher. As in etcd, a
+    /// non-streaming watcher is removed after its first event.
     pub fn notify(&mut self, notice: &V2Notice, deliveries: &mut Vec<V2Delivery>) {
         let V2Notice { event, removed } = notice;
         if !self.watchers.is_empty() && !event.refresh {
-            // In the order of etcd: what the removal took away, then the directories above the
-            // node, then the node itself.
+            // Notify in etcd's order: the removed paths, then the ancestors, then the node itself.
             for path in removed {
                 self.notify_at(path, true, event, deliveries);
             }
-            // Each directory above is looked up by itself, so watchers elsewhere cost this event
-            // nothing.
+            // Look up each ancestor separately, so that unrelated watchers add no cost.
             let path = &event.node.key;
-            // The directories to which a name on the way hides the node hear nothing of it.
+            // Ancestors above a hidden path component are not notified.
             let visible_from = path::length_to_last_hidden(path);
             if visible_from == 0 {
                 self.notify_at(&Bytes::from_static(b"/"), false, event, deliveries);
@@ -108,11 +105,12 @@ impl V2WatchHub {
             }
             self.notify_at(path, true, event, deliveries);
         }
-        // Also if nobody watches now: a client may ask for this event later by its index.
+        // Record the event even without watchers: a client may request it later by index.
         Arc::make_mut(&mut self.history).push(Arc::clone(event));
     }
 
-    /// Notifies the watchers at one path: all of them, or those that are recursive.
+    /// Notifies the watchers of `path`: all of them if `all` is set, otherwise only the recursive
+    /// ones.
     fn notify_at(
         &mut self,
         path: &Bytes,
@@ -126,7 +124,7 @@ impl V2WatchHub {
         let concerned = concerned.filter(|(_, watcher)| event.index() >= watcher.since);
         let mut concerned: Vec<(V2WatcherId, bool)> =
             concerned.map(|(place, watcher)| (place.id, watcher.stream)).collect();
-        // etcd notifies the watchers of a path in the order in which they came.
+        // etcd notifies the watchers of a path in registration order.
         concerned.sort_unstable();
         for (watcher, stream) in concerned {
             deliveries.push(V2Delivery { watcher, event: Arc::clone(event) });
@@ -136,13 +134,13 @@ impl V2WatchHub {
         }
     }
 
-    /// How many watchers wait.
+    /// Returns the number of registered watchers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.places.len()
     }
 
-    /// Whether no watcher waits.
+    /// Returns whether there are no registered watchers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()

@@ -1,9 +1,7 @@
-//! Reading a store from the JSON of a snapshot.
+//! Parses a v2 store from the JSON in an etcd snapshot.
 //!
-//! What etcd does not write is refused rather than mended. Memory stays in proportion to the text:
-//! each node has to bring its whole path, and the events are counted.
-//!
-//! Not here: JSON as such.
+//! Input that etcd would not write is rejected, not repaired. Memory use is proportional to the
+//! input size, because each node must spell out its full path and the number of events is bounded.
 
 use bytes::Bytes;
 
@@ -16,8 +14,8 @@ use crate::tree::Tree;
 type Read<T> = Result<T, String>;
 
 impl V2Store {
-    /// Reads what [`V2View::to_json`](super::V2View::to_json) or an etcd 3.3 to 3.6 wrote. The
-    /// error says what is wrong.
+    /// Parses the JSON written by [`V2View::to_json`](super::V2View::to_json) or by etcd 3.3 to
+    /// 3.6. The error describes the problem.
     pub fn from_json(json: &[u8]) -> Result<Self, String> {
         let mut reader = Reader::new(json);
         let (mut nodes, mut last_index) = (None, 0);
@@ -37,39 +35,39 @@ impl V2Store {
             }
         }
         reader.end()?;
-        // Checked at the end, because the fields may come in any order.
+        // Validate at the end, because the fields may appear in any order.
         restore::check_index(index)?;
         if last_index > index {
-            return Err(format!("a node has index {last_index}, and the last change {index}"));
+            return Err(format!("a node has index {last_index}, but the store's index is {index}"));
         }
-        let nodes = nodes.ok_or("there is no tree")?;
+        let nodes = nodes.ok_or("the Root field is missing")?;
         let history = History::restored(events, index)?;
         Ok(Self::with_nodes(nodes, index, stats, history))
     }
 }
 
-/// A node whose text has begun and not ended.
+/// A node whose JSON object is still being parsed.
 #[derive(Default)]
 struct Open {
     node: Node,
     value: Vec<u8>,
     has_path: bool,
     has_children: bool,
-    /// Whether its children come next in the text.
+    /// Whether the parser is inside the node's `Children` object.
     is_inside: bool,
-    /// How long path and key were before its name.
+    /// Lengths of the parent's path and key, which are restored when the node is closed.
     path_length: usize,
     key_length: usize,
 }
 
-/// Reads the tree without going deeper into the stack for a deeper node.
+/// Parses the node tree with an explicit stack instead of recursion.
 #[derive(Default)]
 struct TreeReader {
     nodes: Tree<Node>,
-    /// The highest index of a node.
+    /// The highest created or modified index seen so far.
     last_index: u64,
     open: Vec<Open>,
-    /// The path and the key of the innermost open node; those of the root are empty.
+    /// Path and key of the innermost open node. Both are empty for the root.
     path: Vec<u8>,
     key: Vec<u8>,
 }
@@ -79,7 +77,7 @@ impl TreeReader {
         let mut tree = Self::default();
         reader.begin(b'{')?;
         tree.open.push(Open::default());
-        // One step per round and not per call: the text decides how deep it is nested.
+        // Loop instead of recursing, because the input controls the nesting depth.
         while let Some(open) = tree.open.last() {
             if open.is_inside {
                 tree.read_child(reader)?;
@@ -88,26 +86,26 @@ impl TreeReader {
             }
         }
         let root = tree.nodes.get(b"").ok_or("the tree has no root")?;
-        // With such a root the store would refuse all requests, or lose everything at once when its
-        // time comes.
+        // A root that is a file would fail every request, and an expiring root would delete the
+        // entire store.
         if !root.is_directory() || root.expiration_ns.is_some() {
-            return Err("the root is no directory that stays".to_owned());
+            return Err("the root is not a permanent directory".to_owned());
         }
         Ok(tree)
     }
 
-    /// Reads a field of the innermost node, or its end.
+    /// Reads the next field of the innermost open node, or closes the node.
     fn read_field(&mut self, reader: &mut Reader<'_>) -> Read<()> {
         let Some(open) = self.open.last_mut() else { return Ok(()) };
         let Some(name) = reader.field()? else { return self.close(reader) };
         match &name[..] {
             b"Path" => {
                 let path = reader.string()?;
-                // Every node repeats its whole path. That it must fit also bounds memory, since no
-                // short text can stand for a large tree.
+                // Requiring the correct full path in every node also bounds memory: a short input
+                // cannot expand into a large tree.
                 let expected = if self.path.is_empty() { &b"/"[..] } else { &self.path };
                 if path != expected {
-                    return Err(reader.error("a path that is not where its node is"));
+                    return Err(reader.error("a path that does not match its position in the tree"));
                 }
                 open.has_path = true;
             }
@@ -127,7 +125,7 @@ impl TreeReader {
         Ok(())
     }
 
-    /// Begins the next child of the innermost node, or ends its children.
+    /// Opens the next child of the innermost node, or finishes its `Children` object.
     fn read_child(&mut self, reader: &mut Reader<'_>) -> Read<()> {
         let Some(name) = reader.field()? else {
             if let Some(open) = self.open.last_mut() {
@@ -135,22 +133,21 @@ impl TreeReader {
             }
             return Ok(());
         };
-        // Requests have such names cleaned away from their paths, so nobody could ever reach or
-        // remove this node.
+        // Request paths are normalized, so no client could read or delete a node with such a name.
         if matches!(&name[..], b"" | b"." | b"..") || name.contains(&b'/') {
-            return Err(reader.error("a name that no node can have"));
+            return Err(reader.error("an invalid node name"));
         }
         let (path_length, key_length) = (self.path.len(), self.key.len());
         self.path.push(b'/');
         self.path.extend_from_slice(&name);
         self.key.extend(path::encode(&self.path[path_length..]));
-        // More than a request may create here. etcd has no bounds, and what clients have stored
-        // there has to fit.
+        // This limit is looser than the one for requests, because etcd has no limit and its
+        // existing data must load.
         if !path::is_readable(&self.path) {
             return Err(reader.error("a node that is too deep"));
         }
         if self.nodes.find(&self.key).is_some() {
-            // Names that are not UTF-8 can become the same. Of such the last one counts, as in Go.
+            // Distinct non-UTF-8 names can collide after replacement. As in Go, the last one wins.
             self.remove();
         }
         reader.begin(b'{')?;
@@ -167,7 +164,7 @@ impl TreeReader {
         }
     }
 
-    /// Keeps the innermost node, which has ended.
+    /// Inserts the innermost node into the tree at the end of its JSON object.
     fn close(&mut self, reader: &Reader<'_>) -> Read<()> {
         let Some(Open { mut node, value, has_path, has_children, path_length, key_length, .. }) =
             self.open.pop()
@@ -177,12 +174,12 @@ impl TreeReader {
         if !has_path {
             return Err(reader.error("a node without a path"));
         }
-        // etcd writes a value for directories as well, an empty one. Only the children tell the two
-        // apart.
+        // etcd writes an empty `Value` for directories too, so only `Children` distinguishes them
+        // from files.
         if !has_children {
             node.value = Some(Bytes::from(value));
         }
-        // Noted to be compared with the index of the store, which may stand after the tree.
+        // Checked later against `CurrentIndex`, which may follow the tree in the input.
         self.last_index = self.last_index.max(node.created_index).max(node.modified_index);
         self.nodes.upsert(&self.key, |slot| *slot = node);
         self.path.truncate(path_length);
@@ -196,7 +193,7 @@ fn read_time(reader: &mut Reader<'_>) -> Read<Option<i64>> {
         return Ok(None);
     }
     let text = reader.string()?;
-    time::parse(&text).ok_or_else(|| reader.error("no time of these centuries"))
+    time::parse(&text).ok_or_else(|| reader.error("an invalid or out-of-range time"))
 }
 
 fn read_stats(reader: &mut Reader<'_>) -> Read<V2Stats> {
@@ -208,15 +205,14 @@ fn read_stats(reader: &mut Reader<'_>) -> Read<V2Stats> {
     while let Some(name) = reader.field()? {
         match V2Stats::COUNTS.iter().find(|(known, _)| known.as_bytes() == name) {
             Some((_, count)) => *count(&mut stats) = reader.u64()?,
-            // Names that are not known belong to other releases, and are no reason to refuse the
-            // snapshot.
+            // Ignore unknown counters from other etcd releases.
             None => reader.skip()?,
         }
     }
     Ok(stats)
 }
 
-/// Reads the events of the hub, the oldest first.
+/// Reads the event history from the `WatcherHub` object, oldest first.
 fn read_hub(reader: &mut Reader<'_>) -> Read<Vec<V2Event>> {
     let mut events = Vec::new();
     if reader.null() {
@@ -232,7 +228,7 @@ fn read_hub(reader: &mut Reader<'_>) -> Read<Vec<V2Event>> {
         while let Some(name) = reader.field()? {
             match &name[..] {
                 b"Queue" => events = read_queue(reader)?,
-                // The indexes of the first and the last event follow from the events.
+                // `StartIndex` and `LastIndex` are derived from the events.
                 _ => reader.skip()?,
             }
         }
@@ -251,12 +247,12 @@ fn read_queue(reader: &mut Reader<'_>) -> Read<Vec<V2Event>> {
             _ => reader.skip()?,
         }
     }
-    // These numbers come from a file and are about to be used as positions.
+    // Validate the untrusted size and offset before using them as positions.
     let capacity = slots.len() as u64;
     if size > capacity || front > capacity {
-        return Err(reader.error("a history with places that it does not have"));
+        return Err(reader.error("a history size or offset beyond its capacity"));
     }
-    // A ring begins anywhere, while our history begins with its oldest event.
+    // Rotate the ring so that the oldest event comes first.
     slots.rotate_left(front as usize);
     let events: Option<Vec<V2Event>> = slots.into_iter().take(size as usize).collect();
     events.ok_or_else(|| reader.error("a history with holes"))
@@ -269,7 +265,7 @@ fn read_slots(reader: &mut Reader<'_>) -> Read<Vec<Option<V2Event>>> {
     }
     reader.begin(b'[')?;
     while reader.next(b']')? {
-        // Counted while it is read, or a text full of `null` would take many times its length in
+        // Enforce the limit while parsing, or a long run of `null` would use many times its size in
         // memory.
         if slots.len() == MAX_EVENTS {
             return Err(reader.error("a history that is too long"));

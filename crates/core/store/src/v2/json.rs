@@ -1,4 +1,4 @@
-//! JSON as Go writes and reads it.
+//! JSON encoding and decoding that is compatible with Go's `encoding/json`.
 
 mod reader;
 

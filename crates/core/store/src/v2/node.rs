@@ -1,23 +1,22 @@
-//! A node as the tree keeps it.
-//!
-//! Not here: its path, which is its key, and its children, whose keys follow it.
+//! The stored form of a v2 node. Its path is its key in the tree, and its children's keys follow
+//! it.
 
 use bytes::Bytes;
 
 use super::{V2Node, V2View};
 use crate::tree::Entry;
 
-/// A node without its path. The default is a directory that is there from the start.
+/// A stored v2 node, without its path. The default is a directory created at index 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Node {
     pub(super) created_index: u64,
     pub(super) modified_index: u64,
     pub(super) expiration_ns: Option<i64>,
-    /// Absent for a directory.
+    /// `None` for a directory.
     pub(super) value: Option<Bytes>,
 }
 
-/// The nodes that count as live are those that end by themselves.
+/// The tree's "live" count and filter select the nodes that have a TTL.
 impl Entry for Node {
     type Column = Vec<Self>;
 
@@ -27,12 +26,13 @@ impl Entry for Node {
 }
 
 impl Node {
-    /// A directory above a new node.
+    /// Returns a directory that is created at `index`, as an implicit parent of a new node.
     pub(super) fn directory(index: u64) -> Self {
         Self { created_index: index, modified_index: index, ..Self::default() }
     }
 
-    /// The bytes that this node counts for at `key`; 0 unless it is below `/1` or `/2`.
+    /// Returns the accounted size of this node at `key`, which is 0 unless it is under `/1` or
+    /// `/2`.
     pub(super) fn size(&self, key: &[u8]) -> usize {
         match key {
             [0, b'1' | b'2', 0, ..] => {
@@ -46,7 +46,7 @@ impl Node {
         self.value.is_none()
     }
 
-    /// The node as an event or a listing shows it.
+    /// Converts the node to the form used in events and listings, with `key` as its path.
     pub(super) fn shown(&self, key: Bytes) -> V2Node {
         V2Node {
             key,

@@ -1,83 +1,83 @@
-//! Paths, and the keys under which the tree keeps them.
+//! v2 paths and their encoding as tree keys.
 //!
-//! A key is a path with a byte 0 for each slash, so that what is below a directory follows it at
-//! once. The root has the empty key.
+//! A key is a path with each slash replaced by a zero byte, so that a directory's descendants sort
+//! directly after it. The root has the empty key. Zero and one bytes in names are escaped:
 //!
-//! | byte of a name | in the key |
+//! | byte in a name | in the key |
 //! |---|---|
 //! | 0 | 1 1 |
 //! | 1 | 1 2 |
-//! | any other | itself |
+//! | any other | unchanged |
 //!
 //! Invariants:
-//! - Keys sort as a walk over the tree that visits a directory before its nodes, and these by name.
-//! - No function here goes deeper into the stack for a deeper path.
+//! - Key order is a pre-order traversal of the tree, with siblings sorted by name.
+//! - No function in this module is recursive.
 
 use bytes::Bytes;
 pub(super) use quoin_gocompat::clean_path as clean;
 
-/// How deep a node may lie. A snapshot of etcd repeats the whole path at each level, and the
-/// decoder of Go refuses what is nested more than 10,000 deep, so etcd could not read its own
-/// snapshot of a tree much deeper than this.
+/// Maximum depth of a node. etcd's snapshots repeat the full path at each level, and Go's JSON
+/// decoder rejects nesting beyond 10,000, so etcd could not load a much deeper tree.
 pub(super) const MAX_DEPTH: usize = 1024;
-/// How long a path may be. Every directory that a request creates repeats a part of its path.
+/// Maximum path length in a request. Every implicitly created directory stores a prefix of the
+/// path.
 pub(super) const MAX_PATH_BYTES: usize = 64 * 1024;
-/// How long a path may be that is read. In JSON a byte that is not UTF-8 becomes three.
+/// Maximum path length when loading a store. JSON expands each invalid UTF-8 byte to three bytes.
 pub(super) const MAX_READ_PATH_BYTES: usize = 3 * MAX_PATH_BYTES;
 
-/// What stands for a slash in a key.
+/// The byte that replaces a slash in a key.
 const SEPARATOR: u8 = 0;
-/// Begins a byte of a name that has a meaning in keys.
+/// The escape byte for name bytes that equal `SEPARATOR` or `ESCAPE`.
 const ESCAPE: u8 = 1;
 
-/// The length of a rooted path without its last name and the slash before it.
+/// Returns the length of an absolute path without its last slash and component.
 fn parent_length(path: &[u8]) -> usize {
     path.iter().rposition(|byte| *byte == b'/').unwrap_or(0)
 }
 
-/// Whether the path may name a new node.
+/// Returns whether `path` is within the length and depth limits for a new node.
 pub(super) fn is_within_bounds(path: &[u8]) -> bool {
     path.len() <= MAX_PATH_BYTES && is_readable(path)
 }
 
-/// Whether the path may be that of a node that is read.
+/// Returns whether `path` is within the looser limits for a node loaded from a file.
 pub(super) fn is_readable(path: &[u8]) -> bool {
-    // Depth is bounded beside length, because a short path can have very many names.
+    // Limit the depth too, because a short path can have many components.
     let depth = path.iter().filter(|byte| **byte == b'/').count();
     path.len() <= MAX_READ_PATH_BYTES && depth <= MAX_DEPTH
 }
 
-/// Whether the path is that of a directory that nobody may change.
+/// Returns whether `path` is a root directory, which requests may not modify.
 pub(super) fn is_read_only(path: &[u8]) -> bool {
     matches!(path, b"/" | b"/0" | b"/1")
 }
 
-/// Whether a path is one of the cluster's.
+/// Returns whether `path` is in the cluster metadata subtree `/0`.
 pub(super) fn is_of_cluster(path: &[u8]) -> bool {
-    // `/0` and what is below it, but not `/01`.
+    // Match `/0` and its descendants, but not `/01`.
     path.strip_prefix(b"/0").is_some_and(|rest| rest.first().is_none_or(|byte| *byte == b'/'))
 }
 
-/// The last name of a path; that of the root is empty.
+/// Returns the last component of `path`, which is empty for the root.
 pub(super) fn name(path: &[u8]) -> &[u8] {
     &path[parent_length(path) + 1..]
 }
 
-/// Whether the last name of the path begins with `_`.
+/// Returns whether the last component of `path` starts with `_`.
 pub(super) fn is_hidden(path: &[u8]) -> bool {
     name(path).first() == Some(&b'_')
 }
 
-/// The directories whose paths are shorter than this do not show the node of a path, because a name
-/// below them hides it; 0 if no name does.
+/// Returns the offset of the last hidden component in `path`, or 0 if there is none. The node is
+/// hidden from all ancestors whose paths are shorter than this offset.
 pub(super) fn length_to_last_hidden(path: &[u8]) -> usize {
     path.windows(2).rposition(|pair| pair == b"/_").map_or(0, |slash| slash + 1)
 }
 
-/// The key of a clean path.
+/// Encodes a normalized path as a tree key.
 pub(super) fn encode(path: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(path.len());
-    // The root has no name and so the empty key, which comes before all others.
+    // The root has the empty key, which sorts first.
     if path != b"/" {
         push_names(&mut key, path);
     }
@@ -95,7 +95,7 @@ fn push_names(key: &mut Vec<u8>, path: &[u8]) {
     }
 }
 
-/// The path of a key.
+/// Decodes a tree key into its path.
 pub(super) fn decode(key: &[u8]) -> Bytes {
     if key.is_empty() {
         return Bytes::from_static(b"/");
@@ -112,26 +112,26 @@ pub(super) fn decode(key: &[u8]) -> Bytes {
     Bytes::from(path)
 }
 
-/// The lengths of the keys of all nodes on the way to a key, without the root and with the key
-/// itself.
+/// Returns the prefix lengths of `key` for each ancestor and for the node itself, excluding the
+/// root.
 pub(super) fn steps(key: &[u8]) -> impl Iterator<Item = usize> + '_ {
-    // The first separator begins the first name and ends none.
+    // Skip the leading separator, which does not terminate a component.
     let separators = key.iter().enumerate().skip(1);
     let inner = separators.filter(|(_, byte)| **byte == SEPARATOR).map(|(at, _)| at);
     inner.chain((!key.is_empty()).then_some(key.len()))
 }
 
-/// The length of the key of the directory in which the node of a key lies.
+/// Returns the length of the prefix of `key` that is its parent directory's key.
 pub(super) fn directory_length(key: &[u8]) -> usize {
     key.iter().rposition(|byte| *byte == SEPARATOR).unwrap_or(0)
 }
 
-/// The bounds of the keys below a node.
+/// Returns the half-open key range of a node's descendants.
 pub(super) fn below(key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     ([key, &[SEPARATOR]].concat(), past(key))
 }
 
-/// The first key that could come after a node and all below it.
+/// Returns the smallest key that sorts after a node and all its descendants.
 pub(super) fn past(key: &[u8]) -> Vec<u8> {
     [key, &[SEPARATOR + 1]].concat()
 }

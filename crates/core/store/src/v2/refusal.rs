@@ -1,40 +1,40 @@
-//! Refusals as apply leaves them: pointers to what was found.
+//! Lazily formatted errors for rejected v2 requests.
 //!
-//! Every member refuses what one client asked for wrongly, and again in each replay. What etcd says
-//! of it, which for a comparison repeats the whole value, is written only where a client reads it.
+//! Every member applies a failing request, and applies it again on each replay. etcd's error text
+//! can contain the whole value, so it is formatted only on the member that responds to the client.
 
 use bytes::Bytes;
 
 use super::{V2Error, V2ErrorCode, path};
 
-/// Why a request was refused, before it is written out. Cloning it copies pointers.
+/// The reason why a v2 request was rejected, not yet formatted. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Refusal {
     pub(super) code: V2ErrorCode,
     pub(super) cause: Cause,
-    /// The v2 index when it was refused.
+    /// The v2 index at the time of the rejection.
     pub(super) index: u64,
-    /// Whether etcd counts it as a success, which it does with some.
+    /// Whether etcd's statistics count this failure as a success, as they do for some errors.
     pub(super) counts_as_success: bool,
 }
 
-/// What a refusal is about.
+/// The unformatted `cause` of a v2 error.
 #[derive(Clone, Debug)]
 pub(super) enum Cause {
-    /// A path, or a text that is always the same.
+    /// A path or a constant message.
     Text(Bytes),
-    /// The node with this key in the tree.
+    /// The tree key of a node, which is reported as its path.
     Node(Bytes),
-    /// A comparison that failed.
+    /// A failed comparison.
     Comparison(Box<Comparison>),
 }
 
-/// What a request wanted a file to be, and what it was.
+/// The expected and actual value and index of a file in a compare operation.
 #[derive(Clone, Debug)]
 pub(super) struct Comparison {
-    /// Empty if it does not matter.
+    /// Empty if the value is not compared.
     pub(super) wanted_value: Bytes,
-    /// 0 if it does not matter.
+    /// 0 if the index is not compared.
     pub(super) wanted_index: u64,
     pub(super) value: Bytes,
     pub(super) modified_index: u64,
@@ -45,7 +45,7 @@ impl Refusal {
         Self { counts_as_success: true, ..self }
     }
 
-    /// The error that a client gets.
+    /// Formats the error for the client.
     pub(crate) fn to_error(&self) -> V2Error {
         let cause = match &self.cause {
             Cause::Text(text) => text.clone(),
@@ -69,10 +69,10 @@ impl Comparison {
         self.wanted_index == 0 || self.wanted_index == self.modified_index
     }
 
-    /// The differences in etcd's words.
+    /// Formats the mismatches as etcd does.
     fn difference(&self) -> Vec<u8> {
         let Self { wanted_value, wanted_index, value, modified_index } = self;
-        // The value before the index, with a blank between them, as clients of etcd 3.4 know it.
+        // etcd 3.4 lists the value first and then the index, separated by a space.
         let mut differences = Vec::new();
         if !self.has_value() {
             differences.push([&b"["[..], &wanted_value[..], b" != ", &value[..], b"]"].concat());

@@ -1,16 +1,16 @@
-//! Building a store from its parts, which come from a file.
+//! Validates and rebuilds a v2 store from rows and events loaded from a file.
 
 use super::history::{History, MAX_EVENTS};
 use super::node::Node;
 use super::{V2Event, V2Row, V2Stats, V2Store, path};
 use crate::tree::Builder;
 
-/// The highest index of a store that is read: the changes to come must have indexes as well.
+/// The highest index accepted when loading a store, which leaves headroom for future changes.
 const MAX_INDEX: u64 = i64::MAX as u64;
 
 impl V2Store {
-    /// Puts a store together from rows as [`V2View::rows`](super::V2View::rows) gives them, the
-    /// first of which is the root, and events, the oldest first. The error says what does not fit.
+    /// Builds a store from `rows`, in the order of [`V2View::rows`](super::V2View::rows) with the
+    /// root first, and from `history`, oldest first. The error describes the inconsistency.
     pub fn restored(
         index: u64,
         stats: V2Stats,
@@ -23,23 +23,22 @@ impl V2Store {
         for row in rows {
             let V2Row { path, created_index, modified_index, expiration_ns, value } = row;
             let bad = |what: &str| Err(format!("{:?} {what}", String::from_utf8_lossy(&path)));
-            // Under another form of its path nobody could reach the node, and a second one could
-            // take its place.
+            // A node with an unnormalized path would be unreachable, and could be duplicated under
+            // the normalized path.
             if path::clean(&path) != path || !path::is_readable(&path) {
-                return bad("is no path of a node");
+                return bad("is not a valid node path");
             }
             let key = path::encode(&path);
             if let Err(what) = order.push(&key, value.is_none()) {
                 return bad(what);
             }
-            // The next change would get an index that this node has already, and watchers would
-            // confuse the two.
+            // A future change would reuse this node's index, which would confuse watchers.
             if created_index > index || modified_index > index {
-                return bad("was changed after the last change");
+                return bad("has an index above the store's index");
             }
-            // A root that ends would take the whole store with it.
+            // An expiring root would delete the entire store.
             if key.is_empty() && (value.is_some() || expiration_ns.is_some()) {
-                return bad("is no directory that stays");
+                return bad("is not a permanent directory");
             }
             nodes.push(key, Node { created_index, modified_index, expiration_ns, value });
         }
@@ -51,11 +50,11 @@ impl V2Store {
     }
 }
 
-/// What must be known of the keys so far to judge the next one.
+/// Validates that keys arrive in pre-order and that each has a parent directory.
 #[derive(Default)]
 struct Order {
     last: Option<Vec<u8>>,
-    /// The lengths of the keys of directories on the way to the last key, itself among them.
+    /// Key lengths of the last key's ancestors, and of the key itself if it is a directory.
     directories: Vec<usize>,
 }
 
@@ -66,13 +65,12 @@ impl Order {
                 return Err("is out of order");
             }
             let above = path::directory_length(key);
-            // Rows come in the order of a walk, so directories that do not reach down to this key
-            // are done with.
+            // Rows are in pre-order, so directories deeper than this key's parent are complete.
             while self.directories.last().is_some_and(|length| *length > above) {
                 self.directories.pop();
             }
             if self.directories.last() != Some(&above) || last[..above] != key[..above] {
-                return Err("is in no directory");
+                return Err("has no parent directory");
             }
         } else if !key.is_empty() {
             return Err("is not the root");
@@ -85,7 +83,7 @@ impl Order {
     }
 }
 
-/// Refuses an index that leaves no room for changes.
+/// Rejects an index that is so high that future changes could overflow it.
 pub(super) fn check_index(index: u64) -> Result<(), String> {
     if index > MAX_INDEX {
         return Err(format!("the index {index} is too high"));
@@ -94,7 +92,7 @@ pub(super) fn check_index(index: u64) -> Result<(), String> {
 }
 
 impl History {
-    /// The history of a store at an index.
+    /// Validates and rebuilds the event history of a store whose current index is `index`.
     pub(super) fn restored(events: Vec<V2Event>, index: u64) -> Result<Self, String> {
         if events.len() > MAX_EVENTS {
             return Err(format!("the history has more than {MAX_EVENTS} events"));
@@ -102,9 +100,11 @@ impl History {
         let mut history = Self::default();
         for event in events {
             let (last, this) = (history.last_index(), event.index());
-            // Watchers find their place by a binary search over these indexes.
+            // Watches binary-search the history, so the indexes must ascend.
             if this <= last || this > index {
-                return Err(format!("the history has event {this} after {last}, up to {index}"));
+                return Err(format!(
+                    "the history has event {this} after {last}, in a store at index {index}"
+                ));
             }
             history.push(event.into());
         }

@@ -1,11 +1,9 @@
-//! The store itself: what a change must keep in step.
+//! The mutable v2 store and the primitives that keep its structures consistent.
 //!
 //! Invariants:
-//! - Every directory above a node is there.
-//! - `endings` has an entry for each node that ends by itself, and no other.
-//! - Every change of the index has one event.
-//!
-//! Not here: what a request may change and what it answers.
+//! - All ancestors of a node exist and are directories.
+//! - `endings` has exactly one entry for each node with a TTL.
+//! - Every index increment has exactly one event.
 
 use std::sync::Arc;
 
@@ -17,16 +15,16 @@ use super::view::V2View;
 use super::{V2Event, V2Notice, V2Stats, path};
 use crate::tree::Tree;
 
-/// The store. It is part of the replicated state.
+/// The v2 key tree and event history, which are part of the replicated state.
 #[derive(Clone)]
 pub struct V2Store {
     pub(super) state: V2View,
-    /// When nodes end, and their keys. Readers have no use for the order.
+    /// Expiration queue, keyed by time and node key. Views omit it because readers do not need it.
     endings: Tree<()>,
     notices: Vec<V2Notice>,
 }
 
-/// How many bytes of a key in `endings` are the time.
+/// Length of the timestamp prefix of a key in `endings`.
 const TIME_BYTES: usize = 8;
 
 impl Default for V2Store {
@@ -43,7 +41,7 @@ impl std::fmt::Debug for V2Store {
 }
 
 impl V2Store {
-    /// A store with the empty directories `/0` and `/1`, at index 0.
+    /// Creates a store at index 0 with the empty directories `/0` and `/1`.
     #[must_use]
     pub fn new() -> Self {
         let mut nodes = Tree::default();
@@ -53,7 +51,7 @@ impl V2Store {
         Self::with_nodes(nodes, 0, V2Stats::default(), History::default())
     }
 
-    /// A store of nodes that are valid.
+    /// Builds a store from nodes that the caller has validated.
     pub(super) fn with_nodes(
         nodes: Tree<Node>,
         index: u64,
@@ -61,7 +59,7 @@ impl V2Store {
         history: History,
     ) -> Self {
         let mut endings = Tree::default();
-        // Live are the nodes that end by themselves.
+        // In this tree, "live" nodes are those with a TTL.
         for slot in nodes.iter().live_only() {
             if let Some(time_ns) = slot.value().expiration_ns {
                 endings.upsert(&ending(time_ns, &slot.key()), |()| ());
@@ -72,31 +70,31 @@ impl V2Store {
         Self { state, endings, notices: Vec::new() }
     }
 
-    /// The index of the last change.
+    /// Returns the index of the last change.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.state.index()
     }
 
-    /// Whether some node ends by itself, so that the leader must propose SYNC requests.
+    /// Returns whether any node has a TTL, in which case the leader must propose SYNC requests.
     #[must_use]
     pub fn has_expiring(&self) -> bool {
         self.state.has_expiring()
     }
 
-    /// Whether a client has ever changed something: there is a node below `/1` or `/2`, or the
-    /// history has an event outside `/0`.
+    /// Returns whether a client has written to the store: there is a node under `/1` or `/2`, or
+    /// the history has an event outside `/0`.
     #[must_use]
     pub fn is_used(&self) -> bool {
         self.state.is_used()
     }
 
-    /// Takes the events since the last call, the oldest first.
+    /// Drains the events recorded since the last call, oldest first.
     pub fn take_notices(&mut self) -> Vec<V2Notice> {
         std::mem::take(&mut self.notices)
     }
 
-    /// The tree for readers.
+    /// Returns an immutable view of the store for readers.
     #[must_use]
     pub fn view(&self) -> V2View {
         self.state.clone()
@@ -106,7 +104,7 @@ impl V2Store {
         Arc::clone(&self.state.history)
     }
 
-    /// Puts a node in the place of the one that is there, or of none.
+    /// Inserts or replaces the node at `key`, and updates the size and the expiration queue.
     pub(super) fn put(&mut self, key: &[u8], node: Node) {
         let new_ns = node.expiration_ns;
         self.state.size += node.size(key);
@@ -115,7 +113,7 @@ impl V2Store {
         if self.state.nodes.count().total == count {
             self.state.size -= old.size(key);
         }
-        // Most changes leave the time as it is, and then the order of the endings stays untouched.
+        // Most changes keep the expiration time, so the queue needs no update.
         if old.expiration_ns == new_ns {
             return;
         }
@@ -125,8 +123,8 @@ impl V2Store {
         }
     }
 
-    /// Replaces the value of a file without an event and without taking an index. Nothing happens
-    /// if there is no such file.
+    /// Replaces a file's value without recording an event or advancing the index. Does nothing if
+    /// the file does not exist.
     pub(crate) fn overwrite_file(&mut self, path: &str, value: &str) {
         let key = path::encode(path.as_bytes());
         if let Some(node) = self.state.nodes.get(&key).filter(|node| !node.is_directory()) {
@@ -135,9 +133,9 @@ impl V2Store {
         }
     }
 
-    /// Removes a node and all below it. Returns the paths, children before their directory.
+    /// Removes a node and its descendants. Returns their paths, children before their directory.
     pub(super) fn take_away(&mut self, key: &[u8]) -> Vec<Bytes> {
-        // All keys first, because removing changes the tree that is walked.
+        // Collect the keys first, because the tree cannot be modified during iteration.
         let (from, end) = path::below(key);
         let mut keys = vec![key.to_vec()];
         keys.extend(self.state.nodes.range(&from, Some(&end)).map(|slot| slot.key()));
@@ -156,19 +154,19 @@ impl V2Store {
         }
     }
 
-    /// The key of the node that ends first, if that is not after a time. Of nodes that end at the
-    /// same time a directory comes before what is in it.
+    /// Returns the key of the earliest node that expires at or before `time_ns`. On a tie, a
+    /// directory precedes its descendants.
     pub(super) fn first_ended(&self, time_ns: i64) -> Option<Bytes> {
         let first = self.endings.iter().next()?.key();
         let (time, key) = first.split_at(TIME_BYTES);
         (time <= &ordered(time_ns)[..]).then(|| Bytes::copy_from_slice(key))
     }
 
-    /// Creates the directories above a node as far as they are missing. They get the index of the
-    /// change that is under way. The error is the length of the key of a file among them.
+    /// Creates the missing ancestors of `key`, with the index of the current change. If an ancestor
+    /// is a file, fails with the length of that file's key.
     pub(super) fn make_directories(&mut self, key: &[u8]) -> Result<(), usize> {
         let above = &key[..path::directory_length(key)];
-        // The usual case first: all directories are there, and one look says so.
+        // Fast path: if the parent exists, all ancestors do.
         if self.state.nodes.get(above).is_some_and(|node| node.is_directory()) {
             return Ok(());
         }
@@ -178,32 +176,31 @@ impl V2Store {
             match self.state.nodes.get(step) {
                 Some(node) if node.is_directory() => {}
                 Some(_) => return Err(length),
-                // All that follow are missing as well, so that nothing is left behind by an error.
+                // All deeper ancestors are missing too, so no error can follow a partial creation.
                 None => self.put(step, Node::directory(index)),
             }
         }
         Ok(())
     }
 
-    /// Takes the next index and remembers its event.
+    /// Advances the index, adds `event` to the history and queues it for watchers.
     pub(super) fn record(&mut self, event: V2Event, removed: Vec<Bytes>) -> Arc<V2Event> {
         self.state.index += 1;
         debug_assert_eq!(event.index(), self.state.index, "every index has one event");
         let event = Arc::new(event);
-        // A view that is still held keeps the history it has. Copying it means copying the pointers
-        // to its chunks.
+        // Copy-on-write: existing views keep their history, and the copy shares its chunks.
         Arc::make_mut(&mut self.state.history).push(Arc::clone(&event));
         self.notices.push(V2Notice { event: Arc::clone(&event), removed });
         event
     }
 }
 
-/// The key in `endings` of a node.
+/// Returns the key in `endings` for the node `key` that expires at `time_ns`.
 fn ending(time_ns: i64, key: &[u8]) -> Vec<u8> {
     [&ordered(time_ns)[..], key].concat()
 }
 
-/// A time as bytes that sort as the number does.
+/// Encodes a timestamp so that byte order matches numeric order.
 fn ordered(time_ns: i64) -> [u8; TIME_BYTES] {
     ((time_ns as u64) ^ (1 << 63)).to_be_bytes()
 }

@@ -1,4 +1,4 @@
-//! The store of the v2 API against what etcd 3.4.23 does.
+//! Tests the v2 store against the behavior of etcd 3.4.23.
 
 mod hub;
 mod json;
@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::Request;
 
 use super::{V2Error, V2Event, V2Node, V2Outcome, V2Store};
 
-/// A request with a method and a path, and more if the test asks for it.
+/// Returns a request with only `method` and `path` set.
 pub(super) fn request(method: &str, path: &str) -> Request {
     Request {
         method: method.to_owned(),
@@ -20,7 +20,7 @@ pub(super) fn request(method: &str, path: &str) -> Request {
     }
 }
 
-/// Reads a request of the form `PUT /1/a val=x prevIndex=5 dir`.
+/// Parses a request of the form `PUT /1/a val=x prevIndex=5 dir`.
 pub(super) fn parse(line: &str) -> Request {
     let mut words = line.split_whitespace();
     let method = words.next().unwrap();
@@ -44,7 +44,7 @@ pub(super) fn parse(line: &str) -> Request {
     parsed
 }
 
-/// Tests count their seconds from a day on which times to live are taken for such.
+/// The origin of test timestamps, in Unix seconds. It is late enough for expirations to be valid.
 const DAY_ONE_S: i64 = 1_700_000_000;
 
 fn seconds(text: &str) -> i64 {
@@ -52,7 +52,7 @@ fn seconds(text: &str) -> i64 {
     (if seconds < 0 { -seconds } else { DAY_ONE_S + seconds }) * 1_000_000_000
 }
 
-/// What a request did, in one line.
+/// Formats the result of a request as one line.
 pub(super) fn outcome(result: &Result<V2Outcome, V2Error>) -> String {
     match result {
         Ok(V2Outcome::Event(event)) => event_line(event),
@@ -71,7 +71,7 @@ pub(super) fn event_line(event: &V2Event) -> String {
     format!("{} {}{}{refresh}", action.as_str(), node_line(node), before.unwrap_or_default())
 }
 
-/// `key=value created/modified ends=seconds`, and a slash at the end of a directory.
+/// Formats a node as `key=value created/modified ends=seconds`. Directories get a trailing slash.
 pub(super) fn node_line(node: &V2Node) -> String {
     let V2Node { key, value, dir, expiration_ns, modified_index, created_index } = node;
     let key = String::from_utf8_lossy(key);
@@ -82,7 +82,8 @@ pub(super) fn node_line(node: &V2Node) -> String {
     format!("{key}{slash}{value} {created_index}/{modified_index}{ends}")
 }
 
-/// Applies the lines before `---` and compares what they did with those after it.
+/// Runs a script on a new store. A `request -> result` line checks the request's result, and a `>
+/// event | event` line checks the events since the previous such line.
 pub(super) fn check(script: &str) -> V2Store {
     let mut store = V2Store::new();
     let lines = script.lines().map(str::trim).filter(|line| !line.is_empty());
@@ -103,14 +104,14 @@ pub(super) fn check(script: &str) -> V2Store {
     store
 }
 
-/// The lines of a listing.
+/// Reads `path` and formats each node of the listing as a line.
 pub(super) fn list(store: &V2Store, path: &str, recursive: bool) -> Vec<String> {
     let listing = store.view().get(path.as_bytes(), recursive).unwrap();
     std::iter::once(&listing.node).chain(&listing.below).map(node_line).collect()
 }
 
 #[test]
-fn the_size_follows_the_nodes_of_clients_and_survives_a_reload() {
+fn size_tracks_client_nodes_and_survives_a_reload() {
     let mut store = V2Store::new();
     let node = super::V2View::NODE_BYTES;
     for (line, size) in [

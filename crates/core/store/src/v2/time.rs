@@ -1,24 +1,22 @@
-//! Times as Go writes them into JSON: RFC 3339 with as many digits of a second as are needed.
-//!
-//! Not here: what time it is.
+//! Formats and parses timestamps as Go's JSON does: RFC 3339, without trailing zeros in the
+//! fraction.
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// How Go writes that there is no time: the first second of its calendar, and that in seconds since
-/// the epoch.
+/// Go's zero time, which means "no expiration", as text and in seconds since the epoch.
 pub(super) const NONE: &str = "0001-01-01T00:00:00Z";
 const NONE_S: i64 = -62_135_596_800;
 
-/// A time in UTC, from nanoseconds since the epoch.
+/// Formats nanoseconds since the epoch as RFC 3339 in UTC.
 pub(super) fn format(time_ns: i64) -> String {
     let time = OffsetDateTime::from_unix_timestamp_nanos(time_ns.into());
-    let text = time.expect("the years 1677 to 2262").format(&Rfc3339);
-    text.expect("years of four digits have this form")
+    let text = time.expect("i64 nanoseconds span only the years 1677 to 2262").format(&Rfc3339);
+    text.expect("RFC 3339 supports all four-digit years")
 }
 
-/// Reads a time with any offset. `Some(None)` stands for no time; none is returned for what is not
-/// a time, or one that nanoseconds since the epoch cannot express.
+/// Parses an RFC 3339 time with any offset into nanoseconds since the epoch. Returns `Some(None)`
+/// for Go's zero time, and `None` if the text is invalid or out of range.
 pub(super) fn parse(text: &[u8]) -> Option<Option<i64>> {
     let time = OffsetDateTime::parse(std::str::from_utf8(text).ok()?, &Rfc3339).ok()?;
     if (time.unix_timestamp(), time.nanosecond()) == (NONE_S, 0) {

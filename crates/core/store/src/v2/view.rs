@@ -1,4 +1,4 @@
-//! Reading the tree.
+//! Read access to the v2 store.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use super::refusal::{Cause, Refusal};
 use super::{V2Error, V2ErrorCode, V2Event, V2Listing, V2Row, V2Stats, path};
 use crate::tree::Tree;
 
-/// The store after some entry, for readers: tree, index, counts and history. Cloning it copies a
-/// few pointers, and it costs a writer no copy of the tree or of the whole history.
+/// An immutable view of the v2 store: its tree, index, statistics and history. Cheap to clone, and
+/// holding it does not force the writer to copy the whole tree or history.
 #[derive(Clone)]
 pub struct V2View {
-    /// The nodes by their keys. Every directory above a node is there.
+    /// The nodes, by encoded path. All ancestors of a node are present.
     pub(super) nodes: Tree<Node>,
     /// The sum of [`Node::size`] over `nodes`.
     pub(super) size: usize,
@@ -31,28 +31,29 @@ impl std::fmt::Debug for V2View {
 }
 
 impl V2View {
-    /// The bytes that a node counts for besides its path and value.
+    /// The fixed overhead accounted for each node, in addition to its path and value.
     pub const NODE_BYTES: usize = 64;
 
-    /// The bytes of keys, users and roles, which count for the quota. Membership is not included.
+    /// Returns the size in bytes of keys, users and roles, which counts toward the quota. Excludes
+    /// the membership.
     #[must_use]
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// The index of the last change.
+    /// Returns the index of the last change.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Whether some node ends by itself.
+    /// Returns whether any node has a TTL.
     #[must_use]
     pub fn has_expiring(&self) -> bool {
         self.nodes.count().live > 0
     }
 
-    /// Whether the store holds keys, users or roles, rather than only the membership.
+    /// Returns whether the store contains keys, users or roles, and not only the membership.
     #[must_use]
     pub fn has_content(&self) -> bool {
         [&b"/1"[..], b"/2/users", b"/2/roles"].into_iter().any(|directory| {
@@ -61,8 +62,8 @@ impl V2View {
         })
     }
 
-    /// Whether a client has ever changed something: there is a node below `/1` or `/2`, or the
-    /// history has an event outside `/0`.
+    /// Returns whether a client has written to the store: there is a node under `/1` or `/2`, or
+    /// the history has an event outside `/0`.
     #[must_use]
     pub fn is_used(&self) -> bool {
         let has_nodes = |directory: &[u8]| {
@@ -72,28 +73,29 @@ impl V2View {
         self.history.has_clients() || has_nodes(b"/1") || has_nodes(b"/2")
     }
 
-    /// The counts of the requests that were applied. Local reads are not among them.
+    /// Returns the counters of applied requests. They exclude local reads, which bypass the log.
     #[must_use]
     pub fn stats(&self) -> V2Stats {
         self.stats
     }
 
-    /// The history of events, the oldest first, at most 1000.
+    /// Returns up to the last 1000 events, oldest first.
     pub fn history(&self) -> impl Iterator<Item = &Arc<V2Event>> {
         self.history.iter()
     }
 
-    /// Reads a node. It is listed in the order of the keys, whether or not the request asks for
-    /// that.
+    /// Reads the node at `path`. A directory's listing is always sorted, whether or not the request
+    /// asks for sorting.
     pub fn get(&self, path: &[u8], recursive: bool) -> Result<V2Listing, V2Error> {
         let key = Bytes::from(path::encode(&path::clean(path)));
         let node = self.lookup(&key).map_err(|refusal| refusal.to_error())?;
         let below = if node.is_directory() { self.list(&key, recursive) } else { Vec::new() };
-        // etcd shows the path as it was asked for.
+        // etcd returns the path as requested, without normalizing it.
         Ok(V2Listing { node: node.shown(Bytes::copy_from_slice(path)), below })
     }
 
-    /// The nodes below a directory that are not hidden.
+    /// Lists the children of `directory`, or all its descendants if `recursive`, omitting hidden
+    /// nodes.
     fn list(&self, directory: &[u8], recursive: bool) -> Vec<super::V2Node> {
         let (from, end) = path::below(directory);
         let mut cursor = self.nodes.range(&from, Some(&end));
@@ -102,7 +104,7 @@ impl V2View {
             let (key, node) = (slot.key(), slot.value());
             let path = path::decode(&key);
             let is_hidden = path::is_hidden(&path);
-            // A listing of one level must not cost as much as the whole tree below it.
+            // Seek past the subtree, so that the cost does not depend on nodes that are not listed.
             if node.is_directory() && (is_hidden || !recursive) {
                 cursor = self.nodes.range(&path::past(&key), Some(&end));
             }
@@ -113,8 +115,8 @@ impl V2View {
         listed
     }
 
-    /// All nodes in the order of their keys, a directory before what is in it, beginning with the
-    /// one at a path or the next one if there is none.
+    /// Returns the nodes in key order, each directory before its children, starting at or after
+    /// path `from`.
     pub fn rows(&self, from: Option<&[u8]>) -> impl Iterator<Item = V2Row> + '_ {
         let from = from.map_or_else(Vec::new, |path| path::encode(&path::clean(path)));
         self.nodes.range(&from, None).map(|slot| {
@@ -124,13 +126,12 @@ impl V2View {
         })
     }
 
-    /// Finds the node of a key.
+    /// Returns the node at `key`, or etcd's error for a missing node.
     pub(super) fn lookup(&self, key: &Bytes) -> Result<Node, Refusal> {
         if let Some(node) = self.nodes.get(key) {
             return Ok(node);
         }
-        // etcd walks from the root and names the first step that fails, not the node that was
-        // wanted.
+        // etcd walks from the root and reports the first component that fails, not the full path.
         for length in path::steps(key) {
             let code = match self.nodes.get(&key[..length]) {
                 None => V2ErrorCode::KeyNotFound,

@@ -1,4 +1,4 @@
-//! The commands of scripts about watching.
+//! The watch commands of the golden scripts.
 //!
 //! ```text
 //! hub [stream=BYTES] [response=BYTES] [fragment=BYTES] [slice=EVENTS] [watchers=N]
@@ -8,9 +8,9 @@
 //! view               publish             read NAME [once]
 //! ```
 //!
-//! `view` hands the newest view to the hub, `publish` also dispatches its events. `ask` asks for
-//! the progress, `tick` says that progress is due. `read` takes what waits and catches up, until
-//! nothing is left or, with `once`, only the first chunk.
+//! `view` passes the latest view to the hub, and `publish` also dispatches its events. `ask` sends
+//! a progress request, and `tick` fires the progress notification timer. `read` catches up and
+//! drains the stream, or with `once` takes only the first queued chunk.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use quoin_store::{View, WatchHub, WatchLimits, WatchOptions, WatchStreamId};
 
 use super::{number, read_end, show_pair, text};
 
-/// A hub and its streams by name.
+/// The watch state of a script: a hub and its named streams.
 pub(super) struct Watching {
     hub: WatchHub,
     streams: BTreeMap<String, WatchStreamId>,
@@ -56,7 +56,7 @@ impl Watching {
         Self { hub: WatchHub::new(options), streams: BTreeMap::new() }
     }
 
-    /// Runs a command, if it is one about watching.
+    /// Runs a watch command and returns its output. Returns `None` for any other command.
     pub(super) fn run(&mut self, words: &[&str], view: View) -> Option<String> {
         match *words {
             ["hub", ref settings @ ..] => *self = Self::new(settings),

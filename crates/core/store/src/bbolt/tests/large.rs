@@ -311,7 +311,7 @@ fn record_modified_before_the_copy_is_rejected() {
     // Corrupt the key length.
     fs.open(path(), OpenMode::ReadWrite).unwrap().write_at(&[200], begin + 1).unwrap();
     let Err(error) = loaded.store.checkpoint(conf()).write(&fs, dir()) else { panic!("taken") };
-    let expected = format!("db is damaged at byte {begin}: not the record that should be here");
+    let expected = format!("db is corrupt at byte {begin}: not the record that should be here");
     assert_eq!(error.to_string(), expected);
     assert!(fs.list(dir()).unwrap().is_empty(), "the partial copy is removed");
 }

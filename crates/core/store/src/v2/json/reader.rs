@@ -1,22 +1,19 @@
-//! Reading JSON piece by piece, however deep it is nested.
+//! A non-recursive JSON pull parser.
 //!
-//! Strings are read as Go reads them: bytes that are not UTF-8 and halves of surrogate pairs become
-//! U+FFFD.
-//!
-//! Not here: what the pieces mean.
+//! Strings are decoded as in Go: invalid UTF-8 and unpaired surrogates become U+FFFD.
 
 use quoin_gocompat::read_json_string;
 
-/// How deep a value that is passed over may be nested, as in Go.
+/// Maximum nesting depth of a skipped value, as in Go.
 const MAX_NESTING: usize = 10_000;
 
 type Read<T> = Result<T, String>;
 
-/// Text that is read from left to right.
+/// A cursor over JSON text.
 pub(in crate::v2) struct Reader<'a> {
     text: &'a [u8],
     at: usize,
-    /// Whether the last thing read began a list or an object.
+    /// Whether the last token opened an array or object, so that no comma is expected next.
     has_begun: bool,
 }
 
@@ -25,12 +22,12 @@ impl<'a> Reader<'a> {
         Self { text, at: 0, has_begun: false }
     }
 
-    /// Says where something is wrong.
+    /// Formats an error message with the current byte offset.
     pub(in crate::v2) fn error(&self, what: &str) -> String {
         format!("{what} at byte {}", self.at)
     }
 
-    /// The next byte that is not white space.
+    /// Skips whitespace and returns the next byte without consuming it.
     pub(in crate::v2) fn peek(&mut self) -> Option<u8> {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.text.get(self.at) {
             self.at += 1;
@@ -47,17 +44,17 @@ impl<'a> Reader<'a> {
         found
     }
 
-    /// Whether nothing but white space is left.
+    /// Fails unless only whitespace remains.
     pub(in crate::v2) fn end(&mut self) -> Read<()> {
         self.peek().map_or(Ok(()), |_| Err(self.error("there is more than one value")))
     }
 
-    /// Reads `null` if that is next.
+    /// Consumes `null` if it is the next token, and returns whether it was.
     pub(in crate::v2) fn null(&mut self) -> bool {
         self.skip_literal(b"null")
     }
 
-    /// Begins a list `[` or an object `{`.
+    /// Consumes `open`, which is the `[` of an array or the `{` of an object.
     pub(in crate::v2) fn begin(&mut self, open: u8) -> Read<()> {
         if !self.skip_literal(&[open]) {
             return Err(self.error(&format!("no {:?}", char::from(open))));
@@ -66,7 +63,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Whether the list or the object has one more element; otherwise it has ended.
+    /// Advances to the next element of an array or object. Returns false after consuming `close`.
     pub(in crate::v2) fn next(&mut self, close: u8) -> Read<bool> {
         let has_begun = self.has_begun;
         if self.skip_literal(&[close]) {
@@ -79,7 +76,7 @@ impl<'a> Reader<'a> {
         Ok(true)
     }
 
-    /// The name of the next field of an object, which has been begun; none at its end.
+    /// Reads the next field name and its colon. Returns `None` at the end of the object.
     pub(in crate::v2) fn field(&mut self) -> Read<Option<Vec<u8>>> {
         if !self.next(b'}')? {
             return Ok(None);
@@ -91,15 +88,15 @@ impl<'a> Reader<'a> {
         Ok(Some(name))
     }
 
-    /// A number without sign, fraction and exponent; `null` is 0.
+    /// Reads an unsigned integer. `null` is read as 0.
     pub(in crate::v2) fn u64(&mut self) -> Read<u64> {
         if self.null() {
             return Ok(0);
         }
-        // Whether these characters make a number is for the parser to say.
+        // `number` only finds the end of the token. `parse` validates it.
         let digits = self.number();
         let number = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
-        number.ok_or_else(|| self.error("no number that fits"))
+        number.ok_or_else(|| self.error("an invalid or out-of-range number"))
     }
 
     fn number(&mut self) -> &'a [u8] {
@@ -112,7 +109,7 @@ impl<'a> Reader<'a> {
         &rest[..length]
     }
 
-    /// `null` is false.
+    /// Reads a boolean. `null` is read as false.
     pub(in crate::v2) fn bool(&mut self) -> Read<bool> {
         if self.skip_literal(b"true") {
             return Ok(true);
@@ -123,7 +120,7 @@ impl<'a> Reader<'a> {
         Err(self.error("neither true nor false"))
     }
 
-    /// A string.
+    /// Reads and unescapes a string.
     pub(in crate::v2) fn string(&mut self) -> Read<Vec<u8>> {
         if !self.skip_literal(b"\"") {
             return Err(self.error("no string"));
@@ -132,10 +129,9 @@ impl<'a> Reader<'a> {
         string.map(String::into_bytes).map_err(|reason| self.error(reason))
     }
 
-    /// Passes over a value.
+    /// Skips the next value, including any nested values.
     pub(in crate::v2) fn skip(&mut self) -> Read<()> {
-        // An own stack with a bound, because a text can be nested deeper than the stack of a
-        // thread.
+        // Use an explicit, bounded stack, because deep nesting could overflow the call stack.
         let mut open = Vec::new();
         loop {
             match self.peek() {
@@ -152,7 +148,7 @@ impl<'a> Reader<'a> {
             if open.len() > MAX_NESTING {
                 return Err(self.error("nested too deep"));
             }
-            // Continue in the innermost list or object that has not ended.
+            // Advance to the next element of the innermost open array or object.
             loop {
                 let has_more = match open.last() {
                     None => return Ok(()),

@@ -1,4 +1,4 @@
-//! Who is notified of what.
+//! Tests which v2 watchers are notified of which events.
 
 use super::{event_line, parse};
 use crate::v2::{V2Store, V2Watch, V2WatchHub, V2WatchOptions, V2WatcherId};
@@ -15,7 +15,7 @@ impl Hub {
         Self { store, hub }
     }
 
-    /// Watches; `options` has `recursive`, `stream` and `since=`.
+    /// Starts a watch. `options` may contain `recursive`, `stream` and `since=N`.
     fn try_watch(&mut self, path: &str, options: &str) -> Result<V2Watch, String> {
         let since = options.split_once("since=").map_or(0, |(_, since)| since.parse().unwrap());
         let options = V2WatchOptions {
@@ -44,7 +44,7 @@ impl Hub {
         }
     }
 
-    /// Applies a request and returns whom it concerns.
+    /// Applies a request and returns the notified watchers, in order.
     fn apply(&mut self, line: &str) -> Vec<V2WatcherId> {
         self.store.apply(&parse(line)).unwrap();
         let mut deliveries = Vec::new();
@@ -56,7 +56,7 @@ impl Hub {
 }
 
 #[test]
-fn watchers_hear_of_their_path_and_below() {
+fn watchers_receive_events_at_and_below_their_path() {
     let mut hub = Hub::new();
     let root = hub.watch("/", "recursive stream");
     let above = hub.watch("/1/a", "recursive stream");
@@ -77,10 +77,10 @@ fn watchers_hear_of_their_path_and_below() {
     assert_eq!(hub.hub.len(), 4);
 }
 
-/// etcd notifies the watchers of every path that a removal takes away, and then those on the way to
-/// the removed node, so that a stream there gets the event twice.
+/// etcd notifies the watchers of each removed path, and then those of the node and its ancestors. A
+/// streaming watcher of the removed node therefore gets the event twice.
 #[test]
-fn removals_reach_watchers_below() {
+fn removal_notifies_watchers_of_descendants() {
     let mut hub = Hub::new();
     hub.apply("PUT /1/d/e/f val=1");
     hub.apply("PUT /1/d/_g val=1");
@@ -99,7 +99,7 @@ fn removals_reach_watchers_below() {
 }
 
 #[test]
-fn history_answers_from_an_index_on() {
+fn watch_from_a_past_index_uses_the_history() {
     let mut hub = Hub::new();
     hub.apply("PUT /1/a/b val=1");
     hub.apply("PUT /1/c val=1");
@@ -108,7 +108,7 @@ fn history_answers_from_an_index_on() {
     assert_eq!(hub.found("/1/a", "recursive since=1"), "set /1/a/b=1 1/1");
     assert_eq!(hub.found("/", "recursive stream since=2"), "set /1/c=1 2/2");
     assert_eq!(hub.found("/1/a/b", "since=2"), "delete /1/a/ 1/4 was /1/a/ 1/1");
-    // The comparison is one of texts.
+    // As in etcd, a directory removal matches by plain string prefix.
     assert_eq!(hub.found("/1/ab", "since=1"), "delete /1/a/ 1/4 was /1/a/ 1/1");
     hub.watch("/1/c", "since=3");
     hub.watch("/1/b", "since=1");

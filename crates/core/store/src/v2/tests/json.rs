@@ -1,4 +1,4 @@
-//! The store as JSON, and put together from rows.
+//! Tests JSON serialization of the v2 store, and restoring it from rows.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::{check, event_line, node_line, parse, request};
 use crate::v2::path::MAX_DEPTH;
 use crate::v2::{V2Event, V2Row, V2Store, V2View, push_json_string};
 
-/// What etcd 3.4.23 kept in a snapshot. Empty slots of the history are left out here.
+/// The v2 store from a real etcd 3.4.23 snapshot. `EMPTY` replaces the unused history slots.
 const REAL: &str = concat!(
     r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
     r#""0":{"Path":"/0","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{"#,
@@ -44,12 +44,12 @@ fn real() -> String {
     REAL.replace("EMPTY", &",null".repeat(1000 - 14))
 }
 
-/// A small store in JSON: `tree` are the children of the root.
+/// Returns the JSON of a minimal store whose root has `children`.
 fn with_children(children: &str, index: u64) -> String {
     format!(r#"{{"Root":{{"Path":"/","Children":{{{children}}}}},"CurrentIndex":{index}}}"#)
 }
 
-/// All that a view shows.
+/// Returns the observable state of `view`, for comparisons.
 fn all(view: &V2View) -> (u64, Vec<V2Row>, Vec<V2Event>, [u64; 2], bool) {
     let rows: Vec<V2Row> = view.rows(None).collect();
     let history: Vec<V2Event> = view.history().map(|event| (**event).clone()).collect();
@@ -57,7 +57,7 @@ fn all(view: &V2View) -> (u64, Vec<V2Row>, Vec<V2Event>, [u64; 2], bool) {
     (view.index(), rows, history, [stats.set_success, stats.get_fail], view.has_expiring())
 }
 
-/// Reads back what the store wrote, both ways.
+/// Asserts that the store round-trips through JSON and through rows.
 pub(super) fn check_round_trip(store: &V2Store) {
     let view = store.view();
     let json = view.to_json();
@@ -68,7 +68,7 @@ pub(super) fn check_round_trip(store: &V2Store) {
     let (_, rows, history, ..) = all(&view);
     let restored = V2Store::restored(view.index(), view.stats(), rows, history).unwrap();
     assert_eq!(restored.view().to_json(), json);
-    // As JSON it is what others read as such.
+    // An independent parser must accept the output, unless it hits its own depth limit.
     serde_json::from_slice::<serde_json::Value>(&json).unwrap_or_else(|error| {
         assert!(error.to_string().contains("recursion limit"), "{error}");
         serde_json::Value::Null
@@ -76,14 +76,14 @@ pub(super) fn check_round_trip(store: &V2Store) {
 }
 
 #[test]
-fn a_real_snapshot_is_read_and_written() {
+fn real_etcd_snapshot_round_trips() {
     let mut store = V2Store::from_json(real().as_bytes()).unwrap();
     check_round_trip(&store);
     let view = store.view();
     assert_eq!((view.index(), view.stats().get_fail, view.history().count()), (14, 15, 14));
     assert_eq!(event_line(view.history().nth(9).unwrap()), "delete /1/d/ 5/10 was /1/d/ 5/5");
     assert!(view.has_expiring() && view.is_used());
-    // Only times to live, which depend on a clock, and how U+FFFD is spelled differ.
+    // The output differs from etcd's only in the clock-dependent `ttl` and the escaping of U+FFFD.
     let mut expected: serde_json::Value = serde_json::from_str(&real()).unwrap();
     let mut written: serde_json::Value = serde_json::from_slice(&view.to_json()).unwrap();
     for json in [&mut expected, &mut written] {
@@ -110,7 +110,7 @@ fn a_real_snapshot_is_read_and_written() {
 }
 
 #[test]
-fn a_full_history_is_a_ring() {
+fn full_history_round_trips_as_a_ring() {
     let mut store = V2Store::new();
     for _ in 0..1500 {
         store.apply(&parse("PUT /1/a val=x exp=10")).unwrap();
@@ -120,7 +120,7 @@ fn a_full_history_is_a_ring() {
     let ring =
         r#"],"Size":1000,"Front":0,"Back":0,"Capacity":1000},"StartIndex":501,"LastIndex":1500}"#;
     assert!(json.contains(ring));
-    // etcd has the first event wherever it stands.
+    // In etcd's ring, the oldest event can be in any slot.
     let mut turned: serde_json::Value = serde_json::from_str(&json).unwrap();
     let queue = &mut turned["WatcherHub"]["EventHistory"]["Queue"];
     queue["Events"].as_array_mut().unwrap().rotate_right(500);
@@ -131,10 +131,10 @@ fn a_full_history_is_a_ring() {
 }
 
 #[test]
-fn little_is_needed() {
+fn minimal_json_is_accepted() {
     let store = V2Store::from_json(with_children("", 0).as_bytes()).unwrap();
     assert_eq!(store.view().rows(None).count(), 1);
-    // etcd 3.6 writes no events, and older ones write times with the offset of their machine.
+    // etcd 3.6 writes no events, and older versions write times with the local UTC offset.
     let json = r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z",
         "Value":"","Children":{"1":{"Path":"/1","ExpireTime":"0001-01-01T01:00:00+01:00","Children":{
         "a\n":{"Value":"\u00e9\ud83d\ude00\ud800","ExpireTime":"2026-01-02T03:04:05.5+01:30","Path":"/1/a\n",
@@ -150,7 +150,7 @@ fn little_is_needed() {
 }
 
 #[test]
-fn of_equal_names_the_last_counts() {
+fn last_duplicate_name_wins() {
     let child = |path: &str, rest: &str| format!(r#""\ufffd":{{"Path":"{path}"{rest}}}"#);
     let inner = child("/\u{fffd}/\u{fffd}", "");
     let children = [
@@ -164,7 +164,7 @@ fn of_equal_names_the_last_counts() {
 }
 
 #[test]
-fn nonsense_is_refused() {
+fn malformed_json_is_rejected() {
     let event = r#"{"action":"set","node":{"key":"/1/a","modifiedIndex":2}}"#;
     let history = |queue: &str| {
         format!(
@@ -174,20 +174,26 @@ fn nonsense_is_refused() {
     let cases = [
         (String::new(), "no '{' at byte 0"),
         ("null".into(), "no '{'"),
-        ("{}".into(), "there is no tree"),
+        ("{}".into(), "the Root field is missing"),
         (with_children("", 0) + "x", "more than one value"),
         (with_children("", u64::MAX), "is too high"),
-        (with_children("", 5).replace("5", "5.5"), "no number that fits"),
-        (with_children("", 0).replace("{}", "null"), "no directory that stays"),
+        (with_children("", 5).replace("5", "5.5"), "an invalid or out-of-range number"),
+        (with_children("", 0).replace("{}", "null"), "not a permanent directory"),
         (with_children(r#""a":null"#, 0), "no '{'"),
         (with_children(r#""a":{}"#, 0), "a node without a path"),
-        (with_children(r#""a":{"Path":"/b"}"#, 0), "not where its node is"),
-        (with_children(r#""a/b":{"Path":"/a/b"}"#, 0), "a name that no node can have"),
-        (with_children(r#""":{"Path":"/"}"#, 0), "a name that no node can have"),
-        (with_children(r#""..":{"Path":"/.."}"#, 0), "a name that no node can have"),
+        (with_children(r#""a":{"Path":"/b"}"#, 0), "does not match its position"),
+        (with_children(r#""a/b":{"Path":"/a/b"}"#, 0), "an invalid node name"),
+        (with_children(r#""":{"Path":"/"}"#, 0), "an invalid node name"),
+        (with_children(r#""..":{"Path":"/.."}"#, 0), "an invalid node name"),
         (with_children(r#""a":{"Path":"/a","ModifiedIndex":3}"#, 2), "a node has index 3"),
-        (with_children(r#""a":{"Path":"/a","ModifiedIndex":-3}"#, 2), "no number that fits"),
-        (with_children(r#""a":{"Path":"/a","ExpireTime":"2500-01-01T00:00:00Z"}"#, 2), "no time"),
+        (
+            with_children(r#""a":{"Path":"/a","ModifiedIndex":-3}"#, 2),
+            "an invalid or out-of-range number",
+        ),
+        (
+            with_children(r#""a":{"Path":"/a","ExpireTime":"2500-01-01T00:00:00Z"}"#, 2),
+            "range time",
+        ),
         (with_children(r#""a":{"Path":"/a",}"#, 2), "no string"),
         (with_children(r#""a":{"Path":"/a"},"#, 2), "no string"),
         (with_children(r#""a":{"Path":"/a" "Value":""}"#, 2), "no comma"),
@@ -195,7 +201,7 @@ fn nonsense_is_refused() {
         (with_children(r#""a":{"Path":"/a","Value":"\x"}"#, 2), "a bad escape"),
         (with_children(r#""a":{"Path":"/a","Value":"\u00g0"}"#, 2), "a bad escape"),
         (history(&format!(r#""Events":[{event},{event}],"Size":2"#)), "event 2 after 2"),
-        (history(&format!(r#""Events":[{event}],"Size":2"#)), "places that it does not have"),
+        (history(&format!(r#""Events":[{event}],"Size":2"#)), "beyond its capacity"),
         (history(r#""Events":[null],"Size":1"#), "a history with holes"),
         (history(&format!(r#""Events":[{}null]"#, "null,".repeat(1000))), "too long"),
         (history(&format!(r#""Events":[{}]"#, event.replace("set", "sit"))), "an unknown action"),
@@ -214,9 +220,10 @@ fn nonsense_is_refused() {
     }
 }
 
-/// Depth costs neither stack nor memory, whether it is refused or not.
+/// Deep nesting must not overflow the stack or exhaust memory, whether or not the input is
+/// accepted.
 #[test]
-fn deep_trees_are_read() {
+fn deep_nesting_is_bounded() {
     let deep = |names: usize| {
         let mut json = r#"{"Root":{"Path":"/","Children":{"#.to_owned();
         let mut path = String::new();
@@ -242,7 +249,7 @@ fn deep_trees_are_read() {
 }
 
 #[test]
-fn rows_must_fit_together() {
+fn inconsistent_rows_are_rejected() {
     let dir = |path: &str| V2Row {
         path: Bytes::copy_from_slice(path.as_bytes()),
         created_index: 1,
@@ -254,15 +261,15 @@ fn rows_must_fit_together() {
     let cases = [
         (vec![], "there is no root"),
         (vec![dir("/a")], "is not the root"),
-        (vec![file("/")], "no directory that stays"),
-        (vec![dir("/"), dir("/a/b")], "is in no directory"),
-        (vec![dir("/"), file("/a"), file("/a/b")], "is in no directory"),
+        (vec![file("/")], "not a permanent directory"),
+        (vec![dir("/"), dir("/a/b")], "has no parent directory"),
+        (vec![dir("/"), file("/a"), file("/a/b")], "has no parent directory"),
         (vec![dir("/"), dir("/a"), dir("/a.b"), file("/a/b")], "is out of order"),
-        (vec![dir("/"), dir("/a"), dir("/a.b"), file("/a.c/b")], "is in no directory"),
+        (vec![dir("/"), dir("/a"), dir("/a.b"), file("/a.c/b")], "has no parent directory"),
         (vec![dir("/"), dir("/a"), dir("/a")], "is out of order"),
-        (vec![dir("/"), dir("/a/")], "is no path"),
-        (vec![dir("/"), dir("a")], "is no path"),
-        (vec![dir("/"), V2Row { modified_index: 3, ..dir("/a") }], "after the last change"),
+        (vec![dir("/"), dir("/a/")], "is not a valid node path"),
+        (vec![dir("/"), dir("a")], "is not a valid node path"),
+        (vec![dir("/"), V2Row { modified_index: 3, ..dir("/a") }], "above the store's index"),
     ];
     for (rows, expected) in cases {
         let error = V2Store::restored(2, Default::default(), rows, Vec::new()).unwrap_err();
@@ -285,7 +292,7 @@ fn rows_must_fit_together() {
 }
 
 #[test]
-fn scripts_survive_a_round_trip() {
+fn store_built_by_requests_round_trips() {
     let store = check(
         "PUT /1/a val=<&> exp=100
         PUT /1/a val=2
@@ -299,7 +306,7 @@ fn scripts_survive_a_round_trip() {
 }
 
 #[test]
-fn strings_are_those_of_go() {
+fn string_escaping_matches_go() {
     let written = |text: &[u8]| {
         let mut out = Vec::new();
         push_json_string(&mut out, text);

@@ -1,5 +1,5 @@
-//! Random requests against a model that has none of the ways of the store: nested maps, walked from
-//! the root for everything, and a list of all events.
+//! Compares the v2 store with an independent, naive model on random requests. The model uses nested
+//! maps, always walks from the root, and keeps all events in a list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::v2::{
     V2WatchOptions,
 };
 
-/// The second that a time in requests is about.
+/// The base of the timestamps in generated requests, in nanoseconds since the epoch.
 const DAY_ONE_NS: i64 = 1_700_000_000_000_000_000;
 
 #[derive(Clone, Default)]
@@ -25,7 +25,7 @@ struct ModelNode {
     modified: u64,
     ends: Option<i64>,
     value: Vec<u8>,
-    /// Present for directories.
+    /// `None` for a file.
     children: Option<BTreeMap<String, Self>>,
 }
 
@@ -33,13 +33,13 @@ struct Model {
     root: ModelNode,
     index: u64,
     events: Vec<V2Event>,
-    /// How many of `create`, `set` and so on succeeded and failed.
+    /// Success and failure counts by operation name.
     counts: BTreeMap<&'static str, (u64, u64)>,
 }
 
 type Names = Vec<String>;
 
-/// The names of a path, cleaned by the book: component by component.
+/// Splits `path` into normalized components, independently of `path::clean`.
 fn names(path: &str) -> Names {
     let mut names = Names::new();
     for name in path.split('/').filter(|name| !name.is_empty() && *name != ".") {
@@ -362,7 +362,7 @@ impl Model {
     }
 }
 
-/// A watcher, and the path it watches.
+/// A watcher in the model, with the components of its path.
 struct ModelWatcher {
     path: Names,
     options: V2WatchOptions,
@@ -371,7 +371,8 @@ struct ModelWatcher {
 }
 
 impl ModelWatcher {
-    /// How often the watcher hears of an event that took some paths away.
+    /// Returns how many times the watcher is notified of `event`, which removed the paths
+    /// `removed`.
     fn hears(&self, event: &V2Event, removed: &BTreeSet<Names>) -> usize {
         let key = names(std::str::from_utf8(&event.node.key).unwrap());
         if event.refresh || event.node.modified_index < self.since {
@@ -395,7 +396,7 @@ impl ModelWatcher {
     }
 }
 
-/// What a test does.
+/// One action of a generated test case.
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Request),
@@ -475,7 +476,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![8 => request().prop_map(Step::Apply), 2 => watch, 1 => any::<usize>().prop_map(Step::Cancel)]
 }
 
-/// A store beside its model, and watchers beside theirs.
+/// The real store and hub, paired with the model and its watchers.
 struct Pair {
     store: V2Store,
     hub: V2WatchHub,
@@ -536,7 +537,7 @@ impl Pair {
         }
     }
 
-    /// Compares all that can be read.
+    /// Asserts that all observable state of the store matches the model.
     fn check(&self) {
         let view = self.store.view();
         let rows: Vec<V2Node> = view
@@ -591,7 +592,7 @@ proptest! {
     })]
 
     #[test]
-    fn store_and_watchers_follow_the_model(steps in vec(step(), 1..80)) {
+    fn store_and_watchers_match_the_model(steps in vec(step(), 1..80)) {
         let store = V2Store::new();
         let hub = V2WatchHub::new(&store);
         let mut pair = Pair { store, hub, model: Model::new(), watchers: Vec::new() };
@@ -608,7 +609,7 @@ proptest! {
             }
         }
         pair.check();
-        // What was read back goes on as the original does.
+        // A store reloaded from JSON must behave like the original on further requests.
         let mut again = V2Store::from_json(&pair.store.view().to_json()).unwrap();
         for step in &steps {
             if let Step::Apply(request) = step {

@@ -1,11 +1,11 @@
-//! Times in JSON.
+//! Tests RFC 3339 formatting and parsing of v2 timestamps.
 
 use crate::v2::time::{format, parse};
 
 const S: i64 = 1_000_000_000;
 
 #[test]
-fn times_are_read_and_written() {
+fn timestamps_round_trip() {
     let cases = [
         (0, "1970-01-01T00:00:00Z"),
         (1, "1970-01-01T00:00:00.000000001Z"),
@@ -26,7 +26,7 @@ fn times_are_read_and_written() {
 }
 
 #[test]
-fn offsets_count() {
+fn utc_offsets_are_applied() {
     assert_eq!(parse(b"1970-01-01T01:30:00+01:30"), Some(Some(0)));
     assert_eq!(parse(b"1969-12-31T16:00:00.5-08:00"), Some(Some(S / 2)));
     assert_eq!(parse(b"1970-01-01T00:00:00.0000000019Z"), Some(Some(1)));
@@ -35,7 +35,7 @@ fn offsets_count() {
 }
 
 #[test]
-fn other_texts_are_no_times() {
+fn invalid_timestamps_are_rejected() {
     for text in [
         "",
         "now",

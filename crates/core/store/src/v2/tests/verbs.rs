@@ -1,4 +1,4 @@
-//! Every verb and every refusal.
+//! Tests each v2 operation and its errors.
 
 use super::{check, list, outcome, parse, request};
 use crate::v2::path::{MAX_DEPTH, MAX_PATH_BYTES, clean, decode, encode};
@@ -24,7 +24,7 @@ fn set_creates_and_replaces() {
 }
 
 #[test]
-fn create_refuses_what_is_there() {
+fn create_rejects_existing_nodes() {
     let store = check(
         "PUT /1/a prevExist=false val=1 -> create /1/a=1 1/1
         PUT /1/a prevExist=false val=2 -> 105 (/1/a) [1]
@@ -40,7 +40,7 @@ fn create_refuses_what_is_there() {
 }
 
 #[test]
-fn update_keeps_what_it_does_not_name() {
+fn update_keeps_the_created_index() {
     let store = check(
         "PUT /1/a prevExist=true val=1 -> 100 (/1/a) [0]
         PUT /1/a val=1 exp=9
@@ -58,7 +58,7 @@ fn update_keeps_what_it_does_not_name() {
 }
 
 #[test]
-fn swaps_compare_both() {
+fn compare_and_swap_checks_value_and_index() {
     let store = check(
         "PUT /1/a val=1
         PUT /1/a prevValue=1 val=2 -> compareAndSwap /1/a=2 1/2 was /1/a=1 1/1
@@ -78,7 +78,7 @@ fn swaps_compare_both() {
 }
 
 #[test]
-fn deletes_need_to_know_what_they_delete() {
+fn deleting_a_directory_requires_dir_or_recursive() {
     let store = check(
         "PUT /1/a val=1
         PUT /1/d/e val=2
@@ -98,7 +98,7 @@ fn deletes_need_to_know_what_they_delete() {
 }
 
 #[test]
-fn compared_deletes_take_refusals_for_successes() {
+fn compare_and_delete_counts_mismatches_as_successes() {
     let store = check(
         "PUT /1/a val=1
         DELETE /1/a prevValue=2 -> 101 ([2 != 1]) [1]
@@ -112,7 +112,7 @@ fn compared_deletes_take_refusals_for_successes() {
 }
 
 #[test]
-fn nodes_end_at_a_sync() {
+fn sync_expires_nodes() {
     let store = check(
         "PUT /1/a val=1 exp=10
         PUT /1/d/e val=1 exp=5
@@ -129,7 +129,7 @@ fn nodes_end_at_a_sync() {
 }
 
 #[test]
-fn old_times_count_only_when_a_node_stays() {
+fn pre_2000_expiration_is_ignored_only_for_new_nodes() {
     let store = check(
         "PUT /1/a val=1 exp=-5 -> set /1/a=1 1/1
         PUT /1/b val=1
@@ -155,7 +155,7 @@ fn refresh_keeps_the_value() {
 }
 
 #[test]
-fn other_methods_do_nothing() {
+fn other_methods_change_no_nodes() {
     let store = check(
         "GET /1 -> nothing
         HEAD /1 -> nothing
@@ -167,7 +167,7 @@ fn other_methods_do_nothing() {
 }
 
 #[test]
-fn listings_leave_out_what_is_hidden() {
+fn listings_omit_hidden_nodes() {
     let store = check(
         "PUT /1/b/c/d val=1
         PUT /1/b/_x/y val=1
@@ -194,7 +194,7 @@ fn listings_leave_out_what_is_hidden() {
 }
 
 #[test]
-fn only_clients_use_a_store() {
+fn only_client_writes_mark_the_store_as_used() {
     let mut store = V2Store::new();
     assert!(!store.is_used());
     store.create_file("/0/members/1/raftAttributes", "{}").unwrap();
@@ -205,7 +205,7 @@ fn only_clients_use_a_store() {
     store.apply(&parse("PUT /1/a")).unwrap();
     assert!(store.is_used());
     store.apply(&parse("DELETE /1/a")).unwrap();
-    assert!(store.is_used(), "the history knows it");
+    assert!(store.is_used(), "the event is still in the history");
     for _ in 0..1000 {
         store.set_file("/0/version", "3.4.0").unwrap();
     }
@@ -213,7 +213,7 @@ fn only_clients_use_a_store() {
 }
 
 #[test]
-fn keys_are_paths_in_order() {
+fn key_encoding_preserves_path_order() {
     let paths = [
         "/",
         "/a",
@@ -244,10 +244,10 @@ fn keys_are_paths_in_order() {
     }
 }
 
-/// Such a path would make etcd keep, and write into each snapshot, a copy of it for each of its
-/// directories.
+/// Each ancestor directory stores its full path, in etcd's memory and in every snapshot, so the
+/// cost of a very deep path is quadratic.
 #[test]
-fn paths_have_bounds() {
+fn path_length_and_depth_are_limited() {
     let mut store = V2Store::new();
     let deep = |names: usize| format!("/1{}", "/a".repeat(names - 1));
     for path in [deep(100_000), deep(MAX_DEPTH + 1), format!("/1/{}", "a".repeat(MAX_PATH_BYTES))] {
