@@ -1,93 +1,93 @@
-//! What can go wrong with the log, in words for the operator.
+//! Errors from WAL operations.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use quoin_raft::{Index, Term};
 
-/// The error number of a failed device. `io::ErrorKind` has no variant for it.
+/// The errno for a device I/O error. `io::ErrorKind` has no variant for it.
 const EIO: i32 = 5;
 
-/// Why the log cannot be created, opened, or written.
+/// An error from creating, opening or writing the WAL.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// The file system refused an operation.
+    /// A file system operation failed.
     #[error("cannot {action} {path:?}: {source}")]
     Io {
-        /// What was tried.
+        /// The failed operation, as a verb phrase.
         action: &'static str,
-        /// The file or directory.
+        /// Path of the file or directory.
         path: PathBuf,
-        /// What the file system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// An earlier write or sync failed, so what is on disk is unknown until the next start.
-    #[error("the log failed earlier and takes no more writes; restart the member")]
+    /// An earlier write or sync failed, so the on-disk state is unknown until the log is reopened.
+    #[error("the log rejects writes after an earlier failure; restart the member")]
     Failed,
-    /// Another process, or an unfinished job of this one, uses the directory.
+    /// The log is locked by another process, or by an unfinished background job of this process.
     #[error("the log in {dir:?} is in use by another process")]
     Locked {
-        /// The directory of the log.
+        /// The WAL directory.
         dir: PathBuf,
     },
-    /// There is a log already.
-    #[error("there is a log in {dir:?} already")]
+    /// The directory already contains a log.
+    #[error("a log already exists in {dir:?}")]
     Exists {
-        /// The directory of the log.
+        /// The WAL directory.
         dir: PathBuf,
     },
-    /// No segment covers the index to start from.
+    /// No segment covers the requested start index.
     #[error("no segment in {dir:?} begins at or before index {index}")]
     NoSegment {
-        /// The directory of the log.
+        /// The WAL directory.
         dir: PathBuf,
-        /// The index to start from.
+        /// The requested start index.
         index: Index,
     },
-    /// A segment in the middle or at the end of the log is gone.
+    /// A segment is missing from the middle or the end of the log.
     #[error(
-        "segment {sequence:016x} is missing in {dir:?}; put the file back, or replace this member"
+        "segment {sequence:016x} is missing in {dir:?}; restore the file, or replace this member"
     )]
     MissingSegment {
-        /// The directory of the log.
+        /// The WAL directory.
         dir: PathBuf,
         /// The sequence number of the missing segment.
         sequence: u64,
     },
-    /// Bytes on disk are not what was written, and no interrupted write explains it.
+    /// A segment is corrupt in a way that a torn write cannot explain.
     #[error(
-        "{path:?} is damaged at offset {offset}: {reason}; nothing was changed; put back an \
-         intact copy of the log, or remove this member from the cluster and add it again with an \
-         empty directory, or restore a snapshot if it is the only member; `etcdutl salvage` \
-         recovers the intact keys"
+        "{path:?} is corrupt at offset {offset}: {reason}; nothing was changed; restore \
+         an intact copy of the log, or remove this member from the cluster and add it \
+         again with an empty directory, or restore a snapshot if it is the only member; \
+         `etcdutl salvage` recovers the intact keys"
     )]
     Corrupt {
-        /// The segment.
+        /// Path of the segment.
         path: PathBuf,
-        /// Where the first bad record begins.
+        /// Offset of the first invalid record.
         offset: u64,
-        /// What is wrong with it.
+        /// A description of the corruption.
         reason: &'static str,
     },
-    /// An entry does not follow the entries before it.
-    #[error("{path:?} at offset {offset}: entry {found} follows where {expected} is due")]
+    /// There is a gap in the entry indexes.
+    #[error("{path:?} at offset {offset}: found entry {found}, but expected {expected}")]
     EntryGap {
-        /// The segment.
+        /// Path of the segment.
         path: PathBuf,
-        /// Where the record begins.
+        /// Offset of the entry's record.
         offset: u64,
-        /// The highest index that could follow.
+        /// The highest valid index for the next entry.
         expected: Index,
-        /// The index of the entry.
+        /// The actual index of the entry.
         found: Index,
     },
-    /// The terms of the entries go backwards, which no log does.
-    #[error("entry {index} is of an earlier term than the one before it: the log is damaged")]
+    /// An entry has a lower term than its predecessor, which is impossible in a valid Raft log.
+    #[error("entry {index} has a lower term than the previous entry: the log is corrupt")]
     TermOrder {
-        /// The index of the entry.
+        /// The index of the entry with the lower term.
         index: Index,
     },
-    /// The log and the snapshot to start from disagree about a committed entry.
+    /// The log has a different term than the starting snapshot at the snapshot's index.
     #[error(
         "the snapshot at index {index} is of term {term}, but the log has a committed entry of \
          term {found} there; the snapshot does not belong to this log"
@@ -100,7 +100,7 @@ pub enum WalError {
         /// The term that the log has at that index.
         found: Term,
     },
-    /// The log knows nothing of the snapshot to start from.
+    /// The log has neither an entry nor a snapshot record at the starting snapshot's index.
     #[error(
         "the log has neither an entry nor a snapshot at index {index}: the state there does not \
          belong to this log"
@@ -109,17 +109,17 @@ pub enum WalError {
         /// The index of the snapshot.
         index: Index,
     },
-    /// A later snapshot has replaced entries that the one to start from would need.
+    /// A later snapshot replaced the log, so the entries after the starting snapshot are gone.
     #[error(
-        "the log cannot be read from index {from}: it begins anew after the snapshot at {needed}"
+        "the log cannot be read from index {from}: it was replaced by the snapshot at {needed}"
     )]
     StaleSnapshot {
-        /// The index that was asked for.
+        /// The requested start index.
         from: Index,
         /// The index of the snapshot that replaced the log.
         needed: Index,
     },
-    /// The hard state counts on entries that the log does not have.
+    /// The commit index is beyond the last entry of the log.
     #[error("index {commit} is committed, but the log ends at {last}: entries were lost")]
     CommitBeyondLog {
         /// The commit index of the hard state.
@@ -127,18 +127,19 @@ pub enum WalError {
         /// The last index of the log.
         last: Index,
     },
-    /// An entry is larger than a record may be. Nothing was written.
+    /// An entry exceeds the maximum record size. Nothing was written.
     #[error("entry {index} has {bytes} bytes, more than a record can hold")]
     TooLarge {
         /// The index of the entry.
         index: Index,
-        /// The size of its payload.
+        /// The size of the entry's payload.
         bytes: usize,
     },
 }
 
 impl WalError {
-    /// Returns true if the files are not what was written, and opening them again will not help.
+    /// Returns true if the error indicates corrupt or inconsistent files, so that retrying will not
+    /// help.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
@@ -159,7 +160,7 @@ impl WalError {
     }
 }
 
-/// Names the operation and the file of an error of the file system.
+/// Adds the operation and the path to an I/O error.
 pub(crate) trait Context<T> {
     fn context(self, action: &'static str, path: &Path) -> Result<T, WalError>;
 }

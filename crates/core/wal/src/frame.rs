@@ -1,18 +1,18 @@
-//! The frame around a record: one length word, and padding to the next multiple of eight.
+//! Record framing: an 8-byte length word before the record, and padding to a multiple of 8 after
+//! it.
 //!
-//! Because frames begin at multiples of eight, a length word never crosses a disk sector: it is
-//! on disk whole or not at all.
+//! Frames are 8-byte aligned, so a length word never crosses a sector boundary and cannot be torn.
 
 /// The size of a length word, and the alignment of frames.
 pub(crate) const WORD: usize = 8;
 
-/// No record is longer. Larger lengths on disk are damage, whatever the size of the file.
+/// Maximum record size. A larger length on disk indicates corruption.
 pub(crate) const MAX_RECORD: u64 = 512 * 1024 * 1024;
 
 const LENGTH_MASK: u64 = (1 << 56) - 1;
 const PADDED: u64 = 1 << 63;
 
-/// What a length word says.
+/// The record and padding lengths encoded in a frame's length word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameSize {
     pub(crate) record: u64,
@@ -25,13 +25,13 @@ impl FrameSize {
     }
 
     pub(crate) fn to_word(self) -> u64 {
-        // etcd looks for padding only if the highest bit is set.
+        // etcd only reads the padding length if the highest bit is set.
         if self.padding == 0 { self.record } else { self.record | PADDED | self.padding << 56 }
     }
 
-    /// Returns `None` for a word that is never written.
+    /// Decodes a length word. Returns `None` if no writer would produce it.
     pub(crate) fn from_word(word: u64) -> Option<Self> {
-        // No checksum covers the word, so it must be exactly what would be written for its length.
+        // No checksum covers the word, so require the exact canonical encoding.
         let size = Self::of_record(word & LENGTH_MASK);
         (size.record > 0 && size.to_word() == word).then_some(size)
     }
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_those_of_etcd() {
+    fn length_words_match_etcd() {
         let words = [(4, 0x8400_0000_0000_0004), (31, 0x8100_0000_0000_001f), (24, 24)];
         for (record, word) in words {
             let size = FrameSize::of_record(record);
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_outside_of_the_length_is_noticed() {
+    fn bit_flip_in_the_top_byte_is_detected() {
         for record in 1..100 {
             let word = FrameSize::of_record(record).to_word();
             for bit in 56..64 {

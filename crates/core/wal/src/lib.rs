@@ -1,47 +1,48 @@
-//! The durable log of a member, in etcd's format.
+//! The write-ahead log (WAL): a member's durable Raft log, in etcd's format.
 //!
-//! A log is a directory of segments, called `<sequence>-<first index>.wal` with 16 hexadecimal
-//! digits each. A segment is a row of frames and then zeros. etcd and its tools read what is
-//! written here, and the other way round.
+//! A log is a directory of segments named `<sequence>-<first index>.wal`, with 16 hexadecimal
+//! digits each. A segment is a sequence of frames followed by zeros. etcd and its tools can read
+//! quoin's logs, and vice versa.
 //!
-//! A frame, all numbers little-endian:
+//! A frame has this layout, with little-endian integers:
 //!
 //! | offset | bytes | content |
 //! |---|---|---|
-//! | 0 | 8 | bits 0-55: length of the record; if it is not a multiple of 8: bit 63 set, bits 56-58: length of the padding |
+//! | 0 | 8 | bits 0-55: record length; if padded, bit 63 is set and bits 56-58 hold the pad length |
 //! | 8 | length | the record |
-//! | 8 + length | 0-7 | zeros up to the next multiple of 8 |
+//! | 8 + length | 0-7 | zero padding to the next multiple of 8 |
 //!
-//! A length word of zero is the end of the segment. A record is a protobuf message:
+//! A zero length word marks the end of the segment. A record is a protobuf message:
 //!
 //! | field | type | content |
 //! |---|---|---|
-//! | 1 | number | the kind |
-//! | 2 | number | CRC-32C of all payloads in all segments so far, up to and with this one |
-//! | 3 | bytes | the payload; a checksum record has none |
+//! | 1 | varint | the kind |
+//! | 2 | varint | running CRC-32C of all payloads in all segments, including this one |
+//! | 3 | bytes | the payload; absent in a checksum record |
 //!
-//! | kind | payload | where |
+//! | kind | payload | position |
 //! |---|---|---|
-//! | 1 metadata | 1: node ID, 2: cluster ID | after the checksum at the head of each segment |
+//! | 1 metadata | 1: node ID, 2: cluster ID | second in each segment |
 //! | 2 entry | `raftpb.Entry`, see [`encode_entry`] | |
-//! | 3 state | 1: term, 2: vote, 3: commit index | after the metadata, and whenever it changes |
-//! | 4 checksum | none; field 2 is the checksum so far | first in each segment |
-//! | 5 snapshot | 1: index, 2: term, 3: members {1: voters, 2: learners}; after a restore, 15: a digest of the state | after a snapshot is durable |
+//! | 3 state | 1: term, 2: vote, 3: commit index | after the metadata, and on every change |
+//! | 4 checksum | none; field 2 is the running checksum | first in each segment |
+//! | 5 snapshot | 1: index, 2: term, 3: {1: voters, 2: learners} | after a snapshot is durable |
+//!
+//! After a restore, the snapshot record also has field 15, a digest of the restored state.
 //!
 //! Invariants:
 //!
-//! - What [`Wal::sync`] returned for is there after any crash; a log can be opened after any
-//!   crash. `scan.rs` says what is taken for a crash and what for damage.
-//! - A segment has its name only when its head is durable, and when everything in the segments
-//!   before is.
-//! - Everything after the end of the last segment is zeros.
-//! - A failed write or sync is never tried again.
+//! - Records survive any crash once [`Wal::sync`] has returned, and a log can be opened after any
+//!   crash. `scan.rs` explains how torn writes are distinguished from corruption.
+//! - A segment gets its final name only after its header and all earlier segments are durable.
+//! - The last segment contains only zeros after its last record.
+//! - A failed write or sync is never retried.
 //!
-//! Beside the segments lies `synced`, a note of how far the log was durable (`mark.rs`). It
-//! lets damage be told from a torn write. etcd ignores it, and it may be deleted.
+//! The directory also contains `synced`, which records how far the log is known to be durable
+//! (`mark.rs`). It helps to distinguish corruption from a torn write. etcd ignores the file, and
+//! deleting it is safe.
 //!
-//! Not here: threads (see [`SpareJob`], [`Released`]), the meaning of entries, the state that a
-//! snapshot record speaks of.
+//! This crate starts no threads. The caller runs [`SpareJob`] and [`Released`] in the background.
 
 use std::path::PathBuf;
 
@@ -81,53 +82,53 @@ pub use tailer::{TailError, TailedEntry, Tailer};
 pub use wal::{Released, Wal};
 pub use wire::DecodeError;
 
-/// Whose log it is. Written into each segment, so that segments of different logs do not mix.
+/// The identity of a log's owner. Every segment repeats it, so that foreign segments are detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// The member.
+    /// The member ID.
     pub node: NodeId,
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: u64,
 }
 
-/// How a log uses the disk.
+/// Segment size and preallocation settings of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// A segment with at least this many bytes is full.
+    /// The size, in bytes, at which the log rotates to a new segment.
     pub segment_bytes: u64,
-    /// A segment that was not prepared ahead is filled with this many zeros at a time.
+    /// The step, in bytes, by which a segment is zero-filled if it was not preallocated.
     pub fill_bytes: u64,
 }
 
 impl Default for Options {
-    /// etcd's segments of 64 MB, filled 1 MiB at a time.
+    /// Uses etcd's segment size of 64 MB, and zero-fills 1 MiB at a time.
     fn default() -> Self {
         Self { segment_bytes: 64_000_000, fill_bytes: 1024 * 1024 }
     }
 }
 
-/// What a log contains.
+/// The Raft state recovered by reading a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replay {
-    /// Whose log it is.
+    /// The member and cluster that own the log.
     pub metadata: Metadata,
-    /// The last hard state. Its commit index is at least that of the snapshot to start from.
+    /// The last hard state. Its commit index is at least the index of the starting snapshot.
     pub hard_state: HardState,
-    /// The entries after the snapshot to start from, without gaps.
+    /// The contiguous entries after the starting snapshot.
     pub entries: Vec<Entry>,
     /// The committed snapshots recorded in the segments that were read, oldest first.
     pub snapshots: Vec<SnapshotMeta>,
-    /// What a crash had left unfinished, if anything.
+    /// The torn tail that a crash left, if any.
     pub repaired: Option<Repair>,
 }
 
-/// What was removed from the end of a log.
+/// Describes a torn tail that was removed from the end of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// The segment.
+    /// Path of the affected segment.
     pub file: PathBuf,
-    /// Where the log ends now.
+    /// Offset of the new end of the log.
     pub offset: u64,
-    /// How many bytes after that had something written in them.
+    /// Number of bytes from `offset` through the last nonzero byte.
     pub dropped_bytes: u64,
 }

@@ -1,20 +1,20 @@
-//! The synced mark: a note beside the segments that says how far the log was durable.
+//! The synced mark: a small file next to the segments that records how far the log is durable.
 //!
-//! A crash may leave anything of what was written after the last sync, so an unreadable record
-//! at the end of the log looks the same whether it was never durable or has been damaged since.
-//! The mark tells them apart: records before it were synced, and must be there.
+//! A crash can leave any subset of the writes since the last sync, so a torn record at the end of
+//! the log looks the same as a corrupted one. The mark distinguishes them: records before it were
+//! synced and must be intact.
 //!
-//! It is written after each sync and never synced itself, which costs a copy into the page cache.
-//! That makes it a lower bound: exact after the process died, and as old as the last write-back
-//! of the operating system (some seconds) after the machine died. It is optional: without it, or
-//! if it is damaged, the log opens as etcd opens it.
+//! The mark is written after each sync but never synced itself, so it costs only a copy into the
+//! page cache. It is therefore a lower bound: exact after a process crash, and as old as the last
+//! kernel writeback (a few seconds) after a power loss. If the mark is missing or corrupt, the log
+//! opens by etcd's rules.
 //!
 //! | offset | bytes | content |
 //! |---|---|---|
 //! | 0 | 8 | `quoinsyn` |
 //! | 8 | 8 | sequence number of the segment, little-endian |
-//! | 16 | 8 | offset in the segment up to which all is durable, little-endian |
-//! | 24 | 4 | CRC-32C of the 24 bytes before, little-endian |
+//! | 16 | 8 | offset up to which the segment is durable, little-endian |
+//! | 24 | 4 | CRC-32C of the preceding 24 bytes, little-endian |
 //! | 28 | 4 | running checksum of the log at that offset, little-endian |
 //! | 32 | 4 | CRC-32C of bytes 0 to 23 and 28 to 31, little-endian |
 //!
@@ -27,20 +27,20 @@ use quoin_vfs::{File, FileSystem, OpenMode};
 
 use crate::error::{Context, WalError};
 
-/// The name of the file. etcd ignores it.
+/// File name of the synced mark. etcd ignores the file.
 pub(crate) const FILE_NAME: &str = "synced";
 
 const MAGIC: [u8; 8] = *b"quoinsyn";
 const LEN: usize = 36;
-/// The length without the running checksum.
+/// Length of a mark without the running checksum and its CRC.
 const SHORT_LEN: usize = 28;
 
-/// How far the log was durable.
+/// The position up to which the log is known to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) sequence: u64,
     pub(crate) offset: u64,
-    /// The running checksum at the offset, unless an earlier release wrote the mark.
+    /// The running checksum at `offset`, or `None` if an earlier release wrote the mark.
     pub(crate) checksum: Option<u32>,
 }
 
@@ -67,13 +67,13 @@ impl Mark {
         };
         let checksum = bytes[28..].first_chunk().copied().map(u32::from_le_bytes);
         let mark = Self { sequence: number(8), offset: number(16), checksum };
-        // Encoding it again checks the magic bytes and the checksums at once.
+        // Re-encoding verifies the magic bytes and both CRCs in one step.
         let encoded = mark.encode();
         let checksum = checksum.filter(|_| encoded == *bytes);
         (encoded[..SHORT_LEN] == bytes[..SHORT_LEN]).then_some(Self { checksum, ..mark })
     }
 
-    /// Reads the mark of a log, if there is an intact one.
+    /// Reads the synced mark in `dir`. Returns `None` if it is missing or corrupt.
     pub(crate) fn read(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Self>, WalError> {
         let path = dir.join(FILE_NAME);
         let file = match fs.open(&path, OpenMode::Read) {
@@ -81,7 +81,7 @@ impl Mark {
             other => other.context("open", &path)?,
         };
         let mut bytes = [0; LEN];
-        // The file is empty if a crash came between its creation and the first mark.
+        // The file is empty after a crash between its creation and the first write.
         let len = file.len().context("measure", &path)?;
         let len = usize::try_from(len).map_or(LEN, |len| len.min(LEN));
         file.read_exact_at(&mut bytes[..len], 0).context("read", &path)?;
@@ -89,7 +89,7 @@ impl Mark {
     }
 }
 
-/// The open file of the mark.
+/// An open handle for updating the synced mark.
 #[derive(Debug)]
 pub(crate) struct MarkFile {
     path: PathBuf,
@@ -112,7 +112,7 @@ impl MarkFile {
     }
 
     pub(crate) fn write(&self, mark: Mark) -> Result<(), WalError> {
-        // One write within one sector: a crash leaves the old mark or the new one.
+        // A single write within one sector is atomic: a crash leaves the old or the new mark.
         self.file.write_at(&mark.encode(), 0).context("write", &self.path)
     }
 }
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damaged_mark_is_no_mark() {
+    fn corrupt_mark_is_ignored() {
         let mark = Mark { sequence: 3, offset: 0x1234_5678, checksum: Some(7) };
         let bytes = mark.encode();
         assert_eq!(Mark::decode(&bytes), Some(mark));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_an_earlier_release_moved_has_no_checksum() {
+    fn mark_updated_by_an_older_release_has_no_checksum() {
         let moved = Mark { sequence: 3, offset: 200, checksum: None };
         let mut bytes = Mark { sequence: 3, offset: 100, checksum: Some(7) }.encode();
         bytes[..SHORT_LEN].copy_from_slice(&moved.encode()[..SHORT_LEN]);

@@ -1,4 +1,4 @@
-//! Opening a log after a crash, and reading it without changing it.
+//! Opens a log with crash recovery, or reads it without modifying it.
 
 use std::io;
 use std::path::Path;
@@ -17,10 +17,10 @@ use crate::wal::{SpareState, Wal};
 use crate::{Options, Repair, Replay};
 
 impl Wal {
-    /// Returns true if there is a log in the directory.
+    /// Returns true if `dir` contains at least one segment.
     ///
     /// # Errors
-    /// If the directory cannot be read.
+    /// Fails if the directory is unreadable.
     pub fn exists(fs: &dyn FileSystem, dir: &Path) -> Result<bool, WalError> {
         if !fs.exists(dir).context("look for", dir)? {
             return Ok(false);
@@ -28,26 +28,28 @@ impl Wal {
         Ok(!segment::list(fs, dir)?.is_empty())
     }
 
-    /// Locks the log as whoever opens it does, so that its files can be moved. There may be none.
+    /// Takes the log's locks without opening it, so that the caller can move its files. Returns
+    /// `None` if there is no log.
     ///
     /// # Errors
-    /// [`WalError::Locked`] if it is in use, and errors of the file system.
+    /// Returns [`WalError::Locked`] if the log is in use, or an I/O error.
     pub fn lock(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Arc<dyn Lock>>, WalError> {
-        // Locking what is not there would make a file of that name, where no log could be made.
+        // Locking a missing path would create a file there, which would block creating the
+        // directory.
         if !Self::exists(fs, dir)? {
             return Ok(None);
         }
         Ok(Some(Arc::new(LogLock { _dir: lock_dir(fs, dir)?, _tail: lock_tail(fs, dir)? })))
     }
 
-    /// Opens a log and reads what follows the snapshot `from`, or all of it.
+    /// Opens a log for writing and reads the entries after snapshot `from`, or all entries.
     ///
-    /// What a crash left unfinished at its end is removed and reported. Everything that is
-    /// returned is durable, including what a dead process had written and not synced.
+    /// A torn tail is removed and reported. All returned state is durable, including records that a
+    /// crashed process wrote but did not sync.
     ///
     /// # Errors
-    /// If the log is in use, damaged, incomplete, or does not fit the snapshot. Damage is
-    /// reported before anything is changed.
+    /// Fails if the log is locked, corrupt, incomplete or inconsistent with `from`. Corruption is
+    /// reported before any file is modified.
     pub fn open(
         fs: Arc<dyn FileSystem>,
         dir: &Path,
@@ -55,16 +57,16 @@ impl Wal {
         options: &Options,
     ) -> Result<(Self, Replay), WalError> {
         check_there(&*fs, dir, from)?;
-        // The lock comes before the first read: what another process appends in between would be
-        // cleared as the leftovers of a crash.
+        // Lock before reading. Otherwise records that another process appends in between would be
+        // erased as a torn tail.
         let lock = lock_dir(&*fs, dir)?;
         let tail_lock = lock_tail(&*fs, dir)?;
         let opened = Opened::read(&*fs, dir, from, OpenMode::ReadWrite, &|_| true)?;
-        // Nothing was changed so far, so a log that is refused stays as it was found.
+        // This is the first modification, so a rejected log is left untouched.
         opened.make_durable(&*fs, dir)?;
         let Opened { segments, payload, end, replay, mark: _ } = opened;
         let mark = match MarkFile::open(&*fs, dir) {
-            // A full disk must not keep a member from starting.
+            // The mark is optional, and a full disk must not prevent startup.
             Err(WalError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => None,
             other => Some(other?),
         };
@@ -89,17 +91,17 @@ impl Wal {
             written: 0,
             spare: SpareState::default(),
         };
-        // Everything up to the end was synced just now, so from here on it must be there.
+        // The whole log was just synced, so advance the mark to its end.
         wal.write_mark()?;
         Ok((wal, replay))
     }
 }
 
-/// Reads a log as [`Wal::open`] does, but changes nothing and takes no lock. What is reported as
-/// repaired is what opening it would remove.
+/// Reads a log like [`Wal::open`], but without locking or modifying it. `repaired` describes the
+/// torn tail that opening would remove.
 ///
 /// # Errors
-/// As [`Wal::open`].
+/// Same as [`Wal::open`].
 pub fn read(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -108,11 +110,11 @@ pub fn read(
     read_data_of(fs, dir, from, &|_| true)
 }
 
-/// Reads a log as [`read`] does, but leaves the data of entries empty that are not wanted, so that
-/// a long log does not fill the memory.
+/// Like [`read`], but drops the payloads of entries for which `wanted` returns false, to limit
+/// memory use on long logs.
 ///
 /// # Errors
-/// As [`Wal::open`].
+/// Same as [`Wal::open`].
 pub fn read_data_of(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -123,11 +125,11 @@ pub fn read_data_of(
     Ok(Opened::read(fs, dir, from, OpenMode::Read, wanted)?.replay)
 }
 
-/// Returns the committed snapshots that are recorded in the segments of a log, oldest first, to
-/// choose the one to start from. Changes nothing and takes no lock.
+/// Returns the committed snapshots recorded in a log, oldest first, so that the caller can choose a
+/// starting point. Does not lock or modify the log.
 ///
 /// # Errors
-/// If the log cannot be read, or is damaged.
+/// Fails if the log is unreadable or corrupt.
 pub fn snapshots(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<SnapshotMeta>, WalError> {
     check_there(fs, dir, None)?;
     let mark = Mark::read(fs, dir)?;
@@ -149,13 +151,13 @@ pub fn snapshots(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<SnapshotMeta>, W
         }
         Ok(())
     })?;
-    // A snapshot record counts when a hard state after it commits its index, as in etcd: a crash
-    // may have come between the two.
+    // As in etcd, a snapshot record is valid only if the hard state commits its index, because a
+    // crash may occur between the two writes.
     found.retain(|snapshot| snapshot.index <= commit);
     Ok(found)
 }
 
-/// A log that was read and found in order.
+/// A log that has been read and validated, but not yet repaired.
 struct Opened {
     segments: Vec<SegmentName>,
     payload: Vec<u8>,
@@ -176,13 +178,13 @@ impl Opened {
         let mark = Mark::read(fs, dir)?;
         let segments = segment::list(fs, dir)?;
         let no_segment = || WalError::NoSegment { dir: dir.to_owned(), index: from.index };
-        // Earlier segments are not read, so damage there does not keep a member from starting.
+        // Skip earlier segments, so that corruption in them does not prevent startup.
         let position = segment::position_of(&segments, from.index).ok_or_else(no_segment)?;
         let scan = Scan { fs, dir, segments: &segments[position..], mark, mode };
         let mut replayer = Replayer::new(from.clone(), wanted);
         let end = scan.run(&mut |record, place| replayer.record(record, place))?;
-        // Kept as bytes, since etcd refuses a log whose segments do not repeat them exactly.
-        let payload = replayer.metadata.take().expect("the head of a segment has metadata");
+        // Keep the raw bytes: etcd rejects a log whose segments have different metadata bytes.
+        let payload = replayer.metadata.take().expect("a segment header contains metadata");
         let metadata = record::decode_metadata(&payload).map_err(|error| WalError::Corrupt {
             path: end.path.clone(),
             offset: 0,
@@ -197,20 +199,20 @@ impl Opened {
         Ok(Self { segments, payload, end, mark, replay })
     }
 
-    /// Clears what is after the end, so that it is never read as records once others are written
-    /// before it, and makes the rest durable.
+    /// Zeroes any torn tail, so that it cannot be mistaken for records after later appends, and
+    /// makes the rest of the log durable.
     ///
-    /// A process that died may have left records in the page cache alone, or, after a failed
-    /// sync, in pages that the operating system believes to be on disk. So what is after the
-    /// synced mark is written again.
+    /// A crashed process may have left records only in the page cache. After a failed sync, the
+    /// kernel may even consider those pages clean. Everything after the synced mark is therefore
+    /// rewritten.
     fn make_durable(&self, fs: &dyn FileSystem, dir: &Path) -> Result<(), WalError> {
         let End { file, path, offset, leftover, .. } = &self.end;
         if let Some(leftover) = leftover {
             write_zeros(&**file, *offset, *leftover).context("clear the end of", path)?;
         }
-        // A mark in an earlier segment leaves nothing to do. Either the process died before it
-        // moved the mark here, and this segment has only its head, which was synced; or the machine
-        // died, and everything that was read came from the disk.
+        // A mark in an earlier segment needs no rewrite. Either the process crashed before moving
+        // the mark, and this segment has only its synced header, or the machine crashed, and all
+        // data was read from disk.
         let mark = self.mark.filter(|mark| mark.sequence == self.end.name.sequence);
         if let Some(mark) = mark {
             let mut window = vec![0; 256 * 1024];
@@ -219,14 +221,13 @@ impl Opened {
                 let count = (offset - at).min(window.len() as u64);
                 let part = &mut window[..count as usize];
                 file.read_exact_at(part, at).context("read", path)?;
-                // Writing what was read makes the pages dirty again, so that the sync below cannot
-                // pass over them.
+                // Rewriting the same bytes dirties the pages, so that the sync cannot skip them.
                 file.write_at(part, at).context("write", path)?;
                 at += count;
             }
         }
         file.sync_data().context("sync", path)?;
-        // The name of the last segment may be in memory only, too.
+        // The last segment's directory entry may not be durable either.
         fs.sync_dir(dir).context("sync", dir)
     }
 }
@@ -243,7 +244,7 @@ fn check_there(
     Err(WalError::NoSegment { dir: dir.to_owned(), index })
 }
 
-/// The locks of a log that is not open.
+/// Holds the directory and tail segment locks of a log that is not open.
 #[derive(Debug)]
 struct LogLock {
     _dir: Arc<dyn Lock>,
@@ -252,12 +253,13 @@ struct LogLock {
 
 impl Lock for LogLock {}
 
-/// Excludes quoin on the same machine, also while the directory has no segment.
+/// Locks the directory against other quoin processes on this machine, even if it has no segment.
 pub(crate) fn lock_dir(fs: &dyn FileSystem, dir: &Path) -> Result<Arc<dyn Lock>, WalError> {
     lock_in(fs, dir, dir).map(Arc::from)
 }
 
-/// Excludes etcd, which always holds the lock of the last segment, and quoin on other NFS clients.
+/// Locks the last segment against etcd, which always locks it, and against quoin on other NFS
+/// clients.
 fn lock_tail(fs: &dyn FileSystem, dir: &Path) -> Result<Box<dyn Lock>, WalError> {
     let no_segment = || WalError::NoSegment { dir: dir.to_owned(), index: Index::ZERO };
     let tail = segment::list(fs, dir)?.pop().ok_or_else(no_segment)?;

@@ -1,7 +1,7 @@
-//! Positions that identify the history of a log.
+//! Log positions that identify a log's history.
 //!
-//! Index and term do not identify a history: a log that was rolled back and written again reuses
-//! both. The running checksum does, because quoin and etcd only ever append to a log, and it covers
+//! Index and term do not identify a history: a log that was rolled back and rewritten reuses both.
+//! The running checksum does, because quoin and etcd only append to a log, and the checksum covers
 //! every record since the log was created.
 
 use std::path::Path;
@@ -16,19 +16,19 @@ use crate::record::Kind;
 use crate::scan::Scan;
 use crate::{Wal, WalError, segment};
 
-/// The end of a record, and the running checksum there.
+/// A record boundary in the log, with the running checksum at that point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     /// The sequence number of the segment.
     pub sequence: u64,
-    /// The offset in the segment.
+    /// The byte offset in the segment.
     pub offset: u64,
-    /// The checksum of all records before the offset, in all segments.
+    /// The running checksum of all preceding records, across all segments.
     pub checksum: u32,
 }
 
 impl Wal {
-    /// Returns the end of the last appended record. It is durable after the next sync.
+    /// Returns the position after the last appended record. It becomes durable with the next sync.
     #[must_use]
     pub fn position(&self) -> Position {
         Position {
@@ -38,11 +38,12 @@ impl Wal {
         }
     }
 
-    /// Appends the snapshot record of a state that the entries of this log did not produce.
-    /// `digest` identifies the state, so that logs of different states have different checksums.
+    /// Appends a snapshot record for a restored state, which this log's entries did not produce.
+    /// `digest` identifies that state, so that logs restored from different states have different
+    /// checksums.
     ///
     /// # Errors
-    /// If the log failed before.
+    /// Fails if an earlier write or sync failed.
     pub fn append_restored(
         &mut self,
         snapshot: &SnapshotMeta,
@@ -57,12 +58,13 @@ impl Wal {
     }
 }
 
-/// Returns the position of the last sync, if the synced mark records it. The log may be open.
+/// Returns the position of the last sync, if the synced mark records it. Safe to call while the log
+/// is open for writing.
 ///
 /// # Errors
-/// If the mark cannot be read.
+/// Fails if the mark file is unreadable.
 pub fn synced_position(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Position>, WalError> {
-    // A read that overlaps a write of the mark can be torn.
+    // Retry, because a read that races with a write of the mark can be torn.
     const ATTEMPTS: usize = 3;
     for _ in 0..ATTEMPTS {
         if let Some(Mark { sequence, offset, checksum: Some(checksum) }) = Mark::read(fs, dir)? {
@@ -72,11 +74,12 @@ pub fn synced_position(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Positio
     Ok(None)
 }
 
-/// Returns true if the log passes through `position` and does not replace an entry up to `index`
-/// after it. Changes nothing and takes no lock.
+/// Returns true if the log passes through `position` and no later record overwrites an entry at or
+/// before `index`. Does not lock or modify the log.
 ///
 /// # Errors
-/// If the segment of the position is missing, or the log from there on is corrupt or unreadable.
+/// Fails if the position's segment is missing, or the log from that segment on is corrupt or
+/// unreadable.
 pub fn continues(
     fs: &dyn FileSystem,
     dir: &Path,
@@ -95,7 +98,7 @@ pub fn continues(
         if place.offset < offset && place.path.as_os_str() == path.as_os_str() {
             found = Some(record.checksum);
         } else if record.kind == Kind::Entry {
-            // etcd's --force-new-cluster overwrites entries without a new term.
+            // etcd's `--force-new-cluster` overwrites entries without a new term.
             let entry = decode_entry(&Bytes::copy_from_slice(record.payload));
             is_replaced |= entry.map_err(|error| place.corrupt(error.0))?.index <= index;
         }

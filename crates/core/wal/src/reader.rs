@@ -1,14 +1,13 @@
-//! Reads the records of one segment, and says why it stopped.
+//! Reads the records of one segment and classifies the point at which reading stops.
 //!
-//! A stop is the end of the records, or bytes that a crash may have left there, or bytes that no
-//! crash explains. The reader tells these apart by what an interrupted write can leave: each
-//! sector of 512 bytes is on disk whole or not at all, and below it are zeros. So
+//! Reading stops at the end of the records, at a possibly torn record, or at corruption. The reader
+//! assumes that 512-byte sectors are written atomically and over zeros. Therefore:
 //!
-//! - a length word is intact or zero, because frames are aligned;
-//! - a record whose length word is there, but which is not intact, lacks at least one sector.
+//! - A length word is either intact or zero, because frames are aligned.
+//! - A torn record has at least one all-zero sector.
 //!
-//! Whether a crash is possible at all at that place (in the last segment, after what was synced)
-//! is for the caller to say.
+//! The caller decides whether a torn write is possible at that position, which must be in the last
+//! segment and after the last sync.
 
 use std::path::Path;
 
@@ -21,10 +20,10 @@ use crate::segment::ZEROS;
 
 const SECTOR: u64 = 512;
 
-/// How much is read at once, unless a record is longer.
+/// Size of the read buffer. It grows for longer records.
 const WINDOW: usize = ZEROS.len();
 
-/// What comes next in a segment.
+/// The result of reading the next frame of a segment.
 #[derive(Debug)]
 pub(crate) enum Step<'a> {
     /// An intact record.
@@ -33,14 +32,14 @@ pub(crate) enum Step<'a> {
     Stop(Stop),
 }
 
-/// Why there is no further record.
+/// The reason why no further record can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// Nothing is written here, although there may be something later.
+    /// The end of the file or a zero length word. Nonzero bytes may still follow.
     End,
-    /// A record that a crash may have left incomplete.
+    /// An invalid record that could be a torn write.
     Torn,
-    /// A record that no crash explains.
+    /// An invalid record that cannot be a torn write, with the reason.
     Damaged(&'static str),
 }
 
@@ -49,9 +48,9 @@ pub(crate) struct Reader<'a> {
     file: &'a dyn File,
     path: &'a Path,
     len: u64,
-    /// Where the next frame begins.
+    /// Offset of the next frame.
     offset: u64,
-    /// The running checksum. Unknown before the first record of the first segment that is read.
+    /// The running checksum, or `None` before the first record of the first segment read.
     checksum: Option<u32>,
     window: Vec<u8>,
     window_start: u64,
@@ -67,12 +66,12 @@ impl<'a> Reader<'a> {
         Ok(Self { file, path, len, offset: 0, checksum, window: Vec::new(), window_start: 0 })
     }
 
-    /// Begins at a frame in the middle of the segment.
+    /// Positions the reader at `offset`, which must be a frame boundary.
     pub(crate) fn starting_at(self, offset: u64) -> Self {
         Self { offset, ..self }
     }
 
-    /// Returns where the next frame begins, which is where the last intact one ends.
+    /// Returns the offset of the next frame, which is the end of the last intact one.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
@@ -81,14 +80,14 @@ impl<'a> Reader<'a> {
         self.checksum
     }
 
-    /// Returns the length of the file.
+    /// Returns the file size in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
     pub(crate) fn next(&mut self) -> Result<Step<'_>, WalError> {
         let rest = self.len.saturating_sub(self.offset);
-        // etcd cuts a full segment after its last record, so the file may end without a zero word.
+        // etcd truncates a full segment after its last record, so there may be no zero word.
         if rest < WORD as u64 {
             return Ok(Step::Stop(Stop::End));
         }
@@ -99,11 +98,10 @@ impl<'a> Reader<'a> {
             return Ok(Step::Stop(Stop::End));
         }
         let Some(size) = FrameSize::from_word(word) else {
-            return Ok(Step::Stop(Stop::Damaged("the length of a record is not one")));
+            return Ok(Step::Stop(Stop::Damaged("a record has an invalid length word")));
         };
-        // The length of a file and its bytes become durable apart, so a crash can leave a length
-        // word near the end of a file that is too short for its record. etcd takes that for a torn
-        // write, too.
+        // File size and file contents become durable independently, so a crash can leave a record
+        // that extends past the end of the file. etcd also treats this as a torn write.
         if size.body() > rest - WORD as u64 {
             return Ok(Step::Stop(Stop::Torn));
         }
@@ -121,22 +119,20 @@ impl<'a> Reader<'a> {
             let torn = has_empty_sector(body, start);
             return Ok(Step::Stop(if torn { Stop::Torn } else { Stop::Damaged(reason) }));
         }
-        // The offset moves only after all checks: where reading stops, the log ends and writing
-        // continues.
+        // Advance only after all checks pass: the writer resumes at the offset where reading stops.
         self.offset = start + size.body();
         let range = self.range(start, size.record as usize);
-        // Parsed a second time, because the first result borrowed the reader while it had to
-        // change.
+        // Parse again, because the first result borrowed the reader, which had to be mutated.
         let record = Record::parse(&self.window[range]).expect("the record was checked just now");
         self.checksum = Some(record.checksum);
         Ok(Step::Record(record))
     }
 
-    /// Returns bytes that are known to be within the file.
+    /// Returns `len` bytes at offset `start`. The caller must ensure that they are within the file.
     fn bytes(&mut self, start: u64, len: usize) -> Result<&[u8], WalError> {
         let window_end = self.window_start + self.window.len() as u64;
         if start < self.window_start || start + len as u64 > window_end {
-            // A whole window, so that small records do not cost a read each.
+            // Read a full window, to avoid one system call per small record.
             let rest = usize::try_from(self.len - start).unwrap_or(usize::MAX);
             self.window.clear();
             self.window.resize(len.max(WINDOW).min(rest), 0);
@@ -153,17 +149,17 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Checks everything about a frame's body.
+/// Validates a frame body: its padding, its record encoding and the running checksum.
 fn check(body: &[u8], size: FrameSize, checksum: Option<u32>) -> Result<(), &'static str> {
     let (record, padding) = body.split_at(size.record as usize);
     // No checksum covers the padding.
     if padding.iter().any(|byte| *byte != 0) {
-        return Err("the padding of a record is not empty");
+        return Err("a record has nonzero padding");
     }
     let record = Record::parse(record).map_err(|error| error.0)?;
     let expected = match (record.kind, checksum) {
-        // Reading may begin in the middle of a log, where the first record alone knows the sum of
-        // the segments before.
+        // When reading starts in the middle of the log, the segment's first record seeds the
+        // running checksum.
         (Kind::Checksum, None) => return Ok(()),
         (_, None) => return Err("the segment does not begin with a checksum"),
         (Kind::Checksum, Some(running)) => running,
@@ -172,7 +168,8 @@ fn check(body: &[u8], size: FrameSize, checksum: Option<u32>) -> Result<(), &'st
     if record.checksum == expected { Ok(()) } else { Err("a checksum does not match") }
 }
 
-/// Returns true if one of the sectors that the body lies in holds nothing of it but zeros.
+/// Returns true if the part of `body` in some sector is all zeros. `start` is the body's file
+/// offset.
 fn has_empty_sector(mut body: &[u8], start: u64) -> bool {
     let mut offset = start;
     while !body.is_empty() {
@@ -187,7 +184,7 @@ fn has_empty_sector(mut body: &[u8], start: u64) -> bool {
     false
 }
 
-/// Returns the offset after the last byte at or after `from` that is not zero, if there is one.
+/// Returns the offset just past the last nonzero byte in `from..len`, or `None` if all are zero.
 pub(crate) fn end_of_bytes(
     file: &dyn File,
     path: &Path,
@@ -197,8 +194,8 @@ pub(crate) fn end_of_bytes(
     let mut found = None;
     let mut offset = from;
     let mut window = vec![0; len.saturating_sub(from).min(WINDOW as u64) as usize];
-    // The search goes to the very end: the sectors of an interrupted write reach the disk in any
-    // order, so zeros do not prove that nothing follows them.
+    // Scan to the end: sectors of an interrupted write reach the disk in any order, so data may
+    // follow a run of zeros.
     while offset < len {
         let count = (len - offset).min(WINDOW as u64) as usize;
         let part = &mut window[..count];

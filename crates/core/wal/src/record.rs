@@ -1,5 +1,5 @@
-//! Records, and the payloads of those that are not entries. The tables are in the crate's
-//! description.
+//! Encodes and decodes WAL records and their non-entry payloads. The crate docs describe the
+//! format.
 
 use quoin_raft::{ConfState, Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 
@@ -8,10 +8,10 @@ use crate::entry;
 use crate::frame::FrameSize;
 use crate::wire::{self, DecodeError, Fields};
 
-/// The field of a snapshot record that identifies a restored state. etcd skips it.
+/// Field number of the restored state's digest in a snapshot record. etcd ignores the field.
 const DIGEST_FIELD: u8 = 15;
 
-/// What a record is about. The discriminants are etcd's.
+/// The type of a WAL record. The discriminants are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Metadata = 1,
@@ -21,7 +21,7 @@ pub(crate) enum Kind {
     Snapshot = 5,
 }
 
-/// A record as it was read.
+/// A parsed WAL record that borrows its payload.
 #[derive(Debug)]
 pub(crate) struct Record<'a> {
     pub(crate) kind: Kind,
@@ -30,7 +30,8 @@ pub(crate) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// The checksum covers the payload alone, so everything else is read strictly.
+    /// Parses a record. The checksum covers only the payload, so the other fields are validated
+    /// strictly.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let (mut kind, mut checksum, mut payload) = (0, None, None);
         let mut fields = Fields::new(bytes);
@@ -48,19 +49,19 @@ impl<'a> Record<'a> {
             3 => Kind::State,
             4 => Kind::Checksum,
             5 => Kind::Snapshot,
-            _ => return Err(DecodeError("a record is of an unknown kind")),
+            _ => return Err(DecodeError("a record has an unknown kind")),
         };
         if kind == Kind::Checksum && payload.is_some() {
             return Err(DecodeError("a checksum record has a payload"));
         }
-        // etcd writes the checksum always, even if it is 0, so a record without one is damaged.
+        // etcd always writes the checksum, even if it is 0, so a record without one is corrupt.
         let checksum = checksum.and_then(|checksum| u32::try_from(checksum).ok());
         let checksum = checksum.ok_or(DecodeError("a record has no checksum"))?;
         Ok(Self { kind, checksum, payload: payload.unwrap_or(&[]) })
     }
 }
 
-/// Turns what is appended into framed records in one buffer, with the running checksum.
+/// Encodes framed records into a buffer and maintains the running checksum.
 #[derive(Debug)]
 pub(crate) struct Encoder {
     pub(crate) buffer: Vec<u8>,
@@ -69,7 +70,7 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// Continues after bytes whose running checksum is given.
+    /// Creates an encoder that continues from the running checksum `checksum`.
     pub(crate) fn new(checksum: u32) -> Self {
         Self { buffer: Vec::new(), checksum, scratch: Vec::new() }
     }
@@ -115,11 +116,11 @@ impl Encoder {
         self.put_record(Kind::Snapshot, Some(&[]));
     }
 
-    /// Writes a record whose payload is the scratch bytes and then `payload`, or that has none.
+    /// Appends a record whose payload is `scratch` followed by `payload`. `None` means no payload
+    /// at all.
     fn put_record(&mut self, kind: Kind, payload: Option<&[u8]>) {
-        // The payload comes in two parts, so that the data of an entry is copied once, into the
-        // buffer. A checksum record adds nothing and repeats the sum so far, which links two
-        // segments.
+        // The two-part payload avoids copying entry data twice. A checksum record has no payload
+        // and repeats the running checksum, which chains consecutive segments.
         if let Some(payload) = payload {
             self.checksum = crc32c::crc32c_append(self.checksum, &self.scratch);
             self.checksum = crc32c::crc32c_append(self.checksum, payload);
@@ -140,8 +141,8 @@ impl Encoder {
             buffer.extend_from_slice(&self.scratch);
             buffer.extend_from_slice(payload);
         }
-        // A wrong length would make everything after it unreadable, so it must not reach the disk.
-        assert_eq!(buffer.len() - body, len, "the frame says how long the record is");
+        // A wrong length would make all later records unreadable, so it must never reach the disk.
+        assert_eq!(buffer.len() - body, len, "the frame length matches the record");
         buffer.resize(body + size.body() as usize, 0);
     }
 }
@@ -166,8 +167,8 @@ pub(crate) fn decode_metadata(payload: &[u8]) -> Result<Metadata, DecodeError> {
     Ok(metadata)
 }
 
-/// A hard state without a term, or with another field, is a different record whose kind was
-/// damaged: the checksum does not cover the kind.
+/// Decodes a hard state strictly. The checksum does not cover a record's kind, so a missing term or
+/// an unknown field indicates another record type with a corrupt kind.
 pub(crate) fn decode_state(payload: &[u8]) -> Result<HardState, DecodeError> {
     let mut state = HardState::default();
     let mut term = None;
@@ -187,8 +188,7 @@ pub(crate) fn decode_state(payload: &[u8]) -> Result<HardState, DecodeError> {
 fn put_snapshot_payload(buffer: &mut Vec<u8>, snapshot: &SnapshotMeta) {
     wire::put_field(buffer, 1, snapshot.index.0);
     wire::put_field(buffer, 2, snapshot.term.0);
-    // etcd leaves the members out of the empty snapshot of a new log, and refuses to write any
-    // other without them.
+    // etcd omits the `ConfState` from a new log's empty snapshot, and requires it in all others.
     if snapshot.index == Index::ZERO {
         return;
     }
@@ -223,13 +223,14 @@ fn decode_conf(message: &[u8]) -> Result<ConfState, DecodeError> {
         let nodes = match field {
             1 => &mut conf.voters,
             2 => &mut conf.learners,
-            // Fields of joint consensus. etcd changes one member at a time and never writes them.
-            3 | 4 => return Err(DecodeError("a snapshot is within a joint change of members")),
+            // These are joint consensus fields. etcd changes one member at a time and never writes
+            // them.
+            3 | 4 => return Err(DecodeError("a snapshot has a joint configuration")),
             _ => continue,
         };
         match value {
-            // Numbers may come one a field, as etcd writes them, or packed: a reader of protobuf
-            // must take both.
+            // etcd writes repeated fields unpacked, but protobuf decoders must also accept packed
+            // ones.
             wire::Value::Bytes(mut packed) => {
                 while !packed.is_empty() {
                     nodes.push(NodeId(wire::take_number(&mut packed)?));

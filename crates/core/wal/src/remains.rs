@@ -1,6 +1,7 @@
-//! What can still be read of a damaged log: whose it is, and who its cluster is.
+//! Extracts the owner's identity and the cluster membership from a corrupt log.
 //!
-//! Nothing here is good enough to go on with. It tells a member whom to ask for what it has lost.
+//! The result is not safe to restart Raft from. A member only uses it to find the peers from which
+//! it can rebuild its state.
 
 use std::path::Path;
 
@@ -14,35 +15,36 @@ use crate::record::{self, Kind, Record};
 use crate::segment::{self, SegmentName};
 use crate::{Metadata, WalError};
 
-/// The intact records of a damaged log, as far as they are of use.
+/// A summary of the readable records of a corrupt log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remains {
-    /// Whose log it is.
+    /// The member and cluster that own the log, if any metadata record is intact.
     pub metadata: Option<Metadata>,
-    /// Whether its segments are of different members.
+    /// Whether the segments belong to different members.
     pub is_mixed: bool,
-    /// The latest term that it names.
+    /// The highest term in any readable record.
     pub term: Term,
-    /// The highest commit index that it names.
+    /// The highest commit index in any readable hard state.
     pub commit: Index,
-    /// The highest index of an entry or a snapshot.
+    /// The highest index of any readable entry or snapshot.
     pub last: Index,
-    /// The changes of members, committed or not, in the order in which they were written.
+    /// The readable membership change entries, committed or not, in write order.
     pub conf_changes: Vec<Entry>,
 }
 
-/// Reads each segment up to its first damage. What cannot be read is passed over.
+/// Summarizes a corrupt log by reading each segment up to its first invalid record. Ignores I/O
+/// errors.
 #[must_use]
 pub fn remains(fs: &dyn FileSystem, dir: &Path) -> Remains {
     let mut found = Remains::default();
     for name in segment::list(fs, dir).unwrap_or_default() {
-        // What was read before an error counts, so there is nothing to do about one.
+        // Ignore errors: the records read before them are already in `found`.
         read(fs, dir, name, &mut found, |_| false).ok();
     }
     found
 }
 
-/// Returns whose log it is, from the first intact head of a segment.
+/// Returns the log's owner, from the first segment with an intact header.
 #[must_use]
 pub fn metadata(fs: &dyn FileSystem, dir: &Path) -> Option<Metadata> {
     segment::list(fs, dir).ok()?.into_iter().find_map(|name| {
@@ -62,7 +64,7 @@ fn read(
     let path = name.path(dir);
     let io = |source| WalError::Io { action: "open", path: path.clone(), source };
     let file = fs.open(&path, OpenMode::Read).map_err(io)?;
-    // Without the checksum of the segments before, which may be the damaged ones.
+    // Do not chain the checksum from earlier segments, which may be corrupt.
     let mut reader = Reader::new(&*file, &path, None)?;
     while !is_enough(found)
         && let Step::Record(record) = reader.next()?

@@ -1,12 +1,12 @@
-//! Folds the records of a log into what a node starts from.
+//! Folds the records of a log into the Raft state from which a node restarts.
 //!
-//! An entry replaces the log from its index on, also when that index is at or before the
-//! snapshot to start from: whatever came after it is gone, and must not reappear.
+//! An entry overwrites the log from its index on. This also holds at or before the starting
+//! snapshot's index: all later entries are discarded and must not reappear.
 //!
-//! A snapshot record says that the log may begin after its index. If the log then has another entry
-//! at that index, or does not reach it, the record is the install of a leader's snapshot, and the
-//! log begins again there. Such a record counts only once it is committed: the crash may have come
-//! before the install was complete.
+//! A snapshot record marks an index after which replay may start. If the log has a different entry
+//! at that index, or is shorter, the record is the install of a leader's snapshot and resets the
+//! log. Such a record takes effect only once it is committed, because a crash may have interrupted
+//! the install.
 
 use std::path::Path;
 
@@ -18,23 +18,23 @@ use crate::error::WalError;
 use crate::record::{self, Kind, Record};
 use crate::{Metadata, Replay};
 
-/// What was read so far.
+/// Accumulates the hard state, entries and snapshots while a log is scanned.
 pub(crate) struct Replayer<'a> {
     from: SnapshotMeta,
-    /// Whose data is kept.
+    /// Selects the entries whose payloads are kept.
     wanted: &'a dyn Fn(&Entry) -> bool,
-    /// The payload as written, which is carried on byte for byte.
+    /// The raw metadata payload, which new segments repeat byte for byte.
     pub(crate) metadata: Option<Vec<u8>>,
     hard_state: HardState,
     entries: Vec<Entry>,
     snapshots: Vec<SnapshotMeta>,
-    /// The term of the log's entry at the index to start from, if it has one.
+    /// The log's term at the starting snapshot's index, if known.
     term_at_start: Option<Term>,
-    /// A snapshot record agreed with the one to start from.
+    /// Whether the log has a snapshot record that matches the starting snapshot.
     confirmed: bool,
 }
 
-/// Where a record comes from, for errors.
+/// The file and offset of a record, for error messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place<'a> {
     pub(crate) path: &'a Path,
@@ -49,7 +49,7 @@ impl Place<'_> {
 
 impl<'a> Replayer<'a> {
     pub(crate) fn new(from: SnapshotMeta, wanted: &'a dyn Fn(&Entry) -> bool) -> Self {
-        // Every log contains the empty state that it began with.
+        // Every log starts from the empty state at index 0.
         let confirmed = from.index == Index::ZERO;
         Self {
             from,
@@ -70,7 +70,7 @@ impl<'a> Replayer<'a> {
                 // A segment copied from another member would pass every other check.
                 let metadata = self.metadata.get_or_insert_with(|| record.payload.to_owned());
                 if metadata != record.payload {
-                    return Err(place.corrupt("the segments are of different members"));
+                    return Err(place.corrupt("the segments belong to different members"));
                 }
             }
             Kind::State => {
@@ -93,8 +93,7 @@ impl<'a> Replayer<'a> {
         if entry.index == Index::ZERO || entry.term == Term::ZERO {
             return Err(place.corrupt("an entry has no index or no term"));
         }
-        // It replaced the log from before the start, so all that was collected after the start is
-        // gone.
+        // This entry overwrites the log at or before the start, so discard all collected entries.
         if entry.index <= self.from.index {
             self.entries.clear();
             self.term_at_start = (entry.index == self.from.index).then_some(entry.term);
@@ -104,7 +103,8 @@ impl<'a> Replayer<'a> {
         if position > self.entries.len() as u64 {
             let last = self.last();
             if self.snapshots.iter().any(|snapshot| snapshot.index > last) {
-                // It follows that snapshot. Whether that one counts is not known yet.
+                // The entry follows a later snapshot. `finish` checks whether that one is
+                // committed.
                 return Ok(());
             }
             return Err(WalError::EntryGap {
@@ -126,8 +126,8 @@ impl<'a> Replayer<'a> {
         if snapshot.index == self.from.index {
             self.check_term(snapshot.term)?;
             self.confirmed = true;
-            // The log had another entry here: the leader's snapshot replaced it, with all that
-            // followed.
+            // The log had a conflicting entry here, so the leader's snapshot replaced it and all
+            // later entries.
             if self.term_at_start.is_some_and(|term| term != snapshot.term) {
                 self.entries.clear();
             }
@@ -149,19 +149,18 @@ impl<'a> Replayer<'a> {
         self.from.index + self.entries.len() as u64
     }
 
-    /// Checks that the parts fit together. The caller fills in what was repaired.
+    /// Validates the accumulated state and returns it. The caller fills in `repaired`.
     pub(crate) fn finish(mut self, metadata: Metadata) -> Result<Replay, WalError> {
         self.check_start()?;
-        // A new commit index alone is written without a sync, so a power cut can leave one that is
-        // older than the snapshot.
+        // A commit-only update is not synced, so after a power loss the commit index can be behind
+        // the snapshot.
         self.hard_state.commit = self.hard_state.commit.max(self.from.index);
         let commit = self.hard_state.commit;
-        // A snapshot whose install was interrupted by a crash has replaced nothing, so it must be
-        // gone before the next check.
+        // Drop uncommitted snapshots before the next check: an interrupted install replaced
+        // nothing.
         self.snapshots.retain(|snapshot| snapshot.index <= commit);
         self.check_not_replaced()?;
-        // Terms are checked last, because entries that a later record replaced may have been of any
-        // term.
+        // Check terms only now, because overwritten entries may have had any term.
         self.check_terms()?;
         if commit > self.last() {
             return Err(WalError::CommitBeyondLog { commit, last: self.last() });
@@ -175,8 +174,8 @@ impl<'a> Replayer<'a> {
         })
     }
 
-    /// Checks that the log names the snapshot to start from: by a record, or by holding its entry.
-    /// Whatever lies beside the log and is not named by it was not taken by consensus.
+    /// Checks that the log contains the starting snapshot's record or its last entry. A state that
+    /// the log does not reference was never accepted by Raft.
     fn check_start(&self) -> Result<(), WalError> {
         if self.confirmed {
             return Ok(());
@@ -187,7 +186,7 @@ impl<'a> Replayer<'a> {
         }
     }
 
-    /// Checks that no committed snapshot after the one to start from has replaced the log.
+    /// Checks that no committed snapshot after the starting snapshot has replaced the log.
     fn check_not_replaced(&self) -> Result<(), WalError> {
         let from = self.from.index;
         for snapshot in &self.snapshots {

@@ -1,8 +1,9 @@
-//! Reads every intact record of a corrupt log, also after the corruption.
+//! Reads every intact record of a corrupt log, including those after the corruption.
 //!
-//! The checksum of a record continues that of the record before it. Reading resumes at the next
-//! aligned frame, and a record counts only if it matches the checksum that its predecessor stored
-//! or should have stored. If the predecessor is destroyed, the first record after it is lost too.
+//! Each record's checksum continues its predecessor's. After corruption, reading resumes at the
+//! next aligned frame. A record is accepted only if it chains from the checksum that its
+//! predecessor stored or should have stored. If the predecessor is destroyed, the first record
+//! after it is lost too.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -18,30 +19,31 @@ use crate::frame::{FrameSize, WORD};
 use crate::record::{self, Kind, Record};
 use crate::{segment, wire};
 
-/// The unit in which a disk fails to read.
+/// The granularity of disk read errors.
 const SECTOR: usize = 512;
-/// Bytes of a frame before the checksum: the length word, the kind and the tag of the checksum.
+/// Offset of the checksum in a frame: after the length word, the kind field and the checksum's tag.
 const CHECKSUM_AT: usize = WORD + 3;
-/// Where the payload of a record begins, after two varints of 1 to 5 bytes.
+/// Possible offsets of the payload in a record, which follows two varints of 1 to 5 bytes each.
 const PAYLOAD_AT: RangeInclusive<usize> = 6..=14;
 
-/// The records of a log that may have gaps.
+/// The records recovered from a corrupt log. The entries may have gaps.
 #[derive(Clone, Debug, Default)]
 pub struct SalvagedLog {
-    /// The intact entries that no later entry replaced, committed or not.
+    /// The intact entries, committed or not, that no later entry overwrote.
     pub entries: BTreeMap<Index, Entry>,
-    /// The data of entries that decode but fail their checksum. Any of it may be wrong.
+    /// The payloads of entries that decode but fail their checksum. Any byte may be wrong.
     pub unverified: BTreeMap<Index, Bytes>,
-    /// The intact snapshot records, in the order in which they were written.
+    /// The intact snapshot records, in write order.
     pub snapshots: Vec<SnapshotMeta>,
     /// The highest commit index in an intact record.
     pub commit: Index,
 }
 
-/// Reads what is intact in a log. A missing directory has no records. Changes nothing.
+/// Recovers the intact records of a log without modifying it. A missing directory yields no
+/// records.
 ///
 /// # Errors
-/// If a file cannot be read for another reason than corruption, such as its permissions.
+/// Fails if a file is unreadable for a reason other than corruption, such as permissions.
 pub fn salvage(fs: &dyn FileSystem, dir: &Path) -> Result<SalvagedLog, WalError> {
     let mut log = SalvagedLog::default();
     if !fs.exists(dir).context("look for", dir)? {
@@ -57,7 +59,7 @@ pub fn salvage(fs: &dyn FileSystem, dir: &Path) -> Result<SalvagedLog, WalError>
     Ok(log)
 }
 
-/// Reads a file, with zeros for the sectors that cannot be read.
+/// Reads a whole file, substituting zeros for unreadable sectors.
 fn read_sectors(fs: &dyn FileSystem, path: &Path) -> Result<Vec<u8>, WalError> {
     let file = fs.open(path, OpenMode::Read).context("open", path)?;
     let mut bytes = vec![0; file.len().context("read the length of", path)? as usize];
@@ -71,7 +73,7 @@ fn read_sectors(fs: &dyn FileSystem, path: &Path) -> Result<Vec<u8>, WalError> {
 
 impl SalvagedLog {
     fn scan(&mut self, bytes: &[u8]) {
-        // The running checksum. After a corrupt record there are several candidates for it.
+        // Candidates for the running checksum. There are several after a corrupt record.
         let mut running: Vec<u32> = Vec::new();
         let (mut at, mut follows_record) = (0, true);
         while at + WORD <= bytes.len() {
@@ -100,8 +102,9 @@ impl SalvagedLog {
     fn add(&mut self, record: &Record<'_>) {
         match record.kind {
             Kind::Entry => {
-                // No checksum covers the kind, so this may be a hard state. That has no entry
-                // above the commit index with data, and must not replace one.
+                // The kind is not checksummed, so this could be a hard state with a corrupt kind.
+                // That would decode as an empty entry at or below the commit index, and must not
+                // overwrite a real entry.
                 let is_new = |entry: &Entry| entry.index > self.commit || !entry.data.is_empty();
                 if let Some(entry) = entry_of(record).filter(is_new) {
                     self.entries.split_off(&entry.index);
@@ -114,7 +117,7 @@ impl SalvagedLog {
             }
             Kind::Snapshot => {
                 let Ok(snapshot) = record::decode_snapshot(record.payload) else { return };
-                // A leader's snapshot replaces a log that has another entry at its index.
+                // A leader's snapshot replaces a log that has a conflicting entry at its index.
                 if self.entries.get(&snapshot.index).is_some_and(|it| it.term != snapshot.term) {
                     self.entries.clear();
                 }
@@ -130,7 +133,8 @@ fn entry_of(record: &Record<'_>) -> Option<Entry> {
     decode_entry(&payload).ok()
 }
 
-/// The well-formed record at the start of `bytes`, and the length of its frame.
+/// Parses the frame at the start of `bytes`, without verifying its checksum. Returns the record and
+/// the frame length.
 fn frame(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
     let (word, body) = bytes.split_first_chunk()?;
     let size = FrameSize::from_word(u64::from_le_bytes(*word))?;
@@ -138,8 +142,8 @@ fn frame(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
     Some((record, WORD + size.body() as usize))
 }
 
-/// The candidates for the running checksum after a frame that is not well-formed: the stored one,
-/// and the one computed from `before` for each offset at which the payload can begin.
+/// Returns the candidates for the running checksum after a malformed frame: the stored checksum,
+/// and one computed from `before` for each possible payload offset.
 fn checksums_after(frame: &[u8], before: Option<u32>) -> Vec<u32> {
     let record = || {
         let (word, body) = frame.split_first_chunk()?;
@@ -150,7 +154,7 @@ fn checksums_after(frame: &[u8], before: Option<u32>) -> Vec<u32> {
     stored_checksum(frame).into_iter().chain(computed).collect()
 }
 
-/// The checksum field of a frame that is not well-formed.
+/// Reads the checksum field of a malformed frame from its fixed offset.
 fn stored_checksum(frame: &[u8]) -> Option<u32> {
     wire::take_number(&mut frame.get(CHECKSUM_AT..)?).ok()?.try_into().ok()
 }

@@ -1,19 +1,18 @@
-//! Reads a log from a segment on, and decides at its end what is a crash and what is damage.
+//! Scans a log from a given segment to its end, and distinguishes torn writes from corruption.
 //!
-//! What a crash can leave, for any subset of the sectors written since the last sync:
+//! A crash may persist any subset of the sectors written since the last sync. Therefore:
 //!
-//! - Segments before the last one are complete, and so is the head of the last one: both were
-//!   synced before the last one got its name. Anything unreadable there is damage.
-//! - So it is before the synced mark, if there is one.
-//! - After that, the first record that cannot be read ends the log. It may be unwritten or torn;
-//!   what follows it, be it zeros, pieces or intact records, was written in the same unsynced
-//!   stretch, and goes with it. It is damage only if it is complete, as an incomplete write
-//!   never is.
+//! - An invalid record before the last segment, or in the last segment's header, is corruption:
+//!   both were synced before the last segment got its name.
+//! - An invalid record before the synced mark is corruption.
+//! - Otherwise, the first unwritten or torn record terminates the log. All later bytes, even intact
+//!   records, belong to the same unsynced writes and are dropped. An invalid record that is fully
+//!   written cannot be torn, so it is corruption.
 //!
-//! So a log that was written as [`crate::Wal`] or etcd write it always opens after a crash. Not
-//! detected is damage after the synced mark that looks like a torn write: a sector that became
-//! zero, or a length that points past the file. Without a mark that is all of the last segment
-//! but its head.
+//! A log written by [`crate::Wal`] or etcd therefore always opens after a crash. Corruption after
+//! the synced mark goes undetected if it looks like a torn write: a zeroed sector, or a length that
+//! points past the end of the file. Without a mark, this applies to the whole last segment except
+//! its header.
 
 use std::path::{Path, PathBuf};
 
@@ -26,56 +25,56 @@ use crate::record::{Kind, Record};
 use crate::replay::Place;
 use crate::segment::SegmentName;
 
-const SHORTER_THAN_MARK: &str = "a record that was synced is not there";
+const SHORTER_THAN_MARK: &str = "a synced record is missing";
 
 impl WalError {
-    /// Returns true if the log is readable, but shorter than its synced mark. It was truncated or
-    /// replaced by an older one.
+    /// Returns true if the log is readable but shorter than its synced mark, because it was
+    /// truncated or replaced by an older copy.
     #[must_use]
     pub fn is_shorter_than_mark(&self) -> bool {
         matches!(self, Self::Corrupt { reason, .. } if *reason == SHORTER_THAN_MARK)
     }
 }
 
-/// The end of a log.
+/// The last segment of a scanned log, and the position at which appending resumes.
 #[derive(Debug)]
 pub(crate) struct End {
-    /// The last segment.
+    /// Name of the last segment.
     pub(crate) name: SegmentName,
     pub(crate) path: PathBuf,
     pub(crate) file: Box<dyn File>,
-    /// The length of its file.
+    /// File size of the last segment.
     pub(crate) len: u64,
-    /// Where its last intact record ends.
+    /// Offset just past the last intact record.
     pub(crate) offset: u64,
-    /// Where the last byte that is not zero ends, if that is after `offset`.
+    /// Offset just past the last nonzero byte, if there is one after `offset`.
     pub(crate) leftover: Option<u64>,
-    /// The running checksum.
+    /// The running checksum at `offset`.
     pub(crate) checksum: u32,
 }
 
-/// A log to read: its segments from the first to read to the last, and its mark.
+/// The inputs of a log scan: the segments to read, through the last one, and the synced mark.
 ///
-/// The mark must have been read before, so that it cannot be ahead of what is read of a log
-/// that another process is writing.
+/// Read the mark before the segments, so that it cannot be ahead of them if another process is
+/// writing the log.
 #[derive(Debug)]
 pub(crate) struct Scan<'a> {
     pub(crate) fs: &'a dyn FileSystem,
     pub(crate) dir: &'a Path,
     pub(crate) segments: &'a [SegmentName],
     pub(crate) mark: Option<Mark>,
-    /// How to open the last segment.
+    /// The open mode for the last segment.
     pub(crate) mode: OpenMode,
 }
 
 type Visit<'a> = dyn FnMut(&Record<'_>, Place<'_>) -> Result<(), WalError> + 'a;
 
 impl Scan<'_> {
-    /// Passes every intact record to `visit`, and returns where the log ends.
+    /// Passes every intact record to `visit`, and returns the end of the log.
     pub(crate) fn run(&self, visit: &mut Visit<'_>) -> Result<End, WalError> {
         self.check_sequence()?;
         let (last, earlier) = self.segments.split_last().expect("there is a segment to read");
-        // The first segment of all begins with the checksum of nothing.
+        // The running checksum is 0 at the start of segment 0, and unknown for later segments.
         let mut checksum = (self.segments[0].sequence == 0).then_some(0);
         for name in earlier {
             let path = name.path(self.dir);
@@ -94,7 +93,7 @@ impl Scan<'_> {
         }
         let (offset, len) = (read.reader.offset(), read.reader.len());
         let leftover = reader::end_of_bytes(&*file, &path, offset, len)?;
-        let checksum = read.reader.checksum().expect("the head of a segment has a checksum");
+        let checksum = read.reader.checksum().expect("a segment header contains a checksum");
         Ok(End { name: *last, len, offset, leftover, checksum, path, file })
     }
 
@@ -106,8 +105,8 @@ impl Scan<'_> {
             }
         }
         match (self.mark, self.segments.last()) {
-            // The mark moves on only after the next segment has its name for good, so that segment
-            // was there and was removed.
+            // The mark only advances to a segment whose name is durable, so that segment existed
+            // and was removed.
             (Some(mark), Some(last)) if mark.sequence > last.sequence => {
                 Err(missing(mark.sequence))
             }
@@ -117,26 +116,26 @@ impl Scan<'_> {
 
     fn damage_at_end(&self, read: &SegmentRead<'_>) -> Option<&'static str> {
         if !read.has_head {
-            return Some("the head of the segment is incomplete");
+            return Some("the segment header is incomplete");
         }
         if let Stop::Damaged(reason) = read.stop {
             return Some(reason);
         }
         let last = self.segments.last()?;
-        // The log ended as after a crash. Only the mark can tell that this record was synced
-        // before.
+        // The end looks like a clean end or a torn write. Only the mark can show that synced
+        // records are missing.
         let mark = self.mark.filter(|mark| mark.sequence == last.sequence)?;
         (read.reader.offset() < mark.offset).then_some(SHORTER_THAN_MARK)
     }
 }
 
-/// A segment after its last intact record was read.
+/// The state after reading a segment up to its last intact record.
 struct SegmentRead<'a> {
     reader: Reader<'a>,
     file: &'a dyn File,
     path: &'a Path,
     stop: Stop,
-    /// The checksum and the metadata that every segment begins with were there.
+    /// Whether the segment had its header: the checksum and metadata records.
     has_head: bool,
 }
 
@@ -152,8 +151,8 @@ fn read_segment<'a>(
         let place = Place { path, offset: reader.offset() };
         match reader.next()? {
             Step::Record(record) => {
-                // A reader that comes from the segment before could continue, but no log could be
-                // read from this segment on, once the earlier ones are removed.
+                // The scan could continue from the previous segment's checksum, but this segment
+                // would become unreadable once the earlier ones are released.
                 if place.offset == 0 && record.kind != Kind::Checksum {
                     return Err(place.corrupt("the segment does not begin with a checksum"));
                 }
@@ -170,13 +169,14 @@ impl SegmentRead<'_> {
         Place { path: self.path, offset: self.reader.offset() }
     }
 
-    /// For a segment that others follow.
+    /// Checks a segment that is not the last, and so must be complete. Returns the reason if it is
+    /// corrupt.
     fn damage_before_end(&self) -> Result<Option<&'static str>, WalError> {
         let (offset, len) = (self.reader.offset(), self.reader.len());
         Ok(match self.stop {
             Stop::Damaged(reason) => Some(reason),
             Stop::Torn => Some("a record is incomplete, and another segment follows"),
-            Stop::End if !self.has_head => Some("the head of the segment is incomplete"),
+            Stop::End if !self.has_head => Some("the segment header is incomplete"),
             Stop::End => reader::end_of_bytes(self.file, self.path, offset, len)?
                 .map(|_| "a record is missing, and others follow"),
         })

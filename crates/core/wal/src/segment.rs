@@ -1,9 +1,9 @@
-//! Segments: their names, which of them to read, and the one that is written to.
+//! Segment naming and selection, and the tail segment that receives writes.
 //!
-//! A segment is called `<sequence>-<first index>.wal`, both as 16 hexadecimal digits. Sequence
-//! numbers have no gaps. The first index is that of the first entry that may follow in this
-//! segment, given the log when it was cut; entries after an index are therefore all found from
-//! the last segment on whose first index is not greater.
+//! A segment is named `<sequence>-<first index>.wal`, both as 16 hexadecimal digits. Sequence
+//! numbers are contiguous. The first index is the log's next index at the time when the segment was
+//! created. To read the entries after an index, start at the last segment whose first index is not
+//! greater than that index.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use quoin_vfs::{File, FileSystem};
 
 use crate::error::{Context, WalError};
 
-/// The name of a segment.
+/// A parsed segment file name: its sequence number and first index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SegmentName {
     pub(crate) sequence: u64,
@@ -38,8 +38,7 @@ impl fmt::Display for SegmentName {
 }
 
 fn parse_hex(digits: &str) -> Option<u64> {
-    // Stricter than `from_str_radix`, which takes capitals and a sign: a file that etcd would not
-    // have named so is no segment.
+    // Accept only etcd's exact format. `from_str_radix` would also accept uppercase and a sign.
     let valid = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     if digits.len() != 16 || !digits.bytes().all(valid) {
         return None;
@@ -47,7 +46,7 @@ fn parse_hex(digits: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-/// Returns the segments in a directory, oldest first. Other files are none of our business.
+/// Lists the segments in `dir`, oldest first. Other files are ignored.
 pub(crate) fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
     let names = fs.list(dir).context("list", dir)?;
     let mut segments: Vec<_> = names.iter().filter_map(|name| SegmentName::parse(name)).collect();
@@ -55,39 +54,40 @@ pub(crate) fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<SegmentName>, 
     Ok(segments)
 }
 
-/// Returns the position of the segment to read from for entries after `index`.
+/// Returns the position in `segments` at which to start reading the entries after `index`.
 pub(crate) fn position_of(segments: &[SegmentName], index: Index) -> Option<usize> {
-    // The search begins at the end, because first indexes can go down: a leader may have replaced
-    // entries just before a cut.
+    // Search from the end, because first indexes can decrease if a leader overwrote entries just
+    // before a rotation.
     segments.iter().rposition(|segment| segment.first <= index)
 }
 
-/// The file that records are written to. Everything after its end is zeros.
+/// The segment that receives new records. All bytes after `end` are zero.
 ///
-/// Records are written over zeros that are synced already, so that syncing them changes neither
-/// the length of the file nor where its blocks are: the file system has nothing to journal. It
-/// also means that whatever a crash leaves of a write, the rest is zeros.
+/// Records overwrite zeros that are already synced, so syncing them changes neither the file size
+/// nor the block map, and the file system has no metadata to journal. It also guarantees that the
+/// unwritten parts of a torn write are zeros.
 #[derive(Debug)]
 pub(crate) struct Tail {
     pub(crate) path: PathBuf,
     pub(crate) file: Box<dyn File>,
-    /// Where the next record goes.
+    /// Offset of the next record.
     pub(crate) end: u64,
-    /// The length of the file.
+    /// The zero-filled file size.
     pub(crate) zeroed: u64,
 }
 
-/// How a tail grows ahead of its records.
+/// Preallocation settings for the tail segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Growth {
-    /// Where the segment is full.
+    /// The size at which a segment is full.
     pub(crate) segment_bytes: u64,
-    /// How much is filled with zeros at a time.
+    /// Number of bytes to zero-fill at a time.
     pub(crate) fill_bytes: u64,
 }
 
 impl Tail {
-    /// Writes at the end. Nothing is durable before the file is synced.
+    /// Appends `bytes`, extending the file first if needed. The bytes are not durable until the
+    /// next sync.
     pub(crate) fn write(&mut self, bytes: &[u8], growth: Growth) -> Result<(), WalError> {
         let end = self.end.saturating_add(bytes.len() as u64);
         if end > self.zeroed {
@@ -99,12 +99,11 @@ impl Tail {
     }
 
     fn grow(&mut self, needed: u64, growth: Growth) -> Result<(), WalError> {
-        // A full segment needs no more zeros: the next record goes into the next segment.
+        // Do not preallocate beyond the segment size: later records go to the next segment.
         let ahead = self.zeroed.saturating_add(growth.fill_bytes).min(growth.segment_bytes);
         let target = ahead.max(needed).next_multiple_of(PAGE);
         write_zeros(&*self.file, self.zeroed, target).context("extend", &self.path)?;
-        // This makes the new length and the new blocks durable, so that later syncs carry data
-        // alone.
+        // Sync the new size and blocks now, so that later syncs only write data.
         self.file.sync_data().context("sync", &self.path)?;
         self.zeroed = target;
         Ok(())
@@ -113,10 +112,10 @@ impl Tail {
 
 const PAGE: u64 = 4096;
 
-/// As many zeros as are written or compared at once.
+/// A shared buffer for writing zeros and comparing against them.
 pub(crate) static ZEROS: [u8; 256 * 1024] = [0; 256 * 1024];
 
-/// Writes zeros from one offset to another.
+/// Fills the byte range `from..to` with zeros.
 pub(crate) fn write_zeros(file: &dyn File, from: u64, to: u64) -> std::io::Result<()> {
     let mut offset = from;
     while offset < to {
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn names_round_trip_and_nothing_else_is_a_segment() {
+    fn names_round_trip_and_other_files_are_ignored() {
         for name in [name(0, 0), name(0x1f, 0xabc), name(u64::MAX, u64::MAX)] {
             assert_eq!(SegmentName::parse(&name.to_string()), Some(name));
         }
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_begins_at_the_last_segment_that_can_hold_the_next_entry() {
+    fn reading_starts_at_the_last_segment_that_covers_the_index() {
         let segments = [name(0, 0), name(1, 10), name(2, 8), name(3, 20)];
         let positions = [(0, 0), (7, 0), (8, 2), (10, 2), (19, 2), (20, 3), (99, 3)];
         for (index, position) in positions {

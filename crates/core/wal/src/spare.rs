@@ -1,7 +1,7 @@
-//! The next segment, filled with zeros ahead of time.
+//! Preallocates the next segment by zero-filling it in the background.
 //!
-//! The log has no threads. It hands out a job; a caller that has a thread runs it and brings back
-//! the result.
+//! The log has no threads. It returns a job, which the caller runs on another thread before passing
+//! the result back.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use quoin_vfs::{File, FileSystem, Lock};
 use crate::error::{Context, WalError};
 use crate::segment::write_zeros;
 
-/// The name of a segment that is not part of the log yet. etcd ignores files that end so.
+/// File name of the preallocated segment. etcd ignores `.tmp` files.
 const FILE_NAME: &str = "spare.tmp";
 
-/// How much is written between two syncs. The log's own syncs wait behind it: 2 ms on a disk that
-/// writes 500 MB a second.
+/// Bytes written between syncs. The log's own syncs can queue behind this much I/O: 2 ms at 500
+/// MB/s.
 const SYNC_BYTES: u64 = 1024 * 1024;
 
-/// Ties a job and its result to the log that wants them. It holds the lock of the directory, so
-/// that no other log can be opened while the job may still write there.
+/// Ties a preallocation job and its result to their log. It holds the directory lock, so that the
+/// log cannot be reopened while the job may still write there.
 #[derive(Debug)]
 pub(crate) struct Token {
     pub(crate) _lock: Arc<dyn Lock>,
 }
 
-/// Work for another thread: preparing the next segment.
+/// A background job that preallocates the next segment.
 #[derive(Debug)]
 pub struct SpareJob {
     pub(crate) fs: Arc<dyn FileSystem>,
@@ -34,7 +34,7 @@ pub struct SpareJob {
     pub(crate) token: Arc<Token>,
 }
 
-/// A prepared segment, to be given to [`Wal::install_spare`](crate::Wal::install_spare).
+/// A preallocated segment, to be passed to [`Wal::install_spare`](crate::Wal::install_spare).
 #[derive(Debug)]
 pub struct Spare {
     pub(crate) path: PathBuf,
@@ -44,14 +44,14 @@ pub struct Spare {
 }
 
 impl SpareJob {
-    /// Writes the zeros and syncs them. Takes as long as writing a segment does.
+    /// Zero-fills and syncs a full segment. Blocks for as long as writing a segment takes.
     ///
     /// # Errors
-    /// If the file system fails, for example because it is full. The log can go on: it makes its
-    /// next segment itself, and hands out another job later.
+    /// Fails on an I/O error, such as a full disk. The log is unaffected: it creates the next
+    /// segment on demand and issues another job later.
     pub fn run(self) -> Result<Spare, WalError> {
         let path = self.dir.join(FILE_NAME);
-        // An old spare is emptied, not used again: how much of it is zeros on disk is unknown.
+        // Truncate any old spare file, because it is unknown how much of it is durably zeroed.
         let file = self.fs.create(&path).context("create", &path)?;
         let mut offset = 0;
         while offset < self.bytes {

@@ -1,11 +1,11 @@
-//! Reads the committed entries of a log while another thread or process writes it.
+//! Follows the committed entries of a log while another thread or process writes it.
 //!
 //! Invariants:
-//! - Entries are returned in order, without gaps, and only when they are known to be committed.
-//!   An entry that a later leader replaces is never returned.
-//! - No file is written, locked or kept open, so the writer never waits for a tailer.
+//! - Entries are returned in order, without gaps, and only once they are known to be committed. An
+//!   entry that a later leader overwrites is never returned.
+//! - The tailer never writes, locks or keeps open any file, so it never blocks the writer.
 //!
-//! Not here: keeping segments until they are read ([`Wal::keep_segments`](crate::Wal)).
+//! See [`Wal::keep_segments`](crate::Wal) for retaining segments until they are read.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -22,53 +22,53 @@ use crate::record::{self, Kind, Record};
 use crate::segment::{self, SegmentName};
 use crate::wire::DecodeError;
 
-/// Bytes of a segment that are read ahead at a time.
+/// Approximate number of bytes read from a segment per batch.
 const READ_AHEAD_BYTES: u64 = 1 << 20;
-/// Bytes of entries that may wait in memory for the record that commits them.
+/// Memory limit for entries that are buffered until a record commits them.
 const UNCOMMITTED_BYTES_MAX: usize = 512 << 20;
 
-/// A reader at some place in a growing log.
+/// A cursor that returns the committed entries of a log as it grows.
 #[derive(Debug)]
 pub struct Tailer {
     dir: PathBuf,
     segment: SegmentName,
-    /// Where the next record begins.
+    /// The position of the next record.
     next: Position,
-    /// Where the record before it begins, if that is in this segment.
+    /// The position of the previous record, if it is in the current segment.
     previous: Option<Position>,
     metadata: Option<Metadata>,
-    /// The index that the tailer was opened after.
+    /// The index after which the tailer started reading.
     start: Index,
-    /// The last entry returned.
+    /// Index of the last entry returned.
     returned: Index,
     commit: Index,
-    /// The entries after `returned` that were read.
+    /// Entries after `returned` that have been read but not yet returned.
     pending: VecDeque<TailedEntry>,
     pending_bytes: usize,
 }
 
-/// A committed entry.
+/// A committed entry, with the log's running checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailedEntry {
     /// The entry.
     pub entry: Entry,
-    /// The checksum of the whole log up to this entry. It tells apart two logs that have the same
-    /// member, indexes and terms, as they do after a restore.
+    /// The log's running checksum through this entry. It distinguishes logs with the same member,
+    /// indexes and terms, which occur after a restore.
     pub checksum: u32,
 }
 
-/// Why a tailer returns no entry.
+/// An error from tailing a log.
 #[derive(Debug, thiserror::Error)]
 pub enum TailError {
-    /// A file cannot be read now. The call may be repeated.
+    /// A file is currently unreadable. The caller may retry.
     #[error(transparent)]
     Io(#[from] WalError),
-    /// The next entry will never come.
+    /// The next entry is permanently unavailable.
     #[error("the log cannot be read after entry {after}: {reason}")]
     Lost {
-        /// The last entry returned.
+        /// Index of the last entry returned.
         after: Index,
-        /// What happened to the log.
+        /// The reason why the entry is unavailable.
         reason: &'static str,
     },
 }
@@ -76,17 +76,17 @@ pub enum TailError {
 #[derive(Clone, Copy, Debug, Default)]
 struct Position {
     offset: u64,
-    /// The running checksum of everything before the offset.
+    /// The running checksum of all records before `offset`.
     checksum: Option<u32>,
 }
 
 const REMOVED: &str = "the segment with the next entry was removed";
 
 impl Tailer {
-    /// Begins to read the entries after an index.
+    /// Opens a tailer that returns the entries after index `after`.
     ///
     /// # Errors
-    /// If the directory cannot be read, or the log begins later.
+    /// Fails if the directory is unreadable, or if the segment with the next entry was removed.
     pub fn open(fs: &dyn FileSystem, dir: &Path, after: Index) -> Result<Self, TailError> {
         let segments = segment::list(fs, dir)?;
         let position = segment::position_of(&segments, after.next());
@@ -107,15 +107,15 @@ impl Tailer {
         Ok(tailer)
     }
 
-    /// Whose log it is; none if the head of the segment is damaged.
+    /// Returns the log's owner, or `None` if the segment header is corrupt.
     pub fn metadata(&self) -> Option<Metadata> {
         self.metadata
     }
 
-    /// Returns the next entry, or none if it is not written or not committed yet.
+    /// Returns the next entry, or `None` if it is not yet written or committed.
     ///
-    /// `committed` is an entry that the caller knows to be committed. etcd keeps its newest commit
-    /// index in a buffer until the next write, so the log alone would hold back the last entries.
+    /// `committed` is an entry that the caller knows to be committed. etcd buffers its latest
+    /// commit index until the next write, so the log alone would withhold the last entries.
     ///
     /// # Errors
     /// See [`TailError`].
@@ -125,7 +125,7 @@ impl Tailer {
         committed: EntryId,
     ) -> Result<Option<TailedEntry>, TailError> {
         loop {
-            // An entry with the same index and term has the same entries before it.
+            // By Raft's log matching property, equal index and term imply equal earlier entries.
             if self.is_pending(committed) {
                 self.commit = self.commit.max(committed.index);
             }
@@ -142,7 +142,7 @@ impl Tailer {
         }
     }
 
-    /// Checks that the directory still holds the log that was read so far.
+    /// Checks that the log was not removed or replaced since the last read.
     ///
     /// # Errors
     /// See [`TailError`].
@@ -160,10 +160,10 @@ impl Tailer {
         }
     }
 
-    /// Reads more records. Returns false at the end of the log.
+    /// Reads the next batch of records. Returns false at the end of the log.
     fn read_ahead(&mut self, fs: &dyn FileSystem) -> Result<bool, TailError> {
         self.check(fs)?;
-        // Listed before reading: a segment is complete once the next one has its name.
+        // List before reading: a segment is only known to be complete once its successor exists.
         let successor = segment::list(fs, &self.dir)?.into_iter().find(|it| *it > self.segment);
         let path = self.segment.path(&self.dir);
         let file = fs.open(&path, OpenMode::Read).context("open", &path)?;
@@ -172,18 +172,18 @@ impl Tailer {
         while self.next.offset - began < READ_AHEAD_BYTES {
             let taken = match (reader.next()?, successor) {
                 (Step::Record(record), _) => self.take(&record),
-                // A record that is being written can look torn or damaged.
+                // In the last segment, a record that is being written can look torn or corrupt.
                 (Step::Stop(_), None) => break,
                 (Step::Stop(Stop::End), Some(successor)) => {
-                    // The running checksum carries over, which exposes a missing segment.
+                    // Keep the running checksum, so that a missing segment is detected.
                     (self.segment, self.previous, self.next.offset) = (successor, None, 0);
                     return Ok(true);
                 }
-                (Step::Stop(_), Some(_)) => Err(DecodeError("a record is damaged")),
+                (Step::Stop(_), Some(_)) => Err(DecodeError("a record is corrupt")),
             };
             match taken {
                 Ok(()) => {}
-                // The entries before it are returned first; the next call fails here again.
+                // Return the preceding entries first. The next call reports this error.
                 Err(_) if self.next.offset > began => break,
                 Err(DecodeError(reason)) => return Err(self.lost(reason)),
             }
@@ -193,13 +193,14 @@ impl Tailer {
         Ok(self.next.offset > began)
     }
 
-    /// Takes in one record. Nothing changes if it fails.
+    /// Processes one record. Leaves the state unchanged on error.
     fn take(&mut self, record: &Record<'_>) -> Result<(), DecodeError> {
         match record.kind {
             Kind::Checksum => {}
             Kind::Metadata => self.metadata = Some(record::decode_metadata(record.payload)?),
             Kind::State => {
-                // A commit index beyond the entries belongs to a snapshot that replaces them.
+                // A commit index beyond the last entry belongs to a snapshot that replaces the
+                // entries.
                 let commit = record::decode_state(record.payload)?.commit;
                 if commit <= self.last() {
                     self.commit = self.commit.max(commit);
@@ -221,7 +222,7 @@ impl Tailer {
 
     fn append(&mut self, tailed: TailedEntry) -> Result<(), DecodeError> {
         let index = tailed.entry.index;
-        // etcd's --force-new-cluster drops the entries after the commit index on disk.
+        // etcd's `--force-new-cluster` drops the entries after the persisted commit index.
         if index <= self.commit && self.commit > self.start {
             return Err(DecodeError("committed entries were overwritten"));
         }
@@ -231,7 +232,7 @@ impl Tailer {
         if self.pending_bytes > UNCOMMITTED_BYTES_MAX {
             return Err(DecodeError("more than 512 MiB of entries are not committed"));
         }
-        // An entry replaces the log from its index on.
+        // An entry overwrites the log from its index on.
         let kept = self.pending.partition_point(|it| it.entry.index < index);
         let replaced_bytes: usize = self.pending.drain(kept..).map(|it| it.bytes()).sum();
         self.pending_bytes -= replaced_bytes;

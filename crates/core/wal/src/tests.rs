@@ -1,6 +1,6 @@
-//! The log as a whole. `model` says what it must contain; `trace` compares the two over random
-//! histories; `crash` stops the world at each operation; `damage` flips bits; `etcd` holds bytes
-//! that etcd wrote; `single` has the cases that are easier to state one by one.
+//! Tests of the log as a whole. `model` defines the expected contents, and `trace` compares the log
+//! with it on random histories. `crash` injects a crash at each operation, `damage` flips bits,
+//! `etcd` uses segments written by etcd, and `single` has individual scenarios.
 
 mod crash;
 mod damage;
@@ -22,7 +22,7 @@ use crate::{Metadata, Options, Replay, Wal, WalError};
 
 const METADATA: Metadata = Metadata { node: NodeId(0x1234_5678_9abc_def0), cluster: 77 };
 
-/// Returns how many random cases to try: `fast`, or many more with `SLOW_TESTS=1`.
+/// Returns the number of random cases to run: `fast`, or 50 times as many with `SLOW_TESTS=1`.
 fn cases(fast: u64) -> u64 {
     if std::env::var_os("SLOW_TESTS").is_some_and(|value| value == "1") { fast * 50 } else { fast }
 }
@@ -31,12 +31,12 @@ fn dir() -> &'static Path {
     Path::new("/member/wal")
 }
 
-/// Small, so that a few entries fill a segment.
+/// Returns options with a segment size so small that a few entries fill it.
 fn options() -> Options {
     Options { segment_bytes: 6_000, fill_bytes: 1_500 }
 }
 
-/// A file system with a durable parent directory for the log.
+/// Returns an in-memory file system in which the log's parent directory is durable.
 fn new_fs() -> MemFs {
     let fs = MemFs::new();
     fs.create_dir_all(Path::new("/member")).unwrap();

@@ -1,4 +1,4 @@
-//! The log as it is written: append, sync, cut, release.
+//! The write path of the log: appending, syncing, rotating and releasing segments.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -15,53 +15,55 @@ use crate::record::Encoder;
 use crate::segment::{self, Growth, SegmentName, Tail};
 use crate::spare::{Spare, SpareJob, Token};
 
-/// The durable log of one member, open for appending.
+/// A member's write-ahead log, open for appending.
 ///
-/// What is appended is encoded at once, written by [`Wal::flush`] or [`Wal::sync`], and durable
-/// when [`Wal::sync`] has returned. After a failed write or sync the log fails for good.
+/// Appended records are encoded into a buffer, written by [`Wal::flush`] or [`Wal::sync`], and
+/// durable once [`Wal::sync`] returns. After a failed write or sync, all further writes fail.
 pub struct Wal {
     pub(crate) fs: Arc<dyn FileSystem>,
     pub(crate) dir: PathBuf,
     pub(crate) lock: Arc<dyn Lock>,
-    /// etcd locks segments, not the directory.
+    /// The lock on the last segment. It excludes etcd, which locks segments instead of the
+    /// directory.
     pub(crate) tail_lock: Box<dyn Lock>,
-    /// Excludes a process that listed the segments just before the last cut.
+    /// The lock on the previous segment. It excludes a process that listed the segments just before
+    /// the last rotation.
     pub(crate) previous_lock: Option<Box<dyn Lock>>,
     pub(crate) growth: Growth,
-    /// The payload of the metadata record, as it was first written.
+    /// The raw payload of the metadata record, which every new segment repeats.
     pub(crate) metadata: Vec<u8>,
     /// The segments, oldest first. The last one is the tail.
     pub(crate) segments: Vec<SegmentName>,
-    /// How many segments stay even if recovery does not need them.
+    /// Minimum number of segments to retain, even if recovery does not need them.
     pub(crate) segments_min: usize,
     pub(crate) tail: Tail,
     pub(crate) encoder: Encoder,
     pub(crate) mark: Option<MarkFile>,
     pub(crate) hard_state: HardState,
-    /// The last index of the log, or of the snapshot that it begins after.
+    /// Index of the last entry, or of the snapshot that the log continues from.
     pub(crate) last: Index,
-    /// Something was written to the tail since the last sync.
+    /// Whether the tail has been written to since the last sync.
     pub(crate) unsynced: bool,
     pub(crate) failed: bool,
-    /// Bytes of records that were written since the log was opened.
+    /// Number of record bytes written since the log was opened.
     pub(crate) written: u64,
     pub(crate) spare: SpareState,
 }
 
-/// The next segment and the job that prepares it.
+/// The preallocation state of the next segment.
 #[derive(Debug, Default)]
 pub(crate) struct SpareState {
     ready: Option<Spare>,
-    /// Alive while a job runs, and while its result is kept.
+    /// Has a strong reference while a job or its result exists.
     job: Weak<Token>,
-    /// Where the tail ended when the last job for the next segment was handed out.
+    /// The tail offset at which the last job for the next segment was issued.
     asked_at: Option<u64>,
 }
 
-/// Segments that have lost their names and are still open.
+/// Handles of segments that are unlinked but still open.
 ///
-/// Closing one frees its blocks and its cached pages, which takes about 40 ms. Whoever must not
-/// wait that long drops this on another thread.
+/// Closing one frees its blocks and cached pages, which takes about 40 ms. Latency-sensitive
+/// callers should drop this value on another thread.
 #[derive(Debug, Default)]
 pub struct Released(Vec<Box<dyn File>>);
 
@@ -73,40 +75,40 @@ impl Released {
     }
 }
 
-/// Files that one release keeps open. Mostly it has one or two, but a log that was kept whole may
-/// have thousands.
+/// Maximum number of files that one release keeps open. A release typically has one or two
+/// segments, but a log that was never truncated may have thousands.
 const RELEASED_MAX: usize = 8;
 
-/// Buffered records are written, without a sync, when there are more bytes than this.
+/// Buffer size at which records are written out, without a sync.
 const BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
-/// A record has at most this much around an entry's payload.
+/// Upper bound on the bytes that a record adds to an entry's payload.
 const RECORD_OVERHEAD: u64 = 64;
 
-/// A job that failed is handed out again after this part of a segment.
+/// A failed preallocation job is reissued after `segment_bytes / SPARE_RETRIES` more bytes are
+/// written.
 const SPARE_RETRIES: u64 = 8;
 
-/// The name of a segment that had to be made in a hurry, before it is part of the log.
+/// Temporary name of the next segment when no preallocated one is ready.
 const NEXT_FILE_NAME: &str = "next.tmp";
 
 impl Wal {
-    /// Appends entries and then a hard state. The entries replace what the log has at their
-    /// indexes and after.
+    /// Appends `entries`, then `hard_state`. The entries overwrite the log from their first index
+    /// on.
     ///
     /// # Errors
-    /// [`WalError::TooLarge`] if an entry does not fit into a record; nothing is appended then.
-    /// Others if the log failed before, or fails now.
+    /// Returns [`WalError::TooLarge`], without appending anything, if an entry does not fit in a
+    /// record. Also fails if this or an earlier write fails.
     ///
     /// # Panics
-    /// If the entries are not consecutive, or leave a gap after the last entry.
+    /// Panics if the entries are not consecutive or leave a gap after the last entry.
     pub fn append(
         &mut self,
         hard_state: Option<&HardState>,
         entries: &[Entry],
     ) -> Result<(), WalError> {
         self.check_usable()?;
-        // All entries are checked before the first is encoded: half a batch in the buffer could not
-        // be taken out again.
+        // Validate the whole batch first, because a partly encoded batch cannot be rolled back.
         for entry in entries {
             let bytes = entry.data.len();
             if bytes as u64 > MAX_RECORD - RECORD_OVERHEAD {
@@ -114,8 +116,8 @@ impl Wal {
             }
         }
         for (position, entry) in entries.iter().enumerate() {
-            // The first entry may lie before the end of the log: in this way a follower replaces
-            // the entries of a failed leader. In a replay the later record wins.
+            // The first entry may overlap the log: this is how a follower overwrites a failed
+            // leader's entries. On replay, the later record wins.
             let (index, last) = (entry.index, self.last);
             let follows = if position == 0 { index <= last.next() } else { index == last.next() };
             assert!(follows && index > Index::ZERO, "entry {index} cannot follow {last}");
@@ -123,8 +125,8 @@ impl Wal {
             self.last = index;
             self.write_if_large()?;
         }
-        // The hard state comes after the entries, as in etcd: a crash may keep only the first part
-        // of a write, and a commit index must not survive without the entries that it covers.
+        // As in etcd, write the hard state last: a crash may keep only a prefix of the write, and a
+        // commit index must not survive without its entries.
         if let Some(hard_state) = hard_state {
             self.encoder.put_state(hard_state);
             self.hard_state = *hard_state;
@@ -132,47 +134,48 @@ impl Wal {
         Ok(())
     }
 
-    /// Appends a snapshot record: a state up to its index is durable elsewhere, and the log may
-    /// begin after it. If it is ahead of the log, the log continues after it.
+    /// Appends a snapshot record, which states that the state up to its index is durable elsewhere
+    /// and that replay may start there. If the snapshot is ahead of the log, the log continues
+    /// after it.
     ///
-    /// It must come before a hard state that commits its index.
+    /// For an installed snapshot, append this record before the hard state that commits its index.
     ///
     /// # Errors
-    /// If the log failed before.
+    /// Fails if an earlier write or sync failed.
     pub fn append_snapshot(&mut self, snapshot: &SnapshotMeta) -> Result<(), WalError> {
         self.check_usable()?;
         self.encoder.put_snapshot(snapshot);
-        // A snapshot from the leader can be ahead of the log. The entry that follows it is then the
-        // next one, and the gap before it is no error.
+        // A leader's snapshot can be ahead of the log. The next entry then follows the snapshot,
+        // and the gap is valid.
         self.last = self.last.max(snapshot.index);
         Ok(())
     }
 
-    /// Writes what was appended, without a sync. Enough when only the commit index changed.
+    /// Writes the buffered records without syncing. This suffices if only the commit index changed.
     ///
     /// # Errors
-    /// If the log failed before, or fails now.
+    /// Fails if this or an earlier write fails.
     pub fn flush(&mut self) -> Result<(), WalError> {
         self.check_usable()?;
         self.attempt(Self::write_buffer)
     }
 
-    /// Makes everything appended so far durable, and begins the next segment if this one is full.
+    /// Makes all appended records durable, then rotates to a new segment if the current one is
+    /// full.
     ///
     /// # Errors
-    /// If the log failed before, or fails now. Nothing may then be said about what was appended:
-    /// it may be durable or not.
+    /// Fails if this or an earlier write or sync fails. The appended records may or may not be
+    /// durable in that case.
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.check_usable()?;
         self.attempt(|wal| {
             wal.write_buffer()?;
-            // A sync flushes the cache of the disk even if the file has nothing new.
+            // Skip redundant syncs: they flush the disk cache even if the file is clean.
             if wal.unsynced {
                 wal.sync_tail()?;
             }
-            // A segment is cut only after the sync: whatever is unreadable in a segment that others
-            // follow is taken for damage, so the old one must be complete before the next one has
-            // its name.
+            // Rotate only after the sync. Recovery treats any invalid record in a non-final segment
+            // as corruption, so this segment must be durable before the next one gets its name.
             if wal.tail.end >= wal.growth.segment_bytes { wal.cut() } else { Ok(()) }
         })
     }
@@ -183,11 +186,11 @@ impl Wal {
         self.segments_min = count;
     }
 
-    /// Removes the segments that are not needed to read entries after `index`. Their space is freed
-    /// when the result is dropped.
+    /// Unlinks the segments that are not needed to read the entries after `index`. Dropping the
+    /// result frees their disk space.
     ///
     /// # Errors
-    /// If a file cannot be removed, or the log failed before.
+    /// Fails if a file cannot be removed, or if an earlier write or sync failed.
     pub fn release_to(&mut self, index: Index) -> Result<Released, WalError> {
         self.check_usable()?;
         let mut released = Released::default();
@@ -196,15 +199,14 @@ impl Wal {
         if needed == 0 {
             return Ok(released);
         }
-        // Oldest first, so that a crash leaves no gap.
+        // Remove the oldest first, so that a crash leaves no gap.
         for _ in 0..needed {
             let path = self.segments[0].path(&self.dir);
-            // One that cannot be opened is freed at once, which only takes longer.
+            // If the open fails, `remove` frees the space synchronously, which is only slower.
             if released.0.len() < RELEASED_MAX {
                 released.0.extend(self.fs.open(&path, OpenMode::Read).ok());
             }
-            // This is no `attempt`: a file that cannot be removed costs space, and the log still
-            // works.
+            // Not wrapped in `attempt`: a failed removal wastes space, but the log stays usable.
             self.fs.remove(&path).context("remove", &path)?;
             self.segments.remove(0);
         }
@@ -212,17 +214,18 @@ impl Wal {
             // The lock would keep the space of the removed segment allocated.
             self.previous_lock = None;
         }
-        // After a failed sync nobody knows which names a power cut would leave.
+        // A failed directory sync leaves the on-disk entries unknown, so it fails the log.
         self.attempt(|wal| wal.fs.sync_dir(&wal.dir).context("sync", &wal.dir))?;
         Ok(released)
     }
 
-    /// Returns the job of preparing the next segment, if that is missing and nobody is at it.
+    /// Returns a job that preallocates the next segment. Returns `None` if a spare is ready or in
+    /// progress, if a job was issued recently, or if the log has failed.
     pub fn spare_job(&mut self) -> Option<SpareJob> {
         let end = self.tail.end;
         let pause = self.growth.segment_bytes / SPARE_RETRIES;
-        // A job that fails because the disk is full would otherwise be started again on every turn,
-        // and fill the disk each time.
+        // Back off after a failed job. On a full disk it would otherwise restart on every turn and
+        // fill the disk each time.
         let too_soon = self.spare.asked_at.is_some_and(|at| end < at.saturating_add(pause));
         if self.failed || self.spare.job.strong_count() > 0 || too_soon {
             return None;
@@ -234,17 +237,17 @@ impl Wal {
         Some(SpareJob { fs, dir, bytes: self.growth.segment_bytes, token })
     }
 
-    /// Takes a prepared segment, to be used when the present one is full.
+    /// Stores a preallocated segment for the next rotation.
     ///
     /// # Panics
-    /// If it was made by a job of another log.
+    /// Panics if `spare` came from another log's job.
     pub fn install_spare(&mut self, spare: Spare) {
         let ours = self.spare.job.ptr_eq(&Arc::downgrade(&spare.token));
-        assert!(ours, "a spare segment belongs to the log that asked for it");
+        assert!(ours, "the spare segment belongs to another log");
         self.spare.ready = Some(spare);
     }
 
-    /// Returns the last index of the log, or of the snapshot that it begins after.
+    /// Returns the index of the last entry, or of the snapshot that the log continues from.
     #[must_use]
     pub fn last_index(&self) -> Index {
         self.last
@@ -266,8 +269,8 @@ impl Wal {
         if self.failed { Err(WalError::Failed) } else { Ok(()) }
     }
 
-    /// Does something whose failure leaves the disk in an unknown state. Trying again could
-    /// succeed without the lost bytes, so there is no second attempt.
+    /// Runs an I/O operation and permanently fails the log if it fails. The on-disk state is then
+    /// unknown, and a retry could report success without writing the lost bytes.
     fn attempt(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), WalError>,
@@ -294,7 +297,7 @@ impl Wal {
         self.written = self.written.saturating_add(buffer.len() as u64);
         self.unsynced = true;
         buffer.clear();
-        // One large entry must not hold its memory for ever.
+        // Release the memory that an unusually large entry needed.
         buffer.shrink_to(BUFFER_BYTES);
         Ok(())
     }
@@ -307,8 +310,8 @@ impl Wal {
 
     pub(crate) fn write_mark(&self) -> Result<(), WalError> {
         let Some(file) = &self.mark else { return Ok(()) };
-        // The mark follows the sync, never the other way round: a mark ahead of the disk would make
-        // the next start take a torn write for damage, and refuse the log.
+        // Write the mark only after the sync. A mark ahead of the disk would make recovery mistake
+        // a torn write for corruption and reject the log.
         let checksum = self.encoder.buffer.is_empty().then(|| self.encoder.checksum());
         file.write(Mark { sequence: self.tail_name().sequence, offset: self.tail.end, checksum })
     }
@@ -317,19 +320,18 @@ impl Wal {
         *self.segments.last().expect("a log has a tail")
     }
 
-    /// Begins the next segment. It gets its name when its head is durable, so a crash leaves
-    /// either no next segment or one that can be read.
+    /// Rotates to a new segment. The file gets its final name only after its header is durable, so
+    /// a crash leaves either no new segment or a valid one.
     fn cut(&mut self) -> Result<(), WalError> {
         let sequence = self.tail_name().sequence.checked_add(1).expect("sequences are exhausted");
         let name = SegmentName { sequence, first: self.last.next() };
-        // Until the rename below, a crash leaves a temporary file that no reader looks at.
+        // Until the rename below, a crash only leaves a temporary file, which readers ignore.
         let mut tail = self.next_tail()?;
-        // The head makes the segment readable without the ones before it, which can then be
-        // removed: the running checksum continues the chain, the metadata says whose log it is, and
-        // the hard state may have been written last in an old segment. The order is etcd's.
+        // The header makes the segment self-contained, so that earlier ones can be released. In
+        // etcd's order, it has the running checksum, the metadata and the latest hard state.
         self.encoder.put_checksum();
         self.encoder.put_metadata(&self.metadata);
-        // etcd writes no hard state before the first election either.
+        // Like etcd, omit the empty hard state that precedes the first election.
         if self.hard_state != HardState::default() {
             self.encoder.put_state(&self.hard_state);
         }
@@ -338,12 +340,12 @@ impl Wal {
         self.encoder.buffer.clear();
         tail.file.sync_data().context("sync", &tail.path)?;
         let path = name.path(&self.dir);
-        // Before the rename, so that the last segment is never unlocked.
+        // Lock before the rename, so that the last segment is never unlocked.
         let lock = self.fs.lock(&tail.path).context("lock", &tail.path)?;
         self.previous_lock = Some(std::mem::replace(&mut self.tail_lock, lock));
         self.fs.rename(&tail.path, &path).context("rename", &tail.path)?;
-        // The name must be durable before a record follows the head: a power cut would otherwise
-        // take acknowledged entries away with the name.
+        // The directory entry must be durable before any entry is appended, or a power loss could
+        // drop the file along with acknowledged entries.
         self.fs.sync_dir(&self.dir).context("sync", &self.dir)?;
         tail.path = path;
         self.tail = tail;
@@ -351,15 +353,15 @@ impl Wal {
         self.write_mark()
     }
 
-    /// Returns the spare segment, or an empty file that grows as it is written to.
+    /// Returns the preallocated segment, or else a new empty file that grows on demand.
     fn next_tail(&mut self) -> Result<Tail, WalError> {
-        // The next spare is for another segment, so its job need not wait.
+        // Reset the backoff for the following segment's job.
         self.spare.asked_at = None;
         if let Some(Spare { path, file, len, token: _ }) = self.spare.ready.take() {
             return Ok(Tail { path, file, end: 0, zeroed: len });
         }
-        // Nobody ran the job, or it failed. Writers now wait for zeros and their syncs as the file
-        // grows, which is slower but as safe.
+        // No spare is ready. Writers will wait for zero-filling as the file grows, which is slower
+        // but equally safe.
         let path = self.dir.join(NEXT_FILE_NAME);
         let file = self.fs.create(&path).context("create", &path)?;
         Ok(Tail { path, file, end: 0, zeroed: 0 })

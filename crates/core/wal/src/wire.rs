@@ -1,18 +1,18 @@
-//! The part of protobuf that the log needs, by hand: records are written millions of times, and
-//! what is read back has been checked for size before.
+//! A minimal protobuf codec for WAL records. It is written without a library because records are on
+//! the hot path, and the framing has already bounded the size of the input.
 
 use quoin_api::varint;
 
-/// Bytes that are not the message they should be.
+/// A malformed protobuf message in the WAL or in an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DecodeError(pub(crate) &'static str);
 
-/// The value of a field.
+/// A decoded protobuf field value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Value<'a> {
     Number(u64),
-    /// Four or eight bytes. None of our messages has such a field; newer ones may.
+    /// A 32-bit or 64-bit fixed-width value. No known message has one, but newer versions may.
     Fixed,
     Bytes(&'a [u8]),
 }
@@ -33,7 +33,7 @@ impl<'a> Value<'a> {
     }
 }
 
-/// The fields of a message, in the order of its bytes.
+/// Iterates over the fields of a protobuf message in wire order.
 pub(crate) struct Fields<'a> {
     rest: &'a [u8],
 }
@@ -57,7 +57,7 @@ impl<'a> Fields<'a> {
                 Value::Bytes(self.take(len)?)
             }
             5 => self.take(4).map(|_| Value::Fixed)?,
-            // Types 3 and 4 are groups, which no message of etcd has.
+            // Wire types 3 and 4 are groups, which etcd does not use.
             _ => return Err(DecodeError("a field has an unknown type")),
         };
         match tag >> 3 {
@@ -76,7 +76,7 @@ impl<'a> Fields<'a> {
 
 const CUT: DecodeError = DecodeError("the message ends within a field");
 
-/// Takes a variable-length number off the front of `bytes`.
+/// Decodes a varint from the front of `bytes` and advances the slice.
 pub(crate) fn take_number(bytes: &mut &[u8]) -> Result<u64, DecodeError> {
     let number = varint::read(|| bytes.split_off_first().copied().ok_or(CUT))?;
     number.ok_or(DecodeError("a number has more than 64 bits"))
@@ -88,18 +88,18 @@ pub(crate) fn put_number(buffer: &mut Vec<u8>, number: u64) {
 
 /// Returns how many bytes [`put_number`] writes.
 pub(crate) fn number_len(number: u64) -> usize {
-    // A zero takes a byte, too.
+    // `| 1` makes zero take one byte.
     let bits = 64 - (number | 1).leading_zeros() as usize;
     bits.div_ceil(7)
 }
 
-/// Writes a field that is a number.
+/// Writes a varint field with its tag.
 pub(crate) fn put_field(buffer: &mut Vec<u8>, field: u8, number: u64) {
     buffer.push(field << 3);
     put_number(buffer, number);
 }
 
-/// Writes the head of a field of `len` bytes, which must follow.
+/// Writes the tag and length of a bytes field. The caller must append the `len` bytes.
 pub(crate) fn put_bytes_head(buffer: &mut Vec<u8>, field: u8, len: usize) {
     buffer.push(field << 3 | 2);
     put_number(buffer, len as u64);
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_round_trip_at_every_length() {
+    fn varints_round_trip_at_every_length() {
         let edges = (0..64).flat_map(|bit| [(1 << bit) - 1, 1 << bit]).chain([u64::MAX]);
         for number in edges {
             let mut bytes = Vec::new();
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_messages_are_refused() {
+    fn malformed_messages_are_rejected() {
         let broken: [&[u8]; 7] = [
             &[0x08],
             &[0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02],

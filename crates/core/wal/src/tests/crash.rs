@@ -1,4 +1,4 @@
-//! Crashes: everything synced survives, and the log always opens.
+//! Crash tests: all synced records survive, and the log always reopens.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use super::model::Member;
 use super::{METADATA, cases, dir, handle, new_fs, open, options};
 use crate::{Wal, WalError};
 
-/// Opens what a crash left, as a member does that has durable states of its own.
+/// Reopens the log after a crash from the member's latest snapshot, and checks it against the
+/// model.
 fn reopen(member: &mut Member, fs: &MemFs, what: &str) -> Option<Wal> {
     if !Wal::exists(&*handle(fs), dir()).unwrap() {
         assert_eq!(member.synced, 0, "{what}: the log is gone");
@@ -22,7 +23,8 @@ fn reopen(member: &mut Member, fs: &MemFs, what: &str) -> Option<Wal> {
     Some(wal)
 }
 
-/// Creates a log and does things at random until the world stops.
+/// Runs `steps` random operations and a final sync, creating the log if needed. Stops at the first
+/// error.
 fn run(
     member: &mut Member,
     fs: Arc<dyn FileSystem>,
@@ -40,7 +42,7 @@ fn run(
 }
 
 #[test]
-fn a_script_survives_a_crash_at_each_of_its_operations() {
+fn log_survives_a_crash_at_every_operation() {
     let script = |fs: &MemFs| {
         let mut member = Member::new(4);
         let result = run(&mut member, handle(fs), None, 320);
@@ -55,7 +57,7 @@ fn a_script_survives_a_crash_at_each_of_its_operations() {
         let fs = new_fs();
         fs.stop_after(stop);
         let (stopped, result) = script(&fs);
-        result.expect_err("the world has stopped");
+        result.expect_err("the injected crash occurs");
         let subset = |seed| CrashMode::Subset { seed: stop * 100 + seed };
         let modes = [CrashMode::KeepSynced, CrashMode::KeepAll].into_iter();
         let modes = modes.chain((0..cases(1)).map(subset));
@@ -64,7 +66,7 @@ fn a_script_survives_a_crash_at_each_of_its_operations() {
             let after = fs.crash(mode);
             let what = format!("stop {stop} {mode:?}");
             let wal = reopen(&mut member, &after, &what);
-            // Leftovers of the crash must not come back once the log goes on.
+            // Torn records from the crash must not reappear after further appends.
             member.random = Rng::with_seed(stop);
             run(&mut member, handle(&after), wal, 6)
                 .unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -74,7 +76,7 @@ fn a_script_survives_a_crash_at_each_of_its_operations() {
 }
 
 #[test]
-fn a_log_survives_one_crash_after_another() {
+fn log_survives_repeated_crashes() {
     for seed in 0..cases(120) {
         let mut fs = new_fs();
         let mut member = Member::new(seed);
@@ -98,19 +100,19 @@ fn a_log_survives_one_crash_after_another() {
     }
 }
 
-/// A process can die while its last writes are only in the page cache. The next process reads
-/// them, and Raft takes what the log contains for durable: it acknowledges those entries without
-/// writing them again. If the machine then loses power, acknowledged entries are gone, unless
-/// opening the log has made them durable. The same goes for the name of a new segment.
+/// A process can crash while its last writes are only in the page cache. The next process reads
+/// them, and Raft assumes that they are durable and acknowledges them. Opening the log must
+/// therefore sync them, or a power loss would drop acknowledged entries. The same applies to the
+/// directory entry of a new segment.
 #[test]
-fn what_a_dead_process_left_unsynced_is_durable_once_it_is_read() {
+fn open_makes_unsynced_records_durable() {
     for seed in 0..cases(120) {
         let what = format!("seed {seed}");
         let fs = new_fs();
         let mut member = Member::new(seed);
         let faulty = FaultFs::new(handle(&fs));
         faulty.fail_after(100 + seed % 200, Fault::Device);
-        run(&mut member, Arc::new(faulty), None, 500).expect_err("the process has died");
+        run(&mut member, Arc::new(faulty), None, 500).expect_err("the injected fault occurs");
         let wal = reopen(&mut member, &fs, &what);
         let mode = if seed % 2 == 0 { CrashMode::KeepSynced } else { CrashMode::Subset { seed } };
         drop(reopen(&mut member.clone(), &fs.crash(mode), &format!("{what}, power cut")));
@@ -119,11 +121,11 @@ fn what_a_dead_process_left_unsynced_is_durable_once_it_is_read() {
     }
 }
 
-/// After a failed sync, Linux takes the lost pages for written. The process must stop; the next
-/// one finds them in the page cache, and a sync that succeeds proves nothing. (CockroachDB's
-/// issue 37216 lost acknowledged writes in this way.)
+/// After a failed sync, Linux marks the unwritten pages clean. The next process still reads them
+/// from the page cache, and a successful sync does not write them. CockroachDB lost acknowledged
+/// writes this way (its issue 37216).
 #[test]
-fn what_a_failed_sync_lost_is_written_again_when_it_is_read() {
+fn open_rewrites_records_after_a_failed_sync() {
     for seed in 0..cases(100) {
         let fs = new_fs();
         let mut member = Member::new(seed);
@@ -136,14 +138,14 @@ fn what_a_failed_sync_lost_is_written_again_when_it_is_read() {
     }
 }
 
-/// A crash while a log is repaired, or while it is created again, must not make it worse.
+/// A crash during recovery must leave a log that can still be recovered.
 #[test]
-fn recovery_itself_can_be_interrupted_anywhere() {
+fn recovery_survives_a_crash_at_every_operation() {
     for seed in 0..100 {
         let fs = new_fs();
         fs.stop_after(40 + seed);
         let mut member = Member::new(seed);
-        run(&mut member, handle(&fs), None, 400).expect_err("the world has stopped");
+        run(&mut member, handle(&fs), None, 400).expect_err("the injected crash occurs");
         let crashed = fs.crash(CrashMode::Subset { seed });
         for stop in 0.. {
             let again = crashed.crash(CrashMode::KeepAll);

@@ -1,4 +1,4 @@
-//! Damage: no bit can change unnoticed.
+//! Corruption tests: every bit flip in a synced record is detected.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::{cases, create, dir, entry, handle, new_fs, open, snapshot, state};
 use crate::segment::{self, SegmentName};
 use crate::{Replay, WalError, reader};
 
-/// A log of several segments, synced to its end, and what it contains.
+/// Builds a fully synced log with several segments, and returns it with its contents.
 fn build() -> (MemFs, Replay) {
     let fs = new_fs();
     let mut wal = create(&fs);
@@ -18,7 +18,7 @@ fn build() -> (MemFs, Replay) {
         let entries: Vec<_> = (0..3)
             .map(|_| {
                 index += 1;
-                // One holds empty sectors, as a torn record does.
+                // Some entries contain all-zero sectors, so that they resemble torn records.
                 let mut entry = entry(index, 1 + round / 10, 120);
                 if index % 7 == 0 {
                     entry.data = vec![0; 1_100].into();
@@ -52,19 +52,19 @@ fn flip(fs: &MemFs, path: &Path, offset: u64, bit: u32) {
 }
 
 #[test]
-fn a_flipped_bit_in_a_synced_record_is_always_reported() {
+fn bit_flip_in_a_synced_record_is_always_reported() {
     let (fs, _) = build();
     let mut random = Rng::with_seed(1);
     for name in segments(&fs) {
         let path = name.path(dir());
         let file = fs.open(&path, OpenMode::Read).unwrap();
         let end = reader::end_of_bytes(&*file, &path, 0, file.len().unwrap()).unwrap();
-        // The last record may end in zeros, and its padding is checked, too.
+        // Round up to include trailing zeros and padding, which are verified too.
         let end = end.unwrap().next_multiple_of(8);
         for _ in 0..cases(300) {
             let (offset, bit) = (random.u64(..end), random.u32(..8));
             flip(&fs, &path, offset, bit);
-            let error = crate::read(&fs, dir(), None).expect_err("the damage was not noticed");
+            let error = crate::read(&fs, dir(), None).expect_err("the bit flip was not detected");
             let named = match &error {
                 WalError::Corrupt { path: named, offset: at, .. } => {
                     *named == path && *at <= offset
@@ -78,7 +78,7 @@ fn a_flipped_bit_in_a_synced_record_is_always_reported() {
 }
 
 #[test]
-fn without_the_mark_damage_is_reported_or_ends_the_log() {
+fn without_the_mark_corruption_is_reported_or_truncated() {
     let (fs, intact) = build();
     fs.remove(&dir().join("synced")).unwrap();
     let last = *segments(&fs).last().unwrap();
@@ -99,11 +99,11 @@ fn without_the_mark_damage_is_reported_or_ends_the_log() {
         }
         flip(&fs, &path, offset, bit);
     }
-    assert!(ended > 0, "some damage looks like a torn write");
+    assert!(ended > 0, "some corruption looks like a torn write");
 }
 
 #[test]
-fn opening_a_damaged_log_changes_nothing() {
+fn opening_a_corrupt_log_modifies_nothing() {
     let (fs, intact) = build();
     let path = segments(&fs)[1].path(dir());
     flip(&fs, &path, 1_000, 3);
@@ -116,7 +116,7 @@ fn opening_a_damaged_log_changes_nothing() {
 }
 
 #[test]
-fn a_missing_segment_is_named() {
+fn missing_segment_is_reported() {
     let (fs, _) = build();
     let names = segments(&fs);
     for (position, name) in names.iter().enumerate() {
@@ -132,26 +132,26 @@ fn a_missing_segment_is_named() {
     }
 }
 
-/// A zeroed length word ends a log. Followed by other records it hides them, and etcd then wipes
-/// them: acknowledged entries are lost without a word.
+/// A zero length word terminates a log and hides any later records. etcd then erases them, which
+/// silently loses acknowledged entries.
 #[test]
-fn a_zeroed_length_word_before_synced_records_is_damage() {
+fn zeroed_length_word_before_the_mark_is_corruption() {
     let (fs, _) = build();
     let last = *segments(&fs).last().unwrap();
     let path = last.path(dir());
     let file = fs.open(&path, OpenMode::ReadWrite).unwrap();
-    // The metadata begins after the checksum; its frame says where the next record begins.
+    // The metadata frame follows the checksum frame, and its length locates the next record.
     let mut word = [0; 8];
     file.read_exact_at(&mut word, 16).unwrap();
     let record = u64::from(word[0]).next_multiple_of(8) + 24;
     file.write_at(&[0; 8], record).unwrap();
     let error = open(&fs, None).unwrap_err();
     let WalError::Corrupt { offset, reason, .. } = error else { panic!("{error}") };
-    assert_eq!((offset, reason), (record, "a record that was synced is not there"));
+    assert_eq!((offset, reason), (record, "a synced record is missing"));
 }
 
 #[test]
-fn hostile_bytes_are_refused_without_large_allocations() {
+fn garbage_is_rejected_without_large_allocations() {
     let words = [u64::MAX, 1 << 40, 0x8000_0000_0000_0001, 1 << 63, 0x00ff_ffff_ffff_fff8, 8];
     for word in words {
         for offset in [0, 16] {

@@ -1,4 +1,4 @@
-//! Bytes that etcd wrote, read and written again.
+//! Compatibility tests with segments that etcd wrote.
 
 use quoin_raft::{EntryKind, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
@@ -7,9 +7,9 @@ use super::{create, dir, new_fs, open};
 use crate::Metadata;
 use crate::record::Encoder;
 
-/// By etcd 3.7.1: the head of the first segment of a new cluster of one member: checksum, metadata,
-/// empty snapshot, the member itself, the first election, two requests by which it publishes
-/// itself.
+/// The start of the first segment of a new single-member etcd 3.7.1 cluster: checksum, metadata,
+/// empty snapshot, the member's own add entry, the first election, and the two requests that
+/// publish its attributes and the cluster version.
 const SEGMENT_3_7: &str = "\
 040000000000008408041000000000001f00000000000081080110c1e6b5c3091a1508f69db99cbeccf6c86510d4ac\
 aacbdb86c1bc8601000e0000000000008208051086a2e59b011a040800100000007100000000000087080210cc9c92\
@@ -23,7 +23,7 @@ f69db99cbeccf6c86512210a0764656661756c741216687474703a2f2f3132372e302e302e393a33
 1a1d100218042217a2060a0882d283abdbc0a8fb4ea251070a05332e372e30000018000000000000000803109de2da\
 b20c1a0e080210f69db99cbeccf6c8651803";
 
-/// By etcd 3.4.23, which writes numbers also when they are 0, as we do.
+/// The equivalent segment from etcd 3.4.23, which encodes zero fields explicitly, as quoin does.
 const SEGMENT_3_4: &str = "\
 040000000000008408041000000000001f00000000000081080110c1e6b5c3091a1508f69db99cbeccf6c86510d4ac\
 aacbdb86c1bc8601000e0000000000008208051086a2e59b011a040800100000007300000000000085080210bac7cf\
@@ -53,7 +53,7 @@ fn log_of(segment: &str) -> MemFs {
 }
 
 #[test]
-fn a_segment_of_etcd_is_read_and_continued() {
+fn etcd_segment_can_be_read_and_appended_to() {
     let fs = log_of(SEGMENT_3_7);
     let (mut wal, replay) = open(&fs, None).unwrap();
     assert_eq!(replay.metadata, Metadata { node: NODE, cluster: 0x8679_0435_b96a_9654 });
@@ -74,13 +74,13 @@ fn a_segment_of_etcd_is_read_and_continued() {
     assert_eq!((&again.entries[..4], &again.entries[4..]), (&replay.entries[..], &more[..]));
 }
 
-/// etcd compares the metadata of segments byte by byte and refuses to start if they differ. A
-/// member that comes to us and goes back has segments from both.
+/// etcd refuses to start if the metadata bytes differ between segments. A member that migrates to
+/// quoin and back has segments from both.
 #[test]
-fn metadata_is_carried_on_as_it_was_written() {
+fn metadata_bytes_are_preserved_in_new_segments() {
     let fs = new_fs();
     drop(create(&fs));
-    // The same numbers in another order, as no version writes them today.
+    // Encode the fields in reverse order, which no current version does.
     let payload = [0x10, 9, 0x08, 8];
     let mut encoder = Encoder::new(0);
     encoder.put_checksum();
@@ -102,7 +102,7 @@ fn metadata_is_carried_on_as_it_was_written() {
 }
 
 #[test]
-fn the_same_content_is_written_as_the_same_bytes() {
+fn encoding_matches_etcd_3_4_byte_for_byte() {
     let replay = crate::read(&log_of(SEGMENT_3_4), dir(), None).unwrap();
     let mut encoder = Encoder::new(0);
     encoder.put_checksum();

@@ -1,4 +1,4 @@
-//! What a log must contain, by the simplest means: a list of everything appended to it.
+//! A reference model of the log, based on a list of everything that was appended.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use quoin_vfs::FileSystem;
 use super::{entry, snapshot, state};
 use crate::{Replay, Wal, WalError};
 
-/// One thing appended.
+/// A record that was appended to the log.
 #[derive(Clone, Debug)]
 pub(super) enum Appended {
     Entry(Entry),
@@ -17,7 +17,7 @@ pub(super) enum Appended {
     Snapshot(SnapshotMeta),
 }
 
-/// A log as it is after some of the history.
+/// The expected log state after a prefix of the history.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Log {
     entries: BTreeMap<Index, Entry>,
@@ -26,7 +26,7 @@ pub(super) struct Log {
     has: Vec<SnapshotMeta>,
 }
 
-/// What a node starts from.
+/// The hard state and entries from which a node restarts.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct View {
     state: HardState,
@@ -56,7 +56,8 @@ impl Log {
         self.entries.get(&index).map_or(0, |entry| entry.term.0)
     }
 
-    /// Returns what starting from a snapshot must give, if the log names it.
+    /// Returns the expected result of replaying from snapshot `from`, or `None` if the log does not
+    /// contain that snapshot.
     pub(super) fn view(&self, from: &SnapshotMeta) -> Option<View> {
         let mut state = self.state;
         let known = self.has.contains(from) || from.index == Index(0);
@@ -73,18 +74,17 @@ impl From<&Replay> for View {
     }
 }
 
-/// A member that appends to a log at random, as Raft would.
+/// A simulated member that performs random, Raft-conforming operations on a log.
 #[derive(Clone)]
 pub(super) struct Member {
     pub(super) random: Rng,
     pub(super) history: Vec<Appended>,
     pub(super) log: Log,
-    /// How much of the history was synced.
+    /// Length of the synced prefix of `history`.
     pub(super) synced: usize,
-    /// The states that are durable outside of the log, oldest first. The log may have to be
-    /// read from any of them.
+    /// The durable snapshots outside the log, oldest first. Replay may start from any of them.
     pub(super) snapshots: Vec<SnapshotMeta>,
-    /// A leader's state that is durable, and counts once the log names it.
+    /// A durable snapshot from the leader, which takes effect once the log records it.
     received: Option<SnapshotMeta>,
     term: u64,
 }
@@ -102,7 +102,7 @@ impl Member {
         }
     }
 
-    /// Does one thing at random.
+    /// Performs one random operation.
     pub(super) fn step(&mut self, wal: &mut Wal) -> Result<(), WalError> {
         match self.random.u64(..20) {
             0..=6 => self.append(wal, false),
@@ -128,7 +128,7 @@ impl Member {
         self.history.push(appended);
     }
 
-    /// Appends after the last entry, or over entries that are not committed.
+    /// Appends entries after the last one or, if `over` is set, overwrites uncommitted entries.
     fn append(&mut self, wal: &mut Wal, over: bool) -> Result<(), WalError> {
         let mut first = self.log.last.0 + 1;
         let open = self.log.last.0 - self.log.state.commit.0.min(self.log.last.0);
@@ -168,17 +168,17 @@ impl Member {
         wal.append(Some(&state), &[])
     }
 
-    /// The state at some committed index becomes durable; the log is told, or not.
+    /// Takes a snapshot at a random committed index, and usually records it in the log.
     fn take_snapshot(&mut self, wal: &mut Wal) -> Result<(), WalError> {
-        let base = self.snapshots.last().expect("there is always one").index;
+        let base = self.snapshots.last().expect("a snapshot always exists").index;
         let commit = self.log.state.commit;
         if commit <= base {
             return Ok(());
         }
         let index = Index(base.0 + 1 + self.random.u64(..commit - base));
         let snapshot = snapshot(index.0, self.log.term(index));
-        assert_ne!(snapshot.term.0, 0, "the log has what is committed");
-        // Only what is durable in the log may be put into a durable state.
+        assert_ne!(snapshot.term.0, 0, "the log contains all committed entries");
+        // A snapshot may only contain entries that are durable in the log.
         self.sync(wal)?;
         self.snapshots.push(snapshot.clone());
         if self.random.u64(..3) == 0 {
@@ -188,7 +188,7 @@ impl Member {
         wal.append_snapshot(&snapshot)
     }
 
-    /// A leader's state replaces the log, of which it may or may not be a continuation.
+    /// Installs a leader's snapshot at an index that may be within or beyond the log.
     fn install_snapshot(&mut self, wal: &mut Wal) -> Result<(), WalError> {
         let index = self.log.state.commit.0 + 1 + self.random.u64(..20);
         self.term += 1;
@@ -205,30 +205,30 @@ impl Member {
     }
 
     fn release(&mut self, wal: &mut Wal) -> Result<(), WalError> {
-        // The segments before are then not in the log's way if a state is damaged.
+        // Keep a random number of older snapshots, and the segments needed to replay from them.
         let keep = self.random.usize(..self.snapshots.len());
         self.snapshots.drain(..keep);
         wal.release_to(self.snapshots[0].index).map(drop)
     }
 
-    /// Returns one of the snapshots that the log can be read from.
+    /// Returns a random snapshot from which the log can be replayed.
     pub(super) fn any_snapshot(&mut self) -> SnapshotMeta {
         let choice = self.random.usize(..self.snapshots.len());
         self.snapshots[choice].clone()
     }
 
-    /// Returns the state that the member starts from after a crash: the one that it received, if
-    /// the log names it, or its own newest one.
+    /// Returns the snapshot to restart from after a crash: the received one if the log records it,
+    /// otherwise the member's own latest.
     pub(super) fn start(&mut self, fs: &dyn FileSystem) -> SnapshotMeta {
         let named = crate::snapshots(fs, super::dir()).unwrap();
         if let Some(received) = self.received.take().filter(|it| named.contains(it)) {
             self.snapshots = vec![received];
         }
-        self.snapshots.last().expect("there is always one").clone()
+        self.snapshots.last().expect("a snapshot always exists").clone()
     }
 
-    /// Continues with a log that a crash has cut back to one of its possible states. Returns
-    /// false if `found` is none of them.
+    /// Rewinds the model to the prefix of the history that matches the recovered log `found`.
+    /// Returns false if no prefix that includes all synced records matches.
     pub(super) fn restart(&mut self, from: &SnapshotMeta, found: &Replay) -> bool {
         let found_view = Some(View::from(found));
         let mut log = Log::default();

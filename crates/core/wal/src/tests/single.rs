@@ -1,4 +1,4 @@
-//! Single cases.
+//! Tests of individual WAL scenarios.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ fn names(fs: &dyn FileSystem) -> Vec<String> {
 }
 
 #[test]
-fn a_new_log_is_empty_and_cannot_be_made_twice() {
+fn new_log_is_empty_and_cannot_be_created_twice() {
     let fs = new_fs();
     assert!(!Wal::exists(&fs, dir()).unwrap());
     let missing = open(&fs, None).unwrap_err();
@@ -30,7 +30,7 @@ fn a_new_log_is_empty_and_cannot_be_made_twice() {
 }
 
 #[test]
-fn a_log_is_opened_once_at_a_time() {
+fn open_log_is_locked() {
     let fs = new_fs();
     let mut wal = create(&fs);
     let locked = open(&fs, None).unwrap_err();
@@ -45,7 +45,7 @@ fn a_log_is_opened_once_at_a_time() {
 }
 
 #[test]
-fn segments_are_cut_when_full_and_released_when_not_needed() {
+fn segments_rotate_when_full_and_can_be_released() {
     let fs = new_fs();
     let mut wal = create(&fs);
     for index in 1..=30 {
@@ -57,7 +57,7 @@ fn segments_are_cut_when_full_and_released_when_not_needed() {
     assert!(all.len() > 4);
     assert!(wal.release_to(Index(7)).unwrap().is_empty());
     assert_eq!(names(&fs), all);
-    // The name goes at once. The space goes with the result, so that the log need not wait for it.
+    // The file is unlinked immediately, but its space is freed only when `released` is dropped.
     let released = wal.release_to(Index(8)).unwrap();
     assert!(!released.is_empty());
     assert_eq!(names(&fs), all[1..]);
@@ -72,13 +72,13 @@ fn segments_are_cut_when_full_and_released_when_not_needed() {
 }
 
 #[test]
-fn a_spare_segment_is_used_and_then_asked_for_again() {
+fn spare_segment_is_used_and_requested_again() {
     let fs = new_fs();
     let mut wal = create(&fs);
     let job = wal.spare_job().unwrap();
-    assert!(wal.spare_job().is_none(), "one at a time");
+    assert!(wal.spare_job().is_none(), "only one job runs at a time");
     wal.install_spare(job.run().unwrap());
-    assert!(wal.spare_job().is_none(), "one is enough");
+    assert!(wal.spare_job().is_none(), "a spare is already installed");
     let big: Vec<_> = (1..=8).map(|index| entry(index, 1, 900)).collect();
     wal.append(None, &big).unwrap();
     wal.sync().unwrap();
@@ -86,7 +86,7 @@ fn a_spare_segment_is_used_and_then_asked_for_again() {
     assert_eq!(fs.open(&path, OpenMode::Read).unwrap().len().unwrap(), options().segment_bytes);
     assert!(!fs.exists(&dir().join("spare.tmp")).unwrap());
 
-    // A job that fails is not handed out again at once, but when some more was written.
+    // A failed job is not reissued until more has been written.
     drop(wal.spare_job().unwrap());
     assert!(wal.spare_job().is_none());
     wal.append(None, &[entry(9, 1, 900)]).unwrap();
@@ -110,15 +110,15 @@ fn records_are_written_over_synced_zeros() {
         let file = synced.open(&wal.tail.path, OpenMode::Read).unwrap();
         assert!(file.len().unwrap() >= wal.tail.end, "entry {index}");
         wal.sync().unwrap();
-        // Records, sync, mark. Only now and then there is something to extend.
+        // Most appends take three operations: write, sync and mark. Only a few extend the file.
         most += u64::from(counting.count() - before == 3);
     }
     assert!(most > 290, "{most}");
 }
 
-/// etcd's first sync after a segment is full may extend the file.
+/// In etcd, the write that fills a segment may extend the file, so a crash can truncate a record.
 #[test]
-fn a_record_that_ends_after_the_file_is_torn() {
+fn record_past_the_end_of_the_file_is_torn() {
     let fs = new_fs();
     let mut wal = create(&fs);
     wal.append(None, &[entry(1, 1, 10), entry(2, 1, 900)]).unwrap();
@@ -131,10 +131,10 @@ fn a_record_that_ends_after_the_file_is_torn() {
     assert!(replay.repaired.is_some());
 }
 
-/// A sync that fails and then succeeds has lost bytes that the operating system believes to be
-/// on disk; whoever tries again acknowledges what is not there.
+/// A sync that succeeds after a failed one does not write the lost pages, so retrying would
+/// acknowledge data that is not on disk.
 #[test]
-fn after_a_failed_write_or_sync_nothing_works_any_more() {
+fn failed_write_or_sync_poisons_the_log() {
     for kind in [OpKind::Write, OpKind::Sync, OpKind::Rename, OpKind::SyncDir] {
         let fs = new_fs();
         let faulty = FaultFs::new(handle(&fs));
@@ -188,12 +188,12 @@ fn every_failing_operation_is_reported() {
         swallowed += usize::from(run(&faulty).is_ok());
         assert_eq!(faulty.failed(), 1);
     }
-    assert_eq!(swallowed, 1, "only opening the segment that is released may fail in silence");
+    assert_eq!(swallowed, 1, "only the error from opening a released segment may be ignored");
 }
 
-/// A member whose disk filled up must be able to start, to make room.
+/// A member with a full disk must be able to start, so that it can free space.
 #[test]
-fn a_full_disk_does_not_keep_a_log_from_opening() {
+fn log_opens_on_a_full_disk() {
     let fs = new_fs();
     let mut wal = create(&fs);
     wal.append(None, &[entry(1, 1, 10)]).unwrap();
@@ -213,7 +213,7 @@ fn a_full_disk_does_not_keep_a_log_from_opening() {
 }
 
 #[test]
-fn a_commit_index_beyond_the_log_is_an_error() {
+fn commit_index_beyond_the_log_is_an_error() {
     let fs = new_fs();
     let mut wal = create(&fs);
     wal.append(Some(&state(1, 3, 3)), &[entry(1, 1, 10), entry(2, 1, 10)]).unwrap();
@@ -223,10 +223,10 @@ fn a_commit_index_beyond_the_log_is_an_error() {
     assert_eq!(error.to_string(), "index 3 is committed, but the log ends at 2: entries were lost");
 }
 
-/// The story of etcd's issue 22442: the log is read from the snapshot at 3, and entry 3 of term 2
-/// has replaced entry 3 and all after it. Entries 4 and 5 of term 1 must not reappear.
+/// The scenario of etcd issue 22442: replay starts at the snapshot at index 3, and entry 3 of term
+/// 2 has overwritten entries 3 to 5 of term 1. Entries 4 and 5 must not reappear.
 #[test]
-fn an_entry_at_the_snapshot_index_removes_what_came_after_it() {
+fn overwrite_at_the_snapshot_index_drops_later_entries() {
     let fs = new_fs();
     let mut wal = create(&fs);
     let old: Vec<_> = (1..=5).map(|index| entry(index, 1, 10)).collect();
@@ -239,10 +239,10 @@ fn an_entry_at_the_snapshot_index_removes_what_came_after_it() {
     assert_eq!((replay.entries, wal.last_index()), (vec![], Index(3)));
 }
 
-/// A follower had entries of a failed leader, and got a snapshot that replaces them. If the
-/// machine stops before any entry follows, those entries must not reappear after the snapshot.
+/// A follower has entries from a failed leader and installs a snapshot that replaces them. If it
+/// crashes before appending another entry, the old entries must not reappear after the snapshot.
 #[test]
-fn an_installed_snapshot_replaces_a_log_that_disagrees_with_it() {
+fn installed_snapshot_replaces_a_conflicting_log() {
     let fs = new_fs();
     let mut wal = create(&fs);
     let old: Vec<_> = (1..=9).map(|index| entry(index, 5, 10)).collect();
@@ -262,10 +262,10 @@ fn an_installed_snapshot_replaces_a_log_that_disagrees_with_it() {
     assert_eq!(open(&fs, Some(&snapshot(6, 4))).unwrap().1.entries, [entry(7, 7, 10)]);
 }
 
-/// A state of a host that was no member lay beside the log, which did not know it: consensus had
-/// refused it. At the next start the log began anew after it, and the member's own data were gone.
+/// A snapshot that Raft rejected, such as one from a non-member, may remain next to the log.
+/// Starting from it would discard the member's own data.
 #[test]
-fn a_snapshot_that_the_log_does_not_name_is_refused() {
+fn snapshot_unknown_to_the_log_is_rejected() {
     let fs = new_fs();
     let mut wal = create(&fs);
     wal.append(Some(&state(1, 3, 2)), &[entry(1, 1, 10), entry(2, 1, 10), entry(3, 1, 9)]).unwrap();
@@ -276,7 +276,7 @@ fn a_snapshot_that_the_log_does_not_name_is_refused() {
         assert!(matches!(error, WalError::SnapshotMissing { .. }), "{error}");
         wal = open(&fs, None).unwrap().0;
     }
-    // A record without a hard state that commits it is half of an installation.
+    // A snapshot record without a hard state that commits it is an incomplete install.
     wal.append_snapshot(&snapshot(50, 3)).unwrap();
     wal.sync().unwrap();
     assert_eq!(crate::snapshots(&fs, dir()).unwrap().len(), 1);
@@ -289,7 +289,7 @@ fn a_snapshot_that_the_log_does_not_name_is_refused() {
 }
 
 #[test]
-fn a_snapshot_needs_no_record_if_the_log_has_its_entry() {
+fn snapshot_needs_no_record_if_the_log_has_its_entry() {
     let fs = new_fs();
     let mut wal = create(&fs);
     let entries: Vec<_> = (1..=4).map(|index| entry(index, 1, 10)).collect();
@@ -302,7 +302,7 @@ fn a_snapshot_needs_no_record_if_the_log_has_its_entry() {
 }
 
 #[test]
-fn what_a_torn_write_left_is_reported_and_cleared() {
+fn torn_tail_is_reported_and_zeroed() {
     let fs = new_fs();
     let mut wal = create(&fs);
     wal.append(None, &[entry(1, 1, 10)]).unwrap();
@@ -312,7 +312,7 @@ fn what_a_torn_write_left_is_reported_and_cleared() {
     wal.append(None, &entries).unwrap();
     wal.flush().unwrap();
     drop(wal);
-    // The first sector of the write is lost, the others are not.
+    // Only the first sector of the write is lost.
     let path = dir().join("0000000000000000-0000000000000000.wal");
     let file = fs.open(&path, OpenMode::ReadWrite).unwrap();
     let lost = vec![0; (512 - end % 512) as usize];
@@ -323,7 +323,8 @@ fn what_a_torn_write_left_is_reported_and_cleared() {
     assert_eq!((repair.file, repair.offset), (path, end));
     assert!(repair.dropped_bytes > 2_000);
     assert_eq!(replay.entries, [entry(1, 1, 10)]);
-    // A record that ends just where an old one began would bring the old ones back.
+    // Unless the tail was zeroed, a new record that abuts an old one would resurrect the old
+    // records.
     wal.append(None, &[entry(2, 2, 908)]).unwrap();
     wal.sync().unwrap();
     drop(wal);
@@ -332,12 +333,15 @@ fn what_a_torn_write_left_is_reported_and_cleared() {
 }
 
 #[test]
-fn large_entries_are_written_and_larger_ones_refused() {
+fn large_entries_are_written_and_oversized_ones_rejected() {
     let fs = new_fs();
     let mut wal = create(&fs);
     let large = entry(1, 1, 9 * 1024 * 1024);
     wal.append(None, std::slice::from_ref(&large)).unwrap();
-    assert!(wal.encoder.buffer.capacity() < 6 * 1024 * 1024, "the memory is given back");
+    assert!(
+        wal.encoder.buffer.capacity() < 6 * 1024 * 1024,
+        "the buffer shrinks after a large entry"
+    );
     wal.sync().unwrap();
     let mut huge = entry(2, 1, 0);
     huge.data = vec![0; 512 * 1024 * 1024].into();
@@ -349,9 +353,9 @@ fn large_entries_are_written_and_larger_ones_refused() {
     assert_eq!(open(&fs, None).unwrap().1.entries, [large, entry(2, 1, 1)]);
 }
 
-/// All data of a long log filled the memory of a start that looked for members in it.
+/// Scanning a long log for membership changes at startup must not keep all payloads in memory.
 #[test]
-fn data_that_is_not_wanted_is_not_kept() {
+fn unwanted_payloads_are_dropped() {
     let fs = new_fs();
     let mut wal = create(&fs);
     let entries: Vec<_> = (1..=20).map(|index| entry(index, 1, 900)).collect();
@@ -369,14 +373,14 @@ fn data_that_is_not_wanted_is_not_kept() {
 
 #[test]
 #[should_panic(expected = "entry 3 cannot follow 1")]
-fn a_gap_is_never_written() {
+fn appending_with_a_gap_panics() {
     let mut wal = create(&new_fs());
     wal.append(None, &[entry(1, 1, 1), entry(3, 1, 1)]).unwrap();
 }
 
 /// A mount point cannot be replaced, so the log is created inside it.
 #[test]
-fn a_crash_in_an_existing_directory_leaves_a_whole_log_or_none() {
+fn creation_in_an_existing_directory_is_atomic() {
     let mounted = || {
         let fs = new_fs();
         fs.create_dir_all(&dir().join("lost+found")).unwrap();

@@ -1,4 +1,4 @@
-//! Entries that are read back while the log is open.
+//! Tests reading entries back from an open log.
 
 use super::*;
 use crate::Span;
@@ -7,7 +7,7 @@ fn entries(indexes: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Entry> {
     indexes.map(|index| entry(index, term, 1000)).collect()
 }
 
-/// Syncs after each entry, so that segments are cut between them.
+/// Appends and syncs the entries one at a time, so that segments rotate between them.
 fn write(wal: &mut Wal, entries: &[Entry], commit: u64) {
     for entry in entries {
         let state = state(entry.term.0, 1, commit.min(entry.index.0));
@@ -21,7 +21,7 @@ fn span(first: u64, last: u64, term: u64) -> Span {
 }
 
 #[test]
-fn every_span_has_the_entries_that_won() {
+fn every_span_returns_the_committed_entries() {
     let fs = new_fs();
     let mut wal = create(&fs);
     write(&mut wal, &entries(1..=20, 1), 8);
@@ -34,11 +34,11 @@ fn every_span_has_the_entries_that_won() {
             assert_eq!(span.read(&fs, dir()).as_deref(), Some(wanted), "{span:?}");
         }
     }
-    assert_eq!(span(3, 12, 1).read(&fs, dir()), None, "it was replaced");
+    assert_eq!(span(3, 12, 1).read(&fs, dir()), None, "the last entry was overwritten");
 }
 
 #[test]
-fn what_is_released_uncommitted_or_too_large_is_not_read() {
+fn released_uncommitted_or_oversized_spans_return_none() {
     let fs = new_fs();
     let mut wal = create(&fs);
     write(&mut wal, &entries(1..=30, 1), 25);
@@ -50,8 +50,8 @@ fn what_is_released_uncommitted_or_too_large_is_not_read() {
 }
 
 #[test]
-fn no_span_reaches_across_the_snapshot_of_a_leader() {
-    // Within the entries that it replaces, at their end, and beyond them.
+fn span_cannot_cross_an_installed_snapshot() {
+    // Put the snapshot within, at the end of, and beyond the entries that it replaces.
     for index in [8, 10, 14] {
         let fs = new_fs();
         let mut wal = create(&fs);

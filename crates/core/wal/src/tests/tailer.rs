@@ -1,4 +1,4 @@
-//! A log that is read while it grows.
+//! Tests tailing a log while it is written.
 
 use quoin_raft::EntryId;
 
@@ -28,7 +28,7 @@ fn exactly_the_committed_entries_are_returned() {
         let mut tailer = Tailer::open(&fs, dir(), Index::ZERO).unwrap();
         let (mut log, mut read, mut commit) = (Vec::new(), Vec::new(), 0);
         for term in 1..60 {
-            // Each leader replaces some of what is not committed.
+            // Each new leader overwrites some uncommitted entries.
             let kept = rng.usize(commit..=log.len());
             log.truncate(kept);
             for _ in 0..rng.usize(1..6) {
@@ -48,7 +48,7 @@ fn exactly_the_committed_entries_are_returned() {
 }
 
 #[test]
-fn what_the_caller_knows_counts_only_with_the_right_term() {
+fn commit_hint_applies_only_with_a_matching_term() {
     let fs = new_fs();
     let mut wal = create(&fs);
     let entries = [entry(1, 1, 5), entry(2, 1, 5), entry(3, 1, 5)];
@@ -62,7 +62,7 @@ fn what_the_caller_knows_counts_only_with_the_right_term() {
 }
 
 #[test]
-fn a_snapshot_does_not_commit_the_entries_that_it_replaces() {
+fn snapshot_does_not_commit_the_entries_that_it_replaces() {
     let fs = new_fs();
     let mut wal = create(&fs);
     write(&mut wal, 1, &[entry(1, 1, 5), entry(2, 1, 5), entry(3, 1, 5)]);
@@ -90,7 +90,7 @@ fn kept_segments_can_be_read_and_removed_ones_are_reported() {
 }
 
 #[test]
-fn another_log_of_the_same_member_is_noticed() {
+fn replaced_log_is_detected() {
     let (fs, other) = (new_fs(), new_fs());
     write(&mut create(&fs), 1, &[entry(1, 1, 5)]);
     write(&mut create(&other), 2, &[entry(1, 1, 6), entry(2, 1, 5)]);

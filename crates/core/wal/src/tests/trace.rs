@@ -1,14 +1,13 @@
-//! Random histories without a crash: what is read back is what was appended.
+//! Runs random histories without crashes, and checks that replay returns what was appended.
 
 use super::model::{Member, View};
 use super::{METADATA, cases, create, handle, new_fs, open};
 
-/// A log that replays differently from what the node had in memory loses votes and committed
-/// entries. etcd's issue 22442 is of this kind: its replay skips an entry that overwrites the
-/// index of the snapshot to start from, and with it the removal of what came after, so that
-/// entries reappear that the member had given up.
+/// A replay that differs from the node's in-memory state loses votes and committed entries. etcd
+/// issue 22442 is an example: replay skips an entry that overwrites the starting snapshot's index,
+/// so the truncated entries after it reappear.
 #[test]
-fn replay_gives_what_was_appended() {
+fn replay_returns_what_was_appended() {
     for seed in 0..cases(250) {
         check(seed, 60);
     }
@@ -26,7 +25,7 @@ fn check(seed: u64, steps: u64) {
         if member.random.u64(..15) != 0 {
             continue;
         }
-        // The process ends in order, and starts again.
+        // Simulate a clean shutdown and restart.
         member.sync(&mut wal).unwrap();
         drop(wal);
         let from = member.any_snapshot();
