@@ -115,8 +115,9 @@ impl MemberChanges {
         Ok((new, self.propose(&change).await?))
     }
 
-    /// Admits the learners that etcd members accepted under a `--max-learners` above the default
-    /// and that apply deferred. etcd rejects the repeated addition as a duplicate. Never returns.
+    /// Admits deferred learners: those that etcd members accepted under a `--max-learners` above
+    /// the default, but that quoin's apply deferred. Proposes each addition again, which etcd
+    /// members reject as a duplicate. Never returns.
     pub async fn admit_deferred_learners(self) {
         // Evaluate each learner only once, so that one that was over the limit is not admitted
         // later, when a slot becomes free.

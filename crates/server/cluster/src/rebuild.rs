@@ -113,8 +113,9 @@ pub async fn watch(peers: Arc<Peers>, dialer: Dialer, can_rebuild: bool) {
             whole = whole_others(&dialer, &voters, &own).await;
         }
         match whole.first() {
-            // A corrupted leader cannot send a snapshot, so no other member could be rebuilt. A
-            // transfer can fail, and this member can win a later election.
+            // Transfer leadership first: a corrupted leader cannot send a snapshot, so no other
+            // member could be rebuilt. Repeat as needed, because a transfer can fail or this member
+            // can be reelected.
             Some(_) if member.is_leader() && transfers.is_due(Instant::now()) => {
                 let target = transfers.next_target(&whole, Instant::now());
                 member.input(Input::TransferLeader(NodeId(target))).ok();

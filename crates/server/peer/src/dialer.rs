@@ -74,7 +74,7 @@ impl Dialer {
         self.secure(socket, &url).await
     }
 
-    /// Addresses a request for a peer URL to the HTTP proxy, if [`Self::connect`] uses one.
+    /// If [`Self::connect`] uses an HTTP proxy for `url`, rewrites `request` for that proxy.
     pub fn prepare<B>(&self, request: &mut hyper::Request<B>, url: &str) {
         if let Some(address) = url.strip_prefix("http://") {
             quoin_tls::prepare_request(request, address.trim_end_matches('/'));
