@@ -8,7 +8,7 @@
 //!
 //! | offset | bytes | content |
 //! |---|---|---|
-//! | 0 | 8 | bits 0-55: record length; if padded, bit 63 is set and bits 56-58 hold the pad length |
+//! | 0 | 8 | bits 0-55: record length; if padded, bit 63 is set and bits 56-58: padding length |
 //! | 8 | length | the record |
 //! | 8 + length | 0-7 | zero padding to the next multiple of 8 |
 //!
