@@ -83,7 +83,7 @@ pub struct Recovered<C: Clients> {
     pub repaired: Option<Repair>,
     /// The etcd database that this startup imported, if any.
     pub imported: Option<Imported>,
-    /// What recovery did with snapshots received before the last shutdown.
+    /// The received snapshots that recovery adopted or deleted.
     pub received: Settled,
     /// The commit index before `--force-new-cluster` removed the other members, if this startup did
     /// so.

@@ -59,7 +59,7 @@ impl Leadership {
     pub(crate) fn new(conf: &ConfState, next: Index, max_inflight: usize, last_round: u64) -> Self {
         let voters = conf.voters.iter().map(|&node| (node, false));
         let learners = conf.learners.iter().map(|&node| (node, true));
-        // Assume that every log ends where the leader's does. That holds for most followers, and
+        // Assume that every follower has the leader's whole log. That holds for most followers, and
         // the others reject the first append with a hint.
         let new = |is_learner| Progress::new(next, is_learner, max_inflight);
         Self {

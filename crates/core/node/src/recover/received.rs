@@ -19,7 +19,7 @@ use quoin_vfs::FileSystem;
 use super::error::RecoverError;
 use crate::DataDir;
 
-/// What recovery did with the received snapshots that it found.
+/// The received snapshots that recovery adopted or deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settled {
     /// The snapshot that the WAL records. Recovery completed its installation.

@@ -135,7 +135,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn arbitrary_input_never_panics(voters in 1..4usize, inputs in prop::collection::vec(input(), 1..40)) {
+    fn arbitrary_input_never_panics(
+        voters in 1..4usize,
+        inputs in prop::collection::vec(input(), 1..40)
+    ) {
         let voters: Vec<u64> = (1..=voters as u64).collect();
         let mut member = Member::new(config(1), conf(&voters, &[5]));
         let (mut term, mut commit) = (Term::ZERO, Index::ZERO);
