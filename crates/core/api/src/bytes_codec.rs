@@ -1,10 +1,10 @@
-//! Messages of gRPC as the bytes that they are, for those who pass them on without a look.
+//! A pass-through gRPC codec, for forwarding messages without decoding them.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// A codec that neither encodes nor decodes.
+/// A gRPC codec that sends and receives messages as raw bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BytesCodec;
 

@@ -1,8 +1,8 @@
-//! How messages of gRPC become bytes: as the library has it, with smaller buffers.
+//! tonic's protobuf codec with smaller initial buffers.
 //!
-//! A stream keeps its buffers while it waits, and a member has very many that wait. The library's
-//! take 8 KiB each way; most messages of such streams have fewer than 100 bytes. Buffers grow as
-//! needed.
+//! An idle stream keeps its buffers, and a member can have many idle streams. tonic allocates 8 KiB
+//! per direction, although most messages on such streams are under 100 bytes. The buffers grow on
+//! demand.
 
 use std::marker::PhantomData;
 
@@ -10,12 +10,12 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec as TonicCodec};
 use tonic_prost::ProstCodec;
 
-/// Bytes of an empty buffer.
+/// Initial capacity of an encode or decode buffer.
 const BUFFER_BYTES: usize = 256;
-/// Bytes of encoded messages that leave together, as in the library.
+/// Encoded bytes to batch before yielding them to the transport. Matches tonic's default.
 const YIELD_BYTES: usize = 32 << 10;
 
-/// A codec for messages to encode and messages to decode.
+/// A protobuf codec that encodes `T` and decodes `U`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Codec<T, U>(PhantomData<(T, U)>);
 

@@ -1,4 +1,4 @@
-//! The generated modules, one for each package of `proto/`.
+//! Generated code, with one module per package in `proto/`.
 
 #![expect(missing_docs, reason = "messages are documented, a field often says all by its name")]
 #![expect(clippy::use_self, reason = "the generator names a recursive message in full")]
@@ -14,26 +14,26 @@
 /// Users, roles and permissions.
 #[rustfmt::skip]
 pub mod authpb;
-/// The v3 API, the payload of log entries, the v2 request, the metadata of a WAL.
+/// The v3 API, Raft entry payloads, the v2 request and WAL metadata.
 #[rustfmt::skip]
 pub mod etcdserverpb;
-/// The health service of gRPC.
+/// The standard gRPC health service.
 #[path = "generated/grpc.health.v1.rs"]
 #[rustfmt::skip]
 pub mod healthpb;
-/// Stored leases, and the questions members ask the leader about them.
+/// Persisted leases, and the lease requests that members forward to the leader.
 #[rustfmt::skip]
 pub mod leasepb;
-/// Membership facts that travel through the log.
+/// Membership updates that are replicated through the Raft log.
 #[rustfmt::skip]
 pub mod membershippb;
-/// Keys with their history, and events.
+/// Versioned key-value pairs and watch events.
 #[rustfmt::skip]
 pub mod mvccpb;
-/// Services that etcd does not have.
+/// quoin's own services, which etcd does not have.
 #[rustfmt::skip]
 pub mod quoinpb;
-/// Consensus messages, as peers exchange them and as the WAL keeps them.
+/// Raft messages and state, as sent between peers and stored in the WAL.
 #[rustfmt::skip]
 pub mod raftpb;
 /// The envelope of a snapshot file.

@@ -1,13 +1,13 @@
-//! Ranges of the keys that begin with the same bytes, and keys as paths.
+//! Helpers for key prefixes and for treating keys as paths.
 
 use bytes::Bytes;
 
-/// Returns the first key behind all keys with the prefix, or a zero, which as the end of a range
-/// means that there is none.
+/// Returns the exclusive `range_end` that covers all keys with `prefix`. If no such key exists,
+/// returns `\0`, which means "no upper bound".
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
-        // No byte follows 255, so the one before it counts up instead.
+        // A trailing 0xff cannot be incremented, so drop it and carry into the previous byte.
         if let Some(next) = last.checked_add(1) {
             end.push(next);
             return end.into();
@@ -16,17 +16,18 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     Bytes::from_static(b"\0")
 }
 
-/// Returns `key` and `range_end` of a request for all keys with a prefix, which may be empty.
+/// Returns the `key` and `range_end` that select all keys with `prefix`, which may be empty.
 pub fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
     let key = if prefix.is_empty() { b"\0" } else { prefix };
     (Bytes::copy_from_slice(key), prefix_end(prefix))
 }
 
-/// Returns the offsets after each separator of a key, beyond its first `prefix_len` bytes. Without
-/// a prefix, a leading separator is skipped: nobody wants to see `/` as the only directory.
+/// Returns the offset just past each `separator` in `key`, skipping the first `prefix_len` bytes.
+/// With no prefix, a leading separator is skipped so that `/` does not appear as the only
+/// directory.
 ///
 /// # Panics
-/// If the separator is empty.
+/// Panics if `separator` is empty.
 pub fn directory_ends(
     key: &[u8],
     prefix_len: usize,
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_of_prefixes() {
+    fn prefix_end_increments_last_byte_below_0xff() {
         assert_eq!(prefix_end(b"a"), "b");
         assert_eq!(prefix_end(b"a\xff\xff"), "b");
         assert_eq!(prefix_end(b"\xff"), "\0");

@@ -1,10 +1,8 @@
-//! Wire and persisted messages of etcd, gRPC service traits, the error table.
+//! etcd's protobuf messages (wire and on-disk), gRPC service traits and error table.
 //!
-//! The messages are generated from `proto/` by `cargo xtask codegen` and committed. Packages,
-//! services, field names and numbers are etcd's, so that clients, peers and files of etcd
-//! interoperate. The feature `grpc` adds the service traits and clients.
-//!
-//! Not here: any rule about what a message means.
+//! `cargo xtask codegen` generates the messages from `proto/`, and the output is committed. Package
+//! names, services, field names and field numbers match etcd's, so quoin interoperates with etcd
+//! clients, peers and files. The `grpc` feature adds the service traits and clients.
 
 #[cfg(feature = "client")]
 mod bytes_codec;
@@ -21,7 +19,7 @@ pub mod varint;
 #[cfg(feature = "client")]
 pub use bytes_codec::BytesCodec;
 
-/// The descriptors of everything that clients call, as the compiler of protocol files writes them.
+/// The encoded protobuf `FileDescriptorSet` of all client-facing services.
 pub static SERVICES: &[u8] = include_bytes!("generated/services.bin");
 
 pub use generated::{

@@ -1,6 +1,6 @@
-//! Names of the gRPC metadata that quoin adds to etcd's.
+//! gRPC metadata keys that quoin supports in addition to etcd's.
 
-/// The user of a `Status` or `MemberList` request to a member that has no leader.
+/// The user name for a `Status` or `MemberList` request to a member that has no leader.
 pub const STATUS_USER: &str = "quoin-user-bin";
-/// That user's password. It is not sent as a token, because etcd logs invalid tokens.
+/// The password for `STATUS_USER`. It is not sent as a token because etcd logs invalid tokens.
 pub const STATUS_PASSWORD: &str = "quoin-password-bin";

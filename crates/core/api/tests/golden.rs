@@ -1,7 +1,7 @@
-//! Golden bytes: what the messages look like on the wire and on disk, written out by hand.
+//! Golden tests for the wire and on-disk encoding of messages.
 //!
-//! They pin the field numbers and types that the generator was given, and the forms that older
-//! encoders produce.
+//! The tests pin field numbers and types, and check that the output of older encoders still
+//! decodes.
 
 use std::fmt::Debug;
 
@@ -21,7 +21,7 @@ fn check<M: prost::Message + Debug + Default + PartialEq>(message: &M, bytes: &[
     check_decode(message, bytes);
 }
 
-/// Checks only the way in, for forms that older encoders produce and we do not.
+/// Checks decoding only, for encodings that older encoders produce and quoin does not.
 fn check_decode<M: prost::Message + Debug + Default + PartialEq>(message: &M, bytes: &[u8]) {
     assert_eq!(&M::decode(bytes).expect("the bytes are well formed"), message);
 }
@@ -44,7 +44,7 @@ fn key_value_omits_zeros() {
 }
 
 #[test]
-fn internal_raft_request_ends_with_its_header() {
+fn internal_raft_request_encodes_header_last() {
     let request = InternalRaftRequest {
         header: Some(RequestHeader { id: 1, username: "u".to_owned(), auth_revision: 2 }),
         put: Some(PutRequest {
@@ -70,10 +70,10 @@ fn internal_raft_request_reads_the_v2_field() {
     check_decode(&wrapped, b"\x12\x0f\x08\x09\x12\x03PUT\x1a\x04/1/a\x40\x00");
 }
 
-/// A v2 client may store any bytes. If the value were text, a log with such an entry would not
-/// decode, and the member could not start.
+/// A v2 client may store arbitrary bytes. If `val` were a UTF-8 string, a log with such an entry
+/// would fail to decode and the member could not start.
 #[test]
-fn v2_request_of_etcd_3_5_holds_any_bytes() {
+fn etcd_3_5_v2_request_accepts_non_utf8_value() {
     let bytes = b"\x08\x09\x12\x03PUT\x1a\x04/1/a\x22\x02\xff\xfe\x28\x00\x32\x00\x38\x00\
         \x48\x00\x50\x00\x58\x00\x60\x00\x68\x00\x70\x00\x78\x00\x80\x01\x00";
     let request = Request {
@@ -99,10 +99,10 @@ fn entry_omits_zeros() {
     check_decode(&entry, b"\x08\x00\x10\x02\x18\x03\x22\x01x");
 }
 
-/// etcd 3.5 writes every scalar, and in every message a snapshot that is empty down to its
-/// membership.
+/// etcd 3.5 encodes zero-valued scalars, and includes an empty snapshot with an empty `ConfState`
+/// in every message.
 #[test]
-fn heartbeat_of_etcd_3_5() {
+fn etcd_3_5_heartbeat_decodes() {
     let bytes = b"\x08\x08\x10\x02\x18\x01\x20\x03\x28\x00\x30\x00\x40\x05\
         \x4a\x0a\x12\x08\x0a\x02\x28\x00\x10\x00\x18\x00\x50\x00\x58\x00";
     let heartbeat = Message {
@@ -144,7 +144,7 @@ fn conf_state_writes_unpacked_and_reads_both() {
 }
 
 #[test]
-fn records_of_the_wal_and_the_snapshot_file() {
+fn wal_and_snapshot_records_match_golden_bytes() {
     let record = walpb::Record { r#type: 4, crc: 0, data: Bytes::from_static(b"d") };
     check(&record, b"\x08\x04\x1a\x01d");
     check_decode(&record, b"\x08\x04\x10\x00\x1a\x01d");
@@ -160,14 +160,14 @@ fn unknown_fields_are_skipped() {
 }
 
 #[test]
-fn cut_bytes_are_an_error() {
+fn truncated_message_fails_to_decode() {
     let bytes = b"\x0a\x03foo\x10\x02";
     for length in [1, 2, 3, 4, 6] {
         assert!(KeyValue::decode(&bytes[..length]).is_err(), "{length} bytes");
     }
 }
 
-/// A value must not be copied out of the buffer it arrived in.
+/// Decoding must not copy values out of the input buffer.
 #[test]
 fn decoded_bytes_share_the_buffer() {
     let buffer = Bytes::from_static(b"\x0a\x03foo\x2a\x03bar");

@@ -1,14 +1,13 @@
-//! What a write costs the two threads that all writes go through: consensus and log.
+//! Measures the CPU cost of a write on the consensus thread and the log thread.
 //!
-//! A node without a server around it, driven on three threads: clients encode requests and take
-//! replies, consensus runs turns, and the log writes. So memory is allocated and freed on the same
-//! threads as in a server. A batch of proposals is in flight at a time, which makes the number of
-//! instructions the same in each run.
+//! The benchmark drives a bare node on three threads: a client thread encodes requests and builds
+//! replies, the consensus thread runs turns, and the log thread writes the WAL. Memory is therefore
+//! allocated and freed on the same threads as in a server. One batch of proposals is in flight at a
+//! time, so every run executes the same number of instructions.
 //!
 //! `cargo bench -p quoin-bench --bench writes -- [put|txn] [COUNT]` prints CPU time per write. The
-//! log is written into the system's temporary directory (`TMPDIR`), which should be in memory.
-//!
-//! Not here: queues, gRPC, the time of a sync.
+//! WAL is written to `TMPDIR`, which should be an in-memory file system. Queues, gRPC and sync
+//! latency are not measured.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -34,24 +33,24 @@ use quoin_node::{
 use quoin_store::{Checkpoint, Member, V2Changes, View, WriteOptions};
 use quoin_vfs::{FileSystem, OsFs};
 
-/// As the server has it.
+/// The same allocator as the server.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
-/// Proposals in a turn.
+/// Proposals per turn.
 const BATCH: u64 = 500;
-/// Writes unless the command line says how many.
+/// Default number of writes.
 const COUNT: u64 = 1_000_000;
-/// Writes where this runs as a test.
+/// Number of writes under `cargo test`.
 const TEST_COUNT: u64 = 2 * BATCH;
-/// Bytes of the log for each write, at most.
+/// Upper bound on WAL bytes per write.
 const LOG_BYTES: u64 = 512;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    // Cargo adds this when it measures, and not when it tests.
+    // Cargo passes `--bench` under `cargo bench` but not under `cargo test`.
     let default = if arguments.iter().any(|it| it == "--bench") { COUNT } else { TEST_COUNT };
     let count = arguments.iter().find_map(|it| it.parse().ok()).unwrap_or(default);
     let kind = if arguments.iter().any(|it| it == "txn") { Kind::Txn } else { Kind::Put };
@@ -60,17 +59,17 @@ fn main() {
     std::fs::remove_dir_all(&dir).expect("the directory can be removed");
 }
 
-/// What is written.
+/// The type of write to measure.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Put,
-    /// Compares the version of the key before.
+    /// A transaction that compares the key's version and then puts it.
     Txn,
 }
 
 fn measure(kind: Kind, count: u64, dir: &Path) {
     let fs: Arc<dyn FileSystem> = Arc::new(OsFs);
-    // One segment that is filled with zeros at once, or that would be measured too.
+    // Use a single segment, zero-filled up front, to keep preallocation out of the measurement.
     let log_bytes = (count + BATCH) * LOG_BYTES;
     let options = wal::Options { segment_bytes: log_bytes, fill_bytes: log_bytes };
     let (node, wal) = start(&fs, dir, &options);
@@ -84,14 +83,14 @@ fn measure(kind: Kind, count: u64, dir: &Path) {
     let clients = spawn("clients", move || propose(kind, count, &to_consensus, &answers));
     let dir = DataDir::new(dir).store();
     let mut consensus = Consensus { node, durable: 0, view: None, to_log, to_clients, fs, dir };
-    // No member campaigns before it has applied the entries that make it one.
+    // A member cannot campaign until it has applied the entries that add it to the cluster.
     consensus.turns();
     consensus.node.campaign();
     consensus.turns();
     let began = cpu_ns();
     let mut applied = 0;
     while applied < count {
-        match inputs.recv().expect("the other threads run") {
+        match inputs.recv().expect("the other threads are running") {
             Input::Proposals(proposals) => {
                 proposals
                     .into_iter()
@@ -103,8 +102,8 @@ fn measure(kind: Kind, count: u64, dir: &Path) {
     }
     let consensus_ns = cpu_ns() - began;
     drop(consensus);
-    clients.join().expect("the clients end");
-    let log_ns = log.join().expect("the log ends");
+    clients.join().expect("the client thread does not panic");
+    let log_ns = log.join().expect("the log thread does not panic");
     let per_write = |ns: u64| ns as f64 / count as f64 / 1000.0;
     println!(
         "{kind:?} x {count}: consensus {:.2} us, log {:.2} us per write",
@@ -113,7 +112,7 @@ fn measure(kind: Kind, count: u64, dir: &Path) {
     );
 }
 
-/// Spawns a thread with a name, by which a profiler tells it from others.
+/// Spawns a named thread, so that a profiler can identify it.
 fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
@@ -122,13 +121,13 @@ fn spawn<T: Send + 'static>(
     builder.spawn(body).expect("threads can be started")
 }
 
-/// What reaches the consensus thread.
+/// A message to the consensus thread.
 enum Input {
     Proposals(Vec<(u64, Bytes)>),
     Durable(u64),
 }
 
-/// Clients wait by their request ID.
+/// Identifies waiting clients by request ID.
 #[derive(Debug)]
 struct Ids;
 
@@ -139,7 +138,7 @@ impl Clients for Ids {
     type LeaseList = ();
 }
 
-/// Starts the only member of a new cluster.
+/// Bootstraps a single-member cluster.
 fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::Options) -> (Node<Ids>, Wal) {
     let member = Member { id: 1, name: "one".to_owned(), ..Member::default() };
     let metadata = Metadata { node: NodeId(1), cluster: 9 };
@@ -165,7 +164,7 @@ fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::Options) -> (Node<Ids>
     (node, wal)
 }
 
-/// The clients: a batch of requests, then all replies to it, and again.
+/// Runs the client thread, which sends one batch at a time and waits for all of its replies.
 fn propose(kind: Kind, count: u64, inputs: &Sender<Input>, answers: &Receiver<Vec<Answer<Ids>>>) {
     let ids = RequestIds::new(NodeId(1), 1);
     let mut sent = 0;
@@ -175,14 +174,18 @@ fn propose(kind: Kind, count: u64, inputs: &Sender<Input>, answers: &Receiver<Ve
             let id = ids.next();
             (id, request(kind, id, number))
         });
-        inputs.send(Input::Proposals(proposals.collect())).expect("the member runs");
+        inputs
+            .send(Input::Proposals(proposals.collect()))
+            .expect("the consensus thread is running");
         sent += batch;
         let mut waiting = batch;
         while waiting > 0 {
-            for answer in answers.recv().expect("the member answers") {
-                let Answer::Write(_, applied) = answer else { unreachable!("all are writes") };
+            for answer in answers.recv().expect("the consensus thread responds") {
+                let Answer::Write(_, applied) = answer else {
+                    unreachable!("only writes are proposed")
+                };
                 let reply = applied.expect("the write is applied").reply();
-                reply.expect("the write is answered");
+                reply.expect("the write has a reply");
                 waiting -= 1;
             }
         }
@@ -190,7 +193,7 @@ fn propose(kind: Kind, count: u64, inputs: &Sender<Input>, answers: &Receiver<Ve
 }
 
 fn request(kind: Kind, id: u64, number: u64) -> Bytes {
-    // A large step over the keys, so that neighbours in time are none in the tree.
+    // Use a large stride so that consecutive writes do not hit adjacent keys in the tree.
     let key = Bytes::from(format!("bench/{:011}", number * 7919 % KEYS));
     let value = vec![b'v'; VALUE_BYTES].into();
     let put = PutRequest { key: key.clone(), value, ..Default::default() };
@@ -213,14 +216,15 @@ fn request(kind: Kind, id: u64, number: u64) -> Bytes {
     Bytes::from(request.encode_to_vec())
 }
 
-/// The log thread. Returns its CPU time after the first batch, which fills the segment with zeros.
+/// Runs the log thread. Returns its CPU time, excluding the first batch, which zero-fills the
+/// segment.
 fn write_log(mut wal: Wal, work: &Receiver<LogWork>, inputs: &Sender<Input>) -> u64 {
     let mut began = None;
     while let Ok(work) = work.recv() {
         work.append_to(&mut wal).expect("the log can be written");
         wal.flush().expect("the log can be written");
         if let Some(number) = work.ready {
-            // Consensus has all answers and ends before it hears of the last commit index.
+            // The consensus thread may exit before the last commit index is reported as durable.
             inputs.send(Input::Durable(number)).ok();
         }
         drop(work);
@@ -229,11 +233,11 @@ fn write_log(mut wal: Wal, work: &Receiver<LogWork>, inputs: &Sender<Input>) -> 
     cpu_ns() - began.unwrap_or_default()
 }
 
-/// The consensus thread.
+/// The state of the consensus thread.
 struct Consensus {
     node: Node<Ids>,
     durable: u64,
-    /// What readers see.
+    /// The most recently published view.
     view: Option<View>,
     to_log: Sender<LogWork>,
     to_clients: Sender<Vec<Answer<Ids>>>,
@@ -242,7 +246,7 @@ struct Consensus {
 }
 
 impl Consensus {
-    /// Runs turns until nothing moves. Returns how many writes were applied.
+    /// Runs turns until the node is idle. Returns the number of writes applied.
     fn turns(&mut self) -> u64 {
         let before = self.node.store().view().revision();
         while let Ok(false) = driver::turn(self) {}
@@ -279,7 +283,7 @@ impl Environment for Consensus {
     }
 
     fn write_log(&mut self, work: LogWork) -> Result<(), Infallible> {
-        self.to_log.send(work).expect("the log thread runs");
+        self.to_log.send(work).expect("the log thread is running");
         Ok(())
     }
 
@@ -288,7 +292,7 @@ impl Environment for Consensus {
     }
 
     fn publish(&mut self, published: Published) -> Result<(), Infallible> {
-        // As long as it is kept, the next turn copies what it changes, as in a server.
+        // Holding the view forces the next turn to copy on write, as in a server.
         self.view = Some(published.view);
         Ok(())
     }
@@ -305,7 +309,7 @@ impl Environment for Consensus {
 
     fn answer(&mut self, answers: Vec<Answer<Ids>>) -> Result<(), Infallible> {
         if !answers.is_empty() {
-            self.to_clients.send(answers).expect("the clients wait");
+            self.to_clients.send(answers).expect("the client thread is running");
         }
         Ok(())
     }
@@ -313,7 +317,7 @@ impl Environment for Consensus {
     fn ask_about(&mut self, _: NodeId) {}
 
     fn refused(&mut self, error: StepError) {
-        unreachable!("nobody sends messages: {error}");
+        unreachable!("a single member receives no messages: {error}");
     }
 
     fn fail(&mut self, fatal: Fatal) -> Infallible {
@@ -322,7 +326,8 @@ impl Environment for Consensus {
 }
 
 impl Consensus {
-    /// Writes a checkpoint on a thread of its own, whose time does not count, and waits for it.
+    /// Writes a checkpoint on a separate thread, so that its CPU time is not counted, and waits for
+    /// it.
     fn write_checkpoint(
         &self,
         meta: SnapshotMeta,
@@ -334,16 +339,19 @@ impl Consensus {
                 let options = WriteOptions::default();
                 checkpoint.write_paced(self.fs.as_ref(), &self.dir, &options, &mut |_| ())
             });
-            let written = writing.expect("threads can be started").join().expect("the thread ends");
+            let written = writing
+                .expect("threads can be started")
+                .join()
+                .expect("the checkpoint thread does not panic");
             (meta, written.expect("the checkpoint can be written"))
         })
     }
 }
 
-/// The CPU time of this thread.
+/// Returns the CPU time of the current thread.
 fn cpu_ns() -> u64 {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat");
-    let text = text.expect("Linux counts the time of threads");
+    let text = text.expect("Linux reports per-thread CPU time");
     let first = text.split(' ').next().and_then(|number| number.parse().ok());
     first.expect("the first number is the CPU time")
 }

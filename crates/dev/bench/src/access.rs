@@ -1,4 +1,4 @@
-//! What a load needs to be let in: TLS, and the token of a user.
+//! TLS and authentication for benchmark connections.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -15,19 +15,19 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use crate::Error;
 use crate::call::call_with;
 
-/// How long a login may take; a password costs the server a while.
+/// Timeout for `Authenticate`, which is slow because the server hashes the password.
 const LOGIN_LIMIT: Duration = Duration::from_secs(10);
 
-/// How connections introduce themselves.
+/// The TLS configuration and auth token that connections use.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     tls: Option<Arc<ClientConfig>>,
-    /// What every request shows, if it is not empty.
+    /// The auth token sent with every request, or empty for none.
     pub(crate) token: String,
 }
 
 impl Access {
-    /// Speaks TLS with servers whose certificate is in this file, or signed by one that is.
+    /// Enables TLS, trusting the certificates in the PEM file `trusted`.
     pub fn with_tls(mut self, trusted: &Path) -> Result<Self, Error> {
         let file = trusted.display().to_string();
         let broken = |error: String| Error::Usage(format!("{file}: {error}"));
@@ -46,7 +46,7 @@ impl Access {
         Ok(self)
     }
 
-    /// Logs in as `NAME:PASSWORD`; each request shows the token from then on.
+    /// Authenticates as `NAME:PASSWORD` and sends the resulting token with all later requests.
     pub fn with_user(mut self, endpoint: SocketAddr, user: &str) -> Result<Self, Error> {
         let (name, password) = user.split_once(':').unwrap_or((user, ""));
         let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
@@ -57,7 +57,7 @@ impl Access {
         Ok(self)
     }
 
-    /// Makes the handshake over a socket that blocks.
+    /// Performs the TLS handshake on a blocking socket, if TLS is enabled.
     pub(crate) fn open(&self, mut socket: TcpStream) -> io::Result<Socket<TcpStream>> {
         let Some(config) = &self.tls else { return Ok(Socket::Plain(socket)) };
         let server = ServerName::from(socket.peer_addr()?.ip());
@@ -70,7 +70,7 @@ impl Access {
     }
 }
 
-/// A socket, and TLS over it if the server asks for that.
+/// A plaintext or TLS socket.
 #[derive(Debug)]
 pub(crate) enum Socket<S: Read + Write> {
     Plain(S),
@@ -78,7 +78,7 @@ pub(crate) enum Socket<S: Read + Write> {
 }
 
 impl<S: Read + Write> Socket<S> {
-    /// The socket below.
+    /// Returns the underlying socket.
     pub(crate) fn get_mut(&mut self) -> &mut S {
         match self {
             Self::Plain(socket) => socket,
@@ -86,7 +86,7 @@ impl<S: Read + Write> Socket<S> {
         }
     }
 
-    /// The same over another kind of socket.
+    /// Converts the underlying socket with `change`, keeping the TLS session.
     pub(crate) fn map<T: Read + Write>(self, change: impl FnOnce(S) -> T) -> Socket<T> {
         match self {
             Self::Plain(socket) => Socket::Plain(change(socket)),
@@ -97,7 +97,7 @@ impl<S: Read + Write> Socket<S> {
         }
     }
 
-    /// Whether a read that gave less than was asked for has left nothing.
+    /// Returns whether a short read means that the socket is drained, which TLS does not guarantee.
     pub(crate) fn reads_all(&self) -> bool {
         matches!(self, Self::Plain(_))
     }

@@ -1,4 +1,4 @@
-//! One unary call over a blocking socket, for what a comparison asks servers around a load.
+//! Blocking unary gRPC calls, used to query servers before and after a load run.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,7 +10,7 @@ use crate::Error;
 use crate::access::Access;
 use crate::http2::connection::{Answer, Connection, MESSAGE_PREFIX, Outcome};
 
-/// Calls the method at `path` and returns its response, within `timeout`.
+/// Calls the gRPC method at `path` and returns its response, or fails after `timeout`.
 pub fn call<R: Message + Default>(
     endpoint: SocketAddr,
     path: &str,
@@ -20,7 +20,7 @@ pub fn call<R: Message + Default>(
     call_with(&Access::default(), endpoint, path, request, timeout)
 }
 
-/// The same for a server that does not let everybody in.
+/// Like `call`, but with TLS and credentials from `access`.
 pub(crate) fn call_with<R: Message + Default>(
     access: &Access,
     endpoint: SocketAddr,

@@ -1,10 +1,10 @@
-//! Two servers under the same loads in turn, and the ratios between them.
+//! Compares two servers by running the same workloads against each in turn.
 //!
-//! Only one of the two runs at a time. Each round starts the reference, takes all its samples,
-//! ends it, and does the same with ours; what the machine does beside it then hits both. A ratio
-//! is taken within a round, and the table shows the median of the rounds.
+//! Only one server runs at a time. Each round starts the reference server, takes all samples, stops
+//! it, and then does the same for the server under test, so background load affects both alike.
+//! Ratios are computed per round, and the table shows their median.
 //!
-//! Invariant: nothing started here outlives the comparison, and no file stays behind.
+//! Invariant: no process or file outlives the comparison.
 
 mod cluster;
 mod table;
@@ -26,64 +26,64 @@ pub(crate) use cluster::Cluster;
 pub(crate) use table::median;
 pub use table::{Cell, Sample, Table};
 
-/// Connections and requests in flight on each while keys are written ahead.
+/// Concurrency used to preload keys.
 const FILL: Load = Load { connections: 20, streams: 50 };
-/// The same for keys of the v2 API.
+/// Concurrency used to preload v2 keys.
 const FILL_V2: Load = Load { connections: 200, streams: 1 };
 /// The v2 API is off by default in etcd 3.4 and 3.5.
 pub(crate) const ENABLE_V2: [&str; 1] = ["--enable-v2"];
-/// How long the check of the keys written ahead may take.
+/// Timeout for counting the preloaded keys.
 const COUNT_LIMIT: Duration = Duration::from_secs(30);
 
-/// The rest before memory is measured, in which a server can finish what it does in the background.
+/// Idle time before memory is measured, so that the server can finish background work.
 const MEMORY_REST: Duration = Duration::from_secs(5);
 
-/// How long the leases of a comparison live.
+/// TTL of the leases granted for a comparison.
 const LEASE_TTL_S: u32 = 24 * 3600;
 
-/// How much is in flight.
+/// The concurrency of a load run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Load {
-    /// How many connections.
+    /// Number of connections.
     pub connections: usize,
-    /// How many requests in flight on each.
+    /// Requests in flight per connection.
     pub streams: usize,
 }
 
-/// A comparison.
+/// Options for a comparison.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The program to compare with.
+    /// Path of the reference server binary.
     pub reference: PathBuf,
-    /// The program that is compared.
+    /// Path of the server binary under test.
     pub ours: PathBuf,
-    /// Members of each cluster.
+    /// Number of members per cluster.
     pub members: usize,
-    /// Whether requests go to the leader only, or to all members in turn.
+    /// Whether requests go only to the leader rather than to all members.
     pub target_leader: bool,
-    /// How often each server runs.
+    /// Number of times each server is run.
     pub rounds: usize,
-    /// How long each sample takes.
+    /// Duration of each sample.
     pub sample_time: Duration,
-    /// What is sent.
+    /// The workloads to run.
     pub modes: Vec<Mode>,
-    /// How much is in flight.
+    /// The concurrency levels at which each workload runs.
     pub loads: Vec<Load>,
-    /// Watchers of all keys beside each load.
+    /// Watchers of all keys to run alongside each workload.
     pub watchers: Option<watch::Options>,
-    /// Whether the memory is measured that the keys written ahead take.
+    /// Whether to measure memory use after preloading the keys.
     pub memory: bool,
-    /// Keys written ahead, and used.
+    /// Number of keys to preload and then access.
     pub key_space: u64,
-    /// Bytes of each value.
+    /// Value size in bytes.
     pub value_size: usize,
-    /// The seed of keys and values.
+    /// Seed for generating keys and values.
     pub seed: u64,
-    /// Where data directories are made.
+    /// Parent directory for the data directories.
     pub directory: PathBuf,
 }
 
-/// Runs a comparison to its end and tells `progress` about each sample.
+/// Runs a comparison, reporting each sample to `progress`.
 pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Table, Error> {
     let mut table = Table::default();
     for round in 0..options.rounds {
@@ -99,13 +99,13 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Table, E
     Ok(table)
 }
 
-/// What one server showed in one round.
+/// One server's results in one round.
 struct Measured {
     memory_bytes: Option<u64>,
     samples: Vec<(Cell, Sample)>,
 }
 
-/// Starts one server, takes all samples of one round, and ends it.
+/// Starts a cluster of `program`, takes all samples of one round, and stops the cluster.
 fn samples(
     options: &Options,
     program: &Path,
@@ -131,7 +131,7 @@ fn samples(
     for mode in &options.modes {
         for load in &options.loads {
             let sampled = sample(options, &cluster, &endpoints, *mode, *load);
-            // A server that ended says more in its log than its absence says here.
+            // Check this first: a crashed server's log explains more than a connection error.
             cluster.check_running()?;
             let (report, events) = sampled?;
             progress(&format!("round {}, {}: {report}", round + 1, program.display()));
@@ -150,7 +150,7 @@ fn memory_at_rest(cluster: &Cluster) -> Result<u64, Error> {
     cluster.pids().into_iter().map(process::anonymous_bytes).sum()
 }
 
-/// Runs one load. Returns its report, and the events of the watchers if there are any.
+/// Runs one workload. Returns its report and, if there are watchers, a sample of event delivery.
 fn sample(
     options: &Options,
     cluster: &Cluster,
@@ -175,7 +175,7 @@ fn sample(
     let is_write = matches!(mode, Mode::Put | Mode::Txn);
     let each = if is_write { outcome.writes.succeeded() } else { 0 };
     let events = Sample {
-        // Up to the last event, so that a server gains nothing by letting its watchers fall behind.
+        // Measure up to the last event, so that a server gains nothing by letting watchers lag.
         throughput: outcome.events as f64 / outcome.elapsed.as_secs_f64(),
         server_us: outcome.writes.server_cpu_us.unwrap_or(0) as f64 / outcome.during.max(1) as f64,
         failed: outcome.events.abs_diff(each * (watchers.streams * watchers.watchers) as u64),
@@ -185,7 +185,7 @@ fn sample(
     Ok((outcome.writes, Some(events)))
 }
 
-/// Grants a lease for every key, for much longer than a comparison takes.
+/// Grants one lease per key, with a TTL far longer than the comparison.
 fn grant(options: &Options, endpoints: &[SocketAddr]) -> Result<(), Error> {
     let report = load::run(&load::Options {
         endpoints: endpoints.to_vec(),
@@ -230,7 +230,7 @@ fn write_all(
     Err(Error::Server(format!("not all keys were written: {report}")))
 }
 
-/// Writes every key once, and makes sure that they are there.
+/// Preloads every key and verifies the key count.
 fn fill(options: &Options, endpoints: &[SocketAddr]) -> Result<(), Error> {
     write_all(options, endpoints, Mode::Put, FILL)?;
     let (start, mut end) = (KEY_PREFIX.as_bytes().to_vec(), KEY_PREFIX.as_bytes().to_vec());
@@ -246,7 +246,7 @@ fn fill(options: &Options, endpoints: &[SocketAddr]) -> Result<(), Error> {
     let path = Mode::RangeLinearizable.path();
     let found: RangeResponse = call(endpoints[0], path, &all, COUNT_LIMIT)?;
     if u64::try_from(found.count) != Ok(options.key_space) {
-        let reason = format!("{} keys are there after {}", found.count, options.key_space);
+        let reason = format!("found {} keys after writing {}", found.count, options.key_space);
         return Err(Error::Server(reason));
     }
     Ok(())

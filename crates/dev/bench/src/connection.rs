@@ -1,11 +1,11 @@
-//! One connection of a load, in the protocol of its workload.
+//! A benchmark connection that uses HTTP/1.1 or HTTP/2, depending on the workload.
 
 use crate::http1;
 use crate::http2::connection::{self as http2, Answer};
 use crate::workload::Mode;
 use quoin_http_codec::ProtocolError;
 
-/// A connection as a value; see the two protocols.
+/// The I/O-free state of a client connection.
 #[derive(Debug)]
 pub(crate) enum Connection {
     /// For the v2 API.
@@ -15,7 +15,7 @@ pub(crate) enum Connection {
 }
 
 impl Connection {
-    /// A new connection for one kind of requests, which show this token if there is one.
+    /// Creates a connection for `mode`. gRPC requests carry `token` unless it is empty.
     pub(crate) fn new(mode: Mode, authority: &str, token: &str) -> Self {
         if mode.is_v2() {
             return Self::Http1(http1::Connection::default());
@@ -24,7 +24,7 @@ impl Connection {
         Self::Http2(Box::new(connection.with_token(token)))
     }
 
-    /// Whether it was agreed how to speak.
+    /// Returns whether the protocol handshake has completed.
     pub(crate) fn is_ready(&self) -> bool {
         match self {
             Self::Http1(_) => true,
@@ -32,7 +32,7 @@ impl Connection {
         }
     }
 
-    /// Whether a call may begin now.
+    /// Returns whether a new call can start.
     pub(crate) fn can_start(&self) -> bool {
         match self {
             Self::Http1(connection) => connection.can_start(),
@@ -40,7 +40,7 @@ impl Connection {
         }
     }
 
-    /// Calls that wait for their answer.
+    /// Returns the number of calls in flight.
     pub(crate) fn open_streams(&self) -> usize {
         match self {
             Self::Http1(connection) => connection.open_calls(),
@@ -48,7 +48,7 @@ impl Connection {
         }
     }
 
-    /// Whether the connection takes no new calls, ever.
+    /// Returns whether the connection has permanently stopped accepting calls.
     pub(crate) fn is_finished(&self) -> bool {
         match self {
             Self::Http1(connection) => connection.is_finished(),
@@ -56,7 +56,7 @@ impl Connection {
         }
     }
 
-    /// What is to be sent.
+    /// Returns the bytes waiting to be written to the socket.
     pub(crate) fn output(&self) -> &[u8] {
         match self {
             Self::Http1(connection) => connection.output(),
@@ -64,7 +64,7 @@ impl Connection {
         }
     }
 
-    /// Tells that the first `count` bytes of the output were sent.
+    /// Marks the first `count` bytes of the output as written.
     pub(crate) fn advance_output(&mut self, count: usize) {
         match self {
             Self::Http1(connection) => connection.advance_output(count),
@@ -72,7 +72,7 @@ impl Connection {
         }
     }
 
-    /// Begins a call with what the template of the workload made.
+    /// Starts a call with a request encoded by the workload's template.
     pub(crate) fn start(&mut self, request: &[u8], now_ns: u64) {
         match self {
             Self::Http1(connection) => connection.start(request, now_ns),
@@ -80,7 +80,7 @@ impl Connection {
         }
     }
 
-    /// Takes what the socket received and appends the answers that are complete.
+    /// Processes bytes read from the socket and appends completed calls to `answers`.
     pub(crate) fn receive(
         &mut self,
         bytes: &[u8],
@@ -93,7 +93,7 @@ impl Connection {
         }
     }
 
-    /// Ends all calls that are still open, because the connection is gone.
+    /// Fails all in-flight calls after the connection is lost.
     pub(crate) fn abandon(&mut self, now_ns: u64, answers: &mut Vec<Answer>) {
         match self {
             Self::Http1(connection) => connection.abandon(now_ns, answers),

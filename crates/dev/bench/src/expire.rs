@@ -1,8 +1,7 @@
-//! Many leases that end at once: how late the last one ends, and what puts feel meanwhile.
+//! Measures mass lease expiry: how late the last lease is revoked, and the effect on puts.
 //!
-//! Each server grants leases as fast as it can, attaches a key to each, and takes puts of other
-//! keys until the last leased key is gone. The time that counts is the one after the moment when
-//! the last lease has lived its time.
+//! The benchmark grants leases as fast as possible, attaches a key to each, and then puts other
+//! keys until the last leased key is deleted. Lateness is measured from the last lease's deadline.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -20,51 +19,51 @@ use crate::load::{self, Extent};
 use crate::report::Report;
 use crate::workload::{Keys, LEASED_PREFIX, Mode};
 
-/// Connections and requests in flight on each while leases are granted.
+/// Concurrency used to grant leases and attach keys.
 const FILL: Load = Load { connections: 20, streams: 50 };
-/// How long one look at the leased keys may take while the server is busy.
+/// Timeout for counting the leased keys on a busy server.
 const COUNT_LIMIT: Duration = Duration::from_secs(30);
-/// How late the last lease may end.
+/// The benchmark fails if leases remain this long after their deadline.
 const LATEST: Duration = Duration::from_secs(1800);
 
-/// What is measured.
+/// Options for the lease expiry benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The programs, in turn.
+    /// The server binaries, measured one after another.
     pub programs: Vec<PathBuf>,
-    /// Members of each cluster.
+    /// Number of members per cluster.
     pub members: usize,
-    /// How many leases there are.
+    /// Number of leases to grant.
     pub leases: u64,
-    /// How long each lives, in seconds. It should be more than granting them takes.
+    /// Lease TTL in seconds. Should exceed the time needed to grant all leases.
     pub ttl_s: u32,
-    /// How long each slice of puts takes.
+    /// Duration of each interval over which puts are measured.
     pub slice: Duration,
-    /// Connections that put, each one at a time.
+    /// Number of writer connections, each with one put in flight.
     pub connections: usize,
-    /// Bytes of each value.
+    /// Value size in bytes.
     pub value_size: usize,
-    /// Where data directories are made.
+    /// Parent directory for the data directories.
     pub directory: PathBuf,
 }
 
-/// What became of the leases of one server.
+/// The result of the lease expiry benchmark for one server.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The program.
+    /// The server binary.
     pub program: PathBuf,
-    /// From the first grant to the last leased key.
+    /// Time taken to grant all leases and attach their keys.
     pub granting: Duration,
-    /// How much longer than its time the last lease lived.
+    /// How long the last lease outlived its TTL.
     pub lateness: Duration,
-    /// The slowest put before the first lease ended, in milliseconds at the 99th percentile, and
-    /// puts in each second.
+    /// The worst p99 put latency in milliseconds and the lowest puts per second of any interval
+    /// before the first lease expired.
     pub before: (f64, f64),
-    /// The same of the worst slice while leases ended.
+    /// Like `before`, but for the intervals during which leases expired.
     pub meanwhile: (f64, f64),
 }
 
-/// Measures each program.
+/// Runs the benchmark against each server binary.
 pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Vec<Outcome>, Error> {
     let mut outcomes = Vec::new();
     for program in &options.programs {
@@ -104,7 +103,7 @@ fn measure(
             return Ok(Outcome { program, granting, lateness, before, meanwhile });
         }
         if lateness > LATEST {
-            return Err(Error::Server(format!("{left} leases do not end")));
+            return Err(Error::Server(format!("{left} leases did not expire")));
         }
     }
 }
@@ -115,7 +114,7 @@ fn fill(options: &Options, endpoint: SocketAddr, mode: Mode) -> Result<(), Error
     if report.succeeded() == options.leases {
         return Ok(());
     }
-    Err(Error::Server(format!("not all was done: {report}")))
+    Err(Error::Server(format!("some setup requests failed: {report}")))
 }
 
 fn puts(options: &Options, endpoint: SocketAddr) -> Result<Report, Error> {
@@ -146,7 +145,7 @@ fn load(
     })
 }
 
-/// The leased keys that are still there, as far as the member knows.
+/// Counts the remaining leased keys with a serializable read.
 fn count(endpoint: SocketAddr) -> Result<i64, Error> {
     let mut end = LEASED_PREFIX.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
@@ -165,7 +164,7 @@ fn count(endpoint: SocketAddr) -> Result<i64, Error> {
 }
 
 impl Outcome {
-    /// The outcome for programs.
+    /// Returns the result as JSON.
     pub fn to_json(&self) -> Value {
         json!({
             "program": self.program.display().to_string(),
@@ -184,8 +183,8 @@ impl fmt::Display for Outcome {
         let Self { program, granting, lateness, before, meanwhile } = self;
         write!(
             f,
-            "{}: granted in {:.1} s, the last lease ended {:.1} s late; puts before: p99 {:.1} ms, \
-             {:.0}/s; worst slice meanwhile: p99 {:.1} ms, {:.0}/s",
+            "{}: granted in {:.1} s, the last lease expired {:.1} s late; puts before: \
+             p99 {:.1} ms, {:.0}/s; worst interval during expiry: p99 {:.1} ms, {:.0}/s",
             program.display(),
             granting.as_secs_f64(),
             lateness.as_secs_f64(),

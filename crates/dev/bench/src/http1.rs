@@ -1,36 +1,36 @@
-//! HTTP/1.1 as far as a load generator needs it: one request in flight on a connection that is kept
-//! open. Like [`crate::http2`] it is a value: it is given what the socket received and says what to
-//! send.
+//! A minimal HTTP/1.1 client for load generation, with one request in flight on a keep-alive
+//! connection. Like [`crate::http2`], it performs no I/O: the caller passes in received bytes and
+//! writes the output.
 //!
 //! Invariants:
-//! - Every started call ends in exactly one answer, unless the caller drops the connection.
-//! - Bodies are counted and not kept; a head has at most [`MAX_HEAD`] bytes.
+//! - Every started call completes exactly once, unless the caller drops the connection.
+//! - Bodies are counted but not stored. A response head is limited to [`MAX_HEAD`] bytes.
 //!
-//! Not here: bodies that end with the connection, which nothing that keeps it open sends.
+//! Bodies delimited by connection close are unsupported, since keep-alive servers never send them.
 
 use crate::http2::connection::{Answer, Outcome};
 use quoin_http_codec::ProtocolError;
 
-/// The longest head of a response, and the longest line that begins a chunk.
+/// Maximum length of a response head or a chunk size line.
 const MAX_HEAD: usize = 1 << 16;
 const HEAD_END: &[u8] = b"\r\n\r\n";
 const LINE_END: &[u8] = b"\r\n";
 
-/// What is expected next of the response to the call that is open.
+/// The part of the response that the parser expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expected {
     Head,
-    /// So many bytes of the body.
+    /// This many remaining body bytes.
     Body(u64),
-    /// The line with the length of a chunk.
+    /// A chunk size line.
     Chunk,
-    /// So many bytes of a chunk with its line end, and then another chunk.
+    /// This many remaining bytes of a chunk, including its CRLF.
     ChunkBytes(u64),
-    /// Lines behind the last chunk, up to an empty one.
+    /// Trailer lines, terminated by an empty line.
     Trailer,
 }
 
-/// The call that waits for its answer.
+/// The call in flight.
 #[derive(Clone, Copy, Debug)]
 struct Call {
     started_ns: u64,
@@ -38,14 +38,14 @@ struct Call {
     bytes: u64,
 }
 
-/// The client's side of a connection.
+/// The client side of an HTTP/1.1 connection.
 #[derive(Debug)]
 pub struct Connection {
     call: Option<Call>,
     expected: Expected,
-    /// The server ends the connection after this response.
+    /// Whether the server closes the connection after this response.
     closes: bool,
-    /// The beginning of a head or a line whose rest has not arrived.
+    /// Buffered bytes of an incomplete head or line.
     partial: Vec<u8>,
     output: Vec<u8>,
     sent: usize,
@@ -65,32 +65,32 @@ impl Default for Connection {
 }
 
 impl Connection {
-    /// Whether a call may begin now.
+    /// Returns whether a new call can start.
     pub fn can_start(&self) -> bool {
         self.call.is_none() && !self.closes
     }
 
-    /// Calls that wait for their answer.
+    /// Returns the number of calls in flight (zero or one).
     pub fn open_calls(&self) -> usize {
         usize::from(self.call.is_some())
     }
 
-    /// Whether the head of the response to the open call has arrived, and the rest has not.
+    /// Returns whether the current response's head has arrived but its body is incomplete.
     pub fn has_head(&self) -> bool {
         self.call.is_some() && self.expected != Expected::Head
     }
 
-    /// Whether the connection takes no new calls, ever.
+    /// Returns whether the connection has permanently stopped accepting calls.
     pub fn is_finished(&self) -> bool {
         self.closes
     }
 
-    /// What is to be sent.
+    /// Returns the bytes waiting to be written to the socket.
     pub fn output(&self) -> &[u8] {
         &self.output[self.sent..]
     }
 
-    /// Tells that the first `count` bytes of the output were sent.
+    /// Marks the first `count` bytes of the output as written.
     pub fn advance_output(&mut self, count: usize) {
         self.sent += count;
         if self.sent == self.output.len() {
@@ -99,13 +99,13 @@ impl Connection {
         }
     }
 
-    /// Begins a call with a whole request. The caller has asked [`Self::can_start`].
+    /// Starts a call with a fully encoded request. The caller must check [`Self::can_start`] first.
     pub fn start(&mut self, request: &[u8], now_ns: u64) {
         self.output.extend_from_slice(request);
         self.call = Some(Call { started_ns: now_ns, status: 0, bytes: 0 });
     }
 
-    /// Takes what the socket received and appends the answers that are complete.
+    /// Processes bytes read from the socket and appends completed calls to `answers`.
     pub fn receive(
         &mut self,
         bytes: &[u8],
@@ -123,12 +123,12 @@ impl Connection {
             self.partial = input;
         }
         if self.partial.len() > MAX_HEAD {
-            return Err(ProtocolError("a head that is too long"));
+            return Err(ProtocolError("response head is too long"));
         }
         Ok(())
     }
 
-    /// Ends the open call, because the connection is gone.
+    /// Fails the in-flight call after the connection is lost.
     pub fn abandon(&mut self, now_ns: u64, answers: &mut Vec<Answer>) {
         self.closes = true;
         if let Some(call) = self.call.take() {
@@ -136,7 +136,7 @@ impl Connection {
         }
     }
 
-    /// Handles what is whole at the front of `input` and returns its length.
+    /// Parses as much of `input` as possible and returns the number of bytes consumed.
     fn parse(
         &mut self,
         input: &[u8],
@@ -147,9 +147,10 @@ impl Connection {
         while used < input.len() {
             let rest = &input[used..];
             let Some(call) = &mut self.call else {
-                return Err(ProtocolError("a response to nothing"));
+                return Err(ProtocolError("response without a request"));
             };
-            // The length of what was handled, and what comes next; none is the end of the response.
+            // `length` is the number of bytes consumed. `next` is `None` once the response is
+            // complete.
             let (length, next) = match self.expected {
                 Expected::Head => {
                     let Some(end) = find(rest, HEAD_END) else { return Ok(used) };
@@ -198,7 +199,7 @@ fn answer(call: Call, outcome: Outcome, now_ns: u64) -> Answer {
     Answer { outcome, latency_ns, bytes: call.bytes, body: Vec::new() }
 }
 
-/// Passes over up to `left` bytes, and says what comes then.
+/// Skips up to `left` bytes. Returns the number skipped and the next parser state.
 fn skip(
     rest: &[u8],
     left: u64,
@@ -208,25 +209,25 @@ fn skip(
     (length, then(left - length as u64))
 }
 
-/// Reads the line that begins a chunk: its length in hexadecimal, perhaps with something behind it.
+/// Parses a chunk size line: a hexadecimal length and optional extensions.
 fn chunk(line: &[u8]) -> Result<Expected, ProtocolError> {
     let text = std::str::from_utf8(line).unwrap_or_default();
     let digits = text.split(';').next().unwrap_or_default().trim();
     let length =
-        u64::from_str_radix(digits, 16).map_err(|_| ProtocolError("a chunk without a length"))?;
+        u64::from_str_radix(digits, 16).map_err(|_| ProtocolError("invalid chunk size"))?;
     match length {
         0 => Ok(Expected::Trailer),
         length => length
             .checked_add(LINE_END.len() as u64)
             .map(Expected::ChunkBytes)
-            .ok_or(ProtocolError("a chunk that never ends")),
+            .ok_or(ProtocolError("chunk size overflows")),
     }
 }
 
-/// What the head of a response says.
+/// A parsed response head.
 struct Head {
     status: u16,
-    /// What comes behind it; none if there is no body.
+    /// The parser state for the body, or `None` if there is no body.
     body: Option<Expected>,
     closes: bool,
 }
@@ -234,11 +235,11 @@ struct Head {
 impl Head {
     fn parse(head: &[u8]) -> Result<Self, ProtocolError> {
         let text =
-            std::str::from_utf8(head).map_err(|_| ProtocolError("a head that is no text"))?;
+            std::str::from_utf8(head).map_err(|_| ProtocolError("response head is not UTF-8"))?;
         let mut lines = text.split("\r\n");
         let status = lines.next().and_then(|line| line.strip_prefix("HTTP/1.1 "));
         let status = status.and_then(|line| line.get(..3)?.parse().ok());
-        let status = status.ok_or(ProtocolError("no status of HTTP/1.1"))?;
+        let status = status.ok_or(ProtocolError("invalid HTTP/1.1 status line"))?;
         let mut body = None;
         let mut is_known = status == 204 || status == 304;
         let mut closes = false;
@@ -246,7 +247,7 @@ impl Head {
             let value = value.trim();
             if name.eq_ignore_ascii_case("content-length") {
                 let length: u64 =
-                    value.parse().map_err(|_| ProtocolError("a length that is no number"))?;
+                    value.parse().map_err(|_| ProtocolError("invalid Content-Length"))?;
                 body = (length > 0).then_some(Expected::Body(length));
                 is_known = true;
             } else if name.eq_ignore_ascii_case("transfer-encoding") {
@@ -257,7 +258,7 @@ impl Head {
             }
         }
         if !is_known {
-            return Err(ProtocolError("a body that ends with the connection"));
+            return Err(ProtocolError("response body has no length"));
         }
         Ok(Self { status, body, closes })
     }
@@ -279,7 +280,7 @@ mod tests {
     const EMPTY: &[u8] = b"HTTP/1.1 204 No Content\r\n\r\n";
     const LAST: &[u8] = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
-    /// Gives a response in pieces of some length.
+    /// Starts a call and delivers `response` in fragments of `piece` bytes.
     fn exchange(connection: &mut Connection, response: &[u8], piece: usize) -> Vec<Answer> {
         assert!(connection.can_start());
         connection.start(b"GET / HTTP/1.1\r\n\r\n", 10);
@@ -288,14 +289,14 @@ mod tests {
         connection.advance_output(length);
         let mut answers = Vec::new();
         for bytes in response.chunks(piece) {
-            assert!(answers.is_empty(), "it ended early");
+            assert!(answers.is_empty(), "the call completed early");
             connection.receive(bytes, 40, &mut answers).unwrap();
         }
         answers
     }
 
     #[test]
-    fn responses_come_in_any_pieces() {
+    fn responses_parse_at_any_fragment_size() {
         for piece in 1..CHUNKED.len() {
             let mut connection = Connection::default();
             for (response, outcome) in [
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_poll_shows_its_head() {
+    fn long_poll_reports_head_before_body() {
         let mut connection = Connection::default();
         connection.start(b"GET / HTTP/1.1\r\n\r\n", 0);
         let (head, rest) = CHUNKED.split_at(47);
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_response_is_refused() {
+    fn malformed_responses_are_rejected() {
         for broken in [
             &b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n"[..],
             b"HTTP/1.1 abc\r\nContent-Length: 0\r\n\r\n",
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_is_cut_off_is_lost() {
+    fn interrupted_call_is_reported_lost_once() {
         let mut connection = Connection::default();
         connection.start(b"GET / HTTP/1.1\r\n\r\n", 5);
         let mut answers = Vec::new();

@@ -1,6 +1,4 @@
-//! The client half of HTTP/2 that gRPC needs, as a value: bytes in, bytes and answers out.
-//!
-//! Not here: sockets, time, TLS, and anything a unary call does not use.
+//! A minimal HTTP/2 client for gRPC that performs no I/O. The caller handles sockets, time and TLS.
 
 pub mod connection;
 pub mod headers;

@@ -1,19 +1,21 @@
-//! Load for a member or a cluster, and the comparison of two servers under the same load.
+//! A load generator for etcd and quoin, and benchmarks that compare two servers.
 //!
-//! A generator that costs more than the server measures itself, so this one speaks HTTP/2 at the
-//! level of frames, and HTTP/1.1 for the v2 API: about a microsecond for each request, on one
-//! thread, without an allocation. The loop is closed: a stream sends its next request when the
-//! answer to the last one is there. Latencies of a closed loop hide what waits outside (coordinated
-//! omission): compare them, do not quote them.
+//! The generator must be cheaper than the server, or it would measure itself. It therefore speaks
+//! HTTP/2 at the frame level (HTTP/1.1 for the v2 API) on one thread, without allocating, at about
+//! one microsecond per request. Responses are counted by status and not checked for correctness.
 //!
-//! Reading order: [`http2`] and [`http1`] (the protocols, without sockets), [`workload`] (what is
-//! sent), [`load`] (sockets and the loop), [`access`] (TLS and users), [`report`] (what is said
-//! about it), [`call`] and [`process`] (what a comparison needs around a load), [`compare`] (two
-//! servers in turn),
-//! [`expire`] (leases that end at once), [`watch`] (watchers beside a load), [`v2_wait`] (what a
-//! watcher of the v2 API costs).
+//! The load is closed-loop: a stream sends its next request when the previous response arrives.
+//! Latencies are thus subject to coordinated omission. Use them for comparison, not as absolute
+//! figures.
 //!
-//! Not here: correctness. The answers are counted by status, not read.
+//! Reading order:
+//! - [`http2`] and [`http1`]: I/O-free protocol state machines.
+//! - [`workload`]: request templates and key distributions.
+//! - [`load`]: sockets and the event loop, with TLS and authentication in [`access`].
+//! - [`report`]: the results of a load run.
+//! - [`call`] and [`process`]: one-off RPCs and process statistics.
+//! - [`compare`], [`expire`], [`watch`] and [`v2_wait`]: benchmarks of two servers, mass lease
+//!   expiry, watchers under load, and the cost of v2 watchers.
 
 pub mod access;
 pub mod call;
@@ -32,19 +34,19 @@ pub mod workload;
 use std::fmt;
 use std::io;
 
-/// Why there is no measurement.
+/// An error that prevents a measurement.
 #[derive(Debug)]
 pub enum Error {
-    /// The operating system refused something.
+    /// An I/O operation failed.
     Io {
-        /// What was to be done.
+        /// The operation, path or address that failed.
         doing: String,
-        /// What it answered.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// A server did not do what it must for a measurement to make sense.
+    /// A server misbehaved in a way that invalidates the measurement.
     Server(String),
-    /// The caller asked for something impossible.
+    /// The options are invalid.
     Usage(String),
 }
 

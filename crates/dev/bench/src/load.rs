@@ -1,8 +1,9 @@
-//! The loop that drives a load: one thread, all connections, as many requests in flight as asked.
+//! The load generator's event loop. One thread drives all connections and keeps the requested
+//! number of calls in flight.
 //!
-//! A load is bounded in count or in time, and it ends early when no answer comes for
-//! [`STALL_LIMIT`]. A connection that fails is not opened again: its calls count as lost, and the
-//! report says why.
+//! A run is limited by request count or by time, and aborts if no response arrives for
+//! [`STALL_LIMIT`]. Failed connections are not reopened: their calls count as lost, and the report
+//! gives the reason.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -19,50 +20,50 @@ use crate::process::{self, MachineTime};
 use crate::report::Report;
 use crate::workload::{Keys, Mode, Template};
 
-/// How long a connection may take to open, with the settings of HTTP/2.
+/// Timeout for connecting, including the HTTP/2 SETTINGS exchange.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
-/// How long a load waits when nothing at all is answered.
+/// A run is aborted after this long without any response.
 pub const STALL_LIMIT: Duration = Duration::from_secs(30);
-/// How often the loop looks at the clock when nothing happens.
+/// Poll timeout, which bounds how long deadlines go unchecked.
 const IDLE: Duration = Duration::from_millis(200);
-/// Bytes that are read at once.
+/// Size of the read buffer.
 const READ_BYTES: usize = 1 << 18;
 
-/// When a load ends.
+/// The stop condition of a load run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// After this many requests.
+    /// Stop after this many requests.
     Requests(u64),
-    /// After this time; requests in flight are waited for.
+    /// Stop sending after this duration, then wait for in-flight requests.
     Time(Duration),
 }
 
-/// A load.
+/// Options for a load run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where to connect; connections are dealt out in turn.
+    /// Server addresses. Connections are assigned to them round-robin.
     pub endpoints: Vec<SocketAddr>,
-    /// How many connections.
+    /// Number of connections.
     pub connections: usize,
-    /// How many requests in flight on each.
+    /// Requests in flight per connection.
     pub streams: usize,
     /// When to stop.
     pub extent: Extent,
-    /// What to send.
+    /// The type of request to send.
     pub mode: Mode,
-    /// About which keys.
+    /// The sequence of keys to access.
     pub keys: Keys,
-    /// Bytes of each value written.
+    /// Size of each written value, in bytes.
     pub value_size: usize,
-    /// The seed of the value.
+    /// Seed for generating the value.
     pub seed: u64,
-    /// Processes whose CPU time is reported.
+    /// Server processes whose CPU time is reported.
     pub server_pids: Vec<u32>,
-    /// How the connections introduce themselves.
+    /// TLS and authentication settings.
     pub access: Access,
 }
 
-/// Finds the address of an endpoint: `host:port`, with or without a scheme before it.
+/// Resolves `host:port`, with an optional `http://` or `https://` scheme, to a socket address.
 pub fn resolve(endpoint: &str) -> Result<SocketAddr, Error> {
     let schemes = ["http://", "https://"];
     let bare = schemes.iter().find_map(|scheme| endpoint.strip_prefix(scheme));
@@ -71,14 +72,14 @@ pub fn resolve(endpoint: &str) -> Result<SocketAddr, Error> {
     found.next().ok_or_else(|| Error::Usage(format!("{endpoint} has no address")))
 }
 
-/// Runs a load to its end.
+/// Runs a load to completion and returns its report.
 pub fn run(options: &Options) -> Result<Report, Error> {
     if options.endpoints.is_empty() || options.connections == 0 || options.streams == 0 {
         return Err(Error::Usage("a load needs an endpoint, a connection and a stream".into()));
     }
     if options.mode.is_v2() && options.streams > 1 {
         return Err(Error::Usage(
-            "a connection of the v2 API has one request in flight: give it one stream".into(),
+            "a v2 API connection has one request in flight: use --streams 1".into(),
         ));
     }
     let mut driver = Driver::connect(options)?;
@@ -94,7 +95,7 @@ pub fn run(options: &Options) -> Result<Report, Error> {
     Ok(report)
 }
 
-/// CPU times at one moment.
+/// A snapshot of CPU time counters.
 struct CpuTimes {
     servers_us: u64,
     client_us: u64,
@@ -108,7 +109,7 @@ impl CpuTimes {
         Ok(Self { servers_us, client_us, machine: process::machine_time()? })
     }
 
-    /// The share of the machine that others used.
+    /// Returns the fraction of the machine's CPU time that unrelated processes used since `before`.
     fn other_share_since(&self, before: &Self) -> f64 {
         let used = |times: &Self| times.servers_us + times.client_us;
         let ours = used(self).saturating_sub(used(before));
@@ -132,19 +133,19 @@ struct Driver {
     extent: Extent,
     template: Template,
     keys: Keys,
-    /// When the first request went out; none while connections open.
+    /// When the first request was sent, or `None` while connecting.
     started_ns: Option<u64>,
     issued: u64,
     in_flight: usize,
     last_answer_ns: u64,
     report: Report,
-    /// Room that is used again and again.
+    /// Scratch buffer, reused to avoid allocation.
     answers: Vec<Answer>,
     buffer: Vec<u8>,
 }
 
 impl Driver {
-    /// Opens all connections and waits until each may be used.
+    /// Opens all connections and waits for their handshakes.
     fn connect(options: &Options) -> Result<Self, Error> {
         let poll = Poll::new().map_err(|cause| Error::io("epoll", cause))?;
         let mut clients = Vec::with_capacity(options.connections);
@@ -188,8 +189,9 @@ impl Driver {
         let limit = nanoseconds(CONNECT_LIMIT);
         while !self.clients.iter().all(|client| client.connection.is_ready()) {
             if self.now_ns() > limit || self.clients.iter().any(|client| client.is_lost) {
-                let reason = self.report.notes.first().map_or("no settings in time", |note| note);
-                return Err(Error::Server(format!("a connection did not open: {reason}")));
+                let reason =
+                    self.report.notes.first().map_or("timed out waiting for SETTINGS", |note| note);
+                return Err(Error::Server(format!("failed to open a connection: {reason}")));
             }
             self.turn(&mut events)?;
         }
@@ -205,7 +207,7 @@ impl Driver {
             if self.clients[index].connection.open_streams() < self.streams
                 && self.wants_more(started_ns)
             {
-                self.note("the server allows fewer streams on a connection than asked for");
+                self.note("the server allows fewer streams per connection than requested");
             }
             self.flush(index);
         }
@@ -215,7 +217,9 @@ impl Driver {
             let silence_ns = self.now_ns().saturating_sub(self.last_answer_ns);
             if self.in_flight > 0 && silence_ns > nanoseconds(STALL_LIMIT) {
                 let clients = 0..self.clients.len();
-                clients.for_each(|index| self.lose(index, "no answer for too long".to_owned()));
+                clients.for_each(|index| {
+                    self.lose(index, "timed out waiting for a response".to_owned())
+                });
             }
         }
         self.report.elapsed_ns = self.last_answer_ns.saturating_sub(started_ns);
@@ -237,7 +241,7 @@ impl Driver {
         }
     }
 
-    /// Waits for sockets and serves those that have something.
+    /// Polls once and handles the sockets that are ready.
     fn turn(&mut self, events: &mut Events) -> Result<(), Error> {
         match self.poll.poll(events, Some(IDLE)) {
             Err(cause) if cause.kind() != io::ErrorKind::Interrupted => {
@@ -258,7 +262,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Reads what is there, counts the answers and sends the next requests in their place.
+    /// Reads available data, records completed calls, and starts new calls to replace them.
     fn read(&mut self, index: usize, until_closed: bool) {
         loop {
             let client = &mut self.clients[index];
@@ -274,8 +278,8 @@ impl Driver {
                         return self.lose(index, error.to_string());
                     }
                     self.top_up(index, now_ns);
-                    // A stream socket that gave less than asked is empty: the next bytes, and the
-                    // end if it is not known yet, raise an event of their own.
+                    // A short read has drained the socket. More data, or an EOF that has not been
+                    // signaled yet, triggers a new event.
                     if count < READ_BYTES && !until_closed && client_reads_all {
                         return;
                     }
@@ -291,14 +295,14 @@ impl Driver {
         for answer in self.answers.drain(..) {
             self.report.record(&answer);
             self.in_flight -= 1;
-            // The end of a call that nobody answered is not progress.
+            // A lost call does not count as progress.
             if answer.outcome != Outcome::Lost {
                 self.last_answer_ns = now_ns;
             }
         }
     }
 
-    /// Begins as many calls as the connection should have in flight.
+    /// Starts calls until the connection has the configured number in flight.
     fn top_up(&mut self, index: usize, now_ns: u64) {
         while self.wants_more(now_ns) {
             let connection = &mut self.clients[index].connection;
@@ -311,7 +315,7 @@ impl Driver {
         }
     }
 
-    /// Sends what the socket takes; an event tells when it takes more.
+    /// Writes output until the socket would block. A writable event resumes the write.
     fn flush(&mut self, index: usize) {
         let client = &mut self.clients[index];
         match client.socket.flush() {
@@ -321,7 +325,7 @@ impl Driver {
         }
         while !client.is_lost && !client.connection.output().is_empty() {
             match client.socket.write(client.connection.output()) {
-                Ok(0) => return self.lose(index, "the socket takes nothing".to_owned()),
+                Ok(0) => return self.lose(index, "the socket accepted zero bytes".to_owned()),
                 Ok(count) => client.connection.advance_output(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -338,13 +342,13 @@ impl Driver {
         }
         client.is_lost = true;
         client.connection.abandon(now_ns, &mut self.answers);
-        // Closing the socket would do the same; an error here changes nothing.
+        // Ignore errors: closing the socket also deregisters it.
         drop(self.poll.registry().deregister(client.socket.get_mut()));
         self.settle(now_ns);
         self.note(&reason);
     }
 
-    /// Adds a note to the report, unless it is there.
+    /// Adds a note to the report, skipping duplicates.
     fn note(&mut self, note: &str) {
         if !self.report.notes.iter().any(|known| known == note) {
             self.report.notes.push(note.to_owned());
@@ -356,7 +360,7 @@ impl Driver {
     }
 }
 
-/// Opens a connection whose events bear this token.
+/// Connects to `endpoint` and registers the socket with `poll` under `token`.
 pub(crate) fn open(
     poll: &Poll,
     token: Token,
@@ -382,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_written_with_and_without_a_scheme() {
+    fn endpoint_scheme_is_optional() {
         let expected: SocketAddr = "127.0.0.1:2379".parse().unwrap();
         for text in ["127.0.0.1:2379", "https://127.0.0.1:2379", "http://127.0.0.1:2379/"] {
             assert_eq!(resolve(text).unwrap(), expected);
@@ -407,17 +411,17 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_hangs_up_is_an_error() {
+    fn server_closing_during_handshake_is_an_error() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = listener.local_addr().unwrap();
         let server = std::thread::spawn(move || drop(listener.accept().unwrap()));
         let error = run(&options(endpoint)).unwrap_err();
         server.join().unwrap();
-        assert!(error.to_string().starts_with("a connection did not open"), "{error}");
+        assert!(error.to_string().starts_with("failed to open a connection"), "{error}");
     }
 
     #[test]
-    fn a_load_of_nothing_is_refused() {
+    fn invalid_options_are_rejected() {
         let endpoint = "127.0.0.1:1".parse().unwrap();
         for broken in [
             Options { endpoints: Vec::new(), ..options(endpoint) },

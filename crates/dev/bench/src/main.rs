@@ -1,4 +1,4 @@
-//! `quoin-bench`: the command line of the load generator.
+//! The `quoin-bench` command line.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use quoin_bench::v2_wait;
 use quoin_bench::watch;
 use quoin_bench::workload::{Keys, MAX_KEYS, Mode};
 
-/// Bounds that keep a slip of the finger from becoming an attack.
+/// Argument limits, so that a typo cannot overload the target.
 const MAX_CONNECTIONS: u64 = 20_000;
 const MAX_STREAMS: u64 = 10_000;
 const MAX_SECONDS: u64 = 600;
@@ -23,7 +23,7 @@ const MAX_REQUESTS: u64 = 1_000_000_000;
 const MAX_VALUE: u64 = 16 << 20;
 const MAX_ROUNDS: u64 = 25;
 const MAX_MEMBERS: u64 = 7;
-/// What a comparison can send.
+/// Workload names accepted by `compare --workloads`.
 const WORKLOADS: [&str; 9] = [
     "put",
     "range-lin",
@@ -35,7 +35,7 @@ const WORKLOADS: [&str; 9] = [
     "v2-get",
     "v2-get-quorum",
 ];
-/// Silence after which no more events are expected.
+/// Watchers stop once no event has arrived for this long.
 const DRAIN: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
@@ -58,21 +58,21 @@ fn main() -> ExitCode {
 }
 
 fn command() -> Command {
-    let serializable = || flag("serializable", "read what the member knows, without a quorum");
+    let serializable = || flag("serializable", "use serializable reads, which need no quorum");
     Command::new("quoin-bench")
-        .about("Load for etcd and quoin, at about a microsecond for each request")
+        .about("Load generator for etcd and quoin, at about a microsecond per request")
         .subcommand_required(true)
         .subcommand(load_command("put", "write a random key"))
         .subcommand(load_command("range", "read a random key").arg(serializable()))
         .subcommand(load_command("txn", "compare the version of a random key and write it"))
         .subcommand(
-            load_command("page", "read a page of keys that begins with a random key")
+            load_command("page", "read a page of keys, starting at a random key")
                 .arg(serializable())
                 .arg(limit()),
         )
-        .subcommand(load_command("v2-set", "set a random key of the v2 API"))
+        .subcommand(load_command("v2-set", "set a random key through the v2 API"))
         .subcommand(
-            load_command("v2-get", "read a random key of the v2 API")
+            load_command("v2-get", "read a random key through the v2 API")
                 .arg(flag("quorum", "read with a quorum")),
         )
         .subcommand(v2_watchers_command())
@@ -84,42 +84,54 @@ fn command() -> Command {
 fn expire_command() -> Command {
     let programs = Arg::new("programs").long("programs").value_delimiter(',');
     Command::new("expire")
-        .about("have many leases end at once, with puts beside them")
+        .about("expire many leases at once while measuring puts")
         .arg(
             programs
                 .value_parser(value_parser!(PathBuf))
                 .default_value("etcd,target/release/etcd")
-                .help("the programs, in turn"),
+                .help("server binaries to measure, separated by commas"),
         )
-        .arg(number("members", "1", 1, MAX_MEMBERS, "members of each cluster"))
-        .arg(number("leases", "100000", 1, MAX_REQUESTS, "how many leases there are"))
-        .arg(number("ttl", "60", 1, MAX_SECONDS, "seconds that each lives"))
-        .arg(number("connections", "10", 1, MAX_CONNECTIONS, "connections that put meanwhile"))
-        .arg(number("value-size", "256", 0, MAX_VALUE, "bytes of each value"))
+        .arg(number("members", "1", 1, MAX_MEMBERS, "members per cluster"))
+        .arg(number("leases", "100000", 1, MAX_REQUESTS, "number of leases"))
+        .arg(number("ttl", "60", 1, MAX_SECONDS, "lease TTL in seconds"))
+        .arg(number(
+            "connections",
+            "10",
+            1,
+            MAX_CONNECTIONS,
+            "number of connections that send puts",
+        ))
+        .arg(number("value-size", "256", 0, MAX_VALUE, "value size in bytes"))
         .arg(directory())
-        .arg(flag("json", "print the outcomes for programs"))
+        .arg(flag("json", "print the results as JSON"))
 }
 
 fn v2_watchers_command() -> Command {
     Command::new("v2-watchers")
-        .about("have many watchers of the v2 API wait, and print what each costs two servers")
+        .about("compare the cost of idle v2 watchers on two servers")
         .args(programs())
-        .arg(number("watchers", "10000", 1, MAX_CONNECTIONS, "how many wait"))
-        .arg(number("rounds", "3", 1, MAX_ROUNDS, "how often each server runs"))
+        .arg(number("watchers", "10000", 1, MAX_CONNECTIONS, "number of watchers"))
+        .arg(number("rounds", "3", 1, MAX_ROUNDS, "number of runs per server"))
         .arg(directory())
-        .arg(flag("json", "print the medians for programs"))
+        .arg(flag("json", "print the medians as JSON"))
 }
 
 fn watch_command() -> Command {
-    load_command("watch", "write random keys while watchers follow all keys")
-        .arg(number("watch-streams", "10", 1, MAX_CONNECTIONS, "watch streams"))
-        .arg(number("watchers", "100", 1, MAX_STREAMS, "watchers on each stream"))
-        .arg(number("from-revision", "0", 0, MAX_REQUESTS, "where they begin; 0 is now"))
+    load_command("watch", "write random keys while watching all keys")
+        .arg(number("watch-streams", "10", 1, MAX_CONNECTIONS, "number of watch streams"))
+        .arg(number("watchers", "100", 1, MAX_STREAMS, "watchers per stream"))
+        .arg(number(
+            "from-revision",
+            "0",
+            0,
+            MAX_REQUESTS,
+            "start revision of the watchers; 0 means the current one",
+        ))
 }
 
 fn load_command(name: &'static str, about: &'static str) -> Command {
     let pids = Arg::new("server-pid").long("server-pid").value_delimiter(',');
-    let total = number("total", "0", 0, MAX_REQUESTS, "end after this many requests");
+    let total = number("total", "0", 0, MAX_REQUESTS, "stop after this many requests");
     Command::new(name)
         .about(about)
         .arg(
@@ -127,40 +139,45 @@ fn load_command(name: &'static str, about: &'static str) -> Command {
                 .long("endpoints")
                 .value_delimiter(',')
                 .default_value("127.0.0.1:2379")
-                .help("members, separated by commas; connections are dealt out in turn"),
+                .help(
+                    "member addresses, separated by commas; connections are assigned round-robin",
+                ),
         )
         .arg(number("connections", "1", 1, MAX_CONNECTIONS, "connections"))
-        .arg(number("streams", "1", 1, MAX_STREAMS, "requests in flight on each connection"))
-        .arg(number("seconds", "5", 1, MAX_SECONDS, "end after this time").conflicts_with("total"))
-        .arg(total.help("end after this many requests instead of a time"))
+        .arg(number("streams", "1", 1, MAX_STREAMS, "requests in flight per connection"))
+        .arg(
+            number("seconds", "5", 1, MAX_SECONDS, "stop after this many seconds")
+                .conflicts_with("total"),
+        )
+        .arg(total.help("stop after this many requests instead of after --seconds"))
         .arg(
             Arg::new("cacert")
                 .long("cacert")
                 .value_parser(value_parser!(PathBuf))
-                .help("speak TLS with servers whose certificate is trusted by this file"),
+                .help("use TLS and trust the certificates in this file"),
         )
-        .arg(Arg::new("user").long("user").help("log in first, as NAME:PASSWORD"))
+        .arg(Arg::new("user").long("user").help("authenticate as NAME:PASSWORD"))
         .arg(pids.value_parser(value_parser!(u32)).help("report the CPU time of these processes"))
         .arg(flag("fill", "first write every key of the key space once"))
-        .arg(flag("json", "print the report for programs"))
+        .arg(flag("json", "print the report as JSON"))
         .args(data_arguments())
 }
 
 fn compare_command() -> Command {
     Command::new("compare")
-        .about("start a reference and ours in turn, and print the ratios between them")
+        .about("run the same workloads against two servers and print the ratios")
         .args(programs())
-        .arg(number("members", "1", 1, MAX_MEMBERS, "members of each cluster"))
-        .arg(flag("target-leader", "send to the leader only"))
-        .arg(number("rounds", "3", 1, MAX_ROUNDS, "how often each server runs"))
-        .arg(number("seconds", "3", 1, MAX_SECONDS, "how long each sample takes"))
+        .arg(number("members", "1", 1, MAX_MEMBERS, "members per cluster"))
+        .arg(flag("target-leader", "send requests to the leader only"))
+        .arg(number("rounds", "3", 1, MAX_ROUNDS, "number of runs per server"))
+        .arg(number("seconds", "3", 1, MAX_SECONDS, "duration of each sample in seconds"))
         .arg(
             Arg::new("workloads")
                 .long("workloads")
                 .value_delimiter(',')
                 .value_parser(WORKLOADS)
                 .default_value("put,range-lin,range-ser,txn")
-                .help("what is sent"),
+                .help("workloads to run, separated by commas"),
         )
         .arg(
             Arg::new("loads")
@@ -168,47 +185,48 @@ fn compare_command() -> Command {
                 .value_delimiter(',')
                 .value_parser(parse_load)
                 .default_value("1x1,100x1,100x10")
-                .help("connections x requests in flight on each"),
+                .help("concurrency levels, as CONNECTIONSxSTREAMS"),
         )
         .arg(
             Arg::new("watchers")
                 .long("watchers")
                 .value_parser(parse_load)
-                .help("watch all keys beside each load, with streams x watchers on each"),
+                .help("watch all keys during each workload, as STREAMSxWATCHERS"),
         )
         .arg(limit())
-        .arg(flag("memory", "measure the memory at rest, once the keys are written"))
+        .arg(flag("memory", "measure idle memory after writing the keys"))
         .arg(directory())
-        .arg(flag("json", "print the medians for programs"))
+        .arg(flag("json", "print the medians as JSON"))
         .args(data_arguments())
 }
 
-/// The two programs of a comparison.
+/// Returns the arguments that select the two server binaries.
 fn programs() -> [Arg; 2] {
     let path = |name: &'static str, default: &'static str, help: &'static str| {
         let path = Arg::new(name).long(name).value_parser(value_parser!(PathBuf));
         path.default_value(default).help(help)
     };
     [
-        path("reference", "etcd", "the program to compare with"),
-        path("ours", "target/release/etcd", "the program that is compared"),
+        path("reference", "etcd", "the reference server binary"),
+        path("ours", "target/release/etcd", "the server binary under test"),
     ]
 }
 
 fn limit() -> Arg {
-    number("limit", "500", 1, u64::from(u32::MAX), "keys in a page")
+    number("limit", "500", 1, u64::from(u32::MAX), "keys per page")
 }
 
 fn directory() -> Arg {
     let directory = Arg::new("dir").long("dir").value_parser(value_parser!(PathBuf));
-    directory.help("where data directories are made; a real disk [default: the system's]")
+    directory
+        .help("parent of the data directories; use a real disk [default: the temporary directory]")
 }
 
 fn data_arguments() -> [Arg; 3] {
     [
-        number("key-space", "10000", 1, MAX_KEYS, "how many keys are used"),
-        number("value-size", "256", 0, MAX_VALUE, "bytes of each value"),
-        number("seed", "1", 0, u64::MAX, "the seed of keys and values"),
+        number("key-space", "10000", 1, MAX_KEYS, "number of distinct keys"),
+        number("value-size", "256", 0, MAX_VALUE, "value size in bytes"),
+        number("seed", "1", 0, u64::MAX, "seed for keys and values"),
     ]
 }
 
@@ -229,17 +247,17 @@ fn flag(name: &'static str, help: &'static str) -> Arg {
 
 fn parse_load(text: &str) -> Result<Load, String> {
     let bounded = |text: &str, most| text.parse().ok().filter(|count| (1..=most).contains(count));
-    let (connections, streams) = text.split_once('x').ok_or("a load looks like 100x10")?;
+    let (connections, streams) = text.split_once('x').ok_or("expected a value such as 100x10")?;
     let connections: Option<u64> = bounded(connections, MAX_CONNECTIONS);
     match (connections, bounded(streams, MAX_STREAMS)) {
         (Some(connections), Some(streams)) => {
             Ok(Load { connections: connections as usize, streams: streams as usize })
         }
-        _ => Err("a load looks like 100x10".to_owned()),
+        _ => Err("expected a value such as 100x10".to_owned()),
     }
 }
 
-/// The value of an argument that has a default, so that it is always there.
+/// Returns the value of an argument that has a default.
 fn value<T: Copy + Send + Sync + 'static>(arguments: &ArgMatches, name: &str) -> T {
     *arguments.get_one(name).expect("the argument has a default")
 }
@@ -285,7 +303,7 @@ fn run_watch(arguments: &ArgMatches) -> Result<ExitCode, Error> {
     let (seconds, writes) = (outcome.elapsed.as_secs_f64(), &outcome.writes);
     println!("{writes}");
     println!(
-        "{} events in {seconds:.2} s, {:.0} a second; {} before the last write was answered",
+        "{} events in {seconds:.2} s, {:.0} per second; {} before the last write completed",
         outcome.events,
         outcome.events as f64 / seconds,
         outcome.during,
@@ -414,7 +432,7 @@ fn run_expiry(arguments: &ArgMatches) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The workload behind a name that the parser let through.
+/// Converts a workload name, already validated by the parser, to its mode.
 fn mode_of(name: &str, limit: u32) -> Mode {
     match name {
         "put" => Mode::Put,
@@ -434,7 +452,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn command_definition_is_valid() {
         command().debug_assert();
     }
 
@@ -446,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn loads_come_from_the_command_line() {
+    fn load_options_are_parsed() {
         let line = "quoin-bench range --serializable --endpoints 127.0.0.1:1,http://127.0.0.1:2 \
             --connections 7 --streams 3 --total 99 --server-pid 5,6";
         let options = parse(line).unwrap();
@@ -463,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_are_refused() {
+    fn invalid_arguments_are_rejected() {
         for line in [
             "quoin-bench",
             "quoin-bench put --connections 0",

@@ -1,14 +1,13 @@
-//! What processes cost, and how busy the machine is beside them: CPU time as the kernel counts it.
+//! Reads process and machine CPU time and memory use from `/proc`.
 
 use std::io;
 
 use crate::Error;
 
-/// The kernel counts the time of processes in hundredths of a second, on every architecture that
-/// we build for.
+/// The kernel reports CPU time in 10 ms ticks on all supported architectures.
 const TICK_US: u64 = 10_000;
 
-/// The CPU time, in user space and in the kernel, that processes have used so far.
+/// Returns the total user and system CPU time of the processes.
 pub fn cpu_us(pids: &[u32]) -> Result<u64, Error> {
     let mut total = 0;
     for pid in pids {
@@ -20,7 +19,7 @@ pub fn cpu_us(pids: &[u32]) -> Result<u64, Error> {
     Ok(total)
 }
 
-/// The memory of a process that no file stands behind, in bytes.
+/// Returns the resident anonymous (not file-backed) memory of a process, in bytes.
 pub fn anonymous_bytes(pid: u32) -> Result<u64, Error> {
     let path = format!("/proc/{pid}/statm");
     let statm = std::fs::read_to_string(&path).map_err(|cause| Error::io(&path, cause))?;
@@ -29,23 +28,23 @@ pub fn anonymous_bytes(pid: u32) -> Result<u64, Error> {
     Ok(pages * rustix::param::page_size() as u64)
 }
 
-/// The second number of `/proc/<pid>/statm` are all pages in memory, the third those of files.
+/// Parses `/proc/<pid>/statm`: resident pages (field 2) minus file-backed pages (field 3).
 fn anonymous_pages(statm: &str) -> Option<u64> {
     let mut fields = statm.split_ascii_whitespace().skip(1);
     let resident: u64 = fields.next()?.parse().ok()?;
     resident.checked_sub(fields.next()?.parse().ok()?)
 }
 
-/// The CPU time of the whole machine since it started.
+/// The machine's CPU time since boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MachineTime {
-    /// Time in which a CPU did something.
+    /// Non-idle time, summed over all CPUs.
     pub busy_us: u64,
-    /// All time, of all CPUs together.
+    /// Busy plus idle time, summed over all CPUs.
     pub total_us: u64,
 }
 
-/// The CPU time of the whole machine so far.
+/// Returns the machine's CPU time since boot.
 pub fn machine_time() -> Result<MachineTime, Error> {
     let path = "/proc/stat";
     let stat = std::fs::read_to_string(path).map_err(|cause| Error::io(path, cause))?;
@@ -53,8 +52,8 @@ pub fn machine_time() -> Result<MachineTime, Error> {
     parse_machine(&stat).ok_or_else(broken)
 }
 
-/// The first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq, steal, and two
-/// that are counted in the first two already.
+/// Parses the first line of `/proc/stat`: user, nice, system, idle, iowait, irq, softirq and steal.
+/// The two guest fields are skipped because user and nice include them.
 fn parse_machine(stat: &str) -> Option<MachineTime> {
     let fields = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace();
     let ticks: Option<Vec<u64>> = fields.take(8).map(|field| field.parse().ok()).collect();
@@ -64,9 +63,9 @@ fn parse_machine(stat: &str) -> Option<MachineTime> {
     Some(MachineTime { busy_us: (total - idle) * TICK_US, total_us: total * TICK_US })
 }
 
-/// `utime` plus `stime` of a line of `/proc/<pid>/stat`.
+/// Returns `utime + stime` from the contents of `/proc/<pid>/stat`.
 fn ticks(stat: &str) -> Option<u64> {
-    // The name in parentheses may hold spaces and parentheses; fields are counted after it.
+    // The command name may contain spaces and parentheses, so count fields from the last `)`.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
@@ -79,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_is_read_after_the_name() {
+    fn stat_fields_are_counted_after_the_command_name() {
         let stat = "42 (a) b (c)) S 1 42 42 0 -1 4194560 100 0 0 0 123 45 6 7 20 0 9 0 1000";
         assert_eq!(ticks(stat), Some(168));
         assert_eq!(ticks("42 (etcd) S 1"), None);
@@ -87,14 +86,14 @@ mod tests {
     }
 
     #[test]
-    fn files_are_no_anonymous_memory() {
+    fn anonymous_memory_excludes_file_pages() {
         assert_eq!(anonymous_pages("900 500 120 1 0 300 0"), Some(380));
         assert_eq!(anonymous_pages("900 1 2"), None);
         assert!(anonymous_bytes(std::process::id()).unwrap() > 0);
     }
 
     #[test]
-    fn waiting_is_not_work() {
+    fn idle_and_iowait_are_not_busy_time() {
         let stat = "cpu  10 1 20 300 5 2 3 4 0 0\ncpu0 1 1 1 1 1 1 1 1 0 0\n";
         let expected = MachineTime { busy_us: 40 * TICK_US, total_us: 345 * TICK_US };
         assert_eq!(parse_machine(stat), Some(expected));
@@ -104,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_counted() {
+    fn cpu_time_of_own_process_is_readable() {
         let own = std::process::id();
         let before = cpu_us(&[own]).unwrap();
         assert!(cpu_us(&[own, own]).unwrap() >= 2 * before);

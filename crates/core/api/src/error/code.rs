@@ -1,9 +1,9 @@
-//! Status codes of gRPC, for crates that do not know gRPC.
+//! gRPC status codes, for crates that do not depend on a gRPC library.
 
 use std::fmt;
 
-/// The names of the statuses of gRPC by their number, as clients in Go print them. The first says
-/// that a call did not fail; the others are those of [`Code`].
+/// gRPC status names as Go clients print them, indexed by code. Index 0 is `OK`; the rest
+/// correspond to [`Code`].
 pub const STATUS_NAMES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -24,45 +24,45 @@ pub const STATUS_NAMES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// The kind of a failure, numbered as in gRPC.
+/// A gRPC error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Code {
-    /// The client gave up.
+    /// The client canceled the request.
     Canceled = 1,
-    /// The failure has no other code.
+    /// No more specific code applies.
     Unknown = 2,
-    /// The request is wrong whatever the state of the system.
+    /// The request is invalid regardless of the system's state.
     InvalidArgument = 3,
-    /// The time allowed for the request has passed.
+    /// The request's deadline has passed.
     DeadlineExceeded = 4,
-    /// What was asked for does not exist.
+    /// The requested entity does not exist.
     NotFound = 5,
-    /// What was to be created exists.
+    /// The entity to create already exists.
     AlreadyExists = 6,
-    /// The caller is known but may not do this.
+    /// The caller is authenticated but not authorized.
     PermissionDenied = 7,
-    /// A quota is used up.
+    /// A quota is exhausted.
     ResourceExhausted = 8,
-    /// The state of the system does not allow the request.
+    /// The system is not in the state that the request requires.
     FailedPrecondition = 9,
-    /// A conflict with another request ended this one.
+    /// The request was aborted by a conflict with another request.
     Aborted = 10,
-    /// The request reaches past what exists.
+    /// The request is outside the valid range.
     OutOfRange = 11,
-    /// The server does not offer the operation.
+    /// The server does not implement the operation.
     Unimplemented = 12,
-    /// Something that must hold does not.
+    /// An internal invariant was violated.
     Internal = 13,
-    /// The server cannot answer now; a retry may succeed.
+    /// The server is temporarily unavailable. A retry may succeed.
     Unavailable = 14,
-    /// Stored state is lost or damaged.
+    /// Stored data is lost or corrupt.
     DataLoss = 15,
-    /// The caller is not known.
+    /// The caller has no valid credentials.
     Unauthenticated = 16,
 }
 
 impl Code {
-    /// Every code, ascending.
+    /// All codes, in ascending order.
     pub const ALL: &[Self] = &[
         Self::Canceled,
         Self::Unknown,
@@ -82,13 +82,13 @@ impl Code {
         Self::Unauthenticated,
     ];
 
-    /// Returns the number on the wire.
+    /// Returns the numeric gRPC code.
     pub fn number(self) -> i32 {
         self as i32
     }
 }
 
-/// Prints the name as clients in Go print it.
+/// Formats the code's name as Go clients do.
 impl fmt::Display for Code {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(STATUS_NAMES[*self as usize])

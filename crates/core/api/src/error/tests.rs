@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use super::{Code, Error};
 
 #[test]
-fn every_text_is_unique_and_names_its_row() {
+fn messages_are_unique_and_round_trip() {
     let texts: BTreeSet<&str> = Error::ALL.iter().map(Error::message).collect();
     assert_eq!(texts.len(), Error::ALL.len());
     for error in Error::ALL {
@@ -13,9 +13,9 @@ fn every_text_is_unique_and_names_its_row() {
     assert_eq!(Error::from_message("etcdserver: "), None);
 }
 
-/// A new row must be added here too, after a look at what etcd sends.
+/// Update these counts when adding an error, after checking which code etcd sends for it.
 #[test]
-fn the_table_has_as_many_rows_of_each_code_as_etcd() {
+fn error_count_per_code_matches_etcd() {
     let rows = |code: Code| Error::ALL.iter().filter(|error| error.code() == code).count();
     let counts: Vec<(i32, usize)> =
         Code::ALL.iter().map(|&code| (code.number(), rows(code))).collect();
@@ -23,7 +23,7 @@ fn the_table_has_as_many_rows_of_each_code_as_etcd() {
         counts,
         [
             (1, 3),  // canceled: watch, request, context
-            (2, 13), // of which two are declared with another code
+            (2, 13), // etcd declares two of these with another code
             (3, 18),
             (4, 2),
             (5, 2),
@@ -43,7 +43,7 @@ fn the_table_has_as_many_rows_of_each_code_as_etcd() {
 }
 
 #[test]
-fn texts_and_codes_that_clients_compare() {
+fn well_known_errors_have_etcd_codes_and_messages() {
     let check = |error: Error, number: i32, text: &str| {
         assert_eq!((error.code().number(), error.message()), (number, text));
     };
@@ -59,16 +59,16 @@ fn texts_and_codes_that_clients_compare() {
     check(Error::ElectionMissingLeader, 2, "\"leader\" field must be provided");
 }
 
-/// etcd looks these two up in a table that holds the client's error type, which is not a gRPC
-/// status, so the declared code is lost on the way and clients have only ever seen Unknown.
+/// etcd maps these two errors to its client error type, which is not a gRPC status. The declared
+/// code is therefore lost, and clients receive `Unknown`.
 #[test]
-fn two_rows_are_sent_as_unknown_though_declared_otherwise() {
+fn two_errors_are_sent_as_unknown_like_etcd() {
     assert_eq!(Error::TooManyRequests.code(), Code::Unknown);
     assert_eq!(Error::MemberNotEnoughStarted.code(), Code::Unknown);
 }
 
 #[test]
-fn codes_are_numbered_and_named_as_in_grpc() {
+fn code_numbers_and_names_match_grpc() {
     for (code, number) in Code::ALL.iter().zip(1..) {
         assert_eq!(code.number(), number);
     }
@@ -78,7 +78,7 @@ fn codes_are_numbered_and_named_as_in_grpc() {
 
 #[cfg(feature = "client")]
 #[test]
-fn a_status_carries_code_and_text() {
+fn tonic_status_keeps_code_and_message() {
     for error in Error::ALL {
         let status = tonic::Status::from(*error);
         assert_eq!(status.message(), error.message());
@@ -87,7 +87,7 @@ fn a_status_carries_code_and_text() {
 }
 
 #[test]
-fn a_status_has_the_name_of_its_code() {
+fn status_names_match_code_variants() {
     for &code in Code::ALL {
         assert_eq!(super::STATUS_NAMES[code as usize], format!("{code:?}"));
         assert_eq!(code.to_string(), format!("{code:?}"));

@@ -1,4 +1,4 @@
-//! A cluster of server processes on the loopback address, which ends with the value.
+//! A cluster of server processes on the loopback interface. Dropping it kills the processes.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -13,28 +13,28 @@ use crate::Error;
 use crate::call::call;
 use crate::workload::Mode;
 
-/// How long a cluster may take to answer its first linearizable read.
+/// Timeout for a new cluster to serve its first linearizable read.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// How long one question may take.
+/// Timeout for a single status or readiness request.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
-/// How long to wait between two questions.
+/// Delay between readiness probes.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The same quota for all, large enough not to matter.
+/// Backend quota for all servers, large enough never to be reached.
 const QUOTA: &str = "8589934592";
-/// Lines of a log that are shown when a server does not start.
+/// Number of log lines shown when a server exits unexpectedly.
 const LOG_LINES: usize = 5;
 
-/// Running members, with their data.
+/// Running member processes and their data directory.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     members: Vec<Member>,
     endpoints: Vec<SocketAddr>,
-    /// Dropped after the members, so that nothing writes into it any more.
+    /// Declared after `members` so that the processes are killed before the directory is removed.
     directory: Directory,
 }
 
 impl Cluster {
-    /// Starts `count` members, with further `flags`, and waits until each answers.
+    /// Starts `count` members with the extra `flags` and waits until each serves requests.
     pub(crate) fn start(
         program: &Path,
         count: usize,
@@ -70,17 +70,17 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Where the members listen for clients.
+    /// Returns the members' client addresses.
     pub(crate) fn endpoints(&self) -> &[SocketAddr] {
         &self.endpoints
     }
 
-    /// The processes of the members.
+    /// Returns the members' process IDs.
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.members.iter().map(|member| member.child.id()).collect()
     }
 
-    /// Where the leader listens.
+    /// Returns the leader's client address.
     pub(crate) fn leader(&self) -> Result<SocketAddr, Error> {
         for endpoint in &self.endpoints {
             let path = "/etcdserverpb.Maintenance/Status";
@@ -89,10 +89,10 @@ impl Cluster {
                 return Ok(*endpoint);
             }
         }
-        Err(Error::Server("no member says that it is the leader".to_owned()))
+        Err(Error::Server("no member reports being the leader".to_owned()))
     }
 
-    /// Fails if a member has ended by itself.
+    /// Returns an error if any member process has exited.
     pub(crate) fn check_running(&mut self) -> Result<(), Error> {
         self.members.iter_mut().try_for_each(Member::check_running)
     }
@@ -139,19 +139,19 @@ impl Member {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().rev().take(LOG_LINES).collect();
         let lines: Vec<&str> = lines.into_iter().rev().collect();
-        Err(Error::Server(format!("a server ended with {status}:\n{}", lines.join("\n"))))
+        Err(Error::Server(format!("a server exited with {status}:\n{}", lines.join("\n"))))
     }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It fails only if the process has ended, which is what is wanted.
+        // `kill` fails only if the process has already exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// A directory that is removed with the value.
+/// A temporary directory that is removed on drop.
 #[derive(Debug)]
 struct Directory {
     path: PathBuf,
@@ -175,7 +175,7 @@ impl Drop for Directory {
     }
 }
 
-/// Ports that nobody listens on now. They are found together, so that they differ.
+/// Returns `count` unused ports. All are bound at the same time, which makes them distinct.
 fn free_ports(count: usize) -> Result<Vec<u16>, Error> {
     let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
     let listeners: std::io::Result<Vec<TcpListener>> = (0..count).map(bind).collect();
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_differ() {
+    fn free_ports_are_distinct() {
         let mut ports = free_ports(6).unwrap();
         ports.sort_unstable();
         ports.dedup();
@@ -202,10 +202,10 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_ends_is_reported_and_leaves_nothing() {
+    fn server_exit_is_reported_and_cleaned_up() {
         let parent = Directory::create(&std::env::temp_dir()).unwrap();
         let error = Cluster::start(Path::new("false"), 1, &parent.path, &[]).unwrap_err();
-        assert!(error.to_string().starts_with("a server ended with exit status: 1"), "{error}");
+        assert!(error.to_string().starts_with("a server exited with exit status: 1"), "{error}");
         assert_eq!(std::fs::read_dir(&parent.path).unwrap().count(), 0);
         assert!(Cluster::start(Path::new("/no/such/program"), 1, &parent.path, &[]).is_err());
         assert_eq!(std::fs::read_dir(&parent.path).unwrap().count(), 0);

@@ -1,4 +1,4 @@
-//! Samples by workload and load, and the medians that are shown.
+//! Collects samples by workload and concurrency, and reports their medians.
 
 use std::fmt;
 
@@ -7,32 +7,32 @@ use serde_json::{Value, json};
 use super::Load;
 use crate::report::Report;
 
-/// The share of the machine that others may use during a sample. More of it slows etcd more than
-/// quoin, and a ratio would flatter us. The kernel's own threads, which work for the server's disk,
-/// count as others and take a few percent.
+/// Maximum fraction of the machine's CPU that other processes may use during a sample. Background
+/// load slows etcd more than quoin, which would inflate the ratio. Kernel threads that do the
+/// server's disk I/O count as background load and use a few percent.
 const OTHER_LOAD_MAX: f64 = 0.1;
 
-/// What a row is about.
+/// The workload and concurrency that identify a table row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
-    /// What is counted.
+    /// The workload's name, or `events` for watch events.
     pub name: &'static str,
-    /// How much is in flight.
+    /// The concurrency level.
     pub load: Load,
 }
 
-/// What the table keeps of one load.
+/// The measurements that the table keeps from one load run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sample {
-    /// Calls that succeeded in each second.
+    /// Successful calls per second.
     pub throughput: f64,
-    /// Latency that 99 of 100 calls do not exceed; events have none.
+    /// 99th percentile latency, or `None` for watch events.
     pub p99_ms: Option<f64>,
-    /// CPU time of the servers for each call.
+    /// Server CPU time per call, in microseconds.
     pub server_us: f64,
-    /// The share of the machine that others used meanwhile.
+    /// Fraction of the machine's CPU that other processes used during the sample.
     pub other_load: f64,
-    /// Calls that did not succeed.
+    /// Number of failed calls.
     pub failed: u64,
 }
 
@@ -54,7 +54,7 @@ struct Row {
     rounds: Vec<Round>,
 }
 
-/// What both servers did in one round.
+/// Both servers' samples from one round.
 #[derive(Clone, Copy, Debug)]
 struct Round {
     reference: Sample,
@@ -70,13 +70,13 @@ impl Row {
         self.rounds.iter().map(|round| of(round).p99_ms).collect::<Option<_>>().map(median)
     }
 
-    /// A ratio over all rounds, unless the machine was too busy to give one.
+    /// Returns the spread of a per-round ratio, or `None` if background load was too high.
     fn ratio(&self, of: fn(&Round) -> f64) -> Option<Spread> {
         let is_quiet = self.other_load() <= OTHER_LOAD_MAX;
         is_quiet.then(|| Spread::of(self.rounds.iter().map(of).collect()))
     }
 
-    /// The most that others used of the machine during any sample of the row.
+    /// Returns the highest background load of any sample in the row.
     fn other_load(&self) -> f64 {
         let shares = self.rounds.iter().flat_map(|round| [round.reference, round.ours]);
         shares.map(|sample| sample.other_load).fold(0.0, f64::max)
@@ -88,7 +88,7 @@ impl Row {
     }
 }
 
-/// The ratios of all rounds.
+/// The minimum, median and maximum of a ratio across rounds.
 #[derive(Clone, Copy, Debug)]
 struct Spread {
     least: f64,
@@ -110,15 +110,15 @@ impl fmt::Display for Spread {
     }
 }
 
-/// Anonymous memory in MiB, round by round.
+/// Anonymous memory in MiB, one value per round.
 #[derive(Clone, Debug, Default)]
 struct Memory {
     reference: Vec<f64>,
     ours: Vec<f64>,
 }
 
-/// All samples of a comparison. Its text is a Markdown table of medians; only the load of others is
-/// the largest of all samples, because a row is worth no more than its worst one.
+/// All samples of a comparison. Displays as a Markdown table of medians. Background load is shown
+/// as the maximum instead, because one disturbed sample invalidates its row.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     rows: Vec<Row>,
@@ -143,7 +143,7 @@ impl Table {
         memory.ours.push(mib(ours_bytes));
     }
 
-    /// The medians for programs.
+    /// Returns the medians as JSON.
     pub fn to_json(&self) -> Value {
         let row = |row: &Row| {
             let side = |of: fn(&Round) -> &Sample, failed: u64| {
@@ -212,12 +212,12 @@ impl fmt::Display for Table {
     }
 }
 
-/// How many times more calls ours answers; above one is better.
+/// Returns the tested server's throughput relative to the reference. Higher is better.
 fn throughput_ratio(round: &Round) -> f64 {
     ratio(round.ours.throughput, round.reference.throughput)
 }
 
-/// How many times less CPU time ours takes; above one is better.
+/// Returns the reference's CPU time per call relative to the tested server. Higher is better.
 fn cpu_ratio(round: &Round) -> f64 {
     ratio(round.reference.server_us, round.ours.server_us)
 }
@@ -226,7 +226,7 @@ fn ratio(above: f64, below: f64) -> f64 {
     if below > 0.0 { above / below } else { 0.0 }
 }
 
-/// The middle value, or the mean of the two in the middle; zero if there is none.
+/// Returns the median of `values`, or zero if there are none.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -253,8 +253,8 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_taken_within_a_round() {
-        // The machine was slow in the second round: the ratio of the medians would be 200 / 30.
+    fn ratios_are_computed_per_round() {
+        // The machine was slow in round two. A ratio of medians would give 200 / 30.
         let load = Load { connections: 100, streams: 10 };
         let mut table = Table::default();
         for (reference, ours) in [(100.0, 200.0), (10.0, 20.0), (30.0, 210.0)] {
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn one_sample_on_a_busy_machine_withholds_the_ratio() {
+    fn one_busy_sample_suppresses_the_ratio() {
         let cell = Cell { name: "put", load: Load { connections: 1, streams: 1 } };
         let (mut table, quiet) = (Table::default(), sample(1.0, 1.0, 0));
         table.add(cell, quiet, quiet);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_side_does_not_divide_by_zero() {
+    fn zero_throughput_does_not_divide_by_zero() {
         let cell = Cell { name: "txn", load: Load { connections: 1, streams: 1 } };
         let mut table = Table::default();
         table.add(cell, sample(0.0, 0.0, 9), sample(0.0, 0.0, 9));

@@ -1,11 +1,13 @@
-//! One connection as a value: it is given what the socket received and says what to send.
+//! The state machine of an HTTP/2 client connection. The caller passes in received bytes and writes
+//! the output.
 //!
-//! Requests wait for the server's settings, as those of every gRPC client do. A request that the
-//! windows allow in one piece goes out at once; others wait in line and go out as windows open.
+//! Like other gRPC clients, the connection waits for the server's SETTINGS before sending requests.
+//! A request that fits the flow control windows is sent immediately. Others are queued and sent as
+//! the windows open.
 //!
 //! Invariants:
-//! - Every started call ends in exactly one answer, unless the caller drops the connection.
-//! - What the server sends is bounded by the windows and by one frame of unparsed input.
+//! - Every started call completes exactly once, unless the caller drops the connection.
+//! - Inbound data is bounded by the receive windows, and at most one frame is buffered unparsed.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -19,55 +21,55 @@ use quoin_http_codec::frame::{
 use super::headers::{RequestHeaders, ResponseHeaders};
 use super::streams::Streams;
 
-/// Bytes the server may send on the connection before it hears from us.
+/// Connection-level receive window, in bytes.
 const CONNECTION_WINDOW: u32 = 1 << 28;
-/// Bytes the server may send on a stream before it hears from us.
+/// Per-stream receive window, in bytes.
 const STREAM_WINDOW: u32 = 1 << 22;
-/// The largest header block; longer ones are not worth reading.
+/// Maximum size of a response header block.
 const MAX_HEADER_BLOCK: usize = 1 << 20;
-/// Bytes before each gRPC message: a flag and the length.
+/// Length of the gRPC message prefix: a compression flag and the message length.
 pub const MESSAGE_PREFIX: usize = 5;
 
-/// Settings by their number on the wire.
+/// HTTP/2 SETTINGS identifiers.
 const HEADER_TABLE_SIZE: u16 = 1;
 const ENABLE_PUSH: u16 = 2;
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const MAX_FRAME_SIZE: u16 = 5;
-/// The error code that says "no longer wanted".
+/// The HTTP/2 `CANCEL` error code.
 const CANCEL: u32 = 8;
 
-/// How a call ended.
+/// The final status of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
-    /// Status zero, and a message.
+    /// The call returned a message and status OK.
     Ok,
-    /// A gRPC status other than zero.
+    /// The call failed with this gRPC status code.
     Status(u32),
-    /// A status of HTTP that is no success.
+    /// The call failed with this HTTP status code.
     Http(u16),
-    /// The server ended the stream with this HTTP/2 error code.
+    /// The server reset the stream with this HTTP/2 error code.
     Reset(u32),
-    /// The response ended without a status, or with success and without a message.
+    /// The response had no gRPC status, or had status OK but no message.
     Incomplete,
-    /// The connection ended, or the server refused the stream before it began.
+    /// The connection closed, or the server refused the stream before processing it.
     Lost,
 }
 
-/// The end of one call.
+/// A completed call.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// How it ended.
+    /// The call's final status.
     pub outcome: Outcome,
-    /// From the start of the call to its end.
+    /// Time from the start of the call to its completion.
     pub latency_ns: u64,
-    /// Bytes of the response message with its prefix.
+    /// Size of the response message, including its prefix.
     pub bytes: u64,
-    /// The response message with its prefix, if the connection keeps bodies.
+    /// The response message with its prefix. Empty unless the connection keeps bodies.
     pub body: Vec<u8>,
 }
 
-/// What the server said that it accepts.
+/// The server's SETTINGS.
 #[derive(Clone, Copy, Debug)]
 struct PeerSettings {
     header_table: u32,
@@ -76,7 +78,7 @@ struct PeerSettings {
     max_frame: u32,
 }
 
-/// A request of which the windows did not let everything pass.
+/// A request whose remaining bytes are blocked by flow control.
 #[derive(Debug)]
 struct Blocked {
     stream: u32,
@@ -93,35 +95,35 @@ struct OpenBlock {
     block: Vec<u8>,
 }
 
-/// The client's side of a connection on which all calls go to one method.
+/// The client side of an HTTP/2 connection whose calls all use one gRPC method.
 #[derive(Debug)]
 pub struct Connection {
     authority: String,
     path: String,
-    /// Proves who sends the requests; empty for nobody.
+    /// The auth token, or empty for anonymous requests.
     token: String,
     keep_bodies: bool,
-    /// None until the server's settings are there.
+    /// `None` until the server's SETTINGS arrive.
     request: Option<RequestHeaders>,
     response: ResponseHeaders,
     peer: PeerSettings,
     streams: Streams,
     blocked: VecDeque<Blocked>,
     open_block: Option<OpenBlock>,
-    /// Bytes we may send on the connection.
+    /// Remaining connection-level send window, in bytes.
     send_window: i64,
-    /// Bytes received for which no window was given back.
+    /// Received bytes not yet credited to the server with a WINDOW_UPDATE.
     unreturned: u32,
     going_away: bool,
-    /// The beginning of a frame whose rest has not arrived.
+    /// Buffered bytes of an incomplete frame.
     partial: Vec<u8>,
     output: Vec<u8>,
     sent: usize,
 }
 
 impl Connection {
-    /// A new connection, with the preface ready to be sent. With `keep_bodies`, answers carry the
-    /// message.
+    /// Creates a connection and queues the client preface. If `keep_bodies` is set, completed calls
+    /// include the response message.
     pub fn new(authority: &str, path: &str, keep_bodies: bool) -> Self {
         let mut output = frame::PREFACE.to_vec();
         frame::write_settings(
@@ -154,19 +156,19 @@ impl Connection {
         }
     }
 
-    /// The same with a token in every request, unless it is empty.
+    /// Sends `token` with every request, unless it is empty.
     #[must_use]
     pub fn with_token(mut self, token: &str) -> Self {
         token.clone_into(&mut self.token);
         self
     }
 
-    /// Whether the server's settings have arrived.
+    /// Returns whether the server's SETTINGS have arrived.
     pub fn is_ready(&self) -> bool {
         self.request.is_some()
     }
 
-    /// Whether a call may begin now.
+    /// Returns whether a new call can start.
     pub fn can_start(&self) -> bool {
         self.is_ready()
             && !self.going_away
@@ -174,22 +176,22 @@ impl Connection {
             && self.streams.next_id().is_some()
     }
 
-    /// Calls that wait for their answer.
+    /// Returns the number of calls in flight.
     pub fn open_streams(&self) -> usize {
         self.streams.open()
     }
 
-    /// Whether the connection takes no new calls, ever.
+    /// Returns whether the connection has permanently stopped accepting calls.
     pub fn is_finished(&self) -> bool {
         self.going_away || self.streams.next_id().is_none()
     }
 
-    /// What is to be sent.
+    /// Returns the bytes waiting to be written to the socket.
     pub fn output(&self) -> &[u8] {
         &self.output[self.sent..]
     }
 
-    /// Tells that the first `count` bytes of the output were sent.
+    /// Marks the first `count` bytes of the output as written.
     pub fn advance_output(&mut self, count: usize) {
         self.sent += count;
         if self.sent == self.output.len() {
@@ -198,10 +200,11 @@ impl Connection {
         }
     }
 
-    /// Begins a call. `message` has its prefix. The caller has asked [`Self::can_start`].
+    /// Starts a call. `message` must include the gRPC prefix, and the caller must check
+    /// [`Self::can_start`] first.
     pub fn start(&mut self, message: &[u8], now_ns: u64) {
-        let request = self.request.as_mut().expect("calls begin after the settings");
-        let stream = self.streams.next_id().expect("calls begin while there are numbers");
+        let request = self.request.as_mut().expect("calls start only after SETTINGS arrive");
+        let stream = self.streams.next_id().expect("calls start only while stream IDs remain");
         request.write_next(&mut self.output, |out, block| {
             frame::write_frame(out, Kind::Headers, END_HEADERS, stream, block);
         });
@@ -220,7 +223,7 @@ impl Connection {
         }
     }
 
-    /// Takes what the socket received and appends the answers that are complete.
+    /// Processes bytes read from the socket and appends completed calls to `answers`.
     pub fn receive(
         &mut self,
         bytes: &[u8],
@@ -230,7 +233,7 @@ impl Connection {
         self.receive_showing(bytes, now_ns, answers, &mut |_| {})
     }
 
-    /// The same, and shows each piece of a body as it arrives.
+    /// Like `receive`, but also passes the payload of each DATA frame to `show`.
     pub fn receive_showing(
         &mut self,
         bytes: &[u8],
@@ -238,7 +241,7 @@ impl Connection {
         answers: &mut Vec<Answer>,
         show: &mut impl FnMut(&[u8]),
     ) -> Result<(), ProtocolError> {
-        // Only the frame that was cut is put together. All others are handled where they are.
+        // Copy only a frame that spans reads. All other frames are parsed in place.
         let mut bytes = bytes;
         while !self.partial.is_empty() && !bytes.is_empty() {
             let mut frame = mem::take(&mut self.partial);
@@ -255,7 +258,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends all calls that are still open, because the connection is gone.
+    /// Fails all in-flight calls after the connection is lost.
     pub fn abandon(&mut self, now_ns: u64, answers: &mut Vec<Answer>) {
         self.going_away = true;
         for stream in self.streams.open_above(0) {
@@ -263,7 +266,8 @@ impl Connection {
         }
     }
 
-    /// Handles all whole frames at the front of `input` and returns their length.
+    /// Handles the complete frames at the start of `input` and returns the number of bytes
+    /// consumed.
     fn parse(
         &mut self,
         input: &[u8],
@@ -274,7 +278,7 @@ impl Connection {
         let mut rest = input;
         while let Some(header) = FrameHeader::parse(rest) {
             if header.length > DEFAULT_MAX_FRAME {
-                return Err(ProtocolError("a frame larger than agreed"));
+                return Err(ProtocolError("frame exceeds the maximum size"));
             }
             let end = HEADER_LEN + header.length as usize;
             let Some((bytes, after)) = rest.split_at_checked(end) else { break };
@@ -296,7 +300,7 @@ impl Connection {
         answers: &mut Vec<Answer>,
     ) -> Result<(), ProtocolError> {
         if self.open_block.is_some() && header.kind != Kind::Continuation {
-            return Err(ProtocolError("a header block that was interrupted"));
+            return Err(ProtocolError("header block interrupted by another frame"));
         }
         match header.kind {
             Kind::Data => self.on_data(header, payload, now_ns, answers)?,
@@ -312,10 +316,11 @@ impl Connection {
             }
             Kind::Continuation => {
                 let open = self.open_block.take().filter(|open| open.stream == header.stream);
-                let mut open = open.ok_or(ProtocolError("CONTINUATION of nothing"))?;
+                let mut open =
+                    open.ok_or(ProtocolError("CONTINUATION without an open header block"))?;
                 open.block.extend_from_slice(payload);
                 if open.block.len() > MAX_HEADER_BLOCK {
-                    return Err(ProtocolError("a header block that is too long"));
+                    return Err(ProtocolError("header block is too long"));
                 }
                 if header.has(END_HEADERS) {
                     self.on_block(open.stream, open.ends_stream, &open.block, now_ns, answers)?;
@@ -328,7 +333,7 @@ impl Connection {
                 self.finish(header.stream, Some(Outcome::Reset(code)), now_ns, answers);
             }
             Kind::Settings => self.on_settings(header, payload)?,
-            Kind::PushPromise => return Err(ProtocolError("PUSH_PROMISE, which we forbid")),
+            Kind::PushPromise => return Err(ProtocolError("PUSH_PROMISE while push is disabled")),
             Kind::Ping if header.has(ACK) => {}
             Kind::Ping => frame::write_frame(&mut self.output, Kind::Ping, ACK, 0, payload),
             Kind::GoAway => {
@@ -352,7 +357,7 @@ impl Connection {
         answers: &mut Vec<Answer>,
     ) -> Result<(), ProtocolError> {
         let content = frame::content(&header, payload)?;
-        // Padding counts against the windows too.
+        // Padding also counts against the flow control windows.
         self.unreturned += header.length;
         if self.unreturned >= CONNECTION_WINDOW / 2 {
             let increment = mem::take(&mut self.unreturned);
@@ -402,7 +407,7 @@ impl Connection {
                 HEADER_TABLE_SIZE => self.peer.header_table = value,
                 MAX_CONCURRENT_STREAMS => self.peer.max_streams = value,
                 INITIAL_WINDOW_SIZE if value > MAX_31_BIT => {
-                    return Err(ProtocolError("an initial window that is too large"));
+                    return Err(ProtocolError("initial window size is too large"));
                 }
                 INITIAL_WINDOW_SIZE => {
                     let change = i64::from(value) - i64::from(self.peer.initial_window);
@@ -410,7 +415,7 @@ impl Connection {
                     self.peer.initial_window = value;
                 }
                 MAX_FRAME_SIZE if value < DEFAULT_MAX_FRAME => {
-                    return Err(ProtocolError("a frame size below the least"));
+                    return Err(ProtocolError("maximum frame size is too small"));
                 }
                 MAX_FRAME_SIZE => self.peer.max_frame = value,
                 _ => {}
@@ -431,7 +436,7 @@ impl Connection {
         if stream == 0 {
             self.send_window += increment;
             if self.send_window > i64::from(MAX_31_BIT) {
-                return Err(ProtocolError("a window that is too large"));
+                return Err(ProtocolError("flow control window overflows"));
             }
         } else if let Some(blocked) = self.blocked.iter_mut().find(|b| b.stream == stream) {
             blocked.window += increment;
@@ -442,7 +447,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends what the windows allow of the requests that wait, oldest first.
+    /// Sends as much of each blocked request as the windows allow, oldest first.
     fn pump(&mut self) {
         let max_frame = i64::from(self.peer.max_frame);
         for blocked in &mut self.blocked {
@@ -464,7 +469,7 @@ impl Connection {
         self.blocked.retain(|blocked| blocked.sent < blocked.message.len());
     }
 
-    /// Ends a call; without an `outcome`, by the status that it received.
+    /// Completes a call. If `outcome` is `None`, derives it from the received gRPC status.
     fn finish(
         &mut self,
         id: u32,

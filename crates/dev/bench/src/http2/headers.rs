@@ -1,16 +1,16 @@
-//! The header blocks of a unary gRPC call: the same few fields in every request, and a status in
-//! every response.
+//! HPACK header blocks for unary gRPC calls. All requests carry the same fields, and only the
+//! status is read from responses.
 
 use quoin_http_codec::ProtocolError;
 use quoin_http_codec::hpack::{self, Decoder, FIRST_DYNAMIC, TABLE_BYTES};
 
-/// Blocks that are remembered with their meaning: a server sends two or three different ones.
+/// Maximum number of cached response header blocks. A server sends only two or three distinct ones.
 const MEMO_BLOCKS: usize = 8;
-/// Bytes of the fields of one block; more is not worth reading.
+/// Maximum decoded size of a header block.
 const MAX_HEADER_LIST: usize = 1 << 20;
 
-/// The fields of every request after `:method` and `:scheme`: static index of the name, name.
-/// The last one is left out where nobody has logged in.
+/// The request fields after `:method` and `:scheme`, as (HPACK static table index, name). The final
+/// `token` field is omitted for anonymous requests.
 const FIELDS: [(usize, &str); 6] = [
     (4, ":path"),
     (1, ":authority"),
@@ -20,16 +20,17 @@ const FIELDS: [(usize, &str); 6] = [
     (0, "token"),
 ];
 
-/// The header blocks of requests to one method at one authority.
+/// Pre-encoded request header blocks for one method and authority.
 #[derive(Debug)]
 pub(super) struct RequestHeaders {
-    /// The first block teaches the server the fields, unless it wants no table.
+    /// The first block, which adds the fields to the server's dynamic table if that is large
+    /// enough.
     first: Option<Vec<u8>>,
     later: Vec<u8>,
 }
 
 impl RequestHeaders {
-    /// Prepares the blocks for a server that keeps a table of `table_bytes`.
+    /// Encodes the blocks for a server whose HPACK dynamic table holds `table_bytes`.
     pub(super) fn new(authority: &str, path: &str, token: &str, table_bytes: u32) -> Self {
         let values = [path, authority, "application/grpc", "trailers", "quoin-bench", token];
         let count = if token.is_empty() { FIELDS.len() - 1 } else { FIELDS.len() };
@@ -40,8 +41,8 @@ impl RequestHeaders {
         let mut later = Vec::from(start);
         let needed: usize = fields().map(|((_, name), value)| name.len() + value.len() + 32).sum();
         if (table_bytes as usize) < needed.max(TABLE_BYTES) {
-            // A table smaller than the default must be acknowledged in the first block. Zero is
-            // always small enough.
+            // A table smaller than the default requires a size update in the first block. A size of
+            // zero is always valid.
             let mut first = vec![0x20];
             for ((index, name), value) in fields() {
                 hpack::write_literal(&mut later, false, *index, name, value);
@@ -58,7 +59,7 @@ impl RequestHeaders {
         Self { first: Some(first), later }
     }
 
-    /// Appends the next block to `out`, in the frame that `frame` puts around it.
+    /// Appends the next request's header block to `out`, using `frame` to frame it.
     pub(super) fn write_next(&mut self, out: &mut Vec<u8>, frame: impl Fn(&mut Vec<u8>, &[u8])) {
         match self.first.take() {
             Some(first) => frame(out, &first),
@@ -67,31 +68,31 @@ impl RequestHeaders {
     }
 }
 
-/// What a block of a response says, as far as a load generator cares.
+/// The response header fields that the load generator needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Meaning {
-    /// The status of the call, if the block has one that is a number.
+    /// The `grpc-status` field, if present and numeric.
     pub(super) grpc_status: Option<u32>,
 }
 
-/// Reads the header blocks of responses. Blocks that repeat are recognised by their bytes.
+/// Decodes response header blocks, caching repeated blocks by their bytes.
 #[derive(Debug, Default)]
 pub(super) struct ResponseHeaders {
     decoder: Decoder,
-    /// Blocks seen under the present state of the decoder's table, which they left as it was.
+    /// Cached blocks that did not modify the dynamic table. Cleared whenever the table changes.
     memo: Vec<(Vec<u8>, Meaning)>,
 }
 
 impl ResponseHeaders {
-    /// Reads the next block of the connection. Every block must pass here, also those of streams
-    /// that nobody waits for, because blocks build on each other.
+    /// Decodes the connection's next header block. HPACK is stateful, so the caller must pass every
+    /// block, including those of closed streams.
     pub(super) fn read(&mut self, block: &[u8]) -> Result<Meaning, ProtocolError> {
         if let Some((_, meaning)) = self.memo.iter().find(|(known, _)| known == block) {
             return Ok(*meaning);
         }
         let before = self.decoder.generation();
         let fields = self.decoder.decode(block, MAX_HEADER_LIST)?;
-        let fields = fields.ok_or(ProtocolError("headers that are too long"))?;
+        let fields = fields.ok_or(ProtocolError("header list is too long"))?;
         let status = fields.iter().find(|(name, _)| name == "grpc-status");
         let grpc_status =
             status.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse().ok());
@@ -115,7 +116,7 @@ mod tests {
         out
     }
 
-    /// Asserts that a server understands the first three blocks as the same request.
+    /// Asserts that the first three blocks have the given lengths and decode to the same request.
     fn check_requests(table_bytes: u32, lengths: [usize; 3]) {
         let mut headers =
             RequestHeaders::new("127.0.0.1:2379", "/etcdserverpb.KV/Put", "", table_bytes);
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_without_a_table_gets_literals() {
+    fn zero_table_size_uses_literals() {
         check_requests(0, [87, 86, 86]);
     }
 
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_read_from_any_form() {
+    fn status_is_read_from_any_representation() {
         let mut headers = ResponseHeaders::default();
         for (status, expected) in [("0", Some(0)), ("14", Some(14)), ("x", None), ("", None)] {
             for indexed in [false, true, false] {
@@ -172,9 +173,9 @@ mod tests {
     }
 
     #[test]
-    fn a_remembered_block_is_forgotten_when_its_meaning_changes() {
-        // The same single byte, an index into the dynamic table, first means success and then a
-        // failure. A memo by bytes alone would count the failure as a success.
+    fn cache_is_cleared_when_dynamic_table_changes() {
+        // The same one-byte reference into the dynamic table first means success and then failure.
+        // A cache keyed only by bytes would count the failure as a success.
         let mut headers = ResponseHeaders::default();
         let newest = [0xbe];
         headers.read(&block(true, "0")).unwrap();
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memo_is_bounded() {
+    fn cache_is_bounded() {
         let mut headers = ResponseHeaders::default();
         for status in 0..100 {
             let meaning = headers.read(&block(false, &status.to_string())).unwrap();

@@ -1,28 +1,28 @@
 //! The open streams of a connection.
 //!
-//! A client numbers its streams 1, 3, 5 and so on, and they end in nearly that order, so they live
-//! in a queue from the oldest that is still open and are found by arithmetic.
+//! Client stream IDs are 1, 3, 5 and so on, and streams close in roughly that order. They are
+//! therefore kept in a queue that starts at the oldest open stream and is indexed by stream ID.
 
 use std::collections::VecDeque;
 
 use quoin_http_codec::frame::MAX_31_BIT;
 
-/// One call that waits for its answer.
+/// An in-flight call.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
-    /// When the call began.
+    /// Start time of the call.
     pub(super) started_ns: u64,
-    /// Bytes of the response, with the five of its prefix.
+    /// Response bytes received, including the 5-byte gRPC prefix.
     pub(super) received: u64,
-    /// Bytes received for which no window was given back.
+    /// Received bytes not yet credited to the server with a WINDOW_UPDATE.
     pub(super) unreturned: u32,
-    /// The status, once a header block told it.
+    /// The `grpc-status`, once received.
     pub(super) status: Option<u32>,
-    /// The response, if somebody wants it.
+    /// The response body, if the connection keeps bodies.
     pub(super) body: Vec<u8>,
 }
 
-/// All streams from the oldest open one; those that ended are none.
+/// All streams from the oldest open one onward. Closed streams are `None`.
 #[derive(Debug)]
 pub(super) struct Streams {
     oldest: u32,
@@ -37,12 +37,12 @@ impl Default for Streams {
 }
 
 impl Streams {
-    /// How many streams are open.
+    /// Returns the number of open streams.
     pub(super) fn open(&self) -> usize {
         self.open
     }
 
-    /// The number of the next stream; none when the connection has no numbers left.
+    /// Returns the next stream ID, or `None` if the IDs are exhausted.
     pub(super) fn next_id(&self) -> Option<u32> {
         let length = u32::try_from(self.queue.len()).ok()?;
         let id = length.checked_mul(2)?.checked_add(self.oldest)?;
@@ -55,13 +55,13 @@ impl Streams {
         self.open += 1;
     }
 
-    /// The stream with this number, if it is open.
+    /// Returns stream `id` if it is open.
     pub(super) fn find(&mut self, id: u32) -> Option<&mut Stream> {
         let index = self.index(id)?;
         self.queue.get_mut(index)?.as_mut()
     }
 
-    /// Takes the stream with this number out, if it is open.
+    /// Removes and returns stream `id` if it is open.
     pub(super) fn close(&mut self, id: u32) -> Option<Stream> {
         let index = self.index(id)?;
         let stream = self.queue.get_mut(index)?.take()?;
@@ -73,7 +73,7 @@ impl Streams {
         Some(stream)
     }
 
-    /// The numbers of all open streams above `id`.
+    /// Returns the IDs of all open streams greater than `id`.
     pub(super) fn open_above(&self, id: u32) -> Vec<u32> {
         let numbers = (self.oldest..).step_by(2);
         let open = numbers.zip(&self.queue).filter(|(_, stream)| stream.is_some());
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_are_found_by_their_number() {
+    fn streams_are_found_by_id() {
         let mut streams = Streams::default();
         for (id, now) in [(1, 10), (3, 30), (5, 50)] {
             assert_eq!(streams.next_id(), Some(id));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_end_in_any_order() {
+    fn streams_close_in_any_order() {
         let mut streams = Streams::default();
         (0..3).for_each(|now| streams.push(now));
         assert_eq!(streams.close(3).unwrap().started_ns, 1);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_run_out() {
+    fn stream_ids_can_be_exhausted() {
         let mut streams = Streams { oldest: MAX_31_BIT, ..Streams::default() };
         assert_eq!(streams.next_id(), Some(MAX_31_BIT));
         streams.push(0);

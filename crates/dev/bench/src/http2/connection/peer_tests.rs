@@ -1,4 +1,4 @@
-//! Our frames and header compression in the role of the client, against the `h2` crate as server.
+//! Tests the client's framing and HPACK against an `h2` server.
 
 use std::time::Duration;
 
@@ -35,9 +35,9 @@ async fn echo(mut request: Request<RecvStream>, mut respond: SendResponse<Bytes>
     response.send_trailers(trailers).unwrap();
 }
 
-/// Sends all messages, reads `piece` bytes at a time, and returns the answers.
+/// Sends all messages, reads `piece` bytes at a time, and returns the completed calls.
 async fn exchange(server: Builder, messages: &[Vec<u8>], piece: usize) -> Vec<Answer> {
-    // With room for everything, so that neither side waits to write.
+    // The buffer holds all messages, so neither side blocks on a write.
     let (mut socket, theirs) = tokio::io::duplex(16 << 20);
     tokio::spawn(serve(server, theirs));
     let mut connection = Connection::new("localhost:2379", PATH, true).with_token("secret");
@@ -51,8 +51,8 @@ async fn exchange(server: Builder, messages: &[Vec<u8>], piece: usize) -> Vec<An
         socket.write_all(connection.output()).await.unwrap();
         connection.advance_output(connection.output().len());
         let read = tokio::time::timeout(Duration::from_secs(60), socket.read(&mut buffer));
-        let count = read.await.expect("both sides wait").unwrap();
-        assert!(count > 0, "the server has ended the connection");
+        let count = read.await.expect("client and server do not deadlock").unwrap();
+        assert!(count > 0, "the server closed the connection");
         connection.receive(&buffer[..count], 0, &mut answers).unwrap();
     }
     answers
@@ -62,7 +62,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn every_message_comes_back(
+    fn every_message_is_echoed(
         lengths in vec(prop_oneof![0..100_u32, 0..100_000_u32], 1..12),
         window in prop_oneof![500..2_000_u32, 2_000..200_000_u32],
         frame in 16_384..70_000_u32,

@@ -1,4 +1,4 @@
-//! A connection against a server that is played by hand, frame by frame.
+//! Tests the connection against hand-built server frames.
 
 use super::*;
 use quoin_http_codec::hpack;
@@ -24,7 +24,7 @@ fn trailers(stream: u32, status: &str) -> Vec<u8> {
     server(Kind::Headers, END_HEADERS | END_STREAM, stream, &block)
 }
 
-/// A whole response: headers, one message, trailers.
+/// Builds a complete response: headers, one message and trailers.
 fn response(stream: u32, status: &str) -> Vec<u8> {
     let head = server(Kind::Headers, END_HEADERS, stream, &[0x88]);
     [head, server(Kind::Data, 0, stream, REPLY), trailers(stream, status)].concat()
@@ -49,7 +49,7 @@ fn ready(pairs: &[(u16, u32)]) -> Connection {
     connection
 }
 
-/// What the connection wants to send, as frames.
+/// Drains the connection's output and parses it into frames.
 fn sent(connection: &mut Connection) -> Vec<(Kind, u8, u32, Vec<u8>)> {
     let output = connection.output().to_vec();
     connection.advance_output(output.len());
@@ -71,7 +71,7 @@ fn data_sent(connection: &mut Connection) -> Vec<(u32, usize, bool)> {
 }
 
 #[test]
-fn a_call_and_its_answer() {
+fn unary_call_succeeds() {
     let mut connection = ready(&[]);
     connection.start(MESSAGE, 40);
     let frames = sent(&mut connection);
@@ -87,20 +87,24 @@ fn a_call_and_its_answer() {
 }
 
 #[test]
-fn any_split_of_the_input_means_the_same() {
+fn input_parses_at_any_fragment_size() {
     let bytes = [response(1, "0"), response(3, "14"), response(5, "0")].concat();
     for size in [1, 2, 3, 7, 10, bytes.len()] {
         let mut connection = ready(&[]);
         (0..3).for_each(|_| connection.start(MESSAGE, 0));
         let pieces = bytes.chunks(size).flat_map(|piece| outcomes(&mut connection, piece));
         let all: Vec<Outcome> = pieces.collect();
-        assert_eq!(all, [Outcome::Ok, Outcome::Status(14), Outcome::Ok], "pieces of {size}");
+        assert_eq!(
+            all,
+            [Outcome::Ok, Outcome::Status(14), Outcome::Ok],
+            "fragments of {size} bytes"
+        );
         assert!(connection.partial.is_empty());
     }
 }
 
 #[test]
-fn every_way_to_fail_has_its_outcome() {
+fn each_failure_maps_to_its_status() {
     let mut connection = ready(&[]);
     (0..6).for_each(|_| connection.start(MESSAGE, 0));
     let check = |connection: &mut Connection, bytes: &[u8], expected| {
@@ -120,7 +124,7 @@ fn every_way_to_fail_has_its_outcome() {
 }
 
 #[test]
-fn going_away_refuses_the_later_streams_only() {
+fn goaway_fails_only_later_streams() {
     let mut connection = ready(&[]);
     (0..3).for_each(|_| connection.start(MESSAGE, 0));
     let go_away = server(Kind::GoAway, 0, 0, &[0, 0, 0, 3, 0, 0, 0, 0]);
@@ -131,7 +135,7 @@ fn going_away_refuses_the_later_streams_only() {
 }
 
 #[test]
-fn the_server_limits_the_streams() {
+fn max_concurrent_streams_is_respected() {
     let mut connection = ready(&[(MAX_CONCURRENT_STREAMS, 2)]);
     connection.start(MESSAGE, 0);
     connection.start(MESSAGE, 0);
@@ -141,17 +145,17 @@ fn the_server_limits_the_streams() {
 }
 
 #[test]
-fn large_requests_wait_for_their_windows() {
+fn large_request_waits_for_flow_control() {
     let mut connection = ready(&[(INITIAL_WINDOW_SIZE, 10_000)]);
     connection.start(&[7; 70_000], 0);
     connection.start(MESSAGE, 0);
-    // The second request overtakes the first, which waits for the window of its own stream.
+    // The second request overtakes the first, which is blocked on its own stream window.
     assert_eq!(data_sent(&mut connection), [(1, 10_000, false), (3, MESSAGE.len(), true)]);
     let more = server(Kind::WindowUpdate, 0, 1, &40_000u32.to_be_bytes());
     receive(&mut connection, &more);
     let frames = [(1, 16_384, false), (1, 16_384, false), (1, 7_232, false)];
     assert_eq!(data_sent(&mut connection), frames);
-    // A larger initial window counts for streams that are open. Now the connection is the limit.
+    // A larger initial window also applies to open streams. The connection window is now the limit.
     receive(&mut connection, &settings(&[(INITIAL_WINDOW_SIZE, 50_000)]));
     let left = 65_535 - 50_000 - MESSAGE.len();
     assert_eq!(data_sent(&mut connection), [(1, left, false)]);
@@ -162,7 +166,7 @@ fn large_requests_wait_for_their_windows() {
 }
 
 #[test]
-fn an_answer_before_the_end_of_the_request_cancels_the_rest() {
+fn early_response_cancels_the_unsent_request() {
     let mut connection = ready(&[(INITIAL_WINDOW_SIZE, 10)]);
     connection.start(&[7; 100], 0);
     sent(&mut connection);
@@ -173,7 +177,7 @@ fn an_answer_before_the_end_of_the_request_cancels_the_rest() {
 }
 
 #[test]
-fn windows_are_given_back() {
+fn receive_windows_are_replenished() {
     let mut connection = ready(&[]);
     connection.start(MESSAGE, 0);
     sent(&mut connection);
@@ -191,7 +195,7 @@ fn windows_are_given_back() {
 }
 
 #[test]
-fn housekeeping_is_answered() {
+fn ping_and_settings_are_acknowledged() {
     let mut connection = ready(&[]);
     receive(&mut connection, &server(Kind::Ping, 0, 0, b"12345678"));
     receive(&mut connection, &server(Kind::Ping, ACK, 0, b"12345678"));
@@ -204,7 +208,7 @@ fn housekeeping_is_answered() {
 }
 
 #[test]
-fn header_blocks_may_continue() {
+fn header_block_spans_continuation_frames() {
     let mut connection = ready(&[]);
     connection.start(MESSAGE, 0);
     receive(&mut connection, &server(Kind::Data, 0, 1, REPLY));
@@ -217,7 +221,7 @@ fn header_blocks_may_continue() {
 }
 
 #[test]
-fn bodies_are_kept_on_request() {
+fn body_is_kept_when_enabled() {
     let mut connection = Connection::new("a", "/b", true);
     receive(&mut connection, &settings(&[]));
     connection.start(MESSAGE, 0);
@@ -226,7 +230,7 @@ fn bodies_are_kept_on_request() {
 }
 
 #[test]
-fn a_broken_server_is_an_error() {
+fn protocol_violations_are_errors() {
     let huge = FrameHeader { length: 16_385, kind: Kind::Data, flags: 0, stream: 1 };
     let mut too_large = Vec::new();
     huge.write(&mut too_large);
