@@ -1,4 +1,4 @@
-//! What a load came to, for people and for programs.
+//! The results of a load run, as text or JSON.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,54 +9,54 @@ use serde_json::{Value, json};
 
 use crate::http2::connection::{Answer, Outcome};
 
-/// The longest latency that is told apart from longer ones; no load lasts as long.
+/// Upper bound of the latency histogram, longer than any run.
 const MAX_LATENCY_NS: u64 = 3600 * 1_000_000_000;
-/// Latencies are known to three digits.
+/// Significant digits of the latency histogram.
 const DIGITS: u8 = 3;
 
-/// Latencies in nanoseconds.
+/// A histogram of latencies in nanoseconds.
 #[derive(Clone, Debug)]
 pub struct Latencies(Histogram<u64>);
 
 impl Default for Latencies {
     fn default() -> Self {
         let histogram = Histogram::new_with_max(MAX_LATENCY_NS, DIGITS);
-        Self(histogram.expect("the bounds are constants that the library takes"))
+        Self(histogram.expect("the histogram bounds are valid constants"))
     }
 }
 
-/// The result of one load.
+/// The result of one load run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The name of the workload.
     pub name: String,
-    /// Connections that were opened.
+    /// Number of connections opened.
     pub connections: usize,
-    /// Requests in flight on each.
+    /// Requests in flight per connection.
     pub streams: usize,
-    /// From the first request to the last answer.
+    /// Time from the first request to the last response.
     pub elapsed_ns: u64,
-    /// Latencies of the calls that succeeded.
+    /// Latencies of successful calls.
     pub latencies_ns: Latencies,
-    /// Calls that did not succeed, by how they ended.
+    /// Number of failed calls, by status.
     pub errors: BTreeMap<Outcome, u64>,
-    /// Bytes of the responses of calls that succeeded.
+    /// Total response bytes of successful calls.
     pub response_bytes: u64,
-    /// CPU time of the servers, if their processes are known.
+    /// CPU time of the servers, if their PIDs were given.
     pub server_cpu_us: Option<u64>,
-    /// CPU time of this process.
+    /// CPU time of the load generator.
     pub client_cpu_us: u64,
-    /// The share of the machine's CPU time, from 0 to 1, that was used by others than the servers
-    /// and this process, if the processes of the servers are known.
+    /// Fraction (0 to 1) of the machine's CPU time used by processes other than the servers and the
+    /// load generator. `None` if no server PIDs were given.
     pub other_load: Option<f64>,
-    /// Whether the load ended by itself, and not because no connection was left.
+    /// Whether the run reached its stop condition, rather than losing all its connections.
     pub is_complete: bool,
-    /// What a reader must know to trust the numbers.
+    /// Warnings that affect how the numbers should be read.
     pub notes: Vec<String>,
 }
 
 impl Report {
-    /// Counts one answer.
+    /// Records one completed call.
     pub fn record(&mut self, answer: &Answer) {
         if answer.outcome == Outcome::Ok {
             self.latencies_ns.0.saturating_record(answer.latency_ns);
@@ -66,37 +66,37 @@ impl Report {
         }
     }
 
-    /// Calls that succeeded.
+    /// Returns the number of successful calls.
     pub fn succeeded(&self) -> u64 {
         self.latencies_ns.0.len()
     }
 
-    /// Calls that did not succeed.
+    /// Returns the number of failed calls.
     pub fn failed(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// Calls that succeeded in each second.
+    /// Returns successful calls per second.
     pub fn throughput(&self) -> f64 {
         per(self.succeeded(), self.elapsed_ns) * 1e9
     }
 
-    /// CPU time of the servers for each call that succeeded.
+    /// Returns the server CPU time per successful call.
     pub fn server_us_per_call(&self) -> Option<f64> {
         self.server_cpu_us.map(|cpu| per(cpu, self.succeeded()))
     }
 
-    /// A latency in milliseconds that this share of the calls did not exceed.
+    /// Returns the latency in milliseconds at a quantile given in thousandths (990 is p99).
     pub fn quantile_ms(&self, permille: u64) -> f64 {
         self.latencies_ns.0.value_at_quantile(permille as f64 / 1e3) as f64 / 1e6
     }
 
-    /// The longest latency in milliseconds; zero if no call succeeded.
+    /// Returns the maximum latency in milliseconds, or zero if no call succeeded.
     pub fn max_ms(&self) -> f64 {
         self.latencies_ns.0.max() as f64 / 1e6
     }
 
-    /// The report for programs.
+    /// Returns the report as JSON.
     pub fn to_json(&self) -> Value {
         let errors = self.errors.iter().map(|(outcome, count)| (describe(*outcome), json!(count)));
         json!({
@@ -148,7 +148,7 @@ impl fmt::Display for Report {
             write!(f, "; {count} x {}", describe(*outcome))?;
         }
         if !self.is_complete {
-            f.write_str("; ended early")?;
+            f.write_str("; stopped early")?;
         }
         self.notes.iter().try_for_each(|note| write!(f, "; {note}"))
     }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_says_it_all() {
+    fn report_formats_as_one_line() {
         let expected = "put 2x3: 5/s, p50 1.00 ms, p99 1.00 ms, max 1.00 ms, 10 ok, 3 failed, \
             server 60.0 us/op, client 2.0 us/op, 40 B/op, other load 12 %; \
             2 x Unavailable; 1 x connection lost";
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_count_neither_as_throughput_nor_as_latency() {
+    fn failures_are_excluded_from_throughput_and_latency() {
         let json = report().to_json();
         assert_eq!((&json["succeeded"], &json["failed"]), (&json!(10), &json!(3)));
         assert_eq!(json["throughput"], json!(5.0));
@@ -214,15 +214,15 @@ mod tests {
     }
 
     #[test]
-    fn an_early_end_is_told() {
+    fn early_stop_is_reported() {
         let notes = vec!["closed by the server".to_owned()];
         let report = Report { is_complete: false, notes, ..report() };
-        let end = "1 x connection lost; ended early; closed by the server";
+        let end = "1 x connection lost; stopped early; closed by the server";
         assert!(report.to_string().ends_with(end), "{report}");
     }
 
     #[test]
-    fn nothing_at_all_is_not_a_number_to_divide_by() {
+    fn empty_report_does_not_divide_by_zero() {
         let json = Report { server_cpu_us: Some(5), ..Report::default() }.to_json();
         assert_eq!((&json["throughput"], &json["server_us_per_call"]), (&json!(0.0), &json!(0.0)));
     }

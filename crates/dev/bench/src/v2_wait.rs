@@ -1,10 +1,9 @@
-//! What a watcher of the v2 API costs: many long polls that wait, each on a connection of its own,
-//! and the memory of the server beside them.
+//! Measures the server memory used by idle v2 watchers, each a long poll on its own connection.
 //!
-//! Memory is looked at three times: before anything is connected, with all connections open and
-//! nothing asked, and when every long poll has the head of its response. Then the keys are set, and
-//! all must be answered: a watcher that the server forgot would cost nothing. Servers run in turn,
-//! and the table shows medians of the rounds.
+//! Memory is sampled three times: before connecting, with all connections open but idle, and once
+//! every long poll has received its response head. The keys are then set and every watcher must get
+//! a response, since a dropped watcher would appear to cost nothing. The servers run one after the
+//! other, and the table shows medians across rounds.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -25,37 +24,37 @@ use crate::load::{self, Extent, open};
 use crate::process;
 use crate::workload::{Keys, Mode, Template};
 
-/// How long all watchers together may take to be accepted, or to be answered.
+/// Timeout for all watchers to be accepted, and again for all to receive their events.
 const LIMIT: Duration = Duration::from_secs(120);
-/// How long the server is left alone before its memory is looked at.
+/// Idle time before the server's memory is sampled.
 const SETTLE: Duration = Duration::from_secs(2);
-/// How often the loop looks at the clock when nothing happens.
+/// Poll timeout, which bounds how long deadlines go unchecked.
 const IDLE: Duration = Duration::from_millis(200);
-/// Connections that set the keys.
+/// Maximum number of connections used to set the keys.
 const SETTERS: usize = 100;
 const READ_BYTES: usize = 1 << 16;
 
-/// What is measured.
+/// Options for the v2 watcher benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The program to compare with.
+    /// Path of the reference server binary.
     pub reference: PathBuf,
-    /// The program that is compared.
+    /// Path of the server binary under test.
     pub ours: PathBuf,
-    /// How many watchers wait.
+    /// Number of watchers.
     pub watchers: usize,
-    /// How often each server runs.
+    /// Number of times each server is run.
     pub rounds: usize,
-    /// Where data directories are made.
+    /// Parent directory for the data directories.
     pub directory: PathBuf,
 }
 
-/// What the watchers wait for.
+/// How watchers are distributed over keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spread {
-    /// Each for a key of its own.
+    /// Each watcher watches its own key.
     Distinct,
-    /// All for one key.
+    /// All watchers watch the same key.
     Equal,
 }
 
@@ -74,7 +73,7 @@ impl Spread {
         }
     }
 
-    /// How many keys have to be set until all are answered.
+    /// Returns the number of keys that must be set to trigger all watchers.
     fn keys(self, watchers: usize) -> u64 {
         match self {
             Self::Distinct => watchers as u64,
@@ -83,24 +82,24 @@ impl Spread {
     }
 }
 
-/// What the watchers of one run cost.
+/// The measured cost of the watchers in one run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Cost {
-    /// Bytes of the server for each connection on which nothing was asked yet.
+    /// Server memory per idle connection, before any request.
     pub connection_bytes: f64,
-    /// Bytes of the server for each watcher that waits, its connection included.
+    /// Server memory per waiting watcher, including its connection.
     pub watcher_bytes: f64,
-    /// From the first change of a key to the last answer.
+    /// Time from the first key change until the last watcher's response.
     pub answered_ms: f64,
 }
 
-/// All runs. Its text is a Markdown table of medians.
+/// The results of all runs. Displays as a Markdown table of medians.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     rows: Vec<(Spread, Vec<(Cost, Cost)>)>,
 }
 
-/// Runs all rounds and tells `progress` about each run.
+/// Runs all rounds, reporting each run to `progress`.
 pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Table, Error> {
     let spreads = [Spread::Distinct, Spread::Equal];
     let mut table = Table { rows: spreads.map(|spread| (spread, Vec::new())).into() };
@@ -121,7 +120,7 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Table, E
 fn measure(options: &Options, program: &Path, spread: Spread) -> Result<Cost, Error> {
     let mut cluster = Cluster::start(program, 1, &options.directory, &ENABLE_V2)?;
     let (endpoint, pids) = (cluster.endpoints()[0], cluster.pids());
-    // What the first requests bring into memory is no cost of watchers.
+    // Warm up, so that memory allocated by the first request is not attributed to watchers.
     set(endpoint, 1)?;
     let memory = || {
         std::thread::sleep(SETTLE);
@@ -142,7 +141,7 @@ fn measure(options: &Options, program: &Path, spread: Spread) -> Result<Cost, Er
     Ok(Cost { connection_bytes: each(connected), watcher_bytes: each(waiting), answered_ms })
 }
 
-/// Sets so many keys once.
+/// Sets the first `keys` keys once each.
 fn set(endpoint: SocketAddr, keys: u64) -> Result<(), Error> {
     let report = load::run(&load::Options {
         endpoints: vec![endpoint],
@@ -167,7 +166,7 @@ struct Watcher {
     connection: Connection,
 }
 
-/// Long polls, each on a connection of its own.
+/// A set of long polls, each on its own connection.
 struct Watchers {
     poll: Poll,
     watchers: Vec<Watcher>,
@@ -187,7 +186,7 @@ impl Watchers {
         Ok(Self { poll, watchers, answers: Vec::new(), buffer: vec![0; READ_BYTES] })
     }
 
-    /// Sends all long polls, and waits until each has the head of its response.
+    /// Sends all long polls and waits until each has received its response head.
     fn wait(&mut self, spread: Spread) -> Result<(), Error> {
         let mut template = Template::new(Mode::V2Wait, 0, 1);
         for index in 0..self.watchers.len() {
@@ -199,12 +198,14 @@ impl Watchers {
             watchers.iter().filter(|watcher| watcher.connection.has_head()).count()
         })?;
         match self.answers.first() {
-            Some(answer) => Err(Error::Server(format!("a watcher did not wait: {answer:?}"))),
+            Some(answer) => {
+                Err(Error::Server(format!("a watcher returned before its key changed: {answer:?}")))
+            }
             None => Ok(()),
         }
     }
 
-    /// Waits until all are answered.
+    /// Waits until all watchers have received a successful response.
     fn finish(&mut self) -> Result<(), Error> {
         self.turn_until("answered", |_, answers| answers.len())?;
         let failed = self.answers.iter().find(|answer| answer.outcome != Outcome::Ok);
@@ -270,7 +271,7 @@ impl Watchers {
 }
 
 impl Table {
-    /// The medians for programs.
+    /// Returns the medians as JSON.
     pub fn to_json(&self) -> Value {
         let row = |(spread, pairs): &(Spread, Vec<(Cost, Cost)>)| {
             let side = |of: fn(&(Cost, Cost)) -> &Cost| {
@@ -320,8 +321,8 @@ impl fmt::Display for Cost {
         let Self { connection_bytes, watcher_bytes, answered_ms } = self;
         write!(
             f,
-            "{watcher_bytes:.0} B for each watcher, {connection_bytes:.0} of these before it \
-             asked; all answered in {answered_ms:.0} ms"
+            "{watcher_bytes:.0} B per watcher, including {connection_bytes:.0} B for the \
+             idle connection; all notified in {answered_ms:.0} ms"
         )
     }
 }
@@ -341,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn watchers_of_one_key_end_with_one_change() {
+    fn watchers_of_one_key_need_one_change() {
         assert_eq!((Spread::Equal.key(9), Spread::Equal.keys(10)), (0, 1));
         assert_eq!((Spread::Distinct.key(9), Spread::Distinct.keys(10)), (9, 10));
     }

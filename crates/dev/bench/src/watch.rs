@@ -1,9 +1,7 @@
-//! Watchers beside a load: how many events reach them, and what they cost the writers.
+//! Runs watchers during a write load, to measure event delivery and its effect on writers.
 //!
-//! Each connection has one stream with many watchers of all keys, and a thread that reads it and
-//! counts events. The writers are a [`load`] of their own.
-//!
-//! Not here: whether the events are right.
+//! Each connection has one stream with many watchers of all keys, and a thread that counts the
+//! events without validating them. The writers run as a separate [`load`].
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -21,40 +19,40 @@ use crate::report::Report;
 use crate::{Error, load};
 
 const METHOD: &str = "/etcdserverpb.Watch/Watch";
-/// How often a thread that reads nothing looks whether it shall end.
+/// Read timeout, which bounds how long a reader thread takes to notice the stop flag.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Field `events` of a response, with its wire type.
+/// Protobuf tag (field number and wire type) of `WatchResponse.events`.
 const EVENTS: u8 = 11 << 3 | 2;
 const READ_BYTES: usize = 1 << 18;
 
-/// The watchers.
+/// Options for the watchers.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Streams, each on a connection of its own.
+    /// Number of watch streams, each on its own connection.
     pub streams: usize,
-    /// Watchers on each.
+    /// Watchers per stream.
     pub watchers: usize,
-    /// Where they begin; 0 is now.
+    /// Start revision, or 0 for the current revision.
     pub from_revision: i64,
-    /// How long they may take for the last events after the writers have ended.
+    /// After the writers finish, counting stops once no event has arrived for this long.
     pub drain: Duration,
 }
 
-/// What came of it.
+/// The result of a watch benchmark.
 #[derive(Debug)]
 pub struct Outcome {
-    /// What the writers saw.
+    /// The report of the write load.
     pub writes: Report,
-    /// Events that reached a watcher until the last write was answered.
+    /// Events received before the last write completed.
     pub during: u64,
-    /// All events.
+    /// Total events received.
     pub events: u64,
-    /// From the start to the last event.
+    /// Time from the start of the run to the last event.
     pub elapsed: Duration,
 }
 
-/// Watches while a load writes. Watchers that begin in the past have their events counted from
-/// the beginning, too.
+/// Counts watch events while `load` runs. If the watchers start at a past revision, the historical
+/// events are counted too.
 pub fn run(options: &Options, load: &load::Options) -> Result<Outcome, Error> {
     let endpoint = *load.endpoints.first().ok_or(Error::Usage("no endpoint".into()))?;
     let (events, stop) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -86,7 +84,7 @@ pub fn run(options: &Options, load: &load::Options) -> Result<Outcome, Error> {
     })
 }
 
-/// One stream.
+/// One watch stream and its connection.
 struct Watching {
     endpoint: SocketAddr,
     socket: TcpStream,
@@ -110,7 +108,7 @@ impl Watching {
             watching.exchange(&mut buffer)?;
         }
         watching.connection.start(&requests(options), 0);
-        // One response for each watcher says that it was created.
+        // The server confirms the creation of each watcher with one response.
         while watching.counter.responses < options.watchers {
             watching.exchange(&mut buffer)?;
         }
@@ -126,7 +124,7 @@ impl Watching {
         Ok(())
     }
 
-    /// Sends what is to be sent, and reads once or for a while.
+    /// Flushes pending output, then reads once or until the read timeout.
     fn exchange(&mut self, buffer: &mut [u8]) -> Result<(), Error> {
         let endpoint = self.endpoint;
         let failed = |cause| Error::io(format!("{endpoint}{METHOD}"), cause);
@@ -150,7 +148,7 @@ impl Watching {
     }
 }
 
-/// The requests that create the watchers of a stream, one behind the other.
+/// Returns the concatenated create requests for one stream's watchers.
 fn requests(options: &Options) -> Vec<u8> {
     let all = Bytes::from_static(b"\0");
     let create = WatchCreateRequest {
@@ -161,7 +159,7 @@ fn requests(options: &Options) -> Vec<u8> {
     };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let message = request.encode_to_vec();
-    let length = u32::try_from(message.len()).expect("it is a few bytes");
+    let length = u32::try_from(message.len()).expect("the request is a few bytes long");
     let mut out = Vec::new();
     for _ in 0..options.watchers {
         out.push(0);
@@ -171,20 +169,20 @@ fn requests(options: &Options) -> Vec<u8> {
     out
 }
 
-/// Counts responses and their events in pieces that were cut anywhere. It copies nothing and skips
-/// what is in an event, so that the clients leave the processors to the server.
+/// Counts watch responses and events in an arbitrarily fragmented byte stream. Copies nothing and
+/// skips event contents, to leave the CPU to the server.
 #[derive(Debug, Default)]
 struct Counter {
-    /// Responses whose prefix has passed.
+    /// Number of responses whose gRPC prefix has been read.
     responses: usize,
-    /// Events whose tag has passed.
+    /// Number of events whose tag has been read.
     events: u64,
     next: Expected,
-    /// Bytes of the present message that are neither read nor in `skip`.
+    /// Unread bytes of the current message, excluding `skip`.
     left: u64,
-    /// Bytes to pass over before `next`.
+    /// Bytes to skip before parsing `next`.
     skip: u64,
-    /// The number that is being read, and how many of its bytes were.
+    /// The partially read integer. `number_bytes` counts its bytes so far.
     number: u64,
     number_bytes: u32,
 }
@@ -214,7 +212,8 @@ impl Counter {
         }
     }
 
-    /// Passes the events at the front that are whole and of a usual length. Returns the rest.
+    /// Fast path that skips leading complete events whose length takes one or two bytes. Returns
+    /// the remaining input.
     fn pass_whole_events<'a>(&mut self, piece: &'a [u8]) -> &'a [u8] {
         let in_message = self.left.min(piece.len() as u64) as usize;
         let (mut rest, mut events) = (&piece[..in_message], 0);
@@ -224,7 +223,7 @@ impl Counter {
                 (false, true) => 3 + (usize::from(low & 0x7f) | usize::from(high) << 7),
                 (false, false) => break,
             };
-            // The last event of a message takes the general way, which ends the message.
+            // Leave a message's last event to the slow path, which detects the end of the message.
             let Some(after @ [_, ..]) = rest.get(bytes..) else { break };
             (rest, events) = (after, events + 1);
         }
@@ -234,7 +233,7 @@ impl Counter {
         &piece[passed..]
     }
 
-    /// Adds a byte to the number that is being read. Returns that when it is whole.
+    /// Adds a byte to the integer being read, and returns the integer once it is complete.
     fn read(&mut self, byte: u8) -> Option<u64> {
         let is_whole = if self.next == Expected::Prefix {
             self.number = self.number << 8 | u64::from(byte);
@@ -257,7 +256,7 @@ impl Counter {
             }
             Expected::Tag => {
                 self.events += u64::from(number == u64::from(EVENTS));
-                // A response has no fields of other wire types.
+                // A watch response has only length-delimited and varint fields.
                 if number & 7 == 2 { Expected::Length } else { Expected::Varint }
             }
             Expected::Varint => Expected::Tag,
@@ -281,8 +280,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_counted_in_any_pieces() {
-        // Their lengths take one, two and three bytes.
+    fn events_are_counted_at_any_fragment_size() {
+        // These sizes need length varints of one, two and three bytes.
         let events = [300, 1, 20_000, 300, 300].map(|bytes| {
             let kv = KeyValue { value: Bytes::from(vec![EVENTS; bytes]), ..KeyValue::default() };
             Event { kv: Some(kv), ..Event::default() }
@@ -300,7 +299,7 @@ mod tests {
         for length in [1, 7, 100, 1000, whole.len()] {
             let mut counter = Counter::default();
             whole.chunks(length).for_each(|piece| counter.pass(piece));
-            assert_eq!((counter.responses, counter.events), (4, 20), "pieces of {length}");
+            assert_eq!((counter.responses, counter.events), (4, 20), "fragments of {length} bytes");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! What is sent: one request encoded ahead, in which only the key or the lease changes.
+//! Workloads as pre-encoded request templates, in which only the key or lease ID changes.
 //!
-//! Keys and leases have a fixed width, so that changing them changes no length. Their numbers are
-//! drawn from a seeded generator, so that two servers see the same sequence.
+//! Keys and lease IDs have a fixed width, so patching them never changes a length field. They are
+//! drawn from a seeded generator, so both servers in a comparison see the same sequence.
 
 use fastrand::Rng;
 use prost::Message;
@@ -10,60 +10,60 @@ use quoin_api::etcdserverpb::{
     TxnRequest, compare, request_op,
 };
 
-/// What every key begins with.
+/// Prefix of all benchmark keys that have no lease.
 pub const KEY_PREFIX: &str = "bench/";
-/// What the keys that end with a lease begin with.
+/// Prefix of the keys that are attached to a lease.
 pub const LEASED_PREFIX: &str = "lease/";
-/// The lease with the number zero; the others follow. All have nine bytes on the wire.
+/// ID of lease number zero. This ID and all later ones encode as 9-byte varints.
 const FIRST_LEASE: i64 = 1 << 56;
 const LEASE_BYTES: usize = 9;
-/// The first key after all that begin with the prefix.
+/// Exclusive end of the key range with `KEY_PREFIX`.
 const KEY_END: &str = "bench0";
 const DIGITS: usize = 11;
-/// The most keys that the digits can tell apart.
+/// Maximum number of distinct keys that the fixed-width key format allows.
 pub const MAX_KEYS: u64 = 100_000_000_000;
 
-/// The kinds of requests.
+/// The type of request that a workload sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Writes one key.
     Put,
-    /// Reads one key, after all writes that were answered before.
+    /// Reads one key with a linearizable read.
     RangeLinearizable,
-    /// Reads one key from what the member knows.
+    /// Reads one key with a serializable read.
     RangeSerializable,
-    /// Compares the version of a key, in a way that always holds, and writes the key.
+    /// Writes one key in a transaction whose version comparison always succeeds.
     Txn,
-    /// Reads this many keys from a key on, with the exact count of all that follow, as a list of
-    /// Kubernetes does.
+    /// Reads a page of keys with an exact count of the whole remaining range, like a Kubernetes
+    /// list.
     Page {
-        /// The most keys that are returned.
+        /// Maximum number of keys returned.
         limit: u32,
-        /// Whether what the member knows is enough.
+        /// Whether the read is serializable rather than linearizable.
         serializable: bool,
     },
-    /// Grants a lease for so many seconds.
+    /// Grants a lease.
     LeaseGrant {
-        /// The time to live.
+        /// The lease TTL in seconds.
         ttl_s: u32,
     },
-    /// Renews a lease, on a stream of its own.
+    /// Renews a lease, using a new stream for each renewal.
     KeepAlive,
-    /// Writes a key that ends with the lease of the same number.
+    /// Writes a key and attaches it to the lease with the same number.
     LeasedPut,
-    /// Sets one key of the v2 API.
+    /// Sets one key through the v2 API.
     V2Set,
-    /// Reads one key of the v2 API.
+    /// Reads one key through the v2 API.
     V2Get {
-        /// Whether the cluster has to agree, or what the member knows is enough.
+        /// Whether to use a quorum read rather than a local read.
         quorum: bool,
     },
-    /// Waits for the next change of a key of the v2 API.
+    /// Waits for the next change to a v2 key.
     V2Wait,
 }
 
 impl Mode {
-    /// The name in tables and reports.
+    /// Returns the name used in tables and reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Put => "put",
@@ -81,12 +81,12 @@ impl Mode {
         }
     }
 
-    /// Whether it is sent to the v2 API, over HTTP/1.1.
+    /// Returns whether the workload uses the v2 API, over HTTP/1.1.
     pub fn is_v2(self) -> bool {
         matches!(self, Self::V2Set | Self::V2Get { .. } | Self::V2Wait)
     }
 
-    /// The path of the method, or of the directory of all keys.
+    /// Returns the gRPC method path, or the v2 keys path.
     pub fn path(self) -> &'static str {
         match self {
             Self::Put | Self::LeasedPut => "/etcdserverpb.KV/Put",
@@ -139,7 +139,7 @@ impl Mode {
         }
     }
 
-    /// A request of HTTP/1.1.
+    /// Encodes a v2 request as HTTP/1.1.
     fn encode_v2(self, key: &str, value: &[u8]) -> Vec<u8> {
         let method = if self == Self::V2Set { "PUT" } else { "GET" };
         let query = if self == Self::V2Wait {
@@ -154,7 +154,7 @@ impl Mode {
         if self != Self::V2Set {
             return format!("{head}\r\n").into_bytes();
         }
-        // Letters stand in a form as they are, so that the request has the size asked for.
+        // Letters need no URL encoding, so the value keeps the requested size.
         let letters = value.iter().map(|byte| char::from(b'a' + byte % 26));
         let form: String = "value=".chars().chain(letters).collect();
         let length = form.len();
@@ -163,8 +163,8 @@ impl Mode {
     }
 }
 
-/// A gRPC message with its prefix, or a request of HTTP/1.1, and the places where the number of the
-/// key or lease stands.
+/// An encoded request (a prefixed gRPC message or an HTTP/1.1 request), with the offsets at which
+/// the key number or lease ID is patched in.
 #[derive(Debug)]
 pub struct Template {
     bytes: Vec<u8>,
@@ -173,11 +173,11 @@ pub struct Template {
 }
 
 impl Template {
-    /// Encodes a request with a value of this size; requests without a value ignore it.
+    /// Encodes a request for `mode`. `value_size` is ignored if the request has no value.
     pub fn new(mode: Mode, value_size: usize, seed: u64) -> Self {
         let mut value = vec![0; value_size];
         Rng::with_seed(seed).fill(&mut value);
-        // No byte of the value is a digit, so that the key is found in its own places only.
+        // Keep digits out of the value, so that the search below matches only the key.
         value.iter_mut().for_each(|byte| *byte |= 0x80);
         let digits = "0".repeat(DIGITS);
         let body = mode.encode(&format!("{}{digits}", mode.prefix()), value);
@@ -197,7 +197,7 @@ impl Template {
         Self { bytes, offsets, lease_offset }
     }
 
-    /// The message about the key or lease with this number.
+    /// Patches in the key or lease with this number and returns the encoded request.
     pub fn render(&mut self, number: u64) -> &[u8] {
         let mut digits = [b'0'; DIGITS];
         let mut rest = number;
@@ -215,7 +215,7 @@ impl Template {
     }
 }
 
-/// The ID of the lease with this number on the wire: seven bits in each byte, the lowest first.
+/// Returns the ID of lease `number`, encoded as a protobuf varint.
 fn lease_bytes(number: u64) -> [u8; LEASE_BYTES] {
     let mut rest = FIRST_LEASE.unsigned_abs() + number;
     let mut bytes = [0; LEASE_BYTES];
@@ -227,35 +227,35 @@ fn lease_bytes(number: u64) -> [u8; LEASE_BYTES] {
     bytes
 }
 
-/// The order in which keys are used.
+/// The order in which a workload accesses keys.
 #[derive(Clone, Debug)]
 pub enum Keys {
-    /// Every key once, in order.
+    /// Each key once, in ascending order.
     Sequential {
-        /// The next key.
+        /// The number of the next key.
         next: u64,
     },
-    /// Any key, equally likely.
+    /// Uniformly random keys.
     Random {
-        /// Where the numbers come from.
+        /// The random number generator.
         random: Rng,
-        /// How many keys there are; not zero.
+        /// The number of distinct keys. Never zero.
         space: u64,
     },
 }
 
 impl Keys {
-    /// Every key once, in order.
+    /// Creates a sequence that yields each key once, in ascending order.
     pub fn sequential() -> Self {
         Self::Sequential { next: 0 }
     }
 
-    /// Any of `space` keys, equally likely.
+    /// Creates a sequence that draws uniformly from `space` keys.
     pub fn random(seed: u64, space: u64) -> Self {
         Self::Random { random: Rng::with_seed(seed), space: space.max(1) }
     }
 
-    /// The number of the next key.
+    /// Returns the number of the next key.
     pub fn next_key(&mut self) -> u64 {
         match self {
             Self::Sequential { next } => {
@@ -282,14 +282,14 @@ mod tests {
     }
 
     #[test]
-    fn puts_are_about_their_key() {
+    fn put_template_patches_the_key() {
         let put = PutRequest::decode(render(Mode::Put, 42).as_slice()).unwrap();
         assert_eq!(put.key, "bench/00000000042");
         assert_eq!(put.value.len(), 32);
     }
 
     #[test]
-    fn ranges_are_about_their_key() {
+    fn range_template_patches_the_key() {
         for (mode, serializable) in
             [(Mode::RangeLinearizable, false), (Mode::RangeSerializable, true)]
         {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_end_with_the_last_key() {
+    fn page_range_covers_the_last_key() {
         let page = RangeRequest::decode(
             render(Mode::Page { limit: 500, serializable: true }, 7).as_slice(),
         )
@@ -311,17 +311,17 @@ mod tests {
     }
 
     #[test]
-    fn transactions_change_both_keys() {
+    fn txn_template_patches_both_keys() {
         let txn = TxnRequest::decode(render(Mode::Txn, 99_999_999_999).as_slice()).unwrap();
         assert_eq!(txn.compare[0].key, "bench/99999999999");
         let Some(request_op::Request::RequestPut(put)) = &txn.success[0].request else {
-            panic!("{txn:?} must put")
+            panic!("{txn:?} must contain a put")
         };
         assert_eq!(put.key, "bench/99999999999");
     }
 
     #[test]
-    fn leases_change_with_their_number() {
+    fn lease_templates_patch_the_lease_id() {
         let number = MAX_KEYS - 1;
         let id = FIRST_LEASE + i64::try_from(number).unwrap();
         let grant = render(Mode::LeaseGrant { ttl_s: 300 }, number);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_the_v2_api_are_whole() {
+    fn v2_templates_are_complete_http_requests() {
         let text = |mode, size, number| {
             let mut template = Template::new(mode, size, 1);
             template.render(99_999_999_999);
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn one_seed_gives_one_sequence() {
+    fn same_seed_yields_same_keys() {
         let draw = |seed| {
             let mut keys = Keys::random(seed, 1000);
             (0..100).map(|_| keys.next_key()).collect::<Vec<u64>>()
