@@ -1,10 +1,11 @@
-//! Every flag of etcd 3.7 with good and bad values: which are taken, and with which words and which
-//! exit code the others are refused.
+//! Passes valid and invalid values to every etcd 3.7 flag, and checks which are accepted and the
+//! message and exit code of each rejection.
 //!
-//! `flags/table.txt` holds what etcd 3.7.1 says. `FLAGS_TABLE=write` writes it again, from the
-//! reference, which must be of that version. Where it is, it is held against the table, too.
+//! `flags/table.txt` records the results of etcd 3.7.1. `FLAGS_TABLE=write` regenerates it from the
+//! reference etcd, which must be that version. The reference is also checked against the table.
 //!
-//! Nothing is started: the data directory is a file, which is noticed when the flags are read.
+//! No server starts: `--data-dir` names a regular file, so startup fails right after flag
+//! validation.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -17,7 +18,7 @@ use serde_json::Value;
 const TABLE: &str = include_str!("flags/table.txt");
 const TABLE_OF: Version = Version { major: 3, minor: 7 };
 
-/// What each flag is given, in the order of the columns.
+/// The values passed to each flag, in the table's column order.
 const VALUES: [&str; 14] = [
     "",
     "x",
@@ -34,13 +35,13 @@ const VALUES: [&str; 14] = [
     "a,b",
     "99999999999999999999",
 ];
-/// They end the start with a page, or are the file in the way.
+/// Flags left out of the table: they print help or the version and exit, or the test sets them.
 const OTHERS: [&str; 4] = ["data-dir", "help", "h", "version"];
-/// Where docs/differences.md explains other words, or quoin looks earlier at what etcd refuses as
-/// well.
+/// Flags whose results differ on purpose: `docs/differences.md` explains a different message, or
+/// quoin rejects an invalid value earlier than etcd does.
 const INTENDED: [&str; 2] = ["auth-token", "log-level"];
 
-/// All flags in the help of a program.
+/// Returns the flag names in a program's `--help` output, except `OTHERS`.
 fn flags_of(program: &Path) -> Vec<String> {
     let output = Command::new(program).arg("--help").output().expect("the program runs");
     let help = [output.stdout, output.stderr].concat();
@@ -57,7 +58,8 @@ fn flags_of(program: &Path) -> Vec<String> {
     flags
 }
 
-/// What a program says to a flag, without the value; nothing if it takes it.
+/// Returns the exit code and error message for `--flag=value`, with the value masked, or `None` if
+/// the program accepts the value.
 fn refusal(program: &Path, dir: &Path, flag: &str, value: &str) -> Option<String> {
     let mut command = Command::new(program);
     let in_the_way = dir.join("file").display().to_string();
@@ -66,7 +68,7 @@ fn refusal(program: &Path, dir: &Path, flag: &str, value: &str) -> Option<String
     let output = command.current_dir(dir).env_clear().env("PATH", path).output();
     let output = output.expect("the program runs");
     let said = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-    let code = output.status.code().expect("the program ends by itself");
+    let code = output.status.code().expect("the program exits without a signal");
     let mut lines = said.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let is_reason = |line: &Value| {
         let level = line["level"].as_str().unwrap_or_default();
@@ -86,7 +88,8 @@ fn refusal(program: &Path, dir: &Path, flag: &str, value: &str) -> Option<String
     Some(format!("{code} {}", reason.replace(&quoted, "VALUE")))
 }
 
-/// The row of a flag: a sign for each value, then the refusals by their numbers.
+/// Builds the table row for a flag: one character per value (`+` if accepted, otherwise the index
+/// of the error), followed by the distinct errors.
 fn row(program: &Path, dir: &Path, flag: &str) -> String {
     let mut refusals: Vec<String> = Vec::new();
     let mut row = format!("{flag:<40} ");
@@ -100,7 +103,7 @@ fn row(program: &Path, dir: &Path, flag: &str) -> String {
         if known.is_none() {
             refusals.push(refusal);
         }
-        write!(row, "{number:x}").expect("a string takes all");
+        write!(row, "{number:x}").expect("writing to a String cannot fail");
     }
     refusals.iter().for_each(|text| row.push_str(&format!("\n    {text}")));
     row
@@ -112,7 +115,7 @@ fn table_of(program: &Path, flags: &[String]) -> Vec<String> {
     flags.iter().map(|flag| row(program, dir.path(), flag)).collect()
 }
 
-/// The rows of the table, each with its refusals.
+/// Splits the table into rows, each including its indented error lines.
 fn rows() -> Vec<String> {
     let mut rows: Vec<String> = Vec::new();
     for line in TABLE.lines() {
@@ -125,13 +128,13 @@ fn rows() -> Vec<String> {
 }
 
 #[test]
-fn flags_are_taken_and_refused_as_by_etcd() {
+fn flag_validation_matches_etcd() {
     let reference = programs::reference_etcd();
-    assert_eq!(programs::etcd_version(&reference), TABLE_OF, "the table is that of etcd 3.7");
+    assert_eq!(programs::etcd_version(&reference), TABLE_OF, "the table requires etcd 3.7");
     if std::env::var("FLAGS_TABLE").is_ok_and(|value| value == "write") {
         let rows = table_of(&reference, &flags_of(&reference));
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/flags/table.txt");
-        std::fs::write(file, rows.join("\n") + "\n").expect("the table is ours");
+        std::fs::write(file, rows.join("\n") + "\n").expect("the table is writable");
         return;
     }
     let rows = rows();

@@ -1,4 +1,5 @@
-//! Members that start together: they ask each other first, and find their leader early.
+//! Tests cluster bootstrap: members that start together query each other first, then elect a leader
+//! early.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -19,14 +20,14 @@ fn host(url: &str) -> &str {
     url.strip_prefix("http://").expect("a plain URL")
 }
 
-/// The first answer to a question on a port that may not be bound yet.
+/// Retries a GET until the port is bound and responds, and returns the raw response.
 fn first_answer(host: &str, path: &str) -> String {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        assert!(Instant::now() < deadline, "{host} never answers");
+        assert!(Instant::now() < deadline, "{host} never responds");
         std::thread::sleep(PAUSE);
         let Ok(mut stream) = TcpStream::connect(host) else { continue };
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout above zero");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
         let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
         let mut answer = String::new();
         let asked = stream.write_all(request.as_bytes());
@@ -36,11 +37,11 @@ fn first_answer(host: &str, path: &str) -> String {
     }
 }
 
-/// The story: five members that started together took 4 to 8 s. Each asked the others, one after
-/// the other, whether they knew it; their ports were bound and not served, so that each question
-/// waited for its limit of 2 s.
+/// A starting member asks its peers whether they already know it. If it asked them one at a time,
+/// or left its own peer port unserved meanwhile, each request would run into the 2 s timeout, and
+/// five members would take 4 to 8 s to start.
 #[test]
-fn members_that_start_ask_all_at_once_and_answer_meanwhile() {
+fn starting_member_queries_peers_concurrently_and_serves_its_port() {
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), SIZE, "founding");
     let silent = [1, 2].map(|other| {
         let host = host(&cluster.members[other].peer_url);
@@ -54,17 +55,18 @@ fn members_that_start_ask_all_at_once_and_answer_meanwhile() {
         assert!(head[..length].starts_with(b"GET /members HTTP/1.1\r\n"));
         stream
     });
-    let mut questions = [asked.next().expect("the first"), asked.next().expect("the second")];
+    let mut questions =
+        [asked.next().expect("the first request"), asked.next().expect("the second request")];
     for stream in &mut questions {
-        // A question that was given up would be at its end.
-        stream.set_nonblocking(true).expect("a socket can wait or not");
-        let error = stream.read(&mut [0; 1]).expect_err("still waiting for an answer");
+        // If the member had abandoned the request, this read would return EOF.
+        stream.set_nonblocking(true).expect("the socket becomes nonblocking");
+        let error = stream.read(&mut [0; 1]).expect_err("the request is still pending");
         assert_eq!(error.kind(), ErrorKind::WouldBlock);
     }
     let own = host(&cluster.members[0].peer_url).to_owned();
     let answer = first_answer(&own, "/members");
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("starting"), "{answer}");
-    // Then it takes its place without them.
+    // Once the requests fail, the member starts without its peers.
     drop((questions, silent));
     let waited = cluster.server(0).wait_log("starting local member", PATIENCE);
     waited.unwrap_or_else(|error| panic!("{error}"));
@@ -73,7 +75,7 @@ fn members_that_start_ask_all_at_once_and_answer_meanwhile() {
 }
 
 #[test]
-fn the_first_election_comes_early_once_peers_are_connected() {
+fn first_election_is_fast_forwarded_once_peers_connect() {
     const HASTENED: &str = "initialized peer connections; fast-forwarding election ticks";
     let mut cluster = Cluster::start(&programs::subject_etcd(), SIZE, "founding");
     for position in 0..SIZE {
@@ -85,7 +87,7 @@ fn the_first_election_comes_early_once_peers_are_connected() {
         .flat_map(|log| log.lines().map(str::to_owned).collect::<Vec<_>>())
         .filter(|line| line.contains(HASTENED))
         .collect();
-    assert!(!lines.is_empty(), "nobody hastened the election");
+    assert!(!lines.is_empty(), "no member fast-forwarded its election ticks");
     for line in lines {
         for field in [
             "\"forward-ticks\":8",
@@ -99,7 +101,7 @@ fn the_first_election_comes_early_once_peers_are_connected() {
     }
 }
 
-/// What the member says of its versions as soon as it says that it is ready.
+/// Waits until the member is ready, then immediately returns its `/version` response.
 fn versions_when_ready(server: &mut Server, url: &str) -> Value {
     server.wait_ready(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
     let answer = first_answer(host(url), "/version");
@@ -107,10 +109,10 @@ fn versions_when_ready(server: &mut Server, url: &str) -> Value {
     serde_json::from_str(body).unwrap_or_else(|error| panic!("{body}: {error}"))
 }
 
-/// The story: for a tenth of a second after `ready to serve client requests` a member had no
-/// cluster version, and a backup that was taken then none of the stored form.
+/// The cluster and storage versions must be set by the time the member logs `ready to serve client
+/// requests`. Otherwise a snapshot saved right then has no storage version.
 #[test]
-fn a_member_that_is_ready_knows_its_versions() {
+fn ready_member_knows_its_versions() {
     const STARTS: usize = 5;
     let program = programs::subject_etcd();
     let version = programs::etcd_version(&program);
@@ -132,11 +134,11 @@ fn a_member_that_is_ready_knows_its_versions() {
     }
 }
 
-/// A cluster that is founded while a member is away begins with version 3.0, and etcd 3.7.1 says of
-/// its store that it has the form of 3.5, and writes nothing of it down. One that is silent is
-/// waited for.
+/// A cluster that bootstraps with one member absent starts at version 3.0. etcd 3.7.1 then reports
+/// storage version 3.5, but does not persist it. The test covers a member that refuses connections,
+/// and one that accepts them but never responds, which the others wait for.
 #[test]
-fn a_cluster_without_one_of_its_members_has_the_first_version() {
+fn cluster_with_an_absent_member_starts_at_version_3_0() {
     for is_silent in [false, true] {
         let mut cluster = Cluster::prepare(&programs::subject_etcd(), SIZE, "versions");
         let third = host(&cluster.members[2].peer_url).to_owned();
@@ -159,11 +161,10 @@ fn a_cluster_without_one_of_its_members_has_the_first_version() {
     }
 }
 
-/// The story: members came to be ready before they had heard what the others run, and refused the
-/// first writes of the v2 API of a new cluster: "v2 requests are refused while member ... (of
-/// unknown version) cannot apply them".
+/// A member must learn its peers' versions before it reports ready. Otherwise it rejects the first
+/// v2 writes of a new cluster, because a peer of unknown version might be unable to apply them.
 #[test]
-fn a_member_that_is_ready_takes_v2_writes() {
+fn ready_member_accepts_v2_writes() {
     let settings = [("enable-v2", "true")];
     for attempt in 0..3 {
         let program = programs::subject_etcd();
@@ -177,15 +178,15 @@ fn a_member_that_is_ready_takes_v2_writes() {
 }
 
 fn put(host: &str, path: &str, form: &str) -> String {
-    let mut stream = TcpStream::connect(host).expect("a member that is ready");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout above zero");
+    let mut stream = TcpStream::connect(host).expect("the ready member accepts connections");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
     let request = format!(
         "PUT {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {}\r\n\
          Content-Type: application/x-www-form-urlencoded\r\n\r\n{form}",
         form.len()
     );
-    stream.write_all(request.as_bytes()).expect("it is sent");
+    stream.write_all(request.as_bytes()).expect("the request is sent");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
+    stream.read_to_string(&mut answer).expect("a response");
     answer
 }

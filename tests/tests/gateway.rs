@@ -1,7 +1,7 @@
-//! The JSON gateway: the same requests to a real etcd and to ours, over every protocol.
+//! Tests the JSON gateway by sending the same requests to etcd and quoin, over every protocol.
 //!
-//! What is malformed, and other methods and paths, are answered otherwise by an etcd before 3.7, so
-//! these go to one of 3.7 only, if there is one.
+//! The reference must be etcd 3.7: older versions respond differently to malformed requests and to
+//! other methods and paths.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -21,10 +21,10 @@ use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};
 
 const REQUESTS: usize = 600;
-/// How long something may take that is not waited for by anybody.
+/// Timeout when polling for a background effect, such as connection cleanup.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A member that is alone.
+/// A single-member cluster and an HTTP connection to it.
 struct Alone {
     url: String,
     connection: Connection,
@@ -58,7 +58,7 @@ fn post(path: &str, json: &str) -> Request {
     Request::new("POST", &format!("/v3/{path}")).body("application/json", json)
 }
 
-/// What an answer says, without what belongs to a cluster or to the moment.
+/// Formats a response for comparison, without the fields that vary by cluster or over time.
 fn said(response: &Response) -> String {
     fn strip(value: &mut Value) {
         match value {
@@ -68,7 +68,7 @@ fn said(response: &Response) -> String {
                         fields.remove(own);
                     }
                 }
-                // The rest of the lease's time.
+                // Here `TTL` is the remaining time, which varies.
                 if fields.contains_key("grantedTTL") {
                     fields.remove("TTL");
                 }
@@ -78,7 +78,7 @@ fn said(response: &Response) -> String {
             _ => {}
         }
     }
-    // Go's library puts another blank here in some of its builds.
+    // Some builds of Go's protobuf library print a non-breaking space here.
     let text = response.text().replace("proto:\u{a0}", "proto: ");
     let mut said = String::new();
     for line in text.lines() {
@@ -95,7 +95,7 @@ fn said(response: &Response) -> String {
     format!("{} {:?}\n{said}", response.head.status, names.map(header))
 }
 
-/// Values of a field: some that every etcd takes, and odd ones.
+/// Candidate JSON values for a field: valid ones, then unusual or invalid ones.
 type Values = (&'static [&'static str], &'static [&'static str]);
 
 const KEYS: Values = (
@@ -126,7 +126,8 @@ const RESULTS: Values = (&["\"EQUAL\"", "\"GREATER\"", "2", "3"], &["\"NOPE\"", 
 const TARGETS: Values = (&["\"VERSION\"", "0"], &["\"MOD\"", "1", "3", "\"nope\"", "-1"]);
 const IDS: Values = (&["\"7\"", "8", "\"9\""], &["\"+8\"", "\"0x7\"", "{}"]);
 
-/// Writes an object with some of these fields.
+/// Generates a JSON object with a random subset of `fields`. `is_odd` mixes in unusual values and
+/// unknown or duplicate fields.
 fn object(rng: &mut Rng, fields: &[(&str, Values)], is_odd: bool) -> String {
     let mut text = Vec::new();
     for &(name, (usual, odd)) in fields {
@@ -197,7 +198,7 @@ fn txn(rng: &mut Rng, is_odd: bool, depth: usize) -> String {
             list.push_str(&format!("{operation},"));
         }
     }
-    let [compare, success, failure] = &lists[..] else { panic!("there are three") };
+    let [compare, success, failure] = &lists[..] else { panic!("there are three lists") };
     let list = |text: &str| text.trim_end_matches(',').to_owned();
     format!(
         "{{\"compare\":[{}],\"success\":[{}],\"failure\":[{}]}}",
@@ -207,7 +208,7 @@ fn txn(rng: &mut Rng, is_odd: bool, depth: usize) -> String {
     )
 }
 
-/// A request that leaves both members the same if both carry it out.
+/// Generates a random request, as path and JSON, that has the same effect on both servers.
 fn draw(rng: &mut Rng, is_odd: bool) -> (&'static str, String) {
     let lease = [("ID", IDS)];
     let (path, json) = match rng.below(12) {
@@ -219,7 +220,7 @@ fn draw(rng: &mut Rng, is_odd: bool) -> (&'static str, String) {
         }
         7 | 8 => ("kv/txn", txn(rng, is_odd, 0)),
         9 => ("lease/grant", format!("{{\"TTL\":1000,{}", &object(rng, &lease, false)[1..])),
-        // A renewal that cannot be read is answered otherwise: docs/differences.md.
+        // The response to a malformed keep-alive differs from etcd's. See `docs/differences.md`.
         10 if rng.chance(50) => ("lease/keepalive", object(rng, &lease, false)),
         10 => {
             let path = *rng.pick(&["lease/timetolive", "kv/lease/timetolive"]);
@@ -228,7 +229,7 @@ fn draw(rng: &mut Rng, is_odd: bool) -> (&'static str, String) {
         _ => (*rng.pick(&["lease/revoke", "kv/lease/revoke"]), object(rng, &lease, is_odd)),
     };
     let json = json.replace(",}", "}");
-    // Without an ID, each server chooses one.
+    // Without an ID, each server would choose a different one.
     let json = if json == "{\"TTL\":1000}" { "{\"TTL\":1000,\"ID\":7}".to_owned() } else { json };
     if is_odd && path != "lease/keepalive" && rng.chance(3) {
         let cut = rng.below(json.len() as u64) as usize;
@@ -237,7 +238,7 @@ fn draw(rng: &mut Rng, is_odd: bool) -> (&'static str, String) {
     (path, json)
 }
 
-/// Requests of which each says something about the gateway of 3.7 alone.
+/// Edge cases of etcd 3.7's gateway, as (method, target, body).
 const PECULIAR: &[(&str, &str, &str)] = &[
     ("GET", "/v3/kv/range", ""),
     ("PUT", "/v3/kv/range", "{}"),
@@ -276,9 +277,8 @@ const PECULIAR: &[(&str, &str, &str)] = &[
     ("POST", "/v3/kv/compaction", "{\"revision\":2,\"physical\":true}"),
 ];
 
-/// The gateway was not built: `/v3/...` answered 404.
 #[test]
-fn every_request_is_answered_as_by_etcd() {
+fn gateway_responses_match_etcd() {
     let program = reference_etcd();
     let mut reference = Alone::start(&program, &[]);
     let mut subject = Alone::start(&subject_etcd(), &[]);
@@ -291,7 +291,7 @@ fn every_request_is_answered_as_by_etcd() {
         let found = said(&subject.post(path, &json));
         assert_eq!(found, said(&expected), "{number}: {path} {json}");
     }
-    // Most of them must get as far as the store.
+    // Enough requests must be valid to exercise the store.
     assert!(answered > REQUESTS / 3, "{answered} of {REQUESTS}");
     for &(method, target, json) in PECULIAR {
         let request = Request::new(method, target).body("application/json", json);
@@ -310,7 +310,7 @@ fn every_request_is_answered_as_by_etcd() {
         let expected = said(&reference.send(&request));
         assert_eq!(said(&subject.send(&request)), expected, "{name}: {value}");
     }
-    // Beyond the length of a request, and beyond that of a message.
+    // The first size exceeds the request limit, and the second the gRPC message limit.
     for bytes in [1_800_000, 3_000_000] {
         let json = format!("{{\"key\":\"YQ==\",\"value\":\"{}\"}}", "AAAA".repeat(bytes / 3));
         let expected = said(&reference.post("kv/put", &json));
@@ -318,18 +318,18 @@ fn every_request_is_answered_as_by_etcd() {
     }
 }
 
-/// Reads lines of a stream until one has this text.
+/// Appends the stream's chunks to `lines` until they contain `text`.
 fn read_until(connection: &mut Connection, lines: &mut Vec<u8>, text: &str) {
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     while !String::from_utf8_lossy(lines).contains(text) {
         assert!(Instant::now() < deadline, "no {text} in {}", String::from_utf8_lossy(lines));
-        connection.poll().expect("the stream goes on");
-        connection.take_chunks(lines).expect("they are chunks");
+        connection.poll().expect("the stream stays open");
+        connection.take_chunks(lines).expect("valid chunked encoding");
     }
 }
 
 #[test]
-fn a_watch_is_a_stream_of_lines() {
+fn watch_streams_json_lines() {
     for program in [reference_etcd(), subject_etcd()] {
         let mut member = Alone::start(&program, &[]);
         let mut watch = Connection::new(&member.url);
@@ -348,17 +348,17 @@ fn a_watch_is_a_stream_of_lines() {
     }
 }
 
-/// Opens a WebSocket with the key of which RFC 6455 says how it is answered.
+/// Opens a WebSocket with the sample key from RFC 6455, and checks the accept header.
 fn open_websocket(url: &str, path: &str) -> WebSocket<TcpStream> {
     let address = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(address).expect("the member listens");
-    stream.set_read_timeout(Some(ANSWER_TIMEOUT)).expect("a timeout that is not zero");
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT)).expect("a nonzero timeout");
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: h\r\nConnection: keep-alive, Upgrade\r\n\
          Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     );
-    stream.write_all(request.as_bytes()).expect("a request of one packet");
+    stream.write_all(request.as_bytes()).expect("the request is sent");
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
@@ -371,21 +371,22 @@ fn open_websocket(url: &str, path: &str) -> WebSocket<TcpStream> {
     WebSocket::from_raw_socket(stream, Role::Client, None)
 }
 
-/// Browsers cannot send the second request of a watch behind its first response over HTTP.
+/// Browsers need a WebSocket for watches: over plain HTTP they cannot send a second request on a
+/// stream after its first response.
 #[test]
-fn a_websocket_carries_both_sides_of_a_watch() {
+fn websocket_watch_is_bidirectional() {
     for program in [reference_etcd(), subject_etcd()] {
         let mut member = Alone::start(&program, &[]);
         let mut socket = open_websocket(&member.url, "/v3/watch");
-        let read = |socket: &mut WebSocket<_>| socket.read().expect("the call goes on");
+        let read = |socket: &mut WebSocket<_>| socket.read().expect("the stream stays open");
         for key in ["YQ==", "Yg=="] {
             let create = format!("{{\"create_request\":{{\"key\":\"{key}\"}}}}");
-            socket.send(Message::text(create)).expect("the call goes on");
+            socket.send(Message::text(create)).expect("the stream stays open");
             assert!(read(&mut socket).to_string().ends_with("\"created\":true}}"));
             member.post("kv/put", &format!("{{\"key\":\"{key}\",\"value\":\"eA==\"}}"));
             assert!(read(&mut socket).to_string().contains("\"value\":\"eA==\""));
         }
-        socket.close(None).expect("it is open");
+        socket.close(None).expect("the socket is open");
     }
     let mut member = Alone::start(&subject_etcd(), &[]);
     let refused = Request::new("GET", "/v3/watch").header("Connection", "upgrade");
@@ -393,15 +394,16 @@ fn a_websocket_carries_both_sides_of_a_watch() {
     assert_eq!((refused.head.status, &refused.text()[..]), (400, "Bad Request\n"));
 }
 
-/// The gateway of etcd makes its calls on one connection, which has its limit as any other.
+/// etcd's gateway sends all its RPCs over one connection, so `--max-concurrent-streams` limits
+/// them.
 #[test]
-fn calls_beyond_the_limit_of_streams_wait() {
+fn requests_over_the_stream_limit_wait() {
     for program in [subject_etcd(), reference_etcd()] {
         let mut member = Alone::start(&program, &[("max-concurrent-streams", "2")]);
         let mut watches = [Connection::new(&member.url), Connection::new(&member.url)];
         for watch in &mut watches {
             let create = post("watch", "{\"create_request\":{\"key\":\"YQ==\"}}");
-            watch.open(&create, Instant::now() + ANSWER_TIMEOUT).expect("there is a place");
+            watch.open(&create, Instant::now() + ANSWER_TIMEOUT).expect("a stream is available");
         }
         let range = post("kv/range", "{\"key\":\"YQ==\"}");
         let waits = member.connection.send_within(&range, Duration::from_secs(1));
@@ -411,23 +413,23 @@ fn calls_beyond_the_limit_of_streams_wait() {
     }
 }
 
-/// The number that a member shows for a metric.
+/// Returns the current value of a metric.
 fn metric(member: &mut Alone, name: &str) -> f64 {
     let page = member.send(&Request::new("GET", "/metrics")).text();
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("there is no {name}"))
 }
 
-/// A watch that asks for nothing, and a lock that is taken, are waited for without an answer. Their
-/// connections must not outlive their clients.
+/// An empty watch request, like a contended lock, blocks without sending a response. The server
+/// must still close the connection when the client disconnects.
 #[test]
-fn a_client_that_goes_away_leaves_nothing_behind() {
+fn client_disconnect_frees_a_blocked_connection() {
     let mut member = Alone::start(&subject_etcd(), &[]);
     let before = metric(&mut member, "quoin_client_connections");
     let mut waiting: Vec<_> = (0..10).map(|_| Connection::new(&member.url)).collect();
     for connection in &mut waiting {
         let opened = connection.open(&post("watch", " "), Instant::now());
-        assert!(opened.is_err(), "nobody knows what to answer");
+        assert!(opened.is_err(), "an empty watch request gets no response");
     }
     drop(waiting);
     let deadline = Instant::now() + PATIENCE;
@@ -437,9 +439,9 @@ fn a_client_that_goes_away_leaves_nothing_behind() {
     }
 }
 
-/// An answer is sent as it is read, whatever its length.
+/// The gateway streams responses, so their size is not limited.
 #[test]
-fn large_answers_are_whole() {
+fn large_responses_are_complete() {
     let mut member = Alone::start(&subject_etcd(), &[]);
     let value = "QUJD".repeat(250_000);
     for key in ["MA==", "MQ==", "Mg==", "Mw==", "NA=="] {
@@ -447,7 +449,7 @@ fn large_answers_are_whole() {
         assert_eq!(put.head.status, 200);
     }
     let answer = member.post("kv/range", "{\"key\":\"AA==\",\"range_end\":\"AA==\"}").text();
-    let answer: Value = serde_json::from_str(&answer).expect("it is JSON");
+    let answer: Value = serde_json::from_str(&answer).expect("valid JSON");
     assert_eq!(answer["count"], "5");
     let kvs = answer["kvs"].as_array().expect("there are keys");
     assert!(kvs.len() == 5 && kvs.iter().all(|kv| kv["value"] == value.as_str()));
@@ -457,22 +459,22 @@ fn large_answers_are_whole() {
     assert!(snapshot.len() > 5 * value.len(), "{}", snapshot.len());
 }
 
-/// Posts JSON with curl and returns what it says, with the status and the version of HTTP.
+/// Posts JSON with curl. Returns the response body, followed by the status code and HTTP version.
 fn curl(options: &[&str], url: &str, json: &str) -> String {
     let mut command = Command::new("curl");
     command.args(["-s", "-m", "20", "-w", " %{http_code} %{http_version}", "-d", json]);
-    let output = command.args(options).arg(url).output().expect("this machine has curl");
+    let output = command.args(options).arg(url).output().expect("curl is installed");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[test]
-fn the_gateway_speaks_every_protocol() {
+fn gateway_serves_http1_and_http2_with_and_without_tls() {
     let dir = TempDir::new("gateway-tls");
     let authority = Authority::new(&dir.join("ca"));
     authority.sign("server", "DNS:localhost,IP:127.0.0.1");
     let secure = format!("https://127.0.0.1:{}", free_port());
     let plain = format!("http://127.0.0.1:{}", free_port());
-    // One port can speak both.
+    // One port can serve both TLS and plaintext.
     let both = secure.replace("https://", "http://");
     let member = Alone::start(
         &subject_etcd(),
@@ -508,7 +510,7 @@ fn the_gateway_speaks_every_protocol() {
 }
 
 #[test]
-fn the_gateway_can_be_turned_off() {
+fn gateway_can_be_disabled() {
     for program in [subject_etcd(), reference_etcd()] {
         let mut member = Alone::start(&program, &[("enable-grpc-gateway", "false")]);
         for path in ["/v3/kv/range", "/v3/", "/v3"] {
@@ -518,20 +520,21 @@ fn the_gateway_can_be_turned_off() {
     }
 }
 
-/// `--listen-client-http-urls` was refused as not built.
+/// `--listen-client-http-urls` moves HTTP to its own listeners, and leaves only gRPC on the client
+/// URLs.
 #[test]
-fn http_can_have_urls_of_its_own() {
+fn http_can_use_separate_listeners() {
     for program in [subject_etcd(), reference_etcd()] {
         let http = format!("http://127.0.0.1:{}", free_port());
         let mut member = Alone::start(&program, &[("listen-client-http-urls", &http)]);
         let status = Connection::new(&http).send(&post("maintenance/status", "{}"));
-        assert_eq!(status.expect("this is HTTP").head.status, 200);
+        assert_eq!(status.expect("the HTTP listener responds").head.status, 200);
         let refused = member.connection.send(&Request::new("GET", "/version"));
         assert!(refused.is_err(), "{refused:?}");
-        // It still speaks gRPC, without which the gateway of etcd has no server.
+        // The client URL still serves gRPC, which etcd's gateway needs as its backend.
         let deadline = Instant::now() + PATIENCE;
         while !curl(&["--http2-prior-knowledge"], &member.url, "{}").ends_with(" 415 2") {
-            assert!(Instant::now() < deadline, "there is no gRPC");
+            assert!(Instant::now() < deadline, "the client URL does not serve gRPC");
         }
     }
 }

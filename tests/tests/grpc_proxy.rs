@@ -1,5 +1,5 @@
-//! `etcd grpc-proxy start`, of both programs: the same commands through each, what the cluster sees
-//! of many clients, and how a proxy refuses to start.
+//! Tests `etcd grpc-proxy start` in both etcd and quoin: command output through each proxy, the
+//! load that many clients put on the cluster, and startup errors.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ fn both() -> [(&'static str, PathBuf); 2] {
     [("reference", programs::reference_etcd()), ("subject", programs::subject_etcd())]
 }
 
-/// Whether a program is etcd 3.4, whose proxy has fewer flags and pages.
+/// Returns true for etcd 3.4 and older, whose proxy has fewer flags and HTTP endpoints.
 fn is_old(program: &Path) -> bool {
     programs::etcd_version(program) < programs::Version { major: 3, minor: 5 }
 }
@@ -35,7 +35,7 @@ fn metric(url: &str, path: &str, name: &str) -> f64 {
     value.unwrap_or_else(|| panic!("no {name} in {page}"))
 }
 
-/// Commands that say the same through each proxy, in this order.
+/// `etcdctl` commands that must print the same output through both proxies, run in this order.
 const COMMANDS: [&[&str]; 22] = [
     &["put", "a", "1"],
     &["put", "b", "2"],
@@ -62,7 +62,7 @@ const COMMANDS: [&[&str]; 22] = [
 ];
 
 #[test]
-fn commands_say_the_same_through_both() {
+fn command_output_matches_etcd_proxy() {
     let dir = TempDir::new("grpc-proxy");
     for flags in [&[][..], &["--namespace=/ns/"]] {
         let outputs = both().map(|(whose, program)| {
@@ -73,7 +73,7 @@ fn commands_say_the_same_through_both() {
             let compare = "value(\"a\") = \"4\"\n\nput c 1\nget a\n\ndel a\n\n";
             let mut outputs: Vec<_> = COMMANDS.iter().map(|command| ctl.run(command)).collect();
             outputs.push(ctl.run_with_input(&["txn"], compare));
-            // Lines of the client's log have times.
+            // Keep only the last line: the client's log lines contain timestamps.
             for output in &mut outputs {
                 output.stderr = output.stderr.lines().last().unwrap_or_default().to_owned();
             }
@@ -95,11 +95,11 @@ fn watch(key: &str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() }
 }
 
-/// The revisions of the next events of a stream, so many of them.
+/// Reads at least `count` events from a stream and returns their revisions.
 async fn revisions(stream: &mut WatchStream, count: usize) -> Vec<i64> {
     let mut found = Vec::new();
     while found.len() < count {
-        let response = stream.next(SOON).await.expect("the stream goes on").expect("in time");
+        let response = stream.next(SOON).await.expect("the stream stays open").expect("in time");
         let revision = |event: &quoin_api::mvccpb::Event| {
             event.kv.as_ref().expect("an event has a key").mod_revision
         };
@@ -109,7 +109,7 @@ async fn revisions(stream: &mut WatchStream, count: usize) -> Vec<i64> {
 }
 
 #[tokio::test]
-async fn many_watches_are_one_for_the_cluster() {
+async fn watches_are_coalesced_into_one_upstream_watch() {
     const CLIENTS: usize = 10;
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-watch");
     let dir = TempDir::new("grpc-proxy-watch");
@@ -123,7 +123,7 @@ async fn many_watches_are_one_for_the_cluster() {
         assert!(stream.next(SOON).await.unwrap().expect("in time").created);
         streams.push(stream);
     }
-    // One that begins in the past joins the others when it has caught up.
+    // A watch from a past revision joins the shared watch once it has caught up.
     let mut late = WatchStream::open(rpc::streams(&proxy.url()), watch("k", 1)).await.unwrap();
     assert_eq!(revisions(&mut late, 1).await, [2]);
     ctl.ok(&["put", "k", "2"]);
@@ -150,15 +150,16 @@ async fn many_watches_are_one_for_the_cluster() {
     assert!(first.next(SOON).await.unwrap().expect("in time").canceled);
     streams.clear();
     while metric(url, "/metrics", "etcd_debugging_mvcc_watcher_total") != 0.0 {
-        assert!(began.elapsed() < SOON, "the watch of the cluster stays");
+        assert!(began.elapsed() < SOON, "the upstream watch was not canceled");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     proxy.stop();
 }
 
-/// A watch that began in the future was shared with those that begin now: they heard nothing.
+/// A watch from a future revision must not be shared with watches from the current revision, which
+/// would then miss events.
 #[tokio::test]
-async fn a_watch_of_the_future_silences_nobody() {
+async fn future_revision_watch_does_not_starve_other_watches() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-future");
     let dir = TempDir::new("grpc-proxy-future");
     let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
@@ -178,11 +179,11 @@ async fn a_watch_of_the_future_silences_nobody() {
     proxy.stop();
 }
 
-/// etcd ignores a question for progress that it cannot answer yet. The proxy waited for the
-/// answer, and ignored all later questions of the stream.
+/// etcd ignores a progress request that it cannot satisfy yet. The proxy must not wait for that
+/// response, or it would drop all later progress requests on the stream.
 #[tokio::test]
-async fn a_question_for_progress_that_the_cluster_ignores_blocks_no_later_one() {
-    // etcd 3.4 answers at once, whatever its watchers have got.
+async fn ignored_progress_request_does_not_block_later_ones() {
+    // etcd 3.4 responds immediately, even if its watchers are not synced.
     let reference = programs::reference_etcd();
     let program = if is_old(&reference) { programs::subject_etcd() } else { reference };
     let cluster = Cluster::start(&program, 1, "grpc-proxy-progress");
@@ -191,7 +192,7 @@ async fn a_question_for_progress_that_the_cluster_ignores_blocks_no_later_one() 
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
     let mut stream = WatchStream::open(rpc::streams(&proxy.url()), watch("k", 3)).await.unwrap();
     stream.ask_progress().await;
-    // The response to this shows that the proxy has read the question.
+    // The response to this request shows that the proxy has read the progress request.
     stream.create(watch("k", 3)).await;
     for _ in 0..2 {
         assert!(stream.next(SOON).await.unwrap().expect("in time").created);
@@ -204,9 +205,9 @@ async fn a_question_for_progress_that_the_cluster_ignores_blocks_no_later_one() 
     proxy.stop();
 }
 
-/// What one user had read was kept for the next, who may not read it.
+/// The proxy must not serve one user's cached reads or shared watch to a user without permission.
 #[tokio::test]
-async fn nobody_sees_what_another_user_may_see() {
+async fn cache_and_watches_do_not_leak_between_users() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-auth");
     let dir = TempDir::new("grpc-proxy-auth");
     let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);
@@ -253,7 +254,7 @@ async fn nobody_sees_what_another_user_may_see() {
 }
 
 #[test]
-fn pages_show_the_proxy_and_the_cluster() {
+fn metrics_and_health_cover_the_proxy_and_the_cluster() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-pages");
     let dir = TempDir::new("grpc-proxy-pages");
     for (whose, program) in both() {
@@ -267,7 +268,7 @@ fn pages_show_the_proxy_and_the_cluster() {
                 ("/health", r#"{"health":"true""#),
                 ("/proxy/health", r#"{"health":"true""#),
             ] {
-                // etcd 3.4 has no pages of its own here.
+                // etcd 3.4 has no `/proxy/` endpoints.
                 if path.starts_with("/proxy") && is_old(&program) {
                     continue;
                 }
@@ -281,7 +282,7 @@ fn pages_show_the_proxy_and_the_cluster() {
 }
 
 #[test]
-fn proxies_of_one_prefix_are_listed_as_members() {
+fn proxies_with_the_same_prefix_are_listed_as_members() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "grpc-proxy-members");
     let dirs = [TempDir::new("grpc-proxy-one"), TempDir::new("grpc-proxy-two")];
     let flags = ["--resolver-prefix=proxies", "--resolver-ttl=60"];
@@ -307,7 +308,7 @@ fn proxies_of_one_prefix_are_listed_as_members() {
 }
 
 #[test]
-fn clients_and_the_cluster_are_served_over_tls() {
+fn proxy_serves_clients_over_tls() {
     let dir = TempDir::new("grpc-proxy-tls");
     let authority = Authority::new(&dir.join("ca"));
     authority.sign("server", "DNS:localhost,IP:127.0.0.1");
@@ -330,7 +331,7 @@ fn clients_and_the_cluster_are_served_over_tls() {
 }
 
 #[test]
-fn a_proxy_that_cannot_start_says_why() {
+fn startup_errors_match_etcd() {
     let dir = TempDir::new("grpc-proxy-refusals");
     for (flags, text) in [
         (&["--resolver-prefix=x"][..], "invalid resolver-ttl 0"),

@@ -21,9 +21,9 @@ use serde_json::Value;
 use stack::Stack;
 use table::{GRPC_PATHS, Guard, Row, rows};
 
-/// Calls after which a limit of one per second must have rejected one, on the slowest machine.
+/// Number of calls that must trigger a limit of one per second, even on a slow machine.
 const LIMITED_CALLS_MAX: usize = 50;
-/// Calls that would exceed that limit if they counted.
+/// Number of calls to an exempt method: enough to exceed that limit if they were counted.
 const UNLIMITED_CALLS: usize = 3;
 
 #[test]
@@ -35,7 +35,7 @@ fn every_method_has_a_row() {
     assert!(missing.is_empty(), "add rows to guards/table.txt for {missing:?}");
 }
 
-/// Whether a response is the rejection of a guard.
+/// Returns true if `response` is the rejection that `guard` produces.
 fn is_rejection(guard: Guard, response: &str) -> bool {
     let error = match guard {
         Guard::Authentication => Error::UserEmpty,
@@ -98,7 +98,7 @@ fn assert_none(wrong: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn authentication_authorization_and_both_alarms() {
+async fn auth_and_alarm_guards_match_the_table() {
     let mut stack = Stack::start(&[]).await;
     let mut wrong = check(&mut stack, Guard::Authentication, None).await;
     wrong.extend(check(&mut stack, Guard::Authorization, Some("stranger")).await);
@@ -113,19 +113,19 @@ async fn authentication_authorization_and_both_alarms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_quota() {
+async fn quota_guard_matches_the_table() {
     let mut stack = Stack::start(&[("quota-backend-bytes", "1")]).await;
     assert_none(&check(&mut stack, Guard::Quota, Some("root")).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rate_limits() {
+async fn rate_limit_guard_matches_the_table() {
     let mut stack = Stack::start(&[]).await;
     stack.etcdctl("limit set user tenant --rate 1");
     assert_none(&check(&mut stack, Guard::RateLimit, Some("tenant")).await);
 }
 
-/// Whether an audit record describes the call of a row, made by `user`.
+/// Returns true if `record` is the audit record for the row's call by `user`.
 fn describes(record: &Value, row: &Row, user: &str) -> bool {
     let is_call = match row.name.split_once(':') {
         Some((_, "/config/local/log")) => record["op"] == "LogLevel",
@@ -142,11 +142,11 @@ fn describes(record: &Value, row: &Row, user: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_audit_log() {
+async fn audit_log_matches_the_table() {
     let mut stack = Stack::start(&[]).await;
     let mut wrong = Vec::new();
     for entry in Entry::ALL {
-        // A user for each entry point keeps their records apart.
+        // A separate user per entry point keeps their records distinguishable.
         let user = format!("{entry:?}");
         stack.add_user(&user).await;
         let mut missing = rows();
@@ -166,9 +166,10 @@ async fn the_audit_log() {
     assert_none(&wrong);
 }
 
-/// A method that an entry point starts to offer must not escape the matrix.
+/// Fails when the proxy or the console starts to forward a method that the matrix does not test
+/// through it.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_proxy_and_the_console_forward_no_other_method() {
+async fn proxy_and_console_forward_only_the_listed_methods() {
     let stack = Stack::start(&[]).await;
     for row in rows().iter().filter(|row| row.grpc_path.is_some()) {
         if !Entry::Console.offers(row) && Entry::Json.offers(row) {

@@ -1,5 +1,4 @@
-//! The client port against h2spec, which sends frames that HTTP/2 allows and frames that it
-//! forbids, and knows what must come back.
+//! Runs h2spec, the HTTP/2 conformance suite, against the client port.
 
 use std::process::Command;
 
@@ -9,17 +8,17 @@ use quoin_tests::programs::{h2spec, subject_etcd};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
-/// What h2spec asks for.
+/// The path that h2spec requests.
 const PATH: &str = "/metrics";
-/// Bytes that a client takes before it has said otherwise. The response must be longer: a stream
-/// that has ended when the frame comes that breaks a rule has nothing left to refuse.
+/// HTTP/2's initial flow-control window. The response must be larger, so that the stream is still
+/// open when h2spec's invalid frame arrives.
 const FIRST_WINDOW_BYTES: usize = 65_535;
 
 #[test]
-fn h2spec_finds_no_fault() {
+fn client_port_passes_h2spec() {
     let dir = TempDir::new("h2spec");
     let mut member = Member::alone(dir.path(), "h2spec");
-    // One case opens as many streams as the server allows, and one more.
+    // One case opens one stream more than the server allows, so keep the limit small.
     member.settings = vec![("max-concurrent-streams", "100".to_owned())];
     let server = Server::start(&member.launch(&subject_etcd(), dir.path()));
     let _server = server.unwrap_or_else(|error| panic!("{error}"));
@@ -31,7 +30,7 @@ fn h2spec_finds_no_fault() {
     command.args(["--strict", "--timeout", "10", "--port", port, "--path", PATH]);
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let report = String::from_utf8_lossy(&output.stdout);
-    // It counts as a success, too, if it has skipped a case.
+    // h2spec also exits with success when it skips a case.
     let is_passed = report.trim_end().ends_with(" 0 skipped, 0 failed");
     assert!(output.status.success() && is_passed, "{command:?}: {}\n{report}", output.status);
 }

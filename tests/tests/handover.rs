@@ -1,7 +1,8 @@
-//! How long nobody can write when the leader ends, is told to end, or has a disk that hangs.
+//! Measures write downtime when the leader is killed, receives SIGTERM, or has a hung disk.
 //!
-//! 3 times each, 100 with `SLOW_TESTS=1`; `HANDOVERS` sets any other number. What it took is
-//! printed; the bounds are strict only in a long run, which needs a machine without other work.
+//! Each case runs 3 times, or 100 with `SLOW_TESTS=1`; `HANDOVERS` overrides the count. The tests
+//! print the measured gaps. The strict bounds apply only to runs of 100 or more, which need an idle
+//! machine.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -18,13 +19,13 @@ use tokio::task::JoinHandle;
 
 /// etcd's default.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// A run with fewer handovers says nothing about the slowest of 100.
+/// The minimum number of handovers for a meaningful 99th percentile.
 const MANY: usize = 100;
-/// What a handover may take on a machine that does other things, too.
+/// The lenient downtime bound for short runs, which may share the machine with other work.
 const BOUND_ON_A_BUSY_MACHINE: Duration = Duration::from_secs(10);
-/// Between two writes: how exactly a gap is measured.
+/// Interval between writes, and so the resolution of a measured gap.
 const PACE: Duration = Duration::from_millis(5);
-/// For so long writes must be answered before the next thing happens.
+/// How long writes must succeed before the test takes its next step.
 const CALM: Duration = Duration::from_millis(500);
 const PUT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -36,7 +37,7 @@ enum End {
 }
 
 impl End {
-    /// How long nobody can write, at the 99th of 100.
+    /// Returns the bound on the 99th percentile of write downtime.
     fn bound(self) -> Duration {
         match self {
             Self::Killed => 2 * ELECTION_TIMEOUT,
@@ -47,17 +48,17 @@ impl End {
 }
 
 #[test]
-fn writes_go_on_when_the_leader_is_killed() {
+fn writes_resume_after_leader_is_killed() {
     hand_over(End::Killed);
 }
 
 #[test]
-fn writes_go_on_when_the_leader_is_told_to_end() {
+fn writes_resume_after_leader_is_terminated() {
     hand_over(End::Terminated);
 }
 
 #[test]
-fn writes_go_on_when_the_disk_of_the_leader_hangs() {
+fn writes_resume_after_leader_disk_hangs() {
     hand_over(End::DiskHangs);
 }
 
@@ -72,8 +73,7 @@ fn hand_over(end: End) {
     gaps.sort_unstable();
     let at = |percent: usize| gaps[(times * percent).div_ceil(100).max(1) - 1];
     println!(
-        "{end:?}: nobody can write for {:?}, {:?}, {:?} (50th, 90th, 99th of 100), {:?} at \
-        most of {times}",
+        "{end:?}: write downtime {:?}, {:?}, {:?} (p50, p90, p99), max {:?} in {times} runs",
         at(50),
         at(90),
         at(99),
@@ -83,8 +83,8 @@ fn hand_over(end: End) {
     assert!(at(99) < bound, "{end:?}: {gaps:?}");
 }
 
-/// Has something happen to the leader. Returns the longest time in which no write was acknowledged
-/// through the others.
+/// Injects the failure into the leader. Returns the longest interval in which the other members
+/// acknowledged no write.
 fn one_gap(cluster: &mut Cluster, end: End) -> Duration {
     let urls = cluster.endpoints();
     let runtime = runtime();
@@ -112,7 +112,7 @@ fn one_gap(cluster: &mut Cluster, end: End) -> Duration {
         }
         loop {
             pulse.wait_for_calm().await;
-            // The old leader may go on for a while before it is found out.
+            // The old leader may keep leading for a while before the failure is detected.
             if leader_known_to(&others, 0).await.is_some() {
                 return pulse.longest_gap_since(began);
             }
@@ -127,7 +127,7 @@ fn one_gap(cluster: &mut Cluster, end: End) -> Duration {
     if !matches!(end, End::DiskHangs) {
         if matches!(end, End::Terminated) {
             let ended = cluster.server(leader).wait_exit(START_TIMEOUT);
-            assert!(ended.is_some(), "it goes on\n{}", cluster.logs());
+            assert!(ended.is_some(), "the leader did not exit\n{}", cluster.logs());
         }
         cluster.spawn(leader);
         cluster.wait_ready(leader, START_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
@@ -135,9 +135,9 @@ fn one_gap(cluster: &mut Cluster, end: End) -> Duration {
     gap
 }
 
-/// Writes again and again, each without waiting for the one before.
+/// Background writer that sends a put every `PACE`, without waiting for earlier puts.
 struct Pulse {
-    /// When writes were acknowledged.
+    /// The time of each acknowledgment.
     acknowledged: Arc<Mutex<Vec<Instant>>>,
     writer: JoinHandle<()>,
 }
@@ -167,7 +167,7 @@ impl Pulse {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until writes have been acknowledged for a while.
+    /// Waits until writes have succeeded steadily for `CALM`.
     async fn wait_for_calm(&self) {
         let began = Instant::now();
         loop {

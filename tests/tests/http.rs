@@ -1,5 +1,5 @@
-//! The plain endpoints of the client port: every method and path, and what browsers are told. The
-//! same is asked of an etcd of 3.7, if there is one.
+//! Tests the plain HTTP endpoints of the client port against etcd 3.7: every method and path, and
+//! the CORS and host checks.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -37,7 +37,7 @@ const PATHS: [&str; 22] = [
 ];
 const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "FOO"];
 
-/// A response without what differs between two servers.
+/// An HTTP response without the parts that differ between servers.
 #[derive(Debug, PartialEq)]
 struct Answer {
     status: String,
@@ -48,13 +48,13 @@ struct Answer {
 fn ask(url: &str, method: &str, path: &str, host: &str, extra: &[(&str, &str)]) -> Answer {
     let address = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{url}: {error}"));
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout that is not zero");
+    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a nonzero timeout");
     let extra: String = extra.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let request = format!(
         "{method} {path} HTTP/1.1\r\nHost: {host}\r\n{extra}Content-Length: 0\r\n\
          Connection: close\r\n\r\n"
     );
-    stream.write_all(request.as_bytes()).expect("a request of one packet");
+    stream.write_all(request.as_bytes()).expect("the request is sent");
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap_or_else(|error| panic!("{url}{path}: {error}"));
     let answer = String::from_utf8_lossy(&answer);
@@ -65,7 +65,7 @@ fn ask(url: &str, method: &str, path: &str, host: &str, extra: &[(&str, &str)]) 
     let headers = headers
         .map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()))
         .filter(|(name, _)| !own.contains(&name.as_str()));
-    // What a page says depends on the server, and the storage version of etcd on the moment.
+    // These bodies depend on the server, and etcd's storage version also depends on timing.
     let own_pages = ["/metrics", "/debug/vars", "/version"];
     let is_page = status.contains("200") && own_pages.iter().any(|page| path.starts_with(page));
     let is_own = is_page || status.contains("421");
@@ -73,7 +73,7 @@ fn ask(url: &str, method: &str, path: &str, host: &str, extra: &[(&str, &str)]) 
     Answer { status: status.to_owned(), headers: headers.collect(), body }
 }
 
-/// A server with these settings, its URL and its directory.
+/// Starts a server with extra flags. Returns the server, its client URL and its directory.
 fn start(program: &std::path::Path, settings: &[&str]) -> (Server, String, TempDir) {
     let dir = TempDir::new("http");
     let member = Member::alone(dir.path(), "m");
@@ -82,11 +82,10 @@ fn start(program: &std::path::Path, settings: &[&str]) -> (Server, String, TempD
     (server, member.client_url, dir)
 }
 
-/// Errors went out without `X-Content-Type-Options: nosniff`, so that a browser might run what an
-/// error quotes; `/livez`, `/readyz` and `/debug/vars`, which probes and monitors ask, were not
-/// there.
+/// Errors must carry `X-Content-Type-Options: nosniff`, or a browser might execute input that they
+/// quote. Probes and monitors rely on `/livez`, `/readyz` and `/debug/vars`.
 #[test]
-fn every_method_and_path_is_answered_as_by_etcd() {
+fn every_method_and_path_matches_etcd() {
     let (_server, url, _dir) = start(&subject_etcd(), &[]);
     let get = |path: &str| ask(&url, "GET", path, "h", &[]);
     let refused = ask(&url, "POST", "/health", "h", &[]);
@@ -97,7 +96,7 @@ fn every_method_and_path_is_answered_as_by_etcd() {
                   [+]non_learner ok\nok\n";
     assert_eq!(get("/readyz?verbose").body, checks);
     assert_eq!(get("/debug/vars").status, "HTTP/1.1 200 OK");
-    // Scrapers ask for it; the page is a tenth of its length then.
+    // Scrapers request gzip, which shrinks the page to a tenth of its size.
     let gzip = ask(&url, "GET", "/metrics", "h", &[("Accept-Encoding", "br, gzip;q=0.5")]);
     assert_eq!(gzip.headers.get("content-encoding").map(String::as_str), Some("gzip"));
 
@@ -106,7 +105,7 @@ fn every_method_and_path_is_answered_as_by_etcd() {
         for method in METHODS {
             let mut expected = ask(&reference_url, method, path, "h", &[]);
             if path == "/metrics" {
-                // Which form of the format is meant.
+                // The header names a variant of the exposition format, which may differ.
                 expected.headers.remove("content-type");
             }
             let mut found = ask(&url, method, path, "h", &[]);
@@ -118,10 +117,10 @@ fn every_method_and_path_is_answered_as_by_etcd() {
     }
 }
 
-/// `--host-whitelist` was refused as not built. It keeps pages of foreign sites, whose names
-/// resolve to a member's address (CVE-2018-5702), from reading what the member says.
+/// `--host-whitelist` protects against DNS rebinding (CVE-2018-5702), where a page whose hostname
+/// resolves to a member's address reads the member's responses.
 #[test]
-fn only_hosts_and_origins_that_are_named_are_answered() {
+fn only_listed_hosts_and_origins_are_allowed() {
     let settings = ["--cors=http://a:1", "--host-whitelist=h,::1"];
     let (_server, url, _dir) = start(&subject_etcd(), &settings);
     let status = |host: &str| ask(&url, "GET", "/version", host, &[]).status;
@@ -144,17 +143,18 @@ fn only_hosts_and_origins_that_are_named_are_answered() {
                 let extra: Vec<_> = origin.iter().map(|origin| ("Origin", *origin)).collect();
                 let expected = ask(&reference_url, method, path, host, &extra);
                 let found = ask(&url, method, path, host, &extra);
-                assert_eq!(found, expected, "{method} {path} of {host:?} from {origin:?}");
+                assert_eq!(found, expected, "{method} {path} with host {host:?} from {origin:?}");
             }
         }
     }
 }
 
-/// CVE-2018-1098: `--cors` hid the response from a foreign page, but its write was carried out.
+/// CVE-2018-1098: CORS headers only hide the response from a cross-origin page, so the server must
+/// also reject the write itself.
 #[test]
-fn a_page_of_a_foreign_origin_cannot_write() {
+fn cross_origin_writes_are_rejected() {
     let (_server, url, _dir) = start(&subject_etcd(), &["--cors=http://a:1"]);
-    // Without a key, a WebSocket that is let in ends at once too.
+    // Omit `Sec-WebSocket-Key`, so that an allowed upgrade also closes immediately.
     let upgrade = [("Connection", "Upgrade"), ("Upgrade", "websocket")];
     for (method, path, headers) in [
         ("POST", "/v2/keys/k", &[][..]),

@@ -1,5 +1,5 @@
-//! HTTP/1 as bytes, right and wrong, to ours and to the etcd that is installed: scripts, old
-//! clients and health checks speak it by hand.
+//! Sends valid and malformed raw HTTP/1 to quoin and etcd, and compares the responses. Scripts, old
+//! clients and health checks often write HTTP/1 by hand.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -11,8 +11,8 @@ use quoin_tests::programs::{reference_v2_etcd, subject_etcd};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 
-/// Requests for one path, each followed by a well-formed one: the answer shows also where a server
-/// thinks that the first one ends, and whether the connection goes on.
+/// Raw requests. Each is followed by `LAST`, so the response also shows where the server thinks the
+/// first request ends, and whether it keeps the connection open.
 const REQUESTS: &[&str] = &[
     "GET /v2/keys/no HTTP/1.1\r\nHost: x\r\n\r\n",
     "GET /v2/keys/no HTTP/1.1\r\n\r\n",
@@ -65,7 +65,7 @@ const REQUESTS: &[&str] = &[
 ];
 const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
 const LAST: &str = "GET /v2/keys/last HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-/// Headers whose values, or whose order, are the server's own.
+/// Headers whose values differ between servers.
 const OWN: [&str; 5] =
     ["Date:", "X-Etcd-Index:", "X-Raft-Index:", "X-Raft-Term:", "X-Etcd-Cluster-Id:"];
 
@@ -79,15 +79,16 @@ fn start(program: &Path, dir: &TempDir, role: &str) -> (Server, String) {
     (server, member.client_url)
 }
 
-/// Sends bytes and returns the lines of all that comes until the server ends the connection.
+/// Sends `request` and `LAST`. Returns the normalized lines received until the server closes the
+/// connection.
 fn exchange(url: &str, request: &str) -> Vec<String> {
     let address = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{url}: {error}"));
-    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout that is not zero");
+    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a nonzero timeout");
     let request = request.replace("FORM", FORM) + LAST;
-    stream.write_all(request.as_bytes()).expect("the request fits into the socket");
+    stream.write_all(request.as_bytes()).expect("the request fits in the socket buffer");
     let mut answer = Vec::new();
-    // A server that leaves something unread resets the connection.
+    // A server that closes with unread input resets the connection.
     if let Err(error) = stream.read_to_end(&mut answer) {
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{request}");
     }
@@ -100,15 +101,15 @@ fn exchange(url: &str, request: &str) -> Vec<String> {
         .filter(|line| !line.starts_with("Content-Length"))
         .map(str::to_owned)
         .collect();
-    // Of each head and body the lines are compared whatever their order is.
+    // Ignore the order of lines within each head and body.
     lines.split_mut(String::is_empty).for_each(<[String]>::sort);
     lines
 }
 
-/// The HTTP library refused with words of its own, took requests without a host, and let a request
-/// of two lengths through: what is in front of a server must read requests as the server does.
+/// Error texts, the `Host` requirement and conflicting lengths must match etcd, because a proxy in
+/// front of the server has to parse requests the same way as the server.
 #[test]
-fn bytes_are_read_and_answered_as_by_etcd() {
+fn raw_requests_match_etcd() {
     let dir = TempDir::new("http1");
     let (_reference, reference_url) = start(&reference_v2_etcd(), &dir, "reference");
     let (_ours, url) = start(&subject_etcd(), &dir, "ours");
@@ -118,10 +119,10 @@ fn bytes_are_read_and_answered_as_by_etcd() {
     }
 }
 
-/// Requests that say nothing unusual are answered without the general forms of requests and
-/// responses. A client must not notice which way its request took.
+/// Simple v2 requests take a fast path that skips the general request and response types. Clients
+/// must not be able to tell which path served them.
 #[test]
-fn a_usual_request_gets_the_bytes_of_any_other() {
+fn fast_path_response_matches_slow_path() {
     let dir = TempDir::new("http1-usual");
     let (_ours, url) = start(&subject_etcd(), &dir, "ours");
     let long = "v".repeat(3_000);
@@ -139,8 +140,9 @@ fn a_usual_request_gets_the_bytes_of_any_other() {
         stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
         stream.write_all((request.to_owned() + LAST).as_bytes()).expect("the request fits");
         let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("a whole answer");
-        // Keys are numbered, and so are the changes. Both ways may be on two sides of a second.
+        stream.read_to_string(&mut answer).expect("a complete response");
+        // Drop all digits: key names, indexes and the `Date` header differ between the two
+        // requests.
         answer.split(|it: char| it.is_ascii_digit()).filter(|part| !part.is_empty()).collect()
     };
     for (usual, other) in [

@@ -1,4 +1,4 @@
-//! The leader's disk hangs, as network disks and worn-out ones do: no error, no end.
+//! Tests a leader whose disk hangs indefinitely without an error, as network and worn-out disks do.
 
 use std::time::{Duration, Instant};
 
@@ -8,28 +8,28 @@ use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::{programs, rpc};
 use tonic::Status;
 
-/// How long a sync hangs if nobody ends it before.
+/// How long a sync hangs unless the test releases it earlier.
 const HANG: Duration = Duration::from_secs(60);
-/// A generous bound for a new leader on a busy machine; the test prints what it took.
+/// A generous bound on electing a new leader on a busy machine. The test prints the actual time.
 const HAND_OVER_BOUND: Duration = Duration::from_secs(10);
-/// For how long the others are written to while the disk hangs.
+/// How long the test writes through the other members while the disk hangs.
 const WRITES_GO_ON: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Heartbeats and commits need no disk of the leader. One whose fdatasync hung for a minute led on,
-/// and as long every write and every read through it failed.
+/// Heartbeats and commits do not need the leader's disk, so Raft alone would keep a leader whose
+/// `fdatasync` hangs, and every read and write through it would fail for that long.
 #[tokio::test]
-async fn a_leader_whose_disk_hangs_is_replaced_and_follows_when_it_is_well() {
+async fn leader_with_hung_disk_is_replaced_and_rejoins_as_follower() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "hung-disk");
     let urls = cluster.endpoints();
     let mut acknowledged = Vec::new();
     for number in 0..20 {
         let key = format!("before{number}");
-        put(&urls[number % 3], &key, PATIENCE).await.expect("a write to a cluster that is well");
+        put(&urls[number % 3], &key, PATIENCE).await.expect("a healthy cluster accepts writes");
         acknowledged.push(key);
     }
-    let old = leader_known_to(&urls, 0).await.expect("who writes has a leader");
+    let old = leader_known_to(&urls, 0).await.expect("a cluster that accepts writes has a leader");
     let survivor = (old + 1) % 3;
 
     let hung = HungDisk::under(cluster.server(old).pid(), HANG);
@@ -45,10 +45,10 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_follows_when_it_is_well() {
             break;
         }
         let waited = began.elapsed();
-        assert!(waited < HAND_OVER_BOUND, "led on for {waited:?}\n{}", cluster.logs());
+        assert!(waited < HAND_OVER_BOUND, "no new leader after {waited:?}\n{}", cluster.logs());
         tokio::time::sleep(PAUSE).await;
     }
-    println!("another leader {:?} after the disk hung", began.elapsed());
+    println!("new leader {:?} after the disk hung", began.elapsed());
     acknowledged.push("handed-over".to_owned());
 
     let (began, mut slowest) = (Instant::now(), Duration::ZERO);
@@ -62,18 +62,18 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_follows_when_it_is_well() {
     }
     println!("{} writes acknowledged, the slowest after {slowest:?}", acknowledged.len());
     let outcome = through_old.await.expect("a put does not panic");
-    assert!(outcome.is_err(), "a member acknowledged what its disk has not taken");
+    assert!(outcome.is_err(), "a member acknowledged a write that it did not sync");
 
     drop(hung);
     let began = Instant::now();
-    // A linearizable read through the old leader: it has caught up when it answers.
+    // A linearizable read succeeds only once the old leader has caught up.
     while let Err(status) = missing(&urls[old], &acknowledged).await {
         assert!(began.elapsed() < PATIENCE, "{status}\n{}", cluster.logs());
         tokio::time::sleep(PAUSE).await;
     }
-    println!("the old leader serves again {:?} after its disk", began.elapsed());
+    println!("the old leader serves reads {:?} after its disk recovered", began.elapsed());
     for url in &urls {
-        assert_eq!(missing(url, &acknowledged).await.expect("an answer"), [""; 0], "{url}");
+        assert_eq!(missing(url, &acknowledged).await.expect("a response"), [""; 0], "{url}");
     }
     let hashes = [hash(&urls[0]).await, hash(&urls[1]).await, hash(&urls[2]).await];
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
@@ -91,7 +91,7 @@ async fn put(url: &str, key: &str, timeout: Duration) -> Result<(), Status> {
     kv.put(PutRequest { key, value, ..PutRequest::default() }).await.map(drop)
 }
 
-/// Those of the keys that a member does not have.
+/// Returns the subset of `keys` that the member does not have.
 async fn missing<'a>(url: &str, keys: &'a [String]) -> Result<Vec<&'a str>, Status> {
     let mut kv = rpc::kv(rpc::channel(url, PATIENCE));
     let (key, range_end) = (b"\0".as_slice().into(), b"\0".as_slice().into());
@@ -101,7 +101,7 @@ async fn missing<'a>(url: &str, keys: &'a [String]) -> Result<Vec<&'a str>, Stat
     Ok(keys.iter().map(String::as_str).filter(is_missing).collect())
 }
 
-/// The hash of a member's whole history, and the revision up to which it has one.
+/// Returns the hash of a member's whole history, and the last revision that the hash covers.
 async fn hash(url: &str) -> (u32, i64) {
     let mut member = rpc::maintenance(rpc::channel(url, PATIENCE));
     let hash = member.hash_kv(HashKvRequest { revision: 0 }).await;

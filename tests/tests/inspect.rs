@@ -1,7 +1,7 @@
-//! `etcdctl du`, `top --watched` and the service behind them, and how long `ls`, `tree` and `du`
-//! take on many keys.
+//! Tests `etcdctl du`, `top --watched` and the `Inspect` service behind them, and times `ls`,
+//! `tree` and `du` on many keys.
 //!
-//! `QUOIN_KEYS=10000000` runs `times_on_many_keys` at full size; `QUOIN_SCATTERED=1` writes the
+//! `QUOIN_KEYS=10000000` runs `times_on_many_keys` at full size. `QUOIN_SCATTERED=1` writes the
 //! keys out of order, which is the worst case for `du`.
 
 use std::io::{BufRead, BufReader};
@@ -19,17 +19,17 @@ use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl};
 use quoin_tests::rpc;
 use quoin_tests::server::{Launch, Server};
 
-/// Puts of one transaction, and transactions in flight.
+/// Puts per transaction. `WRITERS` transactions are in flight at a time.
 const BATCH: u64 = 128;
 const WRITERS: u64 = 16;
-/// Lines of a first screen.
+/// Number of output lines that fill the first screen of a terminal.
 const SCREEN_LINES: usize = 24;
 
 fn tool(cluster: &Cluster) -> Etcdctl {
     Etcdctl::new(&subject_etcdctl(), &cluster.endpoints())
 }
 
-/// Writes the keys that `key` makes of the numbers below `count`, with values of 0 to 31 bytes.
+/// Writes `key(n)` for every `n` below `count`, with values of 0 to 31 bytes.
 fn fill(cluster: &Cluster, count: u64, key: impl Fn(u64) -> String + Copy + Send + 'static) {
     let put = move |number| {
         let (key, value) = (key(number).into(), vec![b'v'; number as usize % 32].into());
@@ -44,7 +44,7 @@ fn fill(cluster: &Cluster, count: u64, key: impl Fn(u64) -> String + Copy + Send
                 for first in (writer * BATCH..count).step_by((WRITERS * BATCH) as usize) {
                     let success = (first..count.min(first + BATCH)).map(put).collect();
                     let txn = TxnRequest { success, ..TxnRequest::default() };
-                    kv.txn(txn).await.expect("the server takes it");
+                    kv.txn(txn).await.expect("the transaction succeeds");
                 }
             });
         }
@@ -52,14 +52,14 @@ fn fill(cluster: &Cluster, count: u64, key: impl Fn(u64) -> String + Copy + Send
     });
 }
 
-/// The lines of `du` without the column of the history.
+/// Splits `du` output into columns, and drops the history column.
 fn without_history(output: &str) -> Vec<Vec<&str>> {
     let lines = output.lines().map(|line| line.split('\t').collect::<Vec<_>>());
     lines.map(|columns| vec![columns[0], columns[2], columns[3]]).collect()
 }
 
 #[test]
-fn a_member_counts_what_a_scan_of_etcd_finds() {
+fn server_side_du_matches_a_scan_of_etcd() {
     let clusters = [subject_etcd(), reference_etcd()].map(|program| {
         let cluster = Cluster::start(&program, 1, "du");
         fill(&cluster, 5000, |number| format!("/d/{}/{number}", number % 2500));
@@ -69,7 +69,7 @@ fn a_member_counts_what_a_scan_of_etcd_finds() {
         cluster
     });
     let [ours, theirs] = clusters.each_ref().map(tool);
-    // Calls go to the endpoints in turn, as in a cluster that is being moved from etcd.
+    // RPCs alternate between quoin and etcd, as in a cluster that is migrating from etcd.
     let mixed =
         Etcdctl::new(&subject_etcdctl(), &clusters.each_ref().map(Cluster::endpoints).concat());
     for line in ["du", "du /d", "du --depth=2", "du --depth=9 /", "du --separator=::", "du /no"] {
@@ -89,7 +89,7 @@ fn history_is_counted_until_it_is_compacted() {
     ctl.ok(&["put", "a/k", "12345"]);
     ctl.ok(&["del", "a/k"]);
     ctl.ok(&["put", "b/k", "1"]);
-    // The record of the put has 18 bytes, that of the deletion 5.
+    // The put's record takes 18 bytes, and the tombstone's 5.
     assert_eq!(ctl.ok(&["du"]), "0\t23\t0\ta/\n4\t0\t1\tb/\n4\t23\t1\t\n");
     assert_eq!(ctl.ok(&["du", "--rev=2"]), "8\t-\t1\ta/\n8\t-\t1\t\n");
     ctl.ok(&["compaction", "4"]);
@@ -136,7 +136,7 @@ fn users_see_only_what_they_may_read() {
 }
 
 #[test]
-fn watchers_of_all_endpoints_are_added_up() {
+fn watchers_are_summed_across_endpoints() {
     let cluster = Cluster::start(&subject_etcd(), 2, "watched");
     let urls = cluster.endpoints();
     let watches =
@@ -158,7 +158,8 @@ fn watchers_of_all_endpoints_are_added_up() {
     assert_eq!(ctl.ok(&["top", "--watched", "p"]), "3\tp/ --prefix\n");
 }
 
-/// Runs a command until it has printed `lines_max` lines or ends; returns the last and the time.
+/// Runs a command until it has printed `lines_max` lines or exits. Returns the last line and the
+/// elapsed time.
 fn timed(cluster: &Cluster, line: &str, lines_max: usize) -> (String, Duration) {
     let began = Instant::now();
     let mut command = Command::new(subject_etcdctl());
@@ -167,8 +168,8 @@ fn timed(cluster: &Cluster, line: &str, lines_max: usize) -> (String, Duration) 
     let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
     let last = lines.take(lines_max).last().expect("a line").expect("text");
     let took = began.elapsed();
-    // The closed pipe ends it.
-    child.wait().expect("our own child");
+    // The closed pipe makes the child exit.
+    child.wait().expect("the child can be awaited");
     (last, took)
 }
 

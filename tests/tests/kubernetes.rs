@@ -1,5 +1,5 @@
-//! Kubernetes as it is released, over three members with TLS: its API server and its controllers
-//! keep all they know in etcd, and watch it. Each member is killed once meanwhile.
+//! Runs a released Kubernetes API server and controller manager against a three-member TLS cluster,
+//! and kills each member once while they store and watch their state.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,27 +13,27 @@ use quoin_tests::ports::free_port;
 use quoin_tests::programs::{subject_etcd, subject_etcdctl};
 use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 
-/// How long Kubernetes may take for anything on a busy machine.
+/// Timeout for any Kubernetes operation, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Who may do everything, and the token that says so.
+/// Contents of the API server's static token file: one admin user.
 const USERS: &str = "secret,admin,1,system:masters\n";
 
-/// The folder with the programs of Kubernetes, of the version that the list names.
+/// Returns the directory of the Kubernetes binaries pinned in `tests/kubernetes/packages.txt`.
 fn programs() -> PathBuf {
     from_conda_forge("kubernetes")
 }
 
-/// Waits until `done`.
+/// Polls `done` until it returns true, and panics after `PATIENCE`.
 #[track_caller]
 fn wait(what: &str, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !done() {
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        assert!(Instant::now() < deadline, "timed out after {PATIENCE:?}: {what}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
 
-/// Three members that talk to clients over TLS and ask for their certificates.
+/// Starts three members that serve clients over TLS and require client certificates.
 fn secure_cluster() -> (Cluster, Authority) {
     let mut cluster = Cluster::prepare(&subject_etcd(), 3, "kubernetes");
     let authority = Authority::new(&cluster.dir().join("ca"));
@@ -53,13 +53,13 @@ fn secure_cluster() -> (Cluster, Authority) {
     (cluster, authority)
 }
 
-/// Starts the API server, and returns it with the tool that is pointed at it.
+/// Starts the API server, and returns it with a `kubectl` configured to use it.
 fn api_server(programs: &Path, cluster: &Cluster, authority: &Authority) -> (Server, Etcdctl) {
     let (dir, port) = (cluster.dir(), free_port());
     let path = |name: &str| dir.join(name).display().to_string();
     let key = ["genrsa", "-out", "tokens.key", "2048"];
     succeed(Command::new("openssl").args(key).current_dir(dir));
-    std::fs::write(dir.join("users.csv"), USERS).expect("the directory is ours");
+    std::fs::write(dir.join("users.csv"), USERS).expect("the directory is writable");
     let flags = [
         format!("--etcd-servers={}", cluster.endpoints().join(",")),
         format!("--etcd-cafile={}", authority.path("ca.pem")),
@@ -85,7 +85,7 @@ fn api_server(programs: &Path, cluster: &Cluster, authority: &Authority) -> (Ser
          insecure-skip-tls-verify: true}}}}]\nusers: [{{name: it, user: {{token: secret}}}}]\n\
          contexts: [{{name: it, context: {{cluster: it, user: it, namespace: shop}}}}]\n"
     );
-    std::fs::write(dir.join("kubeconfig"), settings).expect("the directory is ours");
+    std::fs::write(dir.join("kubeconfig"), settings).expect("the directory is writable");
     let kubectl = Etcdctl::bare(&programs.join("kubectl"));
     let kubectl = kubectl.env("KUBECONFIG", &path("kubeconfig")).env("HOME", &path("home"));
     wait("ready", || kubectl.run(&["get", "--raw", "/readyz"]).code == 0);
@@ -120,7 +120,7 @@ fn kubernetes_works_while_each_member_is_killed_once() {
     for position in 0..3 {
         cluster.kill(position);
         let name = format!("map-{position}");
-        // A request that was under way may have failed, or may have been done nevertheless.
+        // An in-flight request may report failure even though it was applied.
         wait("a write without one member", || {
             let made = kubectl.run(&["create", "configmap", &name, "--from-literal=a=b"]);
             made.code == 0 || made.stderr.contains("already exists")
@@ -128,7 +128,7 @@ fn kubernetes_works_while_each_member_is_killed_once() {
         cluster.spawn(position);
         cluster.wait_ready(position, START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
     }
-    // The controllers learn this from their watches, which went from member to member.
+    // The controllers see this change through watches that have failed over between members.
     wait("scaled", || kubectl.run(&["scale", "deployment", "web", "--replicas=2"]).code == 0);
     wait("2 pods", || pods() == 2);
     let maps = kubectl.ok(&["get", "configmaps", "--output=name"]);

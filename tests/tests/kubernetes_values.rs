@@ -1,5 +1,5 @@
-//! What Kubernetes stores, by its own encoder, and what `etcdctl` makes of it: the same JSON as
-//! Go's, and the same bytes when it is written back.
+//! Checks `etcdctl` against values from Kubernetes' own encoder: it must print the same JSON as Go,
+//! and write back the same bytes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,10 +16,10 @@ use quoin_tests::rpc::{self, Kv};
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
-/// What marks the values of built-in kinds.
+/// The magic prefix of protobuf-encoded built-in kinds.
 const MARK: &[u8] = b"k8s\0";
 
-/// A value as it is stored, and as Kubernetes shows it.
+/// A Kubernetes object, as stored bytes and as Kubernetes' own JSON.
 struct Sample {
     api_version: String,
     kind: String,
@@ -27,7 +27,7 @@ struct Sample {
     json: String,
 }
 
-/// Runs the program that has Kubernetes' encoder.
+/// Builds and runs the Go helper that wraps Kubernetes' encoder, and returns its output.
 fn kubernetes(mode: &str) -> String {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("kubernetes-values");
     let files = ["main.go", "go.mod", "go.sum"].map(|name| dir.join(name));
@@ -36,9 +36,9 @@ fn kubernetes(mode: &str) -> String {
         go.env("CGO_ENABLED", "0").current_dir(&dir).args(["build", "-o"]);
         succeed(go.arg(root.join("kubernetes")).arg("."));
     });
-    let output = Command::new(root.join("kubernetes")).arg(mode).output().expect("it was built");
+    let output = Command::new(root.join("kubernetes")).arg(mode).output().expect("the helper runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("it writes text")
+    String::from_utf8(output.stdout).expect("UTF-8 output")
 }
 
 fn samples() -> Vec<Sample> {
@@ -77,13 +77,13 @@ impl Store {
     fn put(&mut self, key: &str, value: &[u8]) {
         let (key, value) = (key.to_owned().into(), value.to_vec().into());
         let put = self.kv.put(PutRequest { key, value, ..PutRequest::default() });
-        self.runtime.block_on(put).expect("the server takes it");
+        self.runtime.block_on(put).expect("the put succeeds");
     }
 
     fn get(&mut self, key: &str) -> KeyValue {
         let request = RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() };
         let response = self.runtime.block_on(self.kv.range(request)).expect("the server is up");
-        response.into_inner().kvs.pop().expect("the key is there")
+        response.into_inner().kvs.pop().expect("the key exists")
     }
 }
 
@@ -100,18 +100,18 @@ fn start(dir: &TempDir) -> (Server, Etcdctl, Store) {
     (server, ctl, Store { kv, runtime })
 }
 
-/// The table in `crates/tools/kubernetes` is written by a command. If this fails,
-/// `cargo xtask kubernetes` writes it again.
+/// The field table in `crates/tools/kubernetes` is generated. If this test fails, regenerate it with
+/// `cargo xtask kubernetes`.
 #[test]
-fn the_table_of_fields_is_that_of_kubernetes() {
+fn field_table_is_up_to_date() {
     let table =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/tools/kubernetes/src/types.txt");
     let table = std::fs::read_to_string(table).expect("the table");
-    assert!(table == kubernetes("types"), "the table is not what `cargo xtask kubernetes` writes");
+    assert!(table == kubernetes("types"), "the table is stale: run `cargo xtask kubernetes`");
 }
 
 #[test]
-fn every_kind_is_shown_as_kubernetes_shows_it() {
+fn json_output_matches_kubernetes_for_every_kind() {
     let dir = TempDir::new("kubernetes-get");
     let (_server, ctl, mut store) = start(&dir);
     let samples = samples();
@@ -125,14 +125,14 @@ fn every_kind_is_shown_as_kubernetes_shows_it() {
     }
 }
 
-/// Each object is written twice: without a change, and as a whole into an empty object of its kind,
-/// where no byte can come from the old value.
+/// Edits each object twice: once without changes, and once by pasting its YAML over an empty object
+/// of the same kind, so that no byte can be copied from the old value.
 #[test]
 fn every_stable_kind_is_written_back_byte_for_byte() {
     let dir = TempDir::new("kubernetes-edit");
     let (_server, ctl, mut store) = start(&dir);
     let mut kinds = 0;
-    // The second sample of a kind has all its fields.
+    // The second sample of each kind has every field set.
     for Sample { api_version, kind, stored, .. } in samples().iter().skip(1).step_by(2) {
         if api_version.contains("alpha") || api_version.contains("beta") {
             continue;
@@ -156,7 +156,8 @@ fn every_stable_kind_is_written_back_byte_for_byte() {
     assert!(kinds >= 40, "only {kinds} kinds");
 }
 
-/// Custom resources are JSON, and what a provider has encrypted is nobody's to read.
+/// Custom resources are stored as JSON. Values encrypted by a Kubernetes provider cannot be
+/// decoded.
 #[test]
 fn custom_resources_and_encrypted_values() {
     let dir = TempDir::new("kubernetes-other");
@@ -177,9 +178,9 @@ fn custom_resources_and_encrypted_values() {
     }
 }
 
-/// While the editor is open, somebody else writes the key.
+/// Another client writes the key while the editor is open.
 #[test]
-fn a_newer_value_is_not_overwritten_by_an_editor() {
+fn edit_does_not_overwrite_a_concurrent_write() {
     let dir = TempDir::new("kubernetes-conflict");
     let (_server, ctl, mut store) = start(&dir);
     store.put("a", b"old");
@@ -192,7 +193,7 @@ fn a_newer_value_is_not_overwritten_by_an_editor() {
         .run(&["edit", "a"]);
     assert_eq!(outcome.code, 1, "{outcome:?}");
     let file = outcome.stderr.trim().rsplit(' ').next().expect("the file is named last");
-    assert_eq!(std::fs::read(file).expect("the text is kept"), b"mine");
-    std::fs::remove_file(file).expect("it was just read");
+    assert_eq!(std::fs::read(file).expect("the edited text is kept"), b"mine");
+    std::fs::remove_file(file).expect("the file exists");
     assert_eq!(store.get("a").value, "newer");
 }

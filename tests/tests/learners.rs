@@ -1,4 +1,4 @@
-//! `--max-learners` is checked before a change is proposed. It never decides what apply accepts.
+//! `--max-learners` is checked before a change is proposed, and never affects what apply accepts.
 
 use std::time::{Duration, Instant};
 
@@ -29,9 +29,10 @@ fn agreed_list(cluster: &Growing, count: usize) -> String {
     }
 }
 
-/// The restarted member replayed its log under the default limit, lost a voter and led alone.
+/// If apply enforced the limit, a member that replays its log under the default limit would drop a
+/// voter and could elect itself alone.
 #[test]
-fn a_restart_without_the_flag_keeps_all_voters() {
+fn restart_without_max_learners_keeps_all_voters() {
     let program = subject_etcd();
     let mut cluster = Growing::found(&program, &[("max-learners", "2")]);
     let ids = ["m2", "m3"].map(|name| {
@@ -52,10 +53,12 @@ fn a_restart_without_the_flag_keeps_all_voters() {
     assert_eq!(agreed_list(&cluster, 3), before);
 }
 
-/// etcd proposes a learner without a check, and each of its members applies its own limit.
+/// etcd proposes a learner without checking the limit, and each etcd member enforces its own limit
+/// during apply.
 #[test]
-fn a_mixed_cluster_agrees_on_the_learners() {
-    // The member that is asked, 0 for etcd and 1 for quoin, and the limit of both.
+fn mixed_cluster_agrees_on_learners() {
+    // Each case is the member that gets the request (0 is etcd, 1 is quoin) and both members'
+    // limit.
     for (asked, limit) in [(0, 1), (0, 2), (1, 2)] {
         let setting = limit.to_string();
         let settings = [("max-learners", setting.as_str()), ("strict-reconfig-check", "false")];

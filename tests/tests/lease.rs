@@ -1,8 +1,8 @@
-//! Leases of real members: they live their time at least, end soon after it with all their keys,
-//! and survive what happens to the leader.
+//! Tests leases on real members: a lease lasts at least its TTL, expires soon afterward with all
+//! its keys, and survives leader failures.
 //!
-//! Times are generous, because the machine may be busy: what is checked strictly is that nothing
-//! ends early.
+//! Upper bounds are generous because the machine may be busy. The strict check is that no lease
+//! expires early.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -19,14 +19,14 @@ use tokio::runtime::Runtime;
 use tonic::codegen::tokio_stream::{self, StreamExt as _};
 use tonic::{Request, Status};
 
-/// A client gives up on an answer after this long.
+/// Client-side timeout for each RPC.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// What must happen soon has happened after this long.
+/// Timeout for events that should happen promptly, such as an election or an expiry.
 const SOON: Duration = Duration::from_secs(20);
 
 fn runtime() -> Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread")
+    runtime.expect("a single-threaded runtime")
 }
 
 async fn grant(url: &str, id: i64, ttl: i64) -> Result<(i64, i64), Status> {
@@ -42,7 +42,7 @@ async fn put(url: &str, key: &str, lease: i64) -> Result<i64, Status> {
     Ok(answer.header.map_or(0, |header| header.revision))
 }
 
-/// The keys from `first` on and the revision at which they were looked at.
+/// Returns the number of keys from `first` onward, and the revision of the read.
 async fn keys(url: &str, first: &str) -> Result<(i64, i64), Status> {
     let range = RangeRequest {
         key: first.to_owned().into_bytes().into(),
@@ -54,7 +54,7 @@ async fn keys(url: &str, first: &str) -> Result<(i64, i64), Status> {
     Ok((answer.count, answer.header.map_or(0, |header| header.revision)))
 }
 
-/// Renews leases over one stream; returns their times to live.
+/// Renews the leases over one keep-alive stream, and returns their TTLs.
 async fn renew(url: &str, ids: &[i64]) -> Result<Vec<i64>, Status> {
     let mut lease = rpc::lease(rpc::channel(url, CALL_TIMEOUT));
     let requests: Vec<_> = ids.iter().map(|id| LeaseKeepAliveRequest { id: *id }).collect();
@@ -62,10 +62,10 @@ async fn renew(url: &str, ids: &[i64]) -> Result<Vec<i64>, Status> {
     let mut times = Vec::new();
     for id in ids {
         let Some(answer) = answers.message().await? else { break };
-        assert_eq!(answer.id, *id, "answers come in order");
+        assert_eq!(answer.id, *id, "responses arrive in order");
         times.push(answer.ttl);
     }
-    assert!(answers.message().await?.is_none(), "the stream ends after the last answer");
+    assert!(answers.message().await?.is_none(), "the stream closes after the last response");
     Ok(times)
 }
 
@@ -86,7 +86,7 @@ async fn revoke(url: &str, id: i64) -> Result<(), Status> {
     lease.lease_revoke(LeaseRevokeRequest { id }).await.map(drop)
 }
 
-/// The position of the leader that one of these members knows.
+/// Waits until member `ask` knows a leader, and returns the leader's index in `urls`.
 async fn leader(urls: &[String], ask: usize) -> usize {
     let started = Instant::now();
     loop {
@@ -98,28 +98,28 @@ async fn leader(urls: &[String], ask: usize) -> usize {
     }
 }
 
-/// Waits until no lease is listed and returns how long that took.
+/// Waits until all leases are gone, and returns the time elapsed since `since`.
 async fn wait_for_the_end(url: &str, since: Instant) -> Duration {
     while !listed(url).await.expect("a list").is_empty() {
-        assert!(since.elapsed() < SOON, "the lease does not end");
+        assert!(since.elapsed() < SOON, "the lease did not expire");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     since.elapsed()
 }
 
 #[test]
-fn a_lease_lives_its_time_and_ends_with_its_keys() {
+fn lease_lasts_its_ttl_and_expires_with_its_keys() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "lease");
     let url = cluster.endpoints().remove(0);
     runtime().block_on(async {
-        // What is too short is raised, and the server chooses a positive ID.
+        // The server raises a short TTL to the minimum, and picks a positive ID.
         let (id, ttl) = grant(&url, 0, 1).await.expect("a grant");
         assert!(id > 0 && ttl == 2, "{id} {ttl}");
         let granted = Instant::now();
         for key in ["a", "b", "c"] {
             put(&url, key, id).await.expect("a put");
         }
-        // A key that moves to another lease, or to none, stays.
+        // Keys that belong to another lease, or to none, survive the expiry.
         let (other, _) = grant(&url, 7, 600).await.expect("a grant");
         put(&url, "moved", id).await.expect("a put");
         put(&url, "moved", other).await.expect("a put");
@@ -127,38 +127,39 @@ fn a_lease_lives_its_time_and_ends_with_its_keys() {
         let left = time(&url, id).await.expect("a time");
         assert_eq!((left.granted_ttl, left.keys.len()), (2, 3));
         while listed(&url).await.expect("a list").contains(&id) {
-            assert!(granted.elapsed() < SOON, "the lease does not end");
+            assert!(granted.elapsed() < SOON, "the lease did not expire");
         }
         assert!(granted.elapsed() >= Duration::from_secs(2), "{:?}", granted.elapsed());
         let (left, revision) = keys(&url, "a").await.expect("a count");
-        assert_eq!((left, revision), (2, before + 1), "all keys end in one revision");
-        assert_eq!(time(&url, id).await.expect("an answer").ttl, -1);
+        assert_eq!((left, revision), (2, before + 1), "all keys are deleted in one revision");
+        assert_eq!(time(&url, id).await.expect("a response").ttl, -1);
         assert_eq!(renew(&url, &[id, other, id]).await.expect("answers"), [0, 600, 0]);
         revoke(&url, other).await.expect("the lease exists");
-        let again = revoke(&url, other).await.expect_err("it is gone");
+        let again = revoke(&url, other).await.expect_err("the lease is already revoked");
         assert_eq!(again.message(), "etcdserver: requested lease not found");
-        let refused = grant(&url, 1, 9_000_000_001).await.expect_err("it is too long");
+        let refused = grant(&url, 1, 9_000_000_001).await.expect_err("the TTL is too large");
         assert_eq!(refused.message(), "etcdserver: too large lease TTL");
         assert_eq!(keys(&url, "a").await.expect("a count").0, 1);
     });
 }
 
 #[test]
-fn every_member_renews_and_tells_the_time() {
+fn every_member_serves_keep_alive_and_time_to_live() {
     all_members_serve_leases(&vec![programs::subject_etcd(); 3], "lease-members");
 }
 
-/// A member of etcd asks ours about leases, and ours ask it, whoever leads.
+/// etcd and quoin followers forward lease requests to the leader, whichever of the two it runs.
 #[test]
-fn members_of_etcd_and_ours_serve_leases_together() {
+fn mixed_cluster_serves_leases() {
     let (subject, reference) = (programs::subject_etcd(), programs::reference_etcd());
     all_members_serve_leases(&[subject.clone(), reference, subject], "lease-mixed");
 }
 
-/// etcd obeyed quoin's checkpoint of a lease and never cleared it, so renewals were cut short. The
-/// next quoin leader then trusted the same checkpoint although etcd had renewed the lease.
+/// etcd honors a lease checkpoint written by quoin but never clears it, which would cut renewals
+/// short. A later quoin leader must not trust that checkpoint either, because etcd may have renewed
+/// the lease.
 #[test]
-fn a_renewal_under_etcd_lasts_its_whole_ttl() {
+fn renewal_under_etcd_leader_lasts_its_full_ttl() {
     let (subject, reference) = (programs::subject_etcd(), programs::reference_etcd());
     let cluster = Cluster::start_mixed(&[subject.clone(), reference, subject], "lease-renewal");
     let urls = cluster.endpoints();
@@ -194,11 +195,11 @@ fn all_members_serve_leases(programs: &[PathBuf], label: &str) {
                 for url in &urls {
                     let times = renew(url, &[long, short, 999]).await.expect("answers");
                     assert_eq!(times, [300, 3, 0], "{leads} leads, round {round}, {url}");
-                    let left = time(url, long).await.expect("an answer");
+                    let left = time(url, long).await.expect("a response");
                     let answer = (left.granted_ttl, left.keys.len());
                     assert_eq!(answer, (300, 1), "{leads} leads, {url}");
                     assert!((298..=300).contains(&left.ttl), "{leads} leads, {url}: {left:?}");
-                    assert_eq!(time(url, 999).await.expect("an answer").ttl, -1);
+                    assert_eq!(time(url, 999).await.expect("a response").ttl, -1);
                 }
             }
             revoke(&urls[1], long).await.expect("the lease exists");
@@ -211,10 +212,10 @@ fn all_members_serve_leases(programs: &[PathBuf], label: &str) {
     });
 }
 
-/// etcd's next leader starts the time of all leases anew, so a lease that nobody renews may never
-/// end (issues 9395, 13294).
+/// In etcd, a new leader resets every lease to its full TTL, so an abandoned lease may never expire
+/// (etcd issues 9395, 13294).
 #[test]
-fn what_is_left_of_a_lease_survives_the_leader() {
+fn remaining_ttl_survives_leader_failure() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "lease-kill");
     let urls = cluster.endpoints();
     runtime().block_on(async {
@@ -223,26 +224,26 @@ fn what_is_left_of_a_lease_survives_the_leader() {
         grant(&urls[leads], 1, 60).await.expect("a grant");
         grant(&urls[leads], 2, 60).await.expect("a grant");
         tokio::time::sleep(Duration::from_secs(12)).await;
-        // This one has all of its time again, and no leader may think otherwise.
-        assert_eq!(renew(&urls[leads], &[2]).await.expect("an answer"), [60]);
+        // This lease has its full TTL again, which the next leader must not shorten.
+        assert_eq!(renew(&urls[leads], &[2]).await.expect("a response"), [60]);
         let renewed = Instant::now();
         cluster.kill(leads);
         let survivor = (leads + 1) % 3;
-        let left = time(&urls[survivor], 1).await.expect("the new leader answers");
+        let left = time(&urls[survivor], 1).await.expect("the new leader responds");
         let real = Duration::from_secs(60).saturating_sub(granted.elapsed()).as_secs();
-        let told = u64::try_from(left.ttl).expect("the lease lives");
-        assert!(told + 1 >= real, "{told} s are told, {real} s are left");
-        assert!(told <= 52, "{told} s are told, {real} s are left");
-        let left = time(&urls[survivor], 2).await.expect("the new leader answers");
+        let told = u64::try_from(left.ttl).expect("the lease is alive");
+        assert!(told + 1 >= real, "{told} s reported, {real} s left");
+        assert!(told <= 52, "{told} s reported, {real} s left");
+        let left = time(&urls[survivor], 2).await.expect("the new leader responds");
         let real = Duration::from_secs(60).saturating_sub(renewed.elapsed()).as_secs();
-        assert!(u64::try_from(left.ttl).expect("the lease lives") + 1 >= real, "{left:?}");
+        assert!(u64::try_from(left.ttl).expect("the lease is alive") + 1 >= real, "{left:?}");
     });
 }
 
-/// A leader that stood still for longer than a lease lives, and then ended it although another
-/// leader had renewed it (issues 12528, 15247).
+/// A leader that is paused for longer than a TTL must not, on resuming, revoke leases that a newer
+/// leader has renewed (etcd issues 12528, 15247).
 #[test]
-fn a_leader_that_stood_still_ends_no_lease_that_another_renewed() {
+fn paused_leader_does_not_revoke_renewed_leases() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "lease-stop");
     let urls = cluster.endpoints();
     runtime().block_on(async {
@@ -256,7 +257,7 @@ fn a_leader_that_stood_still_ends_no_lease_that_another_renewed() {
         let stopped = Instant::now();
         while stopped.elapsed() < Duration::from_secs(9) {
             let url = &urls[others[0]];
-            let times = renew(url, &ids).await.expect("the others find a leader");
+            let times = renew(url, &ids).await.expect("the other members elect a leader");
             assert!(times.iter().all(|ttl| *ttl == 5), "{times:?}");
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
@@ -272,10 +273,10 @@ fn a_leader_that_stood_still_ends_no_lease_that_another_renewed() {
     });
 }
 
-/// Half a million leases that end at once took ten minutes (issue 12105), and nothing else was done
-/// meanwhile (issue 9360).
+/// Mass expiry must be fast and must not block other writes. In etcd, half a million leases take
+/// ten minutes to expire (issue 12105) and stall other requests (issue 9360).
 #[test]
-fn many_leases_end_at_once_and_puts_go_on() {
+fn mass_expiry_does_not_block_puts() {
     const LEASES: i64 = 3000;
     let cluster = Cluster::start(&programs::subject_etcd(), 3, "lease-many");
     let urls = cluster.endpoints();
@@ -304,9 +305,9 @@ fn many_leases_end_at_once_and_puts_go_on() {
             let begun = Instant::now();
             put(&urls[leads], "other", 0).await.expect("a put");
             slowest = slowest.max(begun.elapsed());
-            assert!(started.elapsed() < Duration::from_secs(30), "some leases do not end");
+            assert!(started.elapsed() < Duration::from_secs(30), "some leases did not expire");
         }
-        println!("all ended after {:?}, slowest put {slowest:?}", started.elapsed());
+        println!("all expired after {:?}, slowest put {slowest:?}", started.elapsed());
         assert!(slowest < Duration::from_secs(5), "{slowest:?}");
         for url in &urls {
             assert_eq!(keys(url, "leased/").await.expect("a count").0, 1, "{url}");
@@ -314,17 +315,17 @@ fn many_leases_end_at_once_and_puts_go_on() {
     });
 }
 
-/// A call of a client that requires a leader.
+/// Wraps `message` in a request with the require-leader (`hasleader`) metadata.
 fn strict<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", "true".parse().expect("a header value"));
     request
 }
 
-/// A client that requires a leader is told at once, or soon, that there is none; every call looks
-/// at it, also a read that needs no leader.
+/// Without a leader, new require-leader RPCs fail immediately and open streams fail soon after.
+/// This applies to every RPC, including serializable reads.
 #[test]
-fn calls_that_require_a_leader_end_without_one() {
+fn require_leader_calls_fail_without_a_leader() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "lease-leader");
     let url = cluster.members[0].client_url.clone();
     runtime().block_on(async {
@@ -334,7 +335,7 @@ fn calls_that_require_a_leader_end_without_one() {
         let renewals = renewals.chain(tokio_stream::pending());
         let answers = lease.lease_keep_alive(strict(renewals)).await.expect("there is a leader");
         let mut answers = answers.into_inner();
-        assert_eq!(answers.message().await.expect("an answer").expect("an answer").ttl, 600);
+        assert_eq!(answers.message().await.expect("a response").expect("a response").ttl, 600);
         cluster.kill(1);
         cluster.kill(2);
         let end = tokio::time::timeout(SOON, answers.message()).await.expect("the leader is lost");
@@ -342,7 +343,7 @@ fn calls_that_require_a_leader_end_without_one() {
             assert_eq!(status.message(), "etcdserver: no leader");
             assert_eq!(status.code(), tonic::Code::Unavailable);
         };
-        no_leader(end.expect_err("the stream ends"));
+        no_leader(end.expect_err("the stream fails"));
         let renewals = tokio_stream::pending::<LeaseKeepAliveRequest>();
         no_leader(lease.lease_keep_alive(strict(renewals)).await.expect_err("a new stream"));
         let request = LeaseGrantRequest { ttl: 60, id: 8 };
@@ -351,6 +352,6 @@ fn calls_that_require_a_leader_end_without_one() {
             RangeRequest { key: vec![b'a'].into(), serializable: true, ..RangeRequest::default() };
         let mut kv = rpc::kv(rpc::channel(&url, CALL_TIMEOUT));
         no_leader(kv.range(strict(range.clone())).await.expect_err("a read"));
-        kv.range(range).await.expect("a read that does not require it");
+        kv.range(range).await.expect("a read that does not require a leader");
     });
 }

@@ -1,4 +1,5 @@
-//! Limits for each user or prefix: what they refuse, who may change them, what neighbours notice.
+//! Tests per-user and per-prefix limits: what they reject, who may change them, and their effect on
+//! other tenants.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,7 @@ fn start(size: usize) -> (Cluster, Vec<String>, Etcdctl) {
     (cluster, urls, ctl)
 }
 
-/// Runs requests, each with a part of its expected response.
+/// Runs script lines, and checks that each response contains the paired text.
 fn check(url: &str, lines: &[(&str, &str)]) {
     load::runtime().block_on(async {
         let mut script = Script::new(url);
@@ -38,7 +39,7 @@ fn check(url: &str, lines: &[(&str, &str)]) {
     });
 }
 
-/// Puts 100 new keys at once through each member. Returns how many were stored.
+/// Puts 100 new keys concurrently through each member, and returns how many puts succeeded.
 fn burst(urls: &[String], prefix: &str) -> usize {
     load::runtime().block_on(async {
         let mut puts = JoinSet::new();
@@ -77,7 +78,7 @@ fn limits_are_set_listed_and_removed() {
 }
 
 #[test]
-fn a_size_is_exact_on_one_member_and_survives_a_kill() {
+fn size_limit_is_exact_on_one_member_and_survives_a_kill() {
     let (mut cluster, urls, ctl) = start(1);
     ctl.ok(&["limit", "set", "prefix", "a/", "--bytes=10"]);
     ctl.ok(&["limit", "set", "prefix", "b/", "--keys=30"]);
@@ -89,7 +90,7 @@ fn a_size_is_exact_on_one_member_and_survives_a_kill() {
         &[("- put a/1 12345678", FULL), ("- put a/1 123", OK), ("- put a/1 1234567", OK)],
     );
     cluster.kill(0);
-    cluster.start_all().expect("it starts again");
+    cluster.start_all().expect("the member restarts");
     let lines = [
         ("- put a/1 12345678", FULL),
         ("- put a/1 7654321", OK),
@@ -107,7 +108,10 @@ fn all_members_enforce_a_limit_within_its_bound() {
     let (mut cluster, urls, ctl) = start(3);
     ctl.ok(&["limit", "set", "prefix", "a/", "--keys=20"]);
     for position in 0..3 {
-        cluster.server(position).wait_log("loaded limits", PATIENCE).expect("it is replicated");
+        cluster
+            .server(position)
+            .wait_log("loaded limits", PATIENCE)
+            .expect("the limit is replicated");
     }
     let stored = burst(&urls, "a/");
     assert!((20..=60).contains(&stored), "{stored}");
@@ -121,9 +125,10 @@ fn all_members_enforce_a_limit_within_its_bound() {
     assert_eq!(burst(&urls, "a/more/"), 0);
 }
 
-/// With a bandwidth of one byte, the first request leaves a debt of minutes.
+/// With a bandwidth limit of one byte per second, the first request overdraws the bucket for
+/// minutes.
 #[test]
-fn tenants_cannot_lift_their_limits_or_use_up_those_of_others() {
+fn tenants_cannot_lift_their_limits_or_consume_those_of_others() {
     let (_cluster, urls, _) = start(1);
     let setup = [
         "- user-add root x",
@@ -180,22 +185,23 @@ fn tenants_cannot_lift_their_limits_or_use_up_those_of_others() {
     assert_nothing_forbidden_reaches_the_log(&urls);
 }
 
-/// Outside all limited prefixes, forbidden writes once went through the log without any limit.
+/// Checks that unauthorized writes are rejected before they are proposed. Outside the limited
+/// prefixes, no limit would stop them from filling the Raft log.
 fn assert_nothing_forbidden_reaches_the_log(urls: &[String]) {
     let entries = || page(&urls[0]).value("etcd_server_proposals_committed_total", &[]);
     let before = entries();
     assert_eq!(burst(urls, "other/"), 0);
-    // So did nested transactions that write nothing.
+    // The same applies to nested transactions that write nothing.
     let nested = RequestOp { request: Some(Request::RequestTxn(TxnRequest::default())) };
     let compare = vec![Compare { key: "other/".into(), ..Compare::default() }];
     let txn = TxnRequest { compare, success: vec![nested], failure: Vec::new() };
-    // And those without any key, and changes of users.
+    // It also applies to transactions without any key, and to auth changes.
     let keyless = TxnRequest { compare: Vec::new(), ..txn.clone() };
     load::runtime().block_on(async {
         let mut kv = rpc::kv(rpc::channel(&urls[0], PATIENCE));
         for _ in 0..20 {
-            kv.txn(txn.clone()).await.expect_err("it has no user");
-            kv.txn(keyless.clone()).await.expect_err("it has no user");
+            kv.txn(txn.clone()).await.expect_err("the request has no user");
+            kv.txn(keyless.clone()).await.expect_err("the request has no user");
         }
     });
     let mut changes = vec![("- login bob x", OK)];
@@ -204,29 +210,31 @@ fn assert_nothing_forbidden_reaches_the_log(urls: &[String]) {
     assert!(entries() < before + 10.0);
 }
 
-/// A put that had waited for a measurement was still taken to add a key. And it waited for one
-/// only, which on a slow disk came before the first put was applied.
+/// A put that waits for a usage measurement must then check again whether it adds a key. It may
+/// also need more than one measurement: on a slow disk, the next one can precede the apply of the
+/// first put.
 #[test]
-fn puts_of_the_same_new_key_all_fit() {
+fn concurrent_puts_of_one_new_key_all_fit() {
     let (mut cluster, urls, ctl) = start(1);
     ctl.ok(&["limit", "set", "prefix", "a/", "--keys=2"]);
-    // This one waits for the first measurement.
+    // This put waits for the first usage measurement.
     ctl.ok(&["put", "a/1", "v"]);
     let _disk = HungDisk::under(cluster.server(0).pid(), Duration::from_millis(300));
     assert_eq!(put_at(&urls[0], "a/2", 100, 1).len(), 100);
 }
 
-/// The deletion of a waiter's key was refused for its rate, and the key kept all others out.
+/// The rate limit must not reject the deletion of a failed waiter's key, because that key would
+/// block all other waiters.
 #[test]
-fn no_rate_leaves_a_lock_to_a_client_that_has_gone() {
+fn rate_limit_does_not_leak_a_lock_waiter_key() {
     let (_cluster, urls, ctl) = start(1);
     load::runtime().block_on(async {
         let mut lock = rpc::lock(rpc::channel(&urls[0], PATIENCE));
         Script::new(&urls[0]).run("- lease 7").await;
-        lock.lock(LockRequest { name: "a".into(), lease: 0 }).await.expect("it is free");
+        lock.lock(LockRequest { name: "a".into(), lease: 0 }).await.expect("the lock is free");
         ctl.ok(&["limit", "set", "prefix", "a/", "--bandwidth=1"]);
         let refused = lock.lock(LockRequest { name: "a".into(), lease: 7 }).await;
-        assert!(refused.expect_err("waiting takes a read").message().contains(TOO_MANY));
+        assert!(refused.expect_err("waiting requires a read").message().contains(TOO_MANY));
     });
     let is_gone = |_| {
         std::thread::sleep(Duration::from_millis(100));
@@ -235,7 +243,7 @@ fn no_rate_leaves_a_lock_to_a_client_that_has_gone() {
     assert!((0..100).any(is_gone));
 }
 
-/// Puts at a fixed rate, whatever the responses are. Returns the times of those that succeeded.
+/// Puts at a fixed rate (open loop), and returns the latencies of the successful puts.
 fn put_at(url: &str, key: &'static str, rate: u32, seconds: u32) -> Vec<Duration> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
@@ -252,10 +260,10 @@ fn put_at(url: &str, key: &'static str, rate: u32, seconds: u32) -> Vec<Duration
     })
 }
 
-/// Prints a neighbour's p99 beside a tenant that is idle, at its limit, and at ten times its limit;
-/// with `SLOW_TESTS=1`, from five alternating rounds.
+/// Also prints a neighbor's p99 latency while the tenant is idle, at its limit, and at ten times
+/// its limit. `SLOW_TESTS=1` runs five alternating rounds.
 #[test]
-fn a_tenant_at_ten_times_its_rate_gets_only_its_rate() {
+fn overloading_tenant_gets_only_its_rate() {
     const NEIGHBOUR_RATE: u32 = 300;
     let (rate, rounds, seconds) = if programs::slow_tests() { (500, 5, 3) } else { (50, 1, 1) };
     let (_cluster, urls, ctl) = start(1);
@@ -274,9 +282,13 @@ fn a_tenant_at_ten_times_its_rate_gets_only_its_rate() {
         }
     }
     for (factor, mut times) in phases {
-        assert_eq!(times.len(), (NEIGHBOUR_RATE * rounds * seconds) as usize, "some were refused");
+        assert_eq!(
+            times.len(),
+            (NEIGHBOUR_RATE * rounds * seconds) as usize,
+            "some of the neighbor's puts were rejected"
+        );
         times.sort();
         let p99 = times[times.len() * 99 / 100];
-        println!("tenant at {factor}x its limit of {rate}/s: p99 of the neighbour's puts {p99:?}");
+        println!("tenant at {factor}x its limit of {rate}/s: p99 of the neighbor's puts {p99:?}");
     }
 }

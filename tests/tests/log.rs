@@ -1,4 +1,5 @@
-//! What a member says when the other one of two is gone and comes back, in the old log and in JSON.
+//! Tests log output in the capnslog (etcd 3.4) and JSON formats, mainly when one of two members
+//! fails and returns.
 
 use std::time::{Duration, Instant};
 
@@ -10,20 +11,20 @@ use quoin_tests::rpc;
 use quoin_tests::users::Script;
 use serde_json::Value;
 
-/// A member notices within two election timeouts; a machine that is busy takes longer.
+/// A member detects a lost peer within two election timeouts, but a busy machine takes longer.
 const SOON: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
-/// More than the log keeps for a member that is gone.
+/// More entries than the Raft log retains for an absent member, which forces a snapshot.
 const WRITES_MISSED: usize = 400;
 /// The length of `2020-10-19 20:37:26.303167`.
 const TIME_LENGTH: usize = 26;
 
 fn runtime() -> tokio::runtime::Runtime {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().expect("a runtime without special wishes")
+    builder.enable_all().build().expect("a single-threaded runtime")
 }
 
-/// A cluster of two, and which of them leads.
+/// A two-member cluster and the index of its leader.
 struct Pair {
     cluster: Cluster,
     leader: usize,
@@ -31,7 +32,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// `id_of` finds a member's ID in its log.
+    /// Starts the cluster. `id_of` extracts a member's ID from its log.
     fn start(label: &str, settings: &[(&'static str, &str)], id_of: fn(&str) -> String) -> Self {
         let mut cluster = Cluster::start_with(&programs::subject_etcd(), 2, label, settings);
         let ids = [0, 1].map(|position| id_of(&cluster.server(position).log_text()));
@@ -44,7 +45,7 @@ impl Pair {
         self.cluster.server(self.leader).log_text()
     }
 
-    /// Waits until the leader's log holds all these texts.
+    /// Waits until the leader's log contains all of `texts`.
     fn wait(&mut self, texts: &[String]) {
         for text in texts {
             let waited = self.cluster.server(self.leader).wait_log(text, SOON);
@@ -53,26 +54,26 @@ impl Pair {
     }
 }
 
-/// Returns what stands between two texts.
+/// Returns the text between the first `before` and the following `after`.
 fn between(text: &str, before: &str, after: &str) -> String {
     let (_, rest) = text.split_once(before).unwrap_or_else(|| panic!("no {before:?} in\n{text}"));
     let (found, _) = rest.split_once(after).unwrap_or_else(|| panic!("no {after:?} in\n{text}"));
     found.to_owned()
 }
 
-/// Checks that the texts stand in the log in this order.
+/// Asserts that `texts` appear in the log in this order.
 #[track_caller]
 fn assert_order(log: &str, texts: &[String]) {
     let mut rest = log;
     for text in texts {
         let (_, after) = rest.split_once(text.as_str()).unwrap_or_else(|| {
-            panic!("{text:?} is not there, or not in its place:\n{log}");
+            panic!("{text:?} is missing or out of order:\n{log}");
         });
         rest = after;
     }
 }
 
-/// Checks the form of an old line.
+/// Asserts that `line` has the capnslog format: `TIME LEVEL | package: text`.
 #[track_caller]
 fn assert_old_form(line: &str) {
     let (time, rest) = line.split_at_checked(TIME_LENGTH).unwrap_or_else(|| panic!("{line:?}"));
@@ -88,7 +89,7 @@ fn assert_old_form(line: &str) {
 }
 
 #[test]
-fn the_old_log_tells_of_a_lost_member() {
+fn capnslog_reports_a_lost_member() {
     let settings = [("logger", "capnslog"), ("log-package-levels", "etcdserver=DEBUG")];
     let id_of = |log: &str| between(log, "starting member ", " in cluster ");
     let mut pair = Pair::start("log-old", &settings, id_of);
@@ -170,10 +171,10 @@ fn the_leader_has_told_of_its_start(pair: &mut Pair, own: &str, other: &str, clu
 }
 
 #[test]
-fn the_json_log_tells_the_same() {
+fn json_log_reports_a_lost_member() {
     let id_of = |log: &str| {
         let own = log.lines().find(|line| line.contains("\"msg\":\"starting local member\""));
-        between(own.expect("a member says who it is"), "\"local-member-id\":\"", "\"")
+        between(own.expect("the member logs its ID"), "\"local-member-id\":\"", "\"")
     };
     let mut pair = Pair::start("log-json", &[], id_of);
     let (own, other) = (pair.ids[pair.leader].clone(), pair.ids[1 - pair.leader].clone());
@@ -225,23 +226,22 @@ fn the_json_log_tells_the_same() {
     }
 }
 
-/// Tools wait for lines: for the end of a compaction, which was never told, and for `request
-/// stats`, without which nobody saw a slow write or `--warning-unary-request-duration` had no
-/// effect. Each line that `etcd`'s own tests and operators' scripts look for is provoked here,
-/// where what causes it exists.
+/// etcd's own tests and operators' scripts wait for specific log lines, such as the end of a
+/// compaction, or `request stats` for a request slower than `--warning-unary-request-duration`.
+/// Triggers each such line whose cause exists in quoin.
 #[test]
-fn the_lines_that_tools_wait_for_are_there() {
+fn lines_that_tools_wait_for_are_logged() {
     let settings = [
         ("snapshot-count", "50"),
         ("snapshot-catchup-entries", "5"),
-        // Every call is slow.
+        // Make every RPC count as slow.
         ("warning-unary-request-duration", "1"),
     ];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "log-tools", &settings);
     let endpoints = cluster.endpoints();
     let position =
         (0..3).find(|&it| cluster.server(it).log_text().contains("became leader at term"));
-    let leader = position.expect("one of three leads");
+    let leader = position.expect("one member is the leader");
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &endpoints[leader..=leader]);
     let wait = |cluster: &mut Cluster, position: usize, text: &str| {
         let waited = cluster.server(position).wait_log(text, SOON);
@@ -283,16 +283,16 @@ fn the_lines_that_tools_wait_for_are_there() {
         wait(&mut cluster, follower, text);
     }
     let log = cluster.server(leader).log_text();
-    assert!(!log.contains("a secret value"), "values are nobody's business");
+    assert!(!log.contains("a secret value"), "values must not be logged");
     let slow = log.lines().find(|line| line.contains("\"request stats\"")).expect("a slow call");
     let slow: Value = serde_json::from_str(slow).unwrap_or_else(|error| panic!("{slow}: {error}"));
     assert_eq!(slow["level"], "warn");
     assert!(slow["time spent"].is_string() && slow["start time"].is_string(), "{slow}");
 }
 
-/// Tools read the log of a member line by line, and take an `error` for a failed run.
+/// Tools parse the log line by line, and treat any `error` line as a failed run.
 #[test]
-fn a_clean_life_is_told_in_json_without_an_error() {
+fn clean_run_logs_only_json_and_no_errors() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "log-clean");
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
     ctl.ok(&["put", "key", "value"]);
@@ -310,13 +310,13 @@ fn a_clean_life_is_told_in_json_without_an_error() {
         }
         let level = parsed["level"].as_str().unwrap_or_default();
         assert!(["debug", "info", "warn"].contains(&level), "{line}");
-        assert!(!line.contains('\u{1b}'), "no colour: {line}");
+        assert!(!line.contains('\u{1b}'), "unexpected color code: {line}");
     }
     assert!(log.contains("\"msg\":\"closed etcd server\""), "{log}");
 }
 
 #[test]
-fn root_changes_the_level_of_a_running_member() {
+fn root_changes_the_log_level_at_runtime() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "level");
     let url = cluster.endpoints().remove(0);
     let set = |token: &str, level: &str| {
@@ -324,7 +324,7 @@ fn root_changes_the_level_of_a_running_member() {
         curl.args(["-s", "-m", "20", "-o", "/dev/null", "-w", "%{http_code}", "-X", "PUT"]);
         curl.args(["-H", &format!("Authorization:{token}"), &format!("{url}/config/local/log")]);
         curl.args(["-d", &format!(r#"{{"Level":"{level}"}}"#)]);
-        String::from_utf8(curl.output().expect("this machine has curl").stdout).expect("a status")
+        String::from_utf8(curl.output().expect("curl is installed").stdout).expect("a status")
     };
     runtime().block_on(async {
         let mut script = Script::new(&url);

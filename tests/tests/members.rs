@@ -1,5 +1,5 @@
-//! Clusters that grow, shrink and change while clients write: `etcdctl member`, and members that
-//! join with `--initial-cluster-state=existing`.
+//! Tests membership changes while clients write: `etcdctl member`, and joining with
+//! `--initial-cluster-state=existing`.
 
 use std::slice::from_ref;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,20 +17,20 @@ use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{programs, rpc};
 
-/// How long something that happens by itself may take on a busy machine.
+/// Timeout for background effects, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(200);
-/// What one try of the writer may take; a cluster that waits for a member answers nothing.
+/// Timeout for one write attempt. A cluster that is waiting for a new member does not respond.
 const TRY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a command that must fail with this text.
+/// Runs an `etcdctl` command that must fail with `text` on stderr.
 #[track_caller]
 fn refused(ctl: &Etcdctl, args: &[&str], text: &str) {
     let outcome = ctl.run(args);
     assert!(outcome.code != 0 && outcome.stderr.contains(text), "{args:?}: {outcome:?}");
 }
 
-/// Writes one key after the other to whichever member answers.
+/// Background thread that writes sequential keys, and switches to the next member after an error.
 struct Writer {
     urls: Arc<Mutex<Vec<String>>>,
     stopped: Arc<AtomicBool>,
@@ -60,7 +60,7 @@ impl Writer {
         Self { urls, stopped, thread }
     }
 
-    /// Ends it. Returns how many keys were acknowledged.
+    /// Stops the writer, and returns the number of acknowledged keys.
     fn stop(self) -> usize {
         self.stopped.store(true, Ordering::Relaxed);
         self.thread.join().expect("the writer does not panic")
@@ -68,7 +68,7 @@ impl Writer {
 }
 
 #[test]
-fn a_cluster_grows_and_shrinks() {
+fn cluster_grows_and_shrinks() {
     let program = programs::subject_etcd();
     let mut cluster = Growing::found(&program, &[]);
     let writer = Writer::start(cluster.urls());
@@ -83,7 +83,7 @@ fn a_cluster_grows_and_shrinks() {
     let follower = (leader + 1) % 3;
     cluster.shrink(follower, leader);
     *writer.urls.lock().unwrap() = cluster.urls();
-    // A leader that is asked to remove itself.
+    // Ask the leader to remove itself.
     let leader = cluster.leader();
     cluster.shrink(leader, leader);
     *writer.urls.lock().unwrap() = cluster.urls();
@@ -96,7 +96,7 @@ fn a_cluster_grows_and_shrinks() {
 }
 
 #[test]
-fn a_learner_is_promoted_without_a_command() {
+fn learner_is_promoted_automatically() {
     let program = programs::subject_etcd();
     let mut cluster = Growing::found(&program, &[("auto-promote", "true")]);
     cluster.grow(&program, "m2", &["--learner"]);
@@ -106,7 +106,7 @@ fn a_learner_is_promoted_without_a_command() {
 }
 
 #[test]
-fn a_learner_is_added_changed_and_promoted() {
+fn learner_is_added_updated_and_promoted() {
     let program = programs::subject_etcd();
     let mut cluster = Growing::found(&program, &[]);
     let ctl = cluster.ctl(0);
@@ -123,14 +123,14 @@ fn a_learner_is_added_changed_and_promoted() {
     assert!(list.contains(&elsewhere) && list.contains(", true"), "{list}");
     when_possible(&ctl, &["member", "promote", &id]);
     refused(&ctl, &["member", "promote", &id], "can only promote a learner member");
-    // It votes now, and serves what a learner does not.
+    // As a voter, the member serves writes, which a learner rejects.
     when_possible(&cluster.ctl(1), &["put", "from", "the second"]);
     let list = ctl.ok(&["member", "list"]);
     assert!(list.contains(", started, m2, ") && !list.contains(", true"), "{list}");
 }
 
 #[test]
-fn what_a_cluster_may_not_survive_is_refused() {
+fn strict_reconfig_check_rejects_unsafe_changes() {
     const FEW: &str = "re-configuration failed due to not enough started members";
     for is_strict in [true, false] {
         let strict = ("strict-reconfig-check", if is_strict { "true" } else { "false" });
@@ -141,20 +141,20 @@ fn what_a_cluster_may_not_survive_is_refused() {
         ctl.ok(&["member", "add", "m2", "--peer-urls=http://127.0.0.1:1"]);
         let third =
             ["--command-timeout=1s", "member", "add", "m3", "--peer-urls=http://127.0.0.1:2"];
-        // Without the rule it waits for a majority that cannot be there.
+        // Without the check, the request waits for a quorum that cannot form.
         refused(&ctl, &third, if is_strict { FEW } else { "context deadline exceeded" });
     }
 }
 
-/// It ends instead of founding a cluster of its own.
+/// The member must exit rather than bootstrap a cluster of its own.
 #[test]
-fn a_member_that_was_not_added_cannot_join() {
+fn member_that_was_not_added_cannot_join() {
     let program = programs::subject_etcd();
     let cluster = Growing::found(&program, &[]);
     let mut member = Member::alone(cluster.dir(), "m2");
     member.settings.push(("initial-cluster-state", "existing".to_owned()));
     let error = Server::start(&member.launch(&program, cluster.dir()));
-    let error = error.expect_err("it knows nobody");
+    let error = error.expect_err("the member knows no peer");
     assert!(
         error.contains("could not retrieve cluster information from the given URLs"),
         "{error}"
@@ -162,15 +162,14 @@ fn a_member_that_was_not_added_cannot_join() {
     let founder = &cluster.members[0].0.initial_cluster;
     member.initial_cluster = format!("{founder},{}", member.initial_cluster);
     let error = Server::start(&member.launch(&program, cluster.dir()));
-    let error = error.expect_err("nobody knows it");
+    let error = error.expect_err("the cluster does not know the member");
     assert!(error.contains("member count is unequal"), "{error}");
 }
 
-/// A member of either program takes in one of the other, and passes on what only the leader can do.
-/// Two of three members are lost: what the third has is kept, also if an etcd wrote it, and the
-/// cluster can grow again.
+/// After two of three members are lost, `--force-new-cluster` keeps the survivor's data, even if
+/// etcd wrote it, and the cluster can grow again.
 #[test]
-fn a_member_goes_on_without_the_others() {
+fn force_new_cluster_keeps_data_and_can_grow() {
     for program in [programs::subject_etcd(), programs::reference_etcd()] {
         let mut cluster = Cluster::start(&program, 3, "alone");
         let mut member = cluster.members[0].clone();
@@ -199,9 +198,9 @@ fn a_member_goes_on_without_the_others() {
     }
 }
 
-/// Also with a member of etcd, whose hashes must be the same.
+/// The cluster includes an etcd member, whose hashes must match quoin's.
 #[test]
-fn members_compare_their_data() {
+fn corruption_checks_pass_in_a_mixed_cluster() {
     let subject = programs::subject_etcd();
     let all = [subject.clone(), subject, programs::reference_etcd()];
     let mut cluster = Cluster::prepare_mixed(&all, "compare");
@@ -224,7 +223,7 @@ fn members_compare_their_data() {
     let leader = loop {
         match runtime().block_on(leader_known_to(&urls, 0)) {
             Some(2) => {
-                // Ours are to lead: only they have been told to compare.
+                // A quoin member must lead, because only they have the checks enabled.
                 let id = ctl.ok(&["member", "list"]);
                 let id = id.lines().find(|line| line.contains(&cluster.members[0].peer_url));
                 let id = id.and_then(|line| line.split(',').next()).expect("the member");
@@ -247,9 +246,9 @@ fn members_compare_their_data() {
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
 }
 
-/// A downgrade lowers the version of the cluster until it is cancelled.
+/// A downgrade lowers the cluster version until it is canceled.
 #[test]
-fn a_cluster_goes_to_an_older_version_and_back() {
+fn downgrade_is_validated_enabled_and_canceled() {
     use DowngradeAction::{Cancel, Enable, Validate};
     const WRONG: &str = "etcdserver: wrong downgrade target version format";
     const INVALID: &str = "etcdserver: invalid downgrade target version";
@@ -269,7 +268,7 @@ fn a_cluster_goes_to_an_older_version_and_back() {
         runtime().block_on(async {
             let mut member = rpc::maintenance(rpc::channel(&urls[position], PATIENCE));
             let status = member.status(StatusRequest {}).await.expect("a status").into_inner();
-            let info = status.downgrade_info.expect("it is always there");
+            let info = status.downgrade_info.expect("the status always has downgrade info");
             (status.storage_version, info.target_version)
         })
     };
@@ -277,7 +276,7 @@ fn a_cluster_goes_to_an_older_version_and_back() {
         let deadline = Instant::now() + PATIENCE;
         let expected = (version.to_owned(), target.to_owned());
         while status(position) != expected {
-            assert!(Instant::now() < deadline, "{:?} and not {expected:?}", status(position));
+            assert!(Instant::now() < deadline, "got {:?}, expected {expected:?}", status(position));
             std::thread::sleep(PAUSE);
         }
     };
@@ -286,7 +285,7 @@ fn a_cluster_goes_to_an_older_version_and_back() {
     assert_eq!(downgrade(0, Validate, "3.5"), Err(INVALID.to_owned()));
     assert_eq!(downgrade(0, Validate, "3.6"), Ok("3.7".to_owned()));
     assert_eq!(downgrade(1, Enable, "3.6.0"), Ok("3.7".to_owned()));
-    // The version may be the lower one already, and then the target is wrong.
+    // The cluster version may already be lowered, which makes the target invalid.
     assert!(downgrade(2, Enable, "3.6").is_err_and(|text| text == AGAIN || text == INVALID));
     for position in 0..3 {
         reaches(position, "3.6.0", "3.6.0");
@@ -295,15 +294,16 @@ fn a_cluster_goes_to_an_older_version_and_back() {
     }
     assert_eq!(downgrade(2, Cancel, ""), Ok("3.6".to_owned()));
     (0..3).for_each(|position| reaches(position, "3.7.0", ""));
-    // Nothing is to be cancelled any more, of which nobody is told.
+    // Canceling when no downgrade is in progress succeeds silently.
     assert_eq!(downgrade(0, Cancel, ""), Ok("3.7".to_owned()));
 }
 
+/// Each implementation admits members of the other, and followers forward leader-only requests.
 #[test]
-fn members_of_etcd_and_ours_join_each_other() {
+fn etcd_and_quoin_members_join_each_other() {
     let (etcd, ours) = (programs::reference_etcd(), programs::subject_etcd());
     let mut pairs = vec![(&etcd, &ours)];
-    // An older one cannot work in a cluster that we have founded.
+    // An older etcd cannot join a cluster that quoin bootstrapped.
     if programs::etcd_version(&etcd) >= programs::etcd_version(&ours) {
         pairs.push((&ours, &etcd));
     }

@@ -1,4 +1,4 @@
-//! `/metrics`: the page of a member beside that of etcd, and what it says after known traffic.
+//! Tests `/metrics`: compares the families with etcd's, and checks the values after known traffic.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -25,15 +25,15 @@ use quoin_tests::watch::WatchStream;
 use tokio::runtime::Runtime;
 use tonic::codegen::{Bytes, tokio_stream};
 
-/// A client gives up on an answer after this long.
+/// Client-side timeout for each RPC.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// What happens by itself has happened after this long, also on a busy machine.
+/// Timeout for background effects, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
-/// The etcd whose families the table has.
+/// The etcd version whose metric families `COUNTERS`, `GAUGES` and `HISTOGRAMS` list.
 const OF_THE_TABLE: Version = Version { major: 3, minor: 7 };
 
-/// What alerts and dashboards of etcd read, with the labels they read it by.
+/// The metrics that etcd's alerts and dashboards use, with their label names.
 const READ_BY_ALERTS: &[(&str, &[&str])] = &[
     ("etcd_server_has_leader", &[]),
     ("etcd_server_leader_changes_seen_total", &[]),
@@ -53,7 +53,7 @@ const READ_BY_ALERTS: &[(&str, &[&str])] = &[
     ("grpc_server_handling_seconds", &["grpc_method", "grpc_service", "grpc_type"]),
     ("process_resident_memory_bytes", &[]),
 ];
-/// The same of a member with peers.
+/// Like `READ_BY_ALERTS`, for metrics that exist only on a member with peers.
 const READ_OF_PEERS: &[(&str, &[&str])] = &[
     ("etcd_network_peer_sent_bytes_total", &["To"]),
     ("etcd_network_peer_received_bytes_total", &["From"]),
@@ -65,7 +65,7 @@ const READ_OF_PEERS: &[(&str, &[&str])] = &[
 
 fn runtime() -> Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread")
+    runtime.expect("a single-threaded runtime")
 }
 
 fn alone(program: &Path, label: &str, settings: &[(&'static str, &str)]) -> (Cluster, String) {
@@ -74,7 +74,7 @@ fn alone(program: &Path, label: &str, settings: &[(&'static str, &str)]) -> (Clu
     (cluster, url)
 }
 
-/// Looks at the page until it shows what is expected.
+/// Polls `/metrics` until `is_there` returns true, and returns that page.
 #[track_caller]
 fn wait_for(url: &str, what: &str, is_there: impl Fn(&Page) -> bool) -> Page {
     let deadline = Instant::now() + PATIENCE;
@@ -103,7 +103,7 @@ fn check_read(page: &Page, wanted: &[(&str, &[&str])]) {
 }
 
 #[test]
-fn families_are_those_of_etcd() {
+fn metric_families_match_etcd() {
     let reference = programs::reference_etcd();
     let settings = [("metrics", "extensive")];
     let (_subject, url) = alone(&programs::subject_etcd(), "metrics-subject", &settings);
@@ -123,7 +123,7 @@ fn families_are_those_of_etcd() {
         let Some(theirs) = original.families.get(name) else { continue };
         assert_eq!(family.kind, theirs.kind, "{name}");
         assert_eq!(family.bounds(), theirs.bounds(), "{name}");
-        // Some families have samples only after something happened.
+        // Some families have no samples until their first event.
         let (labels, known) = (family.label_names(), theirs.label_names());
         assert!(labels.is_empty() || known.is_empty() || labels == known, "{name}: {labels:?}");
     }
@@ -132,14 +132,14 @@ fn families_are_those_of_etcd() {
         handled.iter().map(|(_, labels, _)| labels.clone()).collect()
     };
     let missing: Vec<_> = methods(&original).difference(&methods(&ours)).cloned().collect();
-    assert!(missing.is_empty(), "methods and codes from the start: {missing:?}");
+    assert!(missing.is_empty(), "methods and codes missing at startup: {missing:?}");
 }
 
 #[test]
-fn members_of_a_cluster_tell_of_their_peers() {
+fn members_report_peer_metrics() {
     let cluster = Cluster::start(&programs::subject_etcd(), 3, "metrics-cluster");
     let urls = cluster.endpoints();
-    // The first probe of a peer comes after a few seconds.
+    // The first peer probe runs after a few seconds.
     let pages: Vec<Page> = urls
         .iter()
         .map(|url| {
@@ -187,7 +187,7 @@ fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: bytes(key), value: bytes(value), ..PutRequest::default() }
 }
 
-/// A transaction that compares a key with a version, and then puts or reads.
+/// Builds a transaction that puts two keys if `a1` has this version, and otherwise reads `a1`.
 fn txn(version: i64) -> TxnRequest {
     let compare = Compare {
         result: CompareResult::Equal.into(),
@@ -208,12 +208,13 @@ fn txn(version: i64) -> TxnRequest {
     }
 }
 
-/// What the traffic below adds, whoever serves it: a name, labels, and how much more there is.
+/// The expected increase of a metric after `traffic`, in both etcd and quoin: (name, labels,
+/// delta).
 type Added = (&'static str, &'static [(&'static str, &'static str)], f64);
 const ADDED: &[Added] = &[
     ("etcd_mvcc_put_total", &[], 14.0),
     ("etcd_mvcc_delete_total", &[], 2.0),
-    // The put and the deletion that want the value before, and the transaction with two puts.
+    // The put and the delete with `prev_kv`, and the transaction with two puts.
     ("etcd_mvcc_txn_total", &[], 3.0),
     ("etcd_debugging_mvcc_keys_total", &[], 10.0),
     ("etcd_debugging_mvcc_events_total", &[], EVENTS as f64),
@@ -222,7 +223,7 @@ const ADDED: &[Added] = &[
     ("etcd_debugging_mvcc_watcher_total", &[], 1.0),
     ("etcd_debugging_mvcc_slow_watcher_total", &[], 0.0),
     ("etcd_debugging_mvcc_current_revision", &[], 15.0),
-    // From none, which is -1, to 5.
+    // From -1 (never compacted) to 5.
     ("etcd_debugging_mvcc_compact_revision", &[], 6.0),
     ("etcd_debugging_lease_granted_total", &[], 1.0),
     ("etcd_debugging_lease_renewed_total", &[], 2.0),
@@ -243,7 +244,7 @@ const ADDED: &[Added] = &[
     ("etcd_server_client_requests_total", &[("type", "stream")], 2.0),
     ("etcd_server_client_requests_total", &[("type", "unary")], 23.0),
 ];
-/// What etcd counts since 3.7.
+/// Expected increases of the metrics that etcd has since 3.7.
 const ADDED_SINCE_3_7: &[Added] = &[
     ("etcd_debugging_mvcc_total_put_size_in_bytes", &[], 69.0),
     ("etcd_server_request_duration_seconds_count", &[("type", "Put")], 12.0),
@@ -253,12 +254,13 @@ const ADDED_SINCE_3_7: &[Added] = &[
     ("etcd_server_apply_duration_seconds_count", &[("op", "Txn"), ("success", "true")], 2.0),
     ("etcd_server_range_duration_seconds_count", &[("success", "true")], 4.0),
 ];
-/// Reads of the traffic: five ranges and one in a transaction, two comparisons, two values before.
+/// The reads in `traffic`: five ranges, one range in a transaction, two comparisons and two
+/// `prev_kv` lookups.
 const RANGES: f64 = 10.0;
-/// Events of the traffic that its watcher wants.
+/// The number of events that the watcher in `traffic` receives.
 const EVENTS: usize = 14;
 
-/// Requests of every kind, in known numbers. Returns the watch stream, which stays open.
+/// Sends a known number of requests of every kind. Returns the watch stream, to keep it open.
 async fn traffic(url: &str) -> WatchStream {
     let (key, end) = (bytes("a"), bytes("b"));
     let create = WatchCreateRequest { key, range_end: end, ..WatchCreateRequest::default() };
@@ -269,14 +271,14 @@ async fn traffic(url: &str) -> WatchStream {
         kv.put(put(&format!("a{number}"), "val")).await.expect("a put");
     }
     let previous = PutRequest { prev_kv: true, ..put("a1", "new") };
-    kv.put(previous).await.expect("a put that wants the value before");
+    kv.put(previous).await.expect("a put with prev_kv");
     for limit in 0..4 {
         let (key, range_end) = (bytes("a"), bytes("b"));
         let range = RangeRequest { key, range_end, limit, ..RangeRequest::default() };
         kv.range(range).await.expect("a range");
     }
     let future = RangeRequest { key: bytes("a"), revision: 1000, ..RangeRequest::default() };
-    kv.range(future).await.expect_err("a range in the future");
+    kv.range(future).await.expect_err("a range at a future revision");
     kv.txn(txn(2)).await.expect("a transaction that puts");
     kv.txn(txn(7)).await.expect("a transaction that reads");
     let delete = DeleteRangeRequest { key: bytes("a2"), prev_kv: true, ..Default::default() };
@@ -288,21 +290,21 @@ async fn traffic(url: &str) -> WatchStream {
     let mut renewals = renewals.into_inner();
     while renewals.message().await.expect("a renewal").is_some() {}
     kv.put(PutRequest { lease: 7, ..put("a3", "leased") }).await.expect("a put with a lease");
-    lease.lease_revoke(LeaseRevokeRequest { id: 7 }).await.expect("the end of the lease");
+    lease.lease_revoke(LeaseRevokeRequest { id: 7 }).await.expect("a revoke");
     let compaction = CompactionRequest { revision: 5, physical: true };
     kv.compact(compaction).await.expect("a compaction");
     let mut events = 0;
     while events < EVENTS {
         let response = watch.next(PATIENCE).await.expect("an open stream");
-        events += response.expect("all events come").events.len();
+        events += response.expect("all events arrive").events.len();
     }
     watch
 }
 
-/// Checks what the traffic adds to the page of a member.
+/// Starts `program`, runs `traffic`, and checks by how much each metric increased.
 fn check_added(program: &Path, label: &str, (ranges, since_3_7): (f64, bool)) {
     let (_cluster, url) = alone(program, label, &[]);
-    // The name and the version of a member come through the log, some time after its start.
+    // A member publishes its name and version through Raft, some time after startup.
     let version = |page: &Page| page.families.contains_key("etcd_cluster_version");
     let before = wait_for(&url, "a cluster version", version);
     let runtime = runtime();
@@ -313,11 +315,11 @@ fn check_added(program: &Path, label: &str, (ranges, since_3_7): (f64, bool)) {
         let sum = |page: &Page, name, labels| page.values(name, labels).iter().sum::<f64>();
         let added = ADDED.iter().chain(more).chain([&ranges]).map(|(name, labels, wanted)| {
             let added = sum(after, name, labels) - sum(&before, name, labels);
-            (added != *wanted).then(|| format!("{name}{labels:?}: {added} and not {wanted}"))
+            (added != *wanted).then(|| format!("{name}{labels:?}: got {added}, expected {wanted}"))
         });
         added.flatten().collect()
     };
-    // Calls are counted as handled a moment after their clients have the answer.
+    // An RPC is counted as handled shortly after the client receives the response.
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         let wrong = wrong(&page(&url));
@@ -330,21 +332,21 @@ fn check_added(program: &Path, label: &str, (ranges, since_3_7): (f64, bool)) {
 }
 
 #[test]
-fn counters_say_exactly_what_was_done() {
+fn counters_match_known_traffic() {
     check_added(&programs::subject_etcd(), "metrics-counts", (RANGES, true));
 }
 
 #[test]
-fn etcd_counts_the_same() {
+fn etcd_counters_match_known_traffic() {
     let reference = programs::reference_etcd();
     let since_3_7 = programs::etcd_version(&reference) >= OF_THE_TABLE;
-    // etcd reads its revision as a range when it compacts.
+    // etcd counts one more range, with which compaction reads the current revision.
     check_added(&reference, "metrics-counts-reference", (RANGES + 1.0, since_3_7));
 }
 
-/// What the log held at the start was counted by another process.
+/// Entries replayed at startup were already counted by the previous process.
 #[test]
-fn a_start_counts_nothing_again() {
+fn restart_does_not_recount_replayed_entries() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "metrics-restart");
     let url = cluster.endpoints().remove(0);
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
@@ -358,7 +360,7 @@ fn a_start_counts_nothing_again() {
 }
 
 #[test]
-fn warnings_of_the_quota_come_and_go() {
+fn quota_warnings_are_raised_and_cleared() {
     let settings = [("quota-backend-bytes", "1000000")];
     let (mut cluster, url) = alone(&programs::subject_etcd(), "metrics-quota", &settings);
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
@@ -373,12 +375,12 @@ fn warnings_of_the_quota_come_and_go() {
         seen.insert(warnings(&page(&url)).iter().sum::<f64>() as u32);
     }
     assert_eq!(seen, BTreeSet::from([0, 1, 2]));
-    // A value that still fits, with which the store is almost full.
+    // This value still fits, but leaves the store almost full.
     ctl.ok(&["put", "key", &"v".repeat(60_000)]);
     let full = page(&url);
     assert_eq!(warnings(&full), [1.0; 3]);
     assert_eq!(full.value("etcd_server_quota_backend_bytes", &[]), 1_000_000.0);
-    // Nothing is written any more, and the log says it all the same.
+    // The warning must be logged even though no further write follows.
     let said = "\"percent-used\":95";
     cluster.server(0).wait_log(said, PATIENCE).expect("a warning");
     ctl.ok(&["put", "key", "small"]);
@@ -390,7 +392,7 @@ fn warnings_of_the_quota_come_and_go() {
     assert_eq!(page.value(compactions, &[]), 1.0);
 }
 
-/// A member that was away for too long is sent the state of the leader.
+/// The leader sends a snapshot to a member that has fallen too far behind.
 #[test]
 fn snapshots_between_members_are_counted() {
     let settings = [("snapshot-count", "50"), ("snapshot-catchup-entries", "5")];
@@ -413,7 +415,7 @@ fn snapshots_between_members_are_counted() {
         page.values(taken, &[]).iter().sum::<f64>() > 0.0
     });
     let sent = "etcd_network_snapshot_send_success";
-    let sender = wait_for(&urls[leader], "the end of sending it", |page| {
+    let sender = wait_for(&urls[leader], "the snapshot send to complete", |page| {
         page.values(sent, &[]).iter().sum::<f64>() > 0.0
     });
     let sum = |page: &Page, name| page.values(name, &[]).iter().sum::<f64>();
@@ -438,7 +440,7 @@ fn snapshots_between_members_are_counted() {
 }
 
 #[test]
-fn an_alarm_is_shown_while_it_is_raised() {
+fn alarm_gauge_is_set_while_the_alarm_is_raised() {
     let (cluster, url) = alone(&programs::subject_etcd(), "metrics-alarm", &[]);
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
     let alarm = |kind| page(&url).value("etcd_debugging_server_alarms", &[("alarm_type", kind)]);
@@ -455,9 +457,10 @@ fn an_alarm_is_shown_while_it_is_raised() {
     assert_eq!(alarm("NOSPACE"), 0.0);
 }
 
-/// The check reads the memory of the member before and after from its page.
+/// `etcdctl check datascale` reads the member's memory use from `/metrics`, before and after its
+/// load.
 #[test]
-fn the_check_of_the_datascale_reads_the_memory() {
+fn check_datascale_reads_memory_from_metrics() {
     for program in [programs::subject_etcdctl(), programs::reference_etcdctl()] {
         let (cluster, url) = alone(&programs::subject_etcd(), "metrics-datascale", &[]);
         let ctl = Etcdctl::new(&program, &cluster.endpoints());
@@ -468,7 +471,7 @@ fn the_check_of_the_datascale_reads_the_memory() {
     }
 }
 
-/// A member with listeners for metrics at these URLs, not started.
+/// Returns an unstarted member with `--listen-metrics-urls` set to `urls`, and the server binary.
 fn with_listeners(dir: &Path, urls: &str) -> (Member, PathBuf) {
     let mut member = Member::alone(dir, "m1");
     member.settings.push(("listen-metrics-urls", urls.to_owned()));
@@ -476,7 +479,7 @@ fn with_listeners(dir: &Path, urls: &str) -> (Member, PathBuf) {
 }
 
 #[test]
-fn listeners_for_metrics_serve_them_and_the_health() {
+fn metrics_listeners_serve_metrics_and_health() {
     let dir = TempDir::new("metrics-listeners");
     let urls = [0, 1].map(|_| format!("http://127.0.0.1:{}", free_port()));
     let (member, program) = with_listeners(dir.path(), &urls.join(","));
@@ -490,7 +493,7 @@ fn listeners_for_metrics_serve_them_and_the_health() {
     }
     let healthy = page(&member.client_url).value("etcd_server_health_success", &[]);
     assert_eq!(healthy, 2.0);
-    // Without the option nobody measures how long handlers take.
+    // Handler latency is measured only with `--metrics=extensive`.
     let page = page(&urls[0]);
     assert!(!page.families.contains_key("grpc_server_handling_seconds"));
     let served = page.value("promhttp_metric_handler_requests_total", &[("code", "200")]);
@@ -499,7 +502,7 @@ fn listeners_for_metrics_serve_them_and_the_health() {
 }
 
 #[test]
-fn a_secure_listener_needs_a_certificate() {
+fn https_metrics_listener_requires_a_certificate() {
     let dir = TempDir::new("metrics-secure");
     let url = format!("https://127.0.0.1:{}", free_port());
     let (member, program) = with_listeners(dir.path(), &url);

@@ -1,4 +1,5 @@
-//! `etcdctl make-mirror` between a member and a real etcd, checked by `etcdctl diff --dest`.
+//! Tests `etcdctl make-mirror` from quoin to etcd, and verifies the copy with `etcdctl diff
+//! --dest`.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,8 @@ use quoin_tests::ctl::{COMMAND_TIMEOUT, Etcdctl};
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdctl};
 use quoin_tests::server::{Launch, Server};
 
-/// One key of data in each transaction, so that revisions are split.
+/// Flags for a resumable mirror. Each transaction has space for only one data key, so multi-key
+/// revisions are split.
 const RESUMING: &[&str] = &["--prefix=m/", "--resume-key=position", "--max-txn-ops=2"];
 
 struct Pair {
@@ -17,7 +19,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// The source has the keys `m/0` to `m/9`, and revision 11.
+    /// Starts both clusters. The source holds the keys `m/0` to `m/9`, at revision 11.
     fn start() -> Self {
         let settings = [("watch-progress-notify-interval", "200000000")];
         let clusters = [
@@ -51,7 +53,7 @@ impl Pair {
 fn wait(is_done: impl Fn() -> bool) {
     let began = Instant::now();
     while !is_done() {
-        assert!(began.elapsed() < COMMAND_TIMEOUT, "the mirror does not get there");
+        assert!(began.elapsed() < COMMAND_TIMEOUT, "timed out waiting for the mirror");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -63,7 +65,7 @@ fn fails(mut mirror: Server, text: &str) {
 }
 
 #[test]
-fn a_plain_mirror_writes_only_the_keys() {
+fn plain_mirror_writes_only_the_keys() {
     let pair = Pair::start();
     let _mirror = pair.mirror(&[]);
     wait(|| pair.diff().is_empty());
@@ -73,7 +75,7 @@ fn a_plain_mirror_writes_only_the_keys() {
 }
 
 #[test]
-fn a_mirror_continues_in_its_first_copy_and_after_a_kill() {
+fn mirror_resumes_during_the_initial_copy_and_after_a_kill() {
     let pair = Pair::start();
     pair.source.ok(&["put", "m/5", &"x".repeat(5000)]);
     fails(pair.mirror(&[RESUMING, &["--max-request-bytes=4000"]].concat()), "larger than max");
@@ -83,7 +85,7 @@ fn a_mirror_continues_in_its_first_copy_and_after_a_kill() {
     wait(|| pair.position().ends_with("watch 14"));
     assert_eq!(pair.diff(), "");
 
-    // Compaction does not overtake a mirror whose prefix is quiet.
+    // The saved position advances even when the prefix is idle, so compaction does not overtake it.
     pair.source.ok(&["put", "other", "1"]);
     pair.source.ok(&["put", "other", "2"]);
     wait(|| pair.position().ends_with("watch 16"));
@@ -100,7 +102,7 @@ fn a_mirror_continues_in_its_first_copy_and_after_a_kill() {
 }
 
 #[test]
-fn a_position_that_cannot_be_trusted_is_refused() {
+fn untrusted_resume_position_is_rejected() {
     let pair = Pair::start();
     let mirror = pair.mirror(RESUMING);
     wait(|| pair.position().ends_with("watch 12"));
@@ -113,7 +115,7 @@ fn a_position_that_cannot_be_trusted_is_refused() {
     pair.target.ok(&["put", "position", &position]);
     fails(pair.mirror(&[RESUMING, &["--dest-prefix=n/"]].concat()), "does not belong to");
     pair.source.ok(&["del", "m/1"]);
-    // At the very revision of the first deletion, which etcd 3.4 then leaves out of a watch.
+    // Compact at exactly the revision of the first delete, which etcd 3.4 then omits from a watch.
     pair.source.ok(&["compaction", "12"]);
     fails(pair.mirror(RESUMING), "has compacted");
     assert_eq!(pair.diff(), "+ m/0\n+ m/1\n");

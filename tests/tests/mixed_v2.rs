@@ -1,6 +1,7 @@
-//! Clusters of ours and of an etcd that has the v2 API too: moved one member after the other and
-//! back, under load, with keys of both APIs. And clusters with an etcd that cannot apply v2
-//! requests.
+//! Tests mixed clusters of quoin and etcd.
+//!
+//! With an etcd that has the v2 API, members migrate to quoin and back one at a time, under v2 and
+//! v3 load. Other tests use an etcd that cannot apply v2 requests.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -24,27 +25,27 @@ use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 use serde_json::Value;
 
-/// What one try of a writer may take; a member that is being replaced does not answer.
+/// Timeout for one write attempt. A member that is being replaced does not respond.
 const TRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Random requests under each leader.
+/// Number of random requests sent under each leader.
 const RANDOM_REQUESTS: usize = 400;
-/// Between two writes of a writer.
+/// Pause between a writer's writes.
 const WRITE_PAUSE: Duration = Duration::from_millis(5);
-/// Entries after which a member writes a snapshot: a few times in a test.
+/// `--snapshot-count`, low enough that each member takes a few snapshots per test.
 const SNAPSHOT_COUNT: &str = "300";
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread").block_on(future)
+    runtime.expect("a single-threaded runtime").block_on(future)
 }
 
-/// One request on a connection of its own: the status and the body.
+/// Sends one request on a new connection, and returns the status and the body.
 fn http(method: &str, url: &str, path: &str, form: &str) -> std::io::Result<(u16, String)> {
     let host = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(host)?;
     stream.set_read_timeout(Some(TRY_TIMEOUT))?;
     let length = form.len();
-    // This version of HTTP has no chunks.
+    // HTTP/1.0 avoids chunked responses.
     let request = format!(
         "{method} {path} HTTP/1.0\r\nHost: {host}\r\n\
          Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {length}\r\n\r\n{form}"
@@ -57,7 +58,7 @@ fn http(method: &str, url: &str, path: &str, form: &str) -> std::io::Result<(u16
         let status = head.split(' ').nth(1)?.parse().ok()?;
         Some((status, body.to_owned()))
     });
-    parts.ok_or_else(|| std::io::Error::other(format!("no answer but {answer:?}")))
+    parts.ok_or_else(|| std::io::Error::other(format!("malformed response {answer:?}")))
 }
 
 fn get(url: &str, path: &str) -> Value {
@@ -72,20 +73,20 @@ fn change(method: &str, url: &str, path: &str, form: &str) {
     assert!(status == 200 || status == 201, "{method} {path}: {status} {body}");
 }
 
-/// The members of a cluster, each of which runs one of the two programs.
+/// A cluster in which each member runs either quoin or etcd.
 struct Mixed {
     members: Vec<Member>,
     servers: Vec<Option<Server>>,
-    // Last, so that the processes end before their files go.
+    // Declared last, so that the processes exit before their files are deleted.
     dir: TempDir,
 }
 
-/// Everything that a member has to agree on with the others.
+/// The state that must be identical on all members.
 #[derive(Clone, Debug, PartialEq)]
 struct State {
     hash: u32,
     revision: i64,
-    /// Keys of the v2 API, hidden ones, users and roles.
+    /// The v2 keys (including hidden ones), users and roles.
     v2: Vec<Value>,
 }
 
@@ -113,7 +114,7 @@ impl Mixed {
     }
 
     fn wait_ready(&mut self, member: usize) {
-        let server = self.servers[member].as_mut().expect("it was started");
+        let server = self.servers[member].as_mut().expect("the member is running");
         server.wait_ready(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
     }
 
@@ -123,28 +124,28 @@ impl Mixed {
     }
 
     fn stop(&mut self, member: usize) {
-        let mut server = self.servers[member].take().expect("it was started");
+        let mut server = self.servers[member].take().expect("the member is running");
         server.terminate(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Puts ours in the place of an etcd: on its directory, as it is.
+    /// Replaces an etcd member with quoin, on the unchanged data directory.
     fn move_to_ours(&mut self, member: usize) {
         self.stop(member);
         self.spawn(member, &programs::subject_etcd());
         self.wait_ready(member);
     }
 
-    /// Makes the directory of a member of ours, which is down, one of etcd.
+    /// Converts the data directory of a stopped quoin member to etcd's format.
     fn export(&self, member: usize, target: Option<&str>) {
         let data_dir = &self.members[member].data_dir;
         let exported = self.dir.join("exported");
         let mut command = Command::new(programs::subject_etcdutl());
         command.arg("export").arg("--data-dir").arg(data_dir).arg("--output-dir").arg(&exported);
         command.args(target.map(|version| format!("--target-version={version}")));
-        let output = command.output().expect("the tool can be started");
+        let output = command.output().expect("etcdutl runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        std::fs::remove_dir_all(data_dir).expect("the directory is ours");
-        std::fs::rename(&exported, data_dir).expect("the directory is ours");
+        std::fs::remove_dir_all(data_dir).expect("the directory is writable");
+        std::fs::rename(&exported, data_dir).expect("the directory is writable");
     }
 
     fn move_back(&mut self, member: usize) {
@@ -158,13 +159,13 @@ impl Mixed {
         block_on(make_leader(&self.urls(), to));
     }
 
-    /// Hash and revision of the keys.
+    /// Returns the member's `HashKV` hash and its current revision.
     fn hash(&self, member: usize) -> (u32, i64) {
         block_on(async {
             let channel = rpc::channel(&self.members[member].client_url, START_TIMEOUT);
             let answer = rpc::maintenance(channel).hash_kv(HashKvRequest { revision: 0 }).await;
-            let answer = answer.expect("a member that serves").into_inner();
-            (answer.hash, answer.header.expect("every answer has a header").revision)
+            let answer = answer.expect("the member responds").into_inner();
+            (answer.hash, answer.header.expect("every response has a header").revision)
         })
     }
 
@@ -183,7 +184,7 @@ impl Mixed {
         State { hash, revision, v2 }
     }
 
-    /// Waits until all members agree; nothing may be written meanwhile.
+    /// Waits until all members have the same state, and returns it. Writes must be paused.
     #[track_caller]
     fn check_same(&self, step: &str) -> State {
         let deadline = Instant::now() + START_TIMEOUT;
@@ -194,7 +195,7 @@ impl Mixed {
                 println!("{step}: revision {}, hash {}", states[0].revision, states[0].hash);
                 return states[0].clone();
             }
-            assert!(Instant::now() < deadline, "{step}: the members stay apart: {states:#?}");
+            assert!(Instant::now() < deadline, "{step}: the members do not converge: {states:#?}");
             std::thread::sleep(Duration::from_millis(100));
         }
     }
@@ -205,7 +206,8 @@ impl Mixed {
     }
 }
 
-/// What is left of a node's time changes with each look; when it ends does not.
+/// Removes the `ttl` fields, which change between reads. The expiration times are stable and
+/// remain.
 fn without_ttl(mut value: Value) -> Value {
     match &mut value {
         Value::Object(fields) => {
@@ -218,10 +220,10 @@ fn without_ttl(mut value: Value) -> Value {
     value
 }
 
-/// Writers of both APIs, each of which writes one key after the other, through any member, until it
-/// is acknowledged.
+/// One v2 and one v3 background writer. Each writes sequential keys, rotating through the members
+/// and retrying a key until it is acknowledged.
 struct Load {
-    /// Held by a writer during a write.
+    /// Writers hold this for reading during each write, so that `paused` can stop them.
     gate: Arc<RwLock<()>>,
     stop: Arc<AtomicBool>,
     v3: Arc<AtomicU64>,
@@ -241,7 +243,7 @@ impl Load {
         };
         load.write(urls, Arc::clone(&load.v2), v2);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.expect("a runtime of one thread");
+        let runtime = runtime.expect("a single-threaded runtime");
         let v3 = move |url: &str, number: u64| {
             let (key, value) = (format!("load/{number}").into(), number.to_string().into());
             let request = PutRequest { key, value, ..PutRequest::default() };
@@ -275,8 +277,7 @@ impl Load {
         }));
     }
 
-    /// Runs a look at the members while nothing is written; then waits until both writers have got
-    /// something acknowledged again.
+    /// Runs `look` with the writers paused, then waits until both make progress again.
     #[track_caller]
     fn paused<T>(&self, look: impl FnOnce() -> T) -> T {
         let held = self.gate.write().unwrap_or_else(PoisonError::into_inner);
@@ -289,7 +290,7 @@ impl Load {
             if now.0 > before.0 + 10 && now.1 > before.1 + 10 {
                 return seen;
             }
-            assert!(Instant::now() < deadline, "the writers stand still: {before:?} {now:?}");
+            assert!(Instant::now() < deadline, "the writers are stalled: {before:?} {now:?}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -298,7 +299,7 @@ impl Load {
         (self.v3.load(Ordering::Relaxed), self.v2.load(Ordering::Relaxed))
     }
 
-    /// Ends the writers and returns how many keys of each API were acknowledged.
+    /// Stops the writers, and returns the number of acknowledged (v3, v2) keys.
     fn stop(mut self) -> (u64, u64) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
@@ -308,7 +309,7 @@ impl Load {
     }
 }
 
-/// Keys of each kind of both APIs, users and roles.
+/// Writes v2 and v3 keys of every kind, and a v2 user and role.
 fn fill(cluster: &Mixed) {
     let urls = cluster.urls();
     change("PUT", &urls[0], "/v2/keys/a/b/c", "value=deep");
@@ -332,7 +333,7 @@ fn fill(cluster: &Mixed) {
     ctl.ok(&["del", "gone"]);
 }
 
-/// The keys below `load/` that the cluster has.
+/// Returns the numbers of the (v3, v2) keys that exist under `load/`.
 fn load_keys(url: &str) -> (BTreeSet<u64>, BTreeSet<u64>) {
     let ctl = Etcdctl::new(&programs::reference_etcdctl(), &[url.to_owned()]);
     let v3 = ctl.ok(&["get", "load/", "--prefix", "--keys-only"]);
@@ -344,10 +345,10 @@ fn load_keys(url: &str) -> (BTreeSet<u64>, BTreeSet<u64>) {
     (v3, v2)
 }
 
-/// A running etcd 3.4 dies of requests that are newer than itself, so for a long time ours refused
-/// to start beside one. Now it writes what a 3.4 would write, as long as one is there.
+/// etcd 3.4 crashes on entries from newer versions, so while such a member is present, quoin
+/// proposes only what etcd 3.4 would.
 #[test]
-fn a_cluster_is_moved_member_by_member_and_back_under_load() {
+fn rolling_migration_and_rollback_under_load() {
     let reference = programs::reference_v2_etcd();
     let version = programs::etcd_version(&reference);
     let target = format!("{}.{}", version.major, version.minor);
@@ -356,40 +357,40 @@ fn a_cluster_is_moved_member_by_member_and_back_under_load() {
     fill(&cluster);
     let load = Load::start(&cluster.urls());
     load.paused(|| cluster.check_same("all etcd"));
-    // Each member for itself, then two, of which one leads.
+    // Migrate each member on its own, then two at once, with one of them leading.
     for member in 0..3 {
         cluster.move_to_ours(member);
-        load.paused(|| cluster.check_same("one of ours"));
+        load.paused(|| cluster.check_same("one quoin"));
         cluster.move_leader(member);
-        load.paused(|| cluster.check_same("one of ours, which leads"));
+        load.paused(|| cluster.check_same("one quoin, leading"));
         if member < 2 {
             cluster.move_back(member);
             load.paused(|| cluster.check_same("all etcd again"));
         }
     }
     cluster.move_to_ours(1);
-    load.paused(|| cluster.check_same("two of ours"));
+    load.paused(|| cluster.check_same("two quoin"));
     cluster.move_leader(0);
-    load.paused(|| cluster.check_same("two of ours behind an etcd"));
+    load.paused(|| cluster.check_same("two quoin, etcd leading"));
     assert_eq!(cluster.version(1), format!("{target}.0"));
     for member in [1, 2] {
         cluster.move_back(member);
         load.paused(|| cluster.check_same("back"));
     }
-    // Once all are ours the version rises. Then they can only go back together.
+    // Once all members run quoin, the cluster version rises, and they can only roll back together.
     for member in 0..3 {
         cluster.move_to_ours(member);
-        load.paused(|| cluster.check_same("moved for good"));
+        load.paused(|| cluster.check_same("final migration"));
     }
     let deadline = Instant::now() + START_TIMEOUT;
     while cluster.version(0) != "3.7.0" {
         assert!(Instant::now() < deadline, "the version stays {}", cluster.version(0));
         std::thread::sleep(Duration::from_millis(100));
     }
-    load.paused(|| cluster.check_same("all ours"));
+    load.paused(|| cluster.check_same("all quoin"));
     let (v3, v2) = load.stop();
     println!("acknowledged: {v3} keys, {v2} keys of the v2 API");
-    let before = cluster.check_same("all ours, at rest");
+    let before = cluster.check_same("all quoin, idle");
     for member in 0..3 {
         cluster.stop(member);
     }
@@ -407,9 +408,9 @@ fn a_cluster_is_moved_member_by_member_and_back_under_load() {
     }
 }
 
-/// What members do with a request may not depend on which program they run.
+/// Applying a request must have the same effect in quoin and etcd.
 #[test]
-fn random_requests_leave_members_of_both_alike() {
+fn random_requests_leave_quoin_and_etcd_identical() {
     let (reference, subject) = (programs::reference_etcd(), programs::subject_etcd());
     let version = programs::etcd_version(&reference);
     let mut generator = Generator::new(Rng::seed_of_run("mixed"), version);

@@ -1,5 +1,5 @@
-//! The entry points, and how each makes a call. A call returns its first response or its error as
-//! text.
+//! Makes calls through each entry point (gRPC, JSON gateway, WebSocket, and so on). A call returns
+//! its first response or its error as text.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -73,7 +73,7 @@ impl Entry {
 
 pub(crate) async fn grpc(channel: &Channel, row: &Row, json: &str, token: Option<&str>) -> String {
     let request = Bytes::from(row.encode(json));
-    // A request stream stays open.
+    // Keep the request stream open for client-streaming methods.
     let rest = tokio_stream::pending().take(usize::from(row.is_client_streaming()));
     let mut request = tonic::Request::new(tokio_stream::once(request).chain(rest));
     if let Some(token) = token {
@@ -122,7 +122,7 @@ pub(crate) fn http(url: &str, request: Request, token: Option<&str>) -> String {
 pub(crate) fn websocket(url: &str, path: &str, json: &str, token: Option<&str>) -> String {
     let address = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(address).expect("the member listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout that is not zero");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
     let cookie = token.map(|token| format!("Cookie: token={token}\r\n")).unwrap_or_default();
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n{cookie}\

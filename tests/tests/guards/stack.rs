@@ -46,7 +46,7 @@ pub(crate) struct Stack {
 }
 
 impl Stack {
-    /// `settings` take effect after the setup.
+    /// Starts the stack. `settings` are applied by a restart after `SETUP` has run.
     pub(crate) async fn start(settings: &[(&'static str, &str)]) -> Self {
         let dir = TempDir::new("guards-tools");
         let audit = dir.join("audit.log").display().to_string();
@@ -89,7 +89,7 @@ impl Stack {
         }
     }
 
-    /// Turns authentication on again. Turning it off has revoked all tokens.
+    /// Re-enables authentication and logs in again, because disabling it revokes all tokens.
     pub(crate) async fn enable_auth(&mut self) {
         run(&mut self.script, "- enable").await;
         self.log_in_all().await;
@@ -132,7 +132,7 @@ impl Stack {
     pub(crate) async fn call(&self, entry: Entry, row: &Row, user: Option<&str>) -> String {
         let token = user.map(|user| self.script.token(user).expect("the user has logged in"));
         let json = row.json.replace("PEER", &self.cluster.members[0].peer_url);
-        let path = || row.gateway_path().expect("a method of the gateway");
+        let path = || row.gateway_path().expect("the gateway serves this method");
         let request =
             |method, target: &str| Request::new(method, target).body("application/json", &json);
         match entry {

@@ -11,7 +11,7 @@ use quoin_api::quoinpb::UsageRequest;
 use quoin_tests::fields::methods;
 use serde_json::Value as Json;
 
-/// The letters of the columns, in the order of [`Guard`].
+/// The letter that marks each guard in the table, in [`Guard`] order.
 const LETTERS: &str = "nzscqla";
 
 /// The gRPC path of every method. They come from the protocol files, because the descriptors omit
@@ -34,7 +34,7 @@ pub(crate) enum Guard {
 pub(crate) struct Row {
     /// `Service/Method`, or `METHOD:/target` for plain HTTP.
     pub(crate) name: &'static str,
-    /// None for plain HTTP.
+    /// `None` for plain HTTP.
     pub(crate) grpc_path: Option<&'static str>,
     descriptor: Option<MethodDescriptor>,
     guards: &'static str,
@@ -57,7 +57,7 @@ impl Row {
         self.descriptor.as_ref().is_some_and(MethodDescriptor::is_client_streaming)
     }
 
-    /// Converts a request of the table to protobuf.
+    /// Encodes a JSON request from the table as protobuf.
     pub(crate) fn encode(&self, json: &str) -> Vec<u8> {
         let json: Json = serde_json::from_str(json).expect("JSON");
         match (&self.descriptor, json["separator"].as_str()) {

@@ -1,4 +1,4 @@
-//! The rules of the v2 API that the matrix does not reach: passwords, v2 users, `--enable-v2`, the
+//! Tests the v2 API guards that the matrix does not cover: passwords, v2 users, `--enable-v2`, the
 //! fast path and the size of v2 keys.
 
 use quoin_api::error::Error;
@@ -18,7 +18,7 @@ const ANONYMOUS: &str = "";
 const CREATE_ROOT: &str = r#"PUT /v2/auth/users/root {"user":"root","password":"old"}"#;
 const WARNING: &str = "--enable-v2 exempts v2 keys from v3 authentication";
 
-/// Sends `METHOD TARGET [BODY]` with `user:password`.
+/// Sends `line` (`METHOD TARGET [BODY]`) with `credentials` (`user:password`) as basic auth.
 fn send(url: &str, credentials: &str, line: &str) -> String {
     let request = match line.split(' ').collect::<Vec<_>>()[..] {
         [method, target] => Request::new(method, target),
@@ -40,9 +40,10 @@ fn check(url: &str, steps: &[(&str, &str, u16)]) {
     }
 }
 
-/// Anonymous clients used to remove members, write keys and create v2's root.
+/// With v3 authentication enabled, anonymous clients and v2 users must not be able to remove
+/// members, write keys or create the v2 root user.
 #[tokio::test(flavor = "multi_thread")]
-async fn by_default_v2_users_cannot_replace_a_v3_login() {
+async fn v2_writes_require_a_v3_login_by_default() {
     let mut stack = Stack::start(&[]).await;
     let forbid_guests =
         r#"PUT /v2/auth/roles/guest {"role":"guest","revoke":{"kv":{"read":["/*"]}}}"#;
@@ -74,7 +75,7 @@ async fn by_default_v2_users_cannot_replace_a_v3_login() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_explicit_flag_keeps_v2_users_for_keys_but_not_for_members() {
+async fn enable_v2_accepts_v2_users_for_keys_but_not_members() {
     let mut stack = Stack::start(&[("enable-v2", "true")]).await;
     let steps = [
         (ANONYMOUS, "PUT /v2/keys/a value=1", 201),
@@ -95,14 +96,14 @@ async fn an_explicit_flag_keeps_v2_users_for_keys_but_not_for_members() {
 }
 
 #[test]
-fn an_oversized_write_raises_no_alarm_and_a_read_stores_no_payload() {
+fn oversized_write_raises_no_alarm_and_read_stores_no_payload() {
     let settings = [("quota-backend-bytes", "15000"), ("max-request-bytes", "10000")];
     let cluster = Cluster::start_with(&subject_etcd(), 1, "guards-v2-size", &settings);
     let (url, value) = (cluster.endpoints().remove(0), "v".repeat(16_000));
     let steps = [
         (ANONYMOUS, &*format!("PUT /v2/keys/a value={value}"), 500),
         (ANONYMOUS, "PUT /v2/keys/a value=1", 201),
-        // With its value, the entry would be above the request limit.
+        // The Raft entry would exceed the request limit if it included the value.
         (ANONYMOUS, &*format!("GET /v2/keys/a?quorum=true&value={value}"), 200),
     ];
     check(&url, &steps);
