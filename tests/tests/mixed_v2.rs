@@ -436,25 +436,26 @@ fn random_requests_leave_quoin_and_etcd_identical() {
                 generator.learn(&request, &reply);
             }
         });
-        // An etcd compacts in the background, so it may take a while.
+        // etcd compacts in the background, so the hashes may take a while to converge.
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             let hashes: Vec<(u32, i64)> = (0..3).map(|member| cluster.hash(member)).collect();
             if hashes.iter().all(|hash| *hash == hashes[0]) {
                 break;
             }
-            assert!(Instant::now() < deadline, "the members stay apart: {hashes:?}");
+            assert!(Instant::now() < deadline, "the members do not converge: {hashes:?}");
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 }
 
-/// An etcd that has no v2 API any more ends when it meets a v2 request in the log.
+/// An etcd version without the v2 API exits when it applies a v2 entry, so quoin must not propose
+/// one.
 #[test]
-fn v2_requests_wait_while_an_etcd_without_them_is_a_member() {
+fn v2_writes_are_rejected_while_a_member_lacks_v2_support() {
     let (reference, subject) = (programs::reference_etcd(), programs::subject_etcd());
     let mut cluster = Mixed::prepare("refused-v2");
-    // An etcd of this age does not know the setting.
+    // This etcd version has no `enable-v2` setting.
     cluster.members[2].settings.retain(|(key, _)| *key != "enable-v2");
     for (member, program) in [(0, &subject), (1, &subject), (2, &reference)] {
         cluster.spawn(member, program);
@@ -463,20 +464,20 @@ fn v2_requests_wait_while_an_etcd_without_them_is_a_member() {
     let urls = cluster.urls();
     let ctl = Etcdctl::new(&programs::reference_etcdctl(), &urls);
     for url in &urls[..2] {
-        let (status, body) = http("PUT", url, "/v2/keys/a", "value=1").expect("an answer");
+        let (status, body) = http("PUT", url, "/v2/keys/a", "value=1").expect("a response");
         let text = "v2 requests are refused while member ";
         assert!(status >= 400 && body.contains(text), "{status} {body}");
-        // Reading is no request to the others.
-        let (status, body) = http("GET", url, "/v2/keys/", "").expect("an answer");
+        // Reads are local and need no Raft entry.
+        let (status, body) = http("GET", url, "/v2/keys/", "").expect("a response");
         assert_eq!(status, 200, "{body}");
     }
     ctl.ok(&["put", "a", "1"]);
-    // The last one is moved as well.
+    // After the last etcd member migrates, v2 writes succeed.
     cluster.move_to_ours(2);
     let deadline = Instant::now() + START_TIMEOUT;
     for url in &urls {
         loop {
-            let (status, body) = http("PUT", url, "/v2/keys/a", "value=1").expect("an answer");
+            let (status, body) = http("PUT", url, "/v2/keys/a", "value=1").expect("a response");
             if status == 200 || status == 201 {
                 break;
             }

@@ -1,5 +1,5 @@
-//! Our own alerts and dashboard (`contrib/monitoring`), against `promtool` and against a real
-//! Prometheus that reads a cluster. Those of etcd's mixin are in `alerts`.
+//! Checks quoin's alerts and dashboard (`contrib/monitoring`) with `promtool`, and with a real
+//! Prometheus that scrapes a cluster. See `alerts.rs` for the alerts of etcd's mixin.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,20 +16,20 @@ use serde_json::Value;
 const ALERTS: &str = include_str!("../../contrib/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../contrib/monitoring/dashboard.json");
 const PATIENCE: Duration = Duration::from_secs(90);
-/// These metrics exist only while backups are on.
+/// Prefix of the metrics that exist only when backups are enabled.
 const OF_BACKUPS: &str = "quoin_backup_";
 
-/// The expressions of the alerts by their names.
+/// Returns the PromQL expression of each alert, by alert name.
 fn alerts() -> BTreeMap<&'static str, &'static str> {
     let values =
         |key: &'static str| ALERTS.lines().filter_map(move |it| it.trim().strip_prefix(key));
     values("- alert: ").zip(values("expr: ")).collect()
 }
 
-/// The queries of the panels, with the variables that Grafana would fill in.
+/// Returns the dashboard's panel queries, with Grafana's variables substituted.
 fn queries() -> Vec<String> {
     let dashboard: Value = serde_json::from_str(DASHBOARD).expect("the dashboard is JSON");
-    let panels = dashboard["panels"].as_array().expect("it has panels");
+    let panels = dashboard["panels"].as_array().expect("the dashboard has panels");
     let targets = panels.iter().flat_map(|panel| panel["targets"].as_array().expect("targets"));
     let queries = targets.map(|target| target["expr"].as_str().expect("a query"));
     queries.map(|query| query.replace("$job", "etcd").replace("$__rate_interval", "1m")).collect()
@@ -46,7 +46,7 @@ fn each_rule_fires_for_its_series() {
 }
 
 #[test]
-fn members_have_what_alerts_and_panels_ask_for() {
+fn members_export_the_metrics_of_alerts_and_panels() {
     let settings = [("quota-backend-bytes", "1000000")];
     let mut cluster = Cluster::start_with(&subject_etcd(), 2, "monitoring", &settings);
     let prometheus = Prometheus::start(cluster.dir(), &cluster.endpoints());

@@ -1,5 +1,4 @@
-//! What an operator sees of a running member beside its pages of metrics: rotated log files,
-//! profiles, traces.
+//! Tests observability features other than metrics: log rotation, profiles and traces.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -44,15 +43,15 @@ fn start(program: &Path, dir: &TempDir, settings: &[(&'static str, String)]) -> 
 }
 
 #[test]
-fn the_log_file_is_rotated() {
+fn log_file_is_rotated() {
     for program in programs() {
         let dir = TempDir::new("rotated");
         let log = dir.join("etcd.log");
-        // A megabyte but a little: the first line has no room.
+        // Just under the 1 MiB limit, so that the first line triggers a rotation.
         File::create(&log).and_then(|file| file.set_len((1 << 20) - 10)).unwrap();
         let rotation = r#"{"maxsize":1,"compress":true}"#.to_owned();
         let settings = [
-            // In this order, the file has what was seen on standard error.
+            // List the file first, so that it contains every line already seen on stderr.
             ("log-outputs", format!("{},stderr", log.display())),
             ("enable-log-rotation", "true".to_owned()),
             ("log-rotation-config-json", rotation),
@@ -91,7 +90,7 @@ fn go_tool_pprof_reads_profiles() {
         let page = format!("{url}/debug/pprof/{page}");
         let mut pprof = Command::new("go");
         pprof.args(["tool", "pprof", "-top", &page]).env("PPROF_TMPDIR", dir.path());
-        let output = pprof.output().expect("this machine has go");
+        let output = pprof.output().expect("go is installed");
         let shown = String::from_utf8_lossy(&output.stdout).into_owned();
         let complaint = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && shown.contains(text), "{page}: {shown}{complaint}");
@@ -101,9 +100,10 @@ fn go_tool_pprof_reads_profiles() {
     assert_eq!(http_get(&url, "/debug/pprof/").0, 404);
 }
 
-/// Another process listens, or is about to.
+/// `--socket-reuse-port` lets a member bind a port that another socket has bound with
+/// `SO_REUSEPORT`.
 #[test]
-fn a_port_can_be_shared() {
+fn socket_reuse_port_shares_a_bound_port() {
     let other = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
     rustix::net::sockopt::set_socket_reuseport(&other, true).unwrap();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -120,7 +120,7 @@ fn a_port_can_be_shared() {
     }
 }
 
-/// A collector that keeps what it gets.
+/// An OpenTelemetry collector that stores every export request.
 #[derive(Clone, Default)]
 struct Collector(Arc<Mutex<Vec<ExportTraceServiceRequest>>>);
 
@@ -137,12 +137,12 @@ impl TraceService for Collector {
 
 impl Collector {
     fn requests(&self) -> MutexGuard<'_, Vec<ExportTraceServiceRequest>> {
-        self.0.lock().expect("no thread has panicked with it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     async fn listen(&self) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("the listener is bound");
         let service = TowerToHyperService::new(TraceServiceServer::new(self.clone()));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -156,7 +156,7 @@ impl Collector {
         address
     }
 
-    /// The spans so far: service, member, name, parent, attributes.
+    /// Formats each span received so far as: resource attributes, trace ID, name, span attributes.
     fn spans(&self) -> Vec<String> {
         let mut found = Vec::new();
         for resource in self.requests().iter().flat_map(|request| &request.resource_spans) {
@@ -206,7 +206,7 @@ async fn calls_are_traced() {
         let mut kv = rpc::kv(rpc::channel(&url, SOON));
         kv.put(request).await.unwrap();
         kv.put(put).await.unwrap();
-        // The last spans leave before the process ends.
+        // The server flushes its remaining spans before it exits.
         server.terminate(SOON).unwrap_or_else(|error| panic!("{error}"));
         let spans = collector.spans();
         let who = "service.instance.id=a-member,service.name=a-service";

@@ -44,7 +44,7 @@ use std::time::Instant;
 
 use quoin_tests::programs::{self, Version};
 
-/// The error describes a violation, or a procedure that did not work.
+/// The result of a step or check. The error describes a violation or a failed procedure.
 type Verdict<T = ()> = Result<T, String>;
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -57,7 +57,7 @@ fn is_skipped(name: &str) -> bool {
 }
 
 #[test]
-fn no_sequence_of_operator_actions_loses_an_acknowledged_write() {
+fn operator_actions_never_lose_an_acknowledged_write() {
     let version = programs::etcd_version(&programs::reference_etcd());
     assert!(version >= Version { major: 3, minor: 7 }, "QUOIN_REFERENCE_ETCD must be etcd 3.7");
     let first = setting("QUOIN_FUZZ_FIRST", 0);
@@ -76,12 +76,12 @@ fn no_sequence_of_operator_actions_loses_an_acknowledged_write() {
                         "seed {seed}: FAILED: {report}\n\
                          repeat with QUOIN_FUZZ_FIRST={seed} QUOIN_FUZZ_COUNT=1\n"
                     );
-                    failed.lock().expect("no panic under the lock").push(seed);
+                    failed.lock().expect("the lock is not poisoned").push(seed);
                 }
             }
         }
     };
     std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
-    let failed = failed.into_inner().expect("no panic under the lock");
+    let failed = failed.into_inner().expect("the lock is not poisoned");
     assert!(failed.is_empty(), "of the seeds {seeds:?}, these failed: {failed:?}");
 }

@@ -1,9 +1,10 @@
-//! Operators change the members while clients write: they add some that never start, promote, move
-//! and remove them, ask for what cannot be, and move leadership. No term has two leaders, no
-//! acknowledged write is lost, and the cluster serves all the time, because it refuses what it
-//! would not survive.
+//! Makes random membership changes while clients write: adds members that never start, promotes,
+//! updates and removes them, sends invalid requests, and transfers leadership.
 //!
-//! 80 changes, 1,000 with `SLOW_TESTS=1`; `OPERATOR_CHANGES` sets any other number.
+//! Checks that no term has two leaders, that no acknowledged write is lost, and that the cluster
+//! stays available because it rejects unsafe changes.
+//!
+//! Makes 80 changes, or 1,000 with `SLOW_TESTS=1`; `OPERATOR_CHANGES` overrides the count.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,17 +29,18 @@ use tonic::transport::Channel;
 
 const MEMBERS: usize = 3;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest time without any answer to a client. Leadership moves again and again meanwhile.
+/// The longest allowed interval without a response to any client, given frequent leadership
+/// transfers.
 const GAP_MAX: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 #[test]
-fn changes_of_members_stop_nobody_and_lose_nothing() {
+fn membership_changes_keep_availability_and_lose_no_writes() {
     let changes = number_of_changes();
     let seed = Rng::seed_of_run("operators");
     let mut rng = Rng::new(seed);
     let cluster = Cluster::start(&programs::subject_etcd(), MEMBERS, "operators");
-    // Members count as connected only after a while, and nothing is changed before.
+    // The cluster rejects changes until its members have been connected for a while.
     std::thread::sleep(Duration::from_secs(6));
     let load = Load::start(&cluster.endpoints(), &mut rng);
     let terms = Terms::start(&cluster.endpoints());
@@ -52,7 +54,7 @@ fn changes_of_members_stop_nobody_and_lose_nothing() {
         Ok(summary) => println!("{outcomes:?}, {leaders} leaders, {summary:?}, gap {gap:?}"),
         Err(violations) => panic!("QUOIN_SEED={seed}\n{}", violations.join("\n")),
     }
-    assert!(gap < GAP_MAX, "QUOIN_SEED={seed} nobody was answered for {gap:?}");
+    assert!(gap < GAP_MAX, "QUOIN_SEED={seed} no client got a response for {gap:?}");
     let done = |kind| outcomes.get(&(kind, true)).copied().unwrap_or(0);
     assert!(done("add") > changes / 20 && done("remove") > changes / 20, "{outcomes:?}");
 }
@@ -65,7 +67,7 @@ fn number_of_changes() -> usize {
     }
 }
 
-/// Makes random changes, each through any member. Returns how often each kind was done or refused.
+/// Makes random changes, each through a random member. Returns counts by (kind, succeeded).
 async fn change(
     urls: &[String],
     changes: usize,
@@ -78,7 +80,7 @@ async fn change(
         let channel = rng.pick(&channels).clone();
         let mut operator = ClusterClient::new(channel.clone());
         let listed = operator.member_list(MemberListRequest { linearizable: true }).await;
-        // Leadership may be on its way.
+        // A leadership transfer may be in progress.
         let Ok(listed) = listed else { continue };
         let members = listed.into_inner().members;
         let (kind, outcome) = change_one(&mut operator, channel, &members, number, rng).await;
@@ -94,7 +96,7 @@ async fn change_one(
     number: usize,
     rng: &mut Rng,
 ) -> (&'static str, Result<(), Status>) {
-    // Those that run are never removed: the test needs them. One that never started has no name.
+    // Never remove a running member, which the test needs. A member that never started has no name.
     let absent: Vec<u64> = members.iter().filter(|it| it.name.is_empty()).map(|it| it.id).collect();
     let anyone = rng.pick(members).clone();
     let target = if absent.is_empty() || rng.chance(10) { rng.any() } else { *rng.pick(&absent) };
@@ -126,7 +128,7 @@ async fn change_one(
     }
 }
 
-/// The longest time between two answers to any client.
+/// Returns the longest interval between consecutive responses across all clients.
 fn longest_gap(operations: &[Operation]) -> Duration {
     let returned = operations.iter().filter_map(|operation| match operation.outcome {
         Outcome::Done { returned_at, .. } => Some(returned_at),
@@ -138,7 +140,7 @@ fn longest_gap(operations: &[Operation]) -> Duration {
     Duration::from_nanos(gaps.max().unwrap_or(u64::MAX))
 }
 
-/// Asks all members again and again who leads which term.
+/// Background thread that polls all members and records the leader of each term.
 struct Terms {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Result<usize, String>>,
@@ -152,10 +154,10 @@ impl Terms {
         Self { stop, thread }
     }
 
-    /// Returns how many leaders there were.
+    /// Stops polling. Returns the number of terms with a leader, or an error if a term had two.
     fn stop(self) -> Result<usize, String> {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("nobody panics")
+        self.thread.join().expect("the poller does not panic")
     }
 }
 
@@ -167,7 +169,8 @@ async fn watch_terms(urls: &[String], is_over: &AtomicBool) -> Result<usize, Str
         for member in &mut members {
             let Ok(status) = member.status(StatusRequest {}).await else { continue };
             let status = status.into_inner();
-            // Only the leader's own word counts: term and leader of a follower are read apart.
+            // Trust only the leader's own report: a follower does not read its term and leader
+            // atomically.
             let own = status.header.map_or(0, |header| header.member_id);
             if status.leader == own
                 && let Some(other) = leaders.insert(status.raft_term, own)

@@ -1,7 +1,7 @@
-//! Many clients, and those who ask for far more than a member can do: what others notice, and what
-//! an operator can still do.
+//! Tests a member under many clients and under overload: the effect on other clients, and which
+//! operator actions still work.
 //!
-//! The sizes are fit for two cores. `SLOW_TESTS=1` takes those that a member must bear.
+//! The default sizes suit two cores. `SLOW_TESTS=1` uses the full sizes that a member must support.
 
 use std::io::Write as _;
 use std::net::Shutdown;
@@ -19,14 +19,15 @@ use quoin_tests::watch::WatchStream;
 use quoin_tests::{load, programs};
 use tokio::task::JoinSet;
 
-/// What a client waits for at most. A call that takes longer has failed.
+/// Client-side timeout for each RPC.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What 99 of 100 puts of others may take then. Alone they take some milliseconds.
+/// Bound on the p99 put latency of an unrelated client under load. It is a few milliseconds when
+/// idle.
 const DISTURBED_MAX: Duration = Duration::from_secs(5);
-/// Puts of the client that has nothing to do with the others.
+/// Number of puts that the unrelated client sends per measurement.
 const PUTS: usize = 300;
 
-/// How many there are: in CI, and by hand.
+/// Picks the CI size, or the full size with `SLOW_TESTS=1`.
 fn size(usual: usize, whole: usize) -> usize {
     if programs::slow_tests() { whole } else { usual }
 }
@@ -37,7 +38,7 @@ fn alone(label: &str, settings: &[(&'static str, &str)]) -> (Cluster, String) {
     (cluster, url)
 }
 
-/// Puts one after the other, as a client of its own. Returns the longest of 99 in 100.
+/// Sends `PUTS` sequential puts on a new connection, and returns their p99 latency.
 async fn slowest_put(url: &str) -> Duration {
     slowest_of(url, PUTS).await
 }
@@ -55,7 +56,7 @@ async fn slowest_of(url: &str, puts: usize) -> Duration {
     times[puts * 99 / 100]
 }
 
-/// The time that others wait, before and while something happens.
+/// Prints the unrelated client's latency before and during a load, and asserts `DISTURBED_MAX`.
 fn report(what: &str, calm: Duration, busy: Duration, cluster: &mut Cluster) {
     let pid = cluster.server(0).pid().as_raw_nonzero();
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
@@ -66,7 +67,7 @@ fn report(what: &str, calm: Duration, busy: Duration, cluster: &mut Cluster) {
 }
 
 #[test]
-fn idle_connections_cost_others_nothing() {
+fn idle_connections_do_not_slow_other_clients() {
     let count = size(1_000, 10_000);
     let (mut cluster, url) = alone("idle", &[]);
     let calm = load::runtime().block_on(slowest_put(&url));
@@ -77,9 +78,10 @@ fn idle_connections_cost_others_nothing() {
     drop(connections);
 }
 
-/// Each watches a key of its own, and one in a hundred also what others write.
+/// Each watcher has its own key, except one in a hundred, which watch the key that the measuring
+/// client writes.
 #[test]
-fn many_watchers_cost_others_little() {
+fn many_watchers_do_not_slow_other_clients() {
     const STREAMS: usize = 100;
     let count = size(10_000, 100_000);
     let (mut cluster, url) = alone("watchers", &[]);
@@ -101,7 +103,7 @@ fn many_watchers_cost_others_little() {
                 if number != first {
                     stream.create(key(number)).await;
                 }
-                stream.next(PATIENCE).await.expect("the stream goes on").expect("a response");
+                stream.next(PATIENCE).await.expect("the stream stays open").expect("a response");
             }
             streams.push(stream);
         }
@@ -112,9 +114,9 @@ fn many_watchers_cost_others_little() {
     });
 }
 
-/// Each asked for all that is written, and takes none of it.
+/// Each reader watches a heavily written key and never reads its events.
 #[test]
-fn readers_that_stall_harm_only_themselves() {
+fn stalled_watchers_do_not_slow_other_clients() {
     const VALUE_BYTES: usize = 10_000;
     let count = size(200, 2_000);
     let (mut cluster, url) = alone("stalled", &[]);
@@ -127,8 +129,8 @@ fn readers_that_stall_harm_only_themselves() {
     let message = [&[0], &length[..], &create].concat();
     let open = |_| {
         let mut connection = RawConnection::open(&url);
-        connection.send(&Frame::call(1, "/etcdserverpb.Watch/Watch")).expect("it is read");
-        connection.send(&Frame::new(DATA, 1, &message)).expect("it is read");
+        connection.send(&Frame::call(1, "/etcdserverpb.Watch/Watch")).expect("the frame is sent");
+        connection.send(&Frame::new(DATA, 1, &message)).expect("the frame is sent");
         connection
     };
     let connections: Vec<RawConnection> = (0..count).map(open).collect();
@@ -137,7 +139,7 @@ fn readers_that_stall_harm_only_themselves() {
         for _ in 0..1_000 {
             let value = vec![7; VALUE_BYTES].into();
             let put = PutRequest { key: "big".into(), value, ..PutRequest::default() };
-            kv.put(put).await.expect("a put of what nobody takes");
+            kv.put(put).await.expect("a put of the watched key");
         }
         slowest_put(&url).await
     });
@@ -145,10 +147,10 @@ fn readers_that_stall_harm_only_themselves() {
     drop(connections);
 }
 
-/// Far more puts are under way than the member can carry out. Meanwhile leases stay alive, probes
-/// are answered, and an operator can do what ends the need.
+/// With far more puts in flight than the member can process, leases stay alive, health probes
+/// succeed, and an operator can still compact, disarm alarms and revoke leases.
 #[test]
-fn an_overloaded_member_keeps_what_must_not_wait() {
+fn overloaded_member_serves_urgent_requests() {
     const TTL_S: i64 = 10;
     const TIME: Duration = Duration::from_secs(20);
     let (connections, under_way) = (8, u32::try_from(size(4_000, 12_000)).expect("few"));
@@ -157,7 +159,7 @@ fn an_overloaded_member_keeps_what_must_not_wait() {
     load::runtime().block_on(async {
         let calm = slowest_put(&url).await;
         let mut lease = rpc::lease(rpc::channel(&url, PATIENCE));
-        // One is kept alive, one ends, and one is to be revoked.
+        // Lease 7 is kept alive, lease 8 expires, and lease 9 is revoked.
         for (id, ttl) in [(7, TTL_S), (8, TTL_S), (9, 600)] {
             let grant = LeaseGrantRequest { ttl, id };
             lease.lease_grant(grant).await.expect("a lease");
@@ -171,7 +173,7 @@ fn an_overloaded_member_keeps_what_must_not_wait() {
             let renewal = tokio_stream::iter([LeaseKeepAliveRequest { id: 7 }]);
             let renewed = lease.lease_keep_alive(renewal).await.expect("a renewal").into_inner();
             let renewed = { renewed }.message().await.expect("a renewal").expect("a response");
-            assert_eq!(renewed.ttl, TTL_S, "the lease has ended after {:?}", began.elapsed());
+            assert_eq!(renewed.ttl, TTL_S, "the lease expired after {:?}", began.elapsed());
             renewals = renewals.max(asked.elapsed());
             let asked = Instant::now();
             let (code, text) = rpc::http_get(&url, "/health");
@@ -201,14 +203,14 @@ fn an_overloaded_member_keeps_what_must_not_wait() {
         report("after an overload", calm, busy, &mut cluster);
         let ended = LeaseTimeToLiveRequest { id: 8, keys: false };
         let ended = lease.lease_time_to_live(ended).await.expect("a response").into_inner();
-        assert_eq!(ended.ttl, -1, "nobody renewed it");
+        assert_eq!(ended.ttl, -1, "the lease that was not renewed expires");
     });
 }
 
-/// 1,024 puts in flight keep a member busy. Then there are ten times as many. All writes shared one
-/// queue, so each put of another client waited for all of them.
+/// Compares 1,024 puts in flight, which saturate a member, with ten times as many. Writes are
+/// queued fairly, so another client's put must not wait behind the whole backlog.
 #[test]
-fn ten_times_the_load_waits_behind_itself() {
+fn overload_backlog_does_not_delay_other_clients() {
     const CONNECTIONS: u32 = 4;
     let (mut cluster, url) = alone("tenfold", &[]);
     let put = PutRequest { key: "flood".into(), value: "v".into(), ..PutRequest::default() };
@@ -217,9 +219,9 @@ fn ten_times_the_load_waits_behind_itself() {
         let (path, each) = ("/etcdserverpb.KV/Put", in_flight / CONNECTIONS);
         let began = Instant::now();
         let flood = Flood::start(&url, CONNECTIONS, each, path, &put.encode_to_vec());
-        // Until then the member is reading the first burst.
+        // Wait until the member has processed the initial burst.
         while flood.answered() < u64::from(in_flight) {
-            assert!(began.elapsed() < PATIENCE, "the flood is not answered");
+            assert!(began.elapsed() < PATIENCE, "the flood gets no responses");
             std::thread::sleep(Duration::from_millis(10));
         }
         let (before, puts) = (flood.answered(), size(30, 1_000));
@@ -236,15 +238,15 @@ fn ten_times_the_load_waits_behind_itself() {
     report("10x overload, against a busy member", busy, overloaded, &mut cluster);
 }
 
-/// One connection sends frames of one kind as fast as it can. The member either ends it or gives it
-/// no more than its turn. One that always had more to read kept its thread from all other sockets
-/// for 61 turns.
+/// One connection sends frames of one type as fast as it can. The member must close it or give it
+/// only a fair share: a connection that is always readable must not starve the other sockets on its
+/// thread.
 #[test]
-fn floods_of_frames_harm_only_their_connection() {
+fn frame_floods_affect_only_their_own_connection() {
     const PATH: &str = "/etcdserverpb.KV/Put";
     const CONTINUATION: u8 = 9;
     const CANCEL: [u8; 4] = [0, 0, 0, 8];
-    /// The frames that are repeated, given the number of an unused stream.
+    /// Builds the frames to repeat, given an unused stream ID.
     type Frames = fn(u32) -> Vec<Frame>;
     let floods: [(&str, Frames); 6] = [
         ("resets", |id| vec![Frame::call(id, PATH), Frame::new(RST_STREAM, id, &CANCEL)]),

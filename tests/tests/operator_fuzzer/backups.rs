@@ -42,7 +42,8 @@ pub(crate) fn restore_snapshot(world: &mut World) -> Verdict {
     restore_file(world, &path, history, "--skip-hash-check=false")
 }
 
-/// etcd's recipe for a lost cluster. After a clean stop, the database has every write.
+/// Restores from a copy of `member/snap/db`, as etcd documents for a lost cluster. After a clean
+/// stop, that file contains every write.
 pub(crate) fn restore_database(world: &mut World) -> Verdict {
     let (at, path) = (world.pick_voter(), world.new_path("database"));
     world.terminate(at)?;
@@ -98,8 +99,9 @@ fn discard_cluster(world: &mut World) {
     world.epoch += 1;
 }
 
-/// Loses the members, sometimes one after the other, and restores the continuous backup after at
-/// most one mishap. The restore must have every shipped write or name what is wrong.
+/// Kills all members, sometimes one earlier than the rest, injects at most one fault, and restores
+/// the continuous backup. The restore must contain every shipped write or report the cause of its
+/// failure.
 pub(crate) fn restore_backup(world: &mut World) -> Verdict {
     let last = world.pick(|it| !it.is_learner && it.has_flag("backup-to")).expect("step applies");
     let name = world.name(last);
@@ -161,7 +163,7 @@ fn wait_until_shipped(world: &World, at: usize) -> Verdict {
     })
 }
 
-/// The directory of the timeline that a member wrote last.
+/// Returns the directory of the timeline that the member wrote to most recently.
 fn newest_timeline(world: &World, member_id: u64) -> Verdict<PathBuf> {
     let objects = files::list(&world.dir.join("backup"));
     let own = objects.iter().filter(|path| text(path).contains(&format!("-{member_id:016x}-")));
@@ -170,7 +172,7 @@ fn newest_timeline(world: &World, member_id: u64) -> Verdict<PathBuf> {
     timeline.map(Path::to_owned).ok_or_else(|| format!("member {member_id:x} has no timeline"))
 }
 
-/// The volume is lost, and a supervisor starts the member again as an empty cluster.
+/// Simulates a lost volume: a supervisor restarts the member, which bootstraps an empty cluster.
 fn restart_wiped(world: &mut World) -> Verdict {
     world.note("wipe the member and start it with the same flags");
     let node = &mut world.nodes[0];
@@ -182,7 +184,7 @@ fn restart_wiped(world: &mut World) -> Verdict {
     world.stop(0).map(drop)
 }
 
-/// Damages one object of a timeline, and returns its path and its intact contents.
+/// Corrupts or deletes one object of a timeline, and returns its path and original contents.
 fn damage_object(world: &mut World, timeline: &Path) -> (PathBuf, Vec<u8>) {
     let mut rng = world.rng.fork();
     let log = files::list(&timeline.join("log"));
@@ -191,7 +193,8 @@ fn damage_object(world: &mut World, timeline: &Path) -> (PathBuf, Vec<u8>) {
         _ => rng.pick(&files::list(timeline)).clone(),
     };
     let intact = std::fs::read(&path).expect("the object can be read");
-    // Without its newest object, a backup looks as it did earlier, so that loss is undetectable.
+    // Never delete the newest object: the result is a valid older backup, so the loss is
+    // undetectable.
     let is_inner = log.contains(&path) && log.last() != Some(&path);
     let done = match rng.below(3) {
         0 if is_inner => {

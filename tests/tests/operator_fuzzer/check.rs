@@ -12,9 +12,9 @@ use crate::Verdict;
 use crate::client::Client;
 use crate::world::{PATIENCE, POLL, Program, World};
 
-/// A TTL is reported in whole seconds, and checkpoints of leases round it too.
+/// Tolerance for TTL checks, because both reported TTLs and lease checkpoints are in whole seconds.
 const LEASE_ROUNDING: Duration = Duration::from_secs(3);
-/// Messages that name their cause without a path or a flag.
+/// Fragments of exit messages that explain their cause without naming a path or a flag.
 const CAUSES: &[&str] = &["is not the one it acknowledged", "has already been bootstrapped"];
 /// A corrupted member logs this while it waits for a healthy majority.
 const WAITING: &str = "the other members cannot do without this one";
@@ -29,7 +29,7 @@ pub(crate) enum Refusal {
 }
 
 enum Failure {
-    /// The member served something wrong.
+    /// The member served incorrect data.
     Violation(String),
     Unavailable(Status),
 }
@@ -48,8 +48,8 @@ pub(crate) fn all_serve(world: &mut World) -> Verdict {
     }
 }
 
-/// Requires every member but `at` to serve, and returns the message with which `at` exited, if
-/// it did. A member that reports corruption has time to rebuild itself.
+/// Requires every member except `at` to serve, and returns the exit message of `at` if it exited.
+/// If `at` reports corruption, waits for it to rebuild itself.
 pub(crate) fn serves_or_exits(world: &mut World, at: usize) -> Verdict<Option<String>> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -66,8 +66,8 @@ pub(crate) fn serves_or_exits(world: &mut World, at: usize) -> Verdict<Option<St
     }
 }
 
-/// Waits until all members have served or one refuses. Even then, every member is asked once,
-/// because none may serve wrong data.
+/// Waits until all members serve, or returns a member that refuses to. Every member is still
+/// checked at least once, because none may serve incorrect data.
 pub(crate) fn survey(world: &mut World) -> Verdict<Option<(usize, Refusal)>> {
     let deadline = Instant::now() + PATIENCE;
     let mut pending: Vec<usize> = (0..world.nodes.len()).collect();

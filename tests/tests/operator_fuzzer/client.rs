@@ -16,15 +16,17 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// The password of `root`, also in the archives of earlier releases.
+/// The password of `root`, which the archived data directories of earlier releases also use.
 pub(crate) const PASSWORD: &str = "secret";
 /// All keys of a sequence have this prefix.
 pub(crate) const PREFIX: &str = "/app/";
 const PREFIX_END: &str = "/app0";
-/// A request that is sent during an election is often dropped, so retrying beats waiting.
+/// Per-RPC timeout. It is short because requests sent during an election are often dropped, so a
+/// retry is faster than waiting.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Owns its runtime, so that dropping it closes the connection and cannot delay a member's stop.
+/// A blocking client. It owns its runtime, so dropping it closes the connection, which could
+/// otherwise delay a member's shutdown.
 pub(crate) struct Client {
     channel: Channel,
     runtime: Runtime,
@@ -73,7 +75,7 @@ impl Client {
         R::decode(bytes).map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Sends a request whose response does not matter.
+    /// Sends a request and discards the response.
     pub(crate) fn send(&self, method: &str, message: &impl Message) -> Result<(), Status> {
         self.call(method, message)
     }
@@ -88,7 +90,7 @@ impl Client {
         self.send("KV/Range", &RangeRequest { key: key.clone(), ..RangeRequest::default() })
     }
 
-    /// Returns the ID of the member and that of its leader.
+    /// Returns the member's ID and its leader's ID.
     pub(crate) fn ids(&self) -> Result<(u64, u64), Status> {
         let status: StatusResponse = self.call("Maintenance/Status", &StatusRequest {})?;
         Ok((status.header.unwrap_or_default().member_id, status.leader))

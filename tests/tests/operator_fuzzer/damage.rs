@@ -15,10 +15,11 @@ use crate::files::{self, text};
 use crate::world::{Node, Program, World, wait_for};
 use crate::{Verdict, backups, members, workload};
 
-/// Parts of paths. The kind is drawn first, so that numerous files do not crowd out the others.
+/// Path fragments that identify kinds of files. The kind is drawn before the file, so that kinds
+/// with many files do not dominate.
 const KINDS: &[&str] = &["/checkpoint-", "/segment-", "/segment-", ".wal", "/snap/", "/"];
 
-/// A damaged file, and what it held after the damage.
+/// A corrupted file and its contents after the corruption.
 struct Damage {
     path: PathBuf,
     contents: Vec<u8>,
@@ -26,7 +27,8 @@ struct Damage {
 }
 
 impl Damage {
-    /// Whether the member has neither replaced nor removed the file, and may still trip over it.
+    /// Returns true if the member has neither replaced nor removed the file, and so may still hit
+    /// the corruption.
     fn remains(&self) -> bool {
         self.path.is_file() && files::contents(&self.path).starts_with(&self.contents)
     }
@@ -41,7 +43,8 @@ pub(crate) fn damage(world: &mut World) -> Verdict {
     }
 }
 
-/// The member must be rebuilt from the others, or be replaceable.
+/// Corrupts or wipes a member that the quorum does not need. It must either rebuild itself from its
+/// peers or be replaceable.
 fn damage_spare_member(world: &mut World, at: usize) -> Verdict {
     world.stop(at)?;
     let damage = if world.rng.chance(15) {
@@ -66,8 +69,9 @@ fn damage_spare_member(world: &mut World, at: usize) -> Verdict {
     Ok(())
 }
 
-/// A wiped member derives a cluster ID from its flags, which may not be those of the cluster's
-/// origin. As in etcd, it then keeps running without a quorum and logs the mismatch.
+/// Returns true if the wiped member logs a cluster ID mismatch. It derives the ID from its flags,
+/// which may differ from the cluster's bootstrap flags. As in etcd, it then keeps running without a
+/// quorum.
 fn has_founded_another_cluster(world: &mut World, at: usize) -> Verdict<bool> {
     let server = world.nodes[at].server();
     wait_for("the start of the wiped member", || {
@@ -78,7 +82,8 @@ fn has_founded_another_cluster(world: &mut World, at: usize) -> Verdict<bool> {
     })
 }
 
-/// The same mistake hits one member or several. If one refuses, all return to a copy from before.
+/// Stops the cluster and applies the same corruption to one or more members. If any member then
+/// refuses to serve, restores all of them from intact copies.
 fn damage_stopped_cluster(world: &mut World, first: usize) -> Verdict {
     world.stop_all(first)?;
     let (rng, mut copies, mut damages) = (world.rng.fork(), Vec::new(), Vec::new());
@@ -102,7 +107,7 @@ fn damage_stopped_cluster(world: &mut World, first: usize) -> Verdict {
     }
     if needs_repair {
         world.kill_all();
-        world.note("put back the intact copies");
+        world.note("restore the intact copies");
         for (node, copy) in world.nodes.iter().zip(&copies) {
             files::remove(node.data_dir());
             files::unpack(copy, node.data_dir());
@@ -113,7 +118,8 @@ fn damage_stopped_cluster(world: &mut World, first: usize) -> Verdict {
     Ok(())
 }
 
-/// One corrupt record costs one key, whatever clients do with that key.
+/// Checks that one corrupt record makes at most one key unreadable, even after clients use that
+/// key.
 fn check_one_key_is_lost(world: &mut World) -> Verdict {
     let live = world.history().live();
     let unreadable = world.retry(0, "reading each key", |client| {
@@ -144,8 +150,8 @@ fn check_one_key_is_lost(world: &mut World) -> Verdict {
     }
 }
 
-/// Salvages a single member, and restores the result if the report lists every affected key.
-/// Returns whether it did.
+/// Salvages a single-member cluster, and restores the result if the report lists every affected
+/// key. Returns true if it restored.
 fn salvage(world: &mut World, damage: &Damage) -> Verdict<bool> {
     world.kill(0);
     let (dir, output) = (world.nodes[0].data_dir().to_owned(), world.new_path("salvaged"));
@@ -193,7 +199,7 @@ fn inflict(world: &mut World, at: usize, mut rng: Rng) -> Damage {
     Damage { path, contents, is_bit_flip: action > 5 }
 }
 
-/// Replaces a file with its version in the member's old copy, if that has one.
+/// Replaces a file with its version from the member's archive. Returns false if there is none.
 fn roll_back_file(node: &Node, path: &Path) -> bool {
     let Some(archive) = &node.archive else { return false };
     let name = text(path.strip_prefix(node.data_dir()).expect("a file of the member"));

@@ -7,7 +7,7 @@ use quoin_tests::rng::Rng;
 
 use crate::workload::VALUE_MARK;
 
-/// All files below `dir` in order, without the preallocated and unfinished ones.
+/// Returns all files under `dir`, sorted, except preallocated and incomplete ones.
 pub(crate) fn list(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -48,14 +48,14 @@ pub(crate) fn pack(dir: &Path, archive: &Path) {
     tar(&["-C", text(dir), "--exclude=*.tmp", "--sparse", "-cf", text(archive), "member"]);
 }
 
-/// Unpacks over what `dir` holds.
+/// Unpacks `archive` over the existing contents of `dir`.
 pub(crate) fn unpack(archive: &Path, dir: &Path) {
     std::fs::create_dir_all(dir).expect("the directory can be created");
     tar(&["-C", text(dir), "-xf", text(archive)]);
 }
 
-/// Reads a file up to its last nonzero byte, looking only at its first MiB: the rest of a log
-/// segment is preallocated.
+/// Reads at most the first MiB of a file, and trims trailing zeros, which are preallocated space in
+/// a WAL segment.
 pub(crate) fn contents(path: &Path) -> Vec<u8> {
     use std::io::Read as _;
     let mut bytes = Vec::new();
@@ -70,7 +70,7 @@ fn open(path: &Path) -> std::fs::File {
     std::fs::File::options().write(true).open(path).expect("the file can be opened")
 }
 
-/// Cuts off at least one byte of data, and returns the new length.
+/// Truncates at least one byte of data, and returns the new length.
 pub(crate) fn truncate(path: &Path, rng: &mut Rng) -> u64 {
     let length = contents(path).len() as u64;
     let choices = [0, length.saturating_sub(1), rng.below(length), rng.below(length)];

@@ -16,11 +16,11 @@ use crate::Verdict;
 pub(crate) struct Write {
     pub(crate) key: Bytes,
     pub(crate) value: Option<Bytes>,
-    /// The revision in the response, if there was one.
+    /// The revision from the response, or `None` if the write was not acknowledged.
     pub(crate) revision: Option<i64>,
 }
 
-/// A lease that was granted.
+/// A granted lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lease {
     pub(crate) id: i64,
@@ -32,31 +32,32 @@ pub(crate) struct Lease {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    /// The writes to one key are in the order of their revisions.
+    /// All writes. Those to the same key are in revision order.
     pub(crate) writes: Vec<Write>,
     pub(crate) leases: Vec<Lease>,
 }
 
 impl History {
-    /// The highest acknowledged revision.
+    /// Returns the highest acknowledged revision.
     pub(crate) fn revision(&self) -> i64 {
         self.writes.iter().filter_map(|write| write.revision).max().unwrap_or(0)
     }
 
-    /// The last write to each key, for the keys that certainly exist.
+    /// Returns the last write to each key that is known to exist.
     pub(crate) fn live(&self) -> Vec<Write> {
         let last: BTreeMap<_, _> = self.writes.iter().map(|write| (&write.key, write)).collect();
         let live = last.into_values().filter(|it| it.revision.is_some() && it.value.is_some());
         live.cloned().collect()
     }
 
-    /// Forgets what a restore to `revision` discards.
+    /// Drops the writes and leases that a restore to `revision` discards.
     pub(crate) fn truncate(&mut self, revision: i64) {
         self.writes.retain(|write| write.revision.is_none_or(|at| at <= revision));
         self.leases.retain(|lease| lease.revision <= revision);
     }
 
-    /// Accepts for a key that salvage has listed any value that it ever had, or none.
+    /// Lets `key` hold any value that it ever had, or be absent. Used for keys that salvage reports
+    /// as affected.
     pub(crate) fn doubt(&mut self, key: Bytes) {
         for write in self.writes.iter_mut().filter(|write| write.key == key) {
             write.revision = None;
@@ -64,7 +65,7 @@ impl History {
         self.writes.push(Write { key, value: None, revision: None });
     }
 
-    /// Compares all keys of a member with the history.
+    /// Checks the keys that a member served against the history.
     pub(crate) fn verify(&self, served: &[KeyValue]) -> Verdict {
         let served: BTreeMap<&Bytes, &KeyValue> = served.iter().map(|kv| (&kv.key, kv)).collect();
         let written = self.writes.iter().map(|write| &write.key);

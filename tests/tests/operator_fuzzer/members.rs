@@ -53,7 +53,7 @@ fn add(world: &mut World, program: Program, is_learner: bool) -> Verdict {
         } else if !log.contains("member count is unequal") {
             return surveyed.map(drop);
         }
-        // With an unequal count, it asked a member that had not applied the change yet.
+        // An unequal member count means that the peer had not applied the change yet, so retry.
         world.start_unchanged(at);
     }
     Ok(())
@@ -111,7 +111,7 @@ fn remove(world: &mut World, at: usize) -> Verdict {
     Ok(())
 }
 
-/// Removes a member that the others can spare, and adds an empty one.
+/// Removes a member that the quorum does not need, and adds an empty one.
 pub(crate) fn replace(world: &mut World, at: usize) -> Verdict {
     let (program, is_learner) = (world.nodes[at].program, world.nodes[at].is_learner);
     world.kill(at);
@@ -136,14 +136,15 @@ pub(crate) fn move_leader(world: &mut World) -> Verdict {
     })
 }
 
-/// Loses all members but one, and sometimes leaves `--force-new-cluster` in its configuration.
+/// Discards all members but one, and restarts that one with `--force-new-cluster`. Sometimes leaves
+/// the flag in its configuration.
 pub(crate) fn force_new_cluster(world: &mut World) -> Verdict {
     let at = world.pick(|node| !node.is_learner && !node.is_forced).expect("the step applies");
     world.stop_all(at)?;
     let mut survivor = world.nodes.swap_remove(at);
     world.nodes.drain(..).for_each(|lost| files::remove(lost.data_dir()));
     (survivor.program, survivor.is_forced) = (Program::Quoin, true);
-    // Left by an earlier start with the flag, this file would make the member ignore it.
+    // If an earlier forced start left this file behind, the member would ignore the flag.
     files::remove(&survivor.data_dir().join("member/forced"));
     world.nodes.push(survivor);
     world.epoch += 1;

@@ -11,7 +11,8 @@ use crate::files::{self, text};
 use crate::world::{Archive, POLL, Program, World};
 use crate::{Verdict, check, members, workload};
 
-/// etcd waits for a lock instead of exiting, so a second process is watched for this long.
+/// How long to observe a second process on a locked directory. etcd waits for the lock instead of
+/// exiting.
 const INTRUDER_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) fn restart(world: &mut World) -> Verdict {
@@ -84,15 +85,16 @@ pub(crate) fn swap(world: &mut World) -> Verdict {
     Ok(())
 }
 
-/// Whether the member has a copy that can be unpacked without breaking Raft's assumptions unseen:
-/// a copy from other times could make it the only voter of a cluster of its own.
+/// Returns true if the member has an archive that is safe to unpack. An archive from another epoch
+/// could silently violate Raft's assumptions, by making the member the only voter of a separate
+/// cluster.
 pub(crate) fn can_roll_back(world: &World, at: usize) -> bool {
     let node = &world.nodes[at];
     let is_current = node.archive.as_ref().is_some_and(|archive| archive.epoch == world.epoch);
     is_current && (world.nodes.len() == 1 || world.can_spare(at))
 }
 
-/// Unpacks an old copy over a member's directory, or in its place.
+/// Unpacks an old archive over a member's directory, or in place of it.
 pub(crate) fn roll_back(world: &mut World) -> Verdict {
     let candidates: Vec<_> =
         (0..world.nodes.len()).filter(|at| can_roll_back(world, *at)).collect();
@@ -108,7 +110,8 @@ pub(crate) fn roll_back(world: &mut World) -> Verdict {
         }
         return Ok(());
     }
-    // For a single member this is a restore. The newer files may win, but nothing in between.
+    // For a single member this is a restore. It may serve the old or the new history, but not a
+    // mix.
     let newer = std::mem::replace(&mut *world.history(), archive.history.clone());
     let refusal = match check::survey(world) {
         Err(violation) if is_over => {
@@ -151,7 +154,7 @@ pub(crate) fn start_intruder(world: &mut World) -> Verdict {
         std::thread::sleep(POLL);
     }
     let log = intruder.log_text();
-    // Without its peers it may never be ready, but Raft writes to the log all the same.
+    // Without peers the process may never become ready, but Raft still writes to the WAL.
     let runs = log.contains(READY) || log.contains("became follower");
     if runs || Client::anonymous(&config.client_url).ids().is_ok() {
         return Err(format!("two processes run on one directory\n{}", intruder.log_tail()));

@@ -1,7 +1,7 @@
-//! One sequence: a cluster from a random origin, then random steps, each followed by a check.
+//! Runs one fuzzer sequence: sets up a random cluster, then runs random steps and checks each.
 //!
-//! Faults need several related steps in a row, which uniform choice rarely yields. So a sequence
-//! draws most of its steps from one theme, and the rest from all themes.
+//! Most bugs need several related steps in a row, which a uniform choice rarely produces. A
+//! sequence therefore draws most of its steps from one theme, and the rest from all themes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -22,11 +22,11 @@ use crate::world::{Program, World, wait_for};
 use crate::{Verdict, backups, check, damage, is_skipped, members, restarts, workload};
 
 const STEPS: usize = 6;
-/// The share of steps that are drawn from all themes.
+/// The percentage of steps drawn from a random theme.
 const STRAY_PERCENT: u64 = 12;
-/// Long enough for periodic work, such as the leader's checkpoints of leases.
+/// Duration of an `Idle` step: long enough for periodic work, such as lease checkpoints.
 const IDLE_TIME: Duration = Duration::from_secs(11);
-/// Runs of a sequence before a port that another process took counts as a failure.
+/// How many times to run a sequence before a port conflict counts as a failure.
 const PORT_ATTEMPTS: usize = 3;
 /// Archives in `tests/compat`, and whether they have users and v2 keys.
 const RELEASES: &[(&str, bool)] = &[("07af619", true), ("874f28d", false)];
@@ -52,9 +52,9 @@ enum Step {
 }
 
 struct Theme {
-    /// The sizes that the cluster may start with.
+    /// The possible initial cluster sizes.
     sizes: &'static [usize],
-    /// The chance that a founding member is etcd.
+    /// The probability, in percent, that an initial member runs etcd.
     etcd_percent: u64,
     /// A step that is listed twice is twice as likely.
     steps: &'static [Step],
@@ -93,7 +93,7 @@ const THEMES: &[Theme] = {
     ]
 };
 
-/// Runs the sequence of a seed. Returns its steps, or the report of its failure.
+/// Runs the sequence for `seed`. Returns its steps, or a failure report.
 pub(crate) fn run(seed: u64) -> Verdict<String> {
     let mut report = String::new();
     for _ in 0..PORT_ATTEMPTS {
@@ -228,7 +228,7 @@ fn enable_auth(world: &World) -> Verdict {
     })
 }
 
-/// Starts from a directory that an earlier release wrote. Its keys join the history.
+/// Starts a member on a directory that an earlier release wrote, and adds its keys to the history.
 fn open_release(world: &mut World, release: &str, has_users: bool) -> Verdict {
     world.steps.push(format!("0. the data directory of release {release}"));
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("compat/{release}.tar.xz"));

@@ -21,7 +21,7 @@ use crate::world::{POLL, World};
 
 /// Longer than any sequence, so that no lease expires.
 const LEASE_TTL_S: i64 = 600;
-/// Every value contains this, so that a bit flip can aim at values.
+/// Every value contains this marker, so that bit flips can target values.
 pub(crate) const VALUE_MARK: &str = "=value=";
 
 /// Sends a batch of puts, overwrites and deletes to one voter.
@@ -34,7 +34,7 @@ pub(crate) fn write_batch_on(world: &mut World, at: usize) -> Verdict {
     let mut rng = world.rng.fork();
     let batch = world.unique("batch");
     let mut old = world.history().live();
-    // Batches grow, so that a log that was rolled back soon overtakes its former end.
+    // Batches grow, so that a rolled-back log soon passes its former last index.
     let mut remaining = rng.between(3, 12) + 8 * world.step;
     let mut number = 0;
     // A failed write is not repeated: the next attempt continues with another key.
@@ -60,7 +60,7 @@ pub(crate) fn write_batch_on(world: &mut World, at: usize) -> Verdict {
 
 /// Records a write, sends it, and records the revision of the response.
 fn write(client: &Client, log: &Mutex<History>, write: Write, lease: i64) -> Result<i64, Status> {
-    let history = || log.lock().expect("no panic under the lock");
+    let history = || log.lock().expect("the lock is not poisoned");
     let Write { key, value, .. } = write.clone();
     let position = {
         let mut history = history();
@@ -103,7 +103,7 @@ pub(crate) fn with_traffic(world: &mut World, step: fn(&mut World) -> Verdict) -
             for (round, url) in running.enumerate() {
                 if let Ok(client) = Client::root(url) {
                     let keys = (0..3).map(|number| new_key(&format!("{name}/{round}.{number}")));
-                    // The history has the outcome.
+                    // Ignore errors: the history records each outcome.
                     keys.map(|key| write(&client, &history, key, 0)).find(Result::is_err);
                 }
                 std::thread::sleep(2 * POLL);

@@ -1,4 +1,4 @@
-//! The state of one sequence: the members as the operator knows them, and the clients' history.
+//! The state of one sequence: the operator's view of the members, and the clients' history.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,11 +16,12 @@ use crate::client::Client;
 use crate::history::History;
 use crate::{Verdict, is_skipped};
 
-/// The bound on every wait.
+/// Timeout for every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const POLL: Duration = Duration::from_millis(100);
 
-/// Flags of both programs, and the values that a start chooses from. An empty value omits the flag.
+/// Flags that both etcd and quoin accept, with the values that each start picks from. An empty
+/// value omits the flag.
 const FLAGS: &[(&str, &[&str])] = &[
     ("heartbeat-interval", &["100"]),
     ("election-timeout", &["600", "800"]),
@@ -36,7 +37,7 @@ const FLAGS: &[(&str, &[&str])] = &[
     ("strict-reconfig-check", &["", "false", "false", "false"]),
 ];
 
-/// The same for flags that only quoin has.
+/// Like `FLAGS`, for flags that only quoin has.
 const QUOIN_FLAGS: &[(&str, &[&str])] = &[
     ("snap-db-max-age", &["", "", "", "", "1s", "0"]),
     ("scrub-interval", &["", "", "2s"]),
@@ -71,7 +72,7 @@ pub(crate) struct Node {
     pub(crate) config: Member,
     pub(crate) program: Program,
     pub(crate) is_learner: bool,
-    /// Was added to a running cluster.
+    /// The member was added to a running cluster.
     pub(crate) has_joined: bool,
     /// `--force-new-cluster` is in the configuration.
     pub(crate) is_forced: bool,
@@ -95,7 +96,7 @@ impl Node {
         self.config.settings.iter().any(|(flag, _)| *flag == name)
     }
 
-    /// Whether `member/snap/db` is a marker instead of a database.
+    /// Returns true if `member/snap/db` is a marker file instead of a database.
     pub(crate) fn has_marker(&self) -> bool {
         self.config.settings.contains(&("snap-db-max-age", "0".to_owned()))
     }
@@ -106,27 +107,28 @@ impl Node {
 }
 
 pub(crate) struct World {
-    /// Drives the operator. The number of draws must not depend on timing.
+    /// Source of the operator's choices. The number of draws must not depend on timing.
     pub(crate) rng: Rng,
     /// The current members.
     pub(crate) nodes: Vec<Node>,
     pub(crate) history: Arc<Mutex<History>>,
-    /// Changes with the membership and with the identity of the cluster.
+    /// Incremented whenever the membership or the cluster's identity changes.
     pub(crate) epoch: u64,
-    /// Members get `--backup-to`.
+    /// quoin members start with `--backup-to`.
     pub(crate) backs_up: bool,
-    /// etcd 3.7 refuses such data, so it stays out of the sequence.
+    /// The data includes v2 keys. etcd 3.7 rejects such data, so the sequence does not start etcd.
     pub(crate) has_v2_keys: bool,
-    /// Saved snapshots, and the history that each holds.
+    /// Saved snapshots, each with the history that it contains.
     pub(crate) snapshots: Vec<(PathBuf, History)>,
     /// The number of the current step.
     pub(crate) step: i64,
-    /// The lines of the report.
+    /// The lines of the failure report.
     pub(crate) steps: Vec<String>,
-    /// Apart from `rng`, so that a seed keeps its steps on a build without one of these flags.
+    /// Separate from `rng`, so that a seed yields the same steps on a build that lacks one of
+    /// `QUOIN_FLAGS`.
     quoin_flags_rng: Rng,
     names_used: u64,
-    // Last, so that the processes exit before their files are removed.
+    // Declared last, so that the processes exit before their files are removed.
     pub(crate) dir: TempDir,
 }
 
@@ -149,10 +151,10 @@ impl World {
     }
 
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().expect("no panic under the lock")
+        self.history.lock().expect("the lock is not poisoned")
     }
 
-    /// Adds a line to the report of a failure.
+    /// Adds a line to the failure report.
     pub(crate) fn note(&mut self, text: impl AsRef<str>) {
         self.steps.push(format!("    {}", text.as_ref()));
     }
@@ -167,7 +169,7 @@ impl World {
         self.dir.join(name)
     }
 
-    /// Configures a member, without telling the cluster, and returns its position.
+    /// Configures a new member without adding it to the cluster, and returns its index.
     pub(crate) fn push_node(&mut self, program: Program) -> usize {
         let name = self.unique("m");
         self.nodes.push(Node {
@@ -188,7 +190,7 @@ impl World {
         self.nodes[at].config.name.clone()
     }
 
-    /// The positions of the members that satisfy `filter`.
+    /// Returns the indexes of the members that satisfy `filter`.
     pub(crate) fn select(&self, filter: impl Fn(&Node) -> bool) -> Vec<usize> {
         (0..self.nodes.len()).filter(|at| filter(&self.nodes[*at])).collect()
     }
@@ -206,7 +208,7 @@ impl World {
         self.pick(|node| !node.is_learner).expect("a cluster has a voter")
     }
 
-    /// Whether the other voters are a majority without this member.
+    /// Returns true if the other voters form a quorum without this member.
     pub(crate) fn can_spare(&self, at: usize) -> bool {
         self.nodes[at].is_learner || self.voters().len() >= 3
     }
@@ -220,7 +222,7 @@ impl World {
         format!("file://{}", self.dir.join("backup").display())
     }
 
-    /// Starts a member with newly drawn flags, and returns at once.
+    /// Starts a member with new random flags, without waiting for it to be ready.
     pub(crate) fn start(&mut self, at: usize) {
         let mut settings = draw_flags(&mut self.rng, FLAGS);
         // etcd obeys `--force-new-cluster` at every start.
@@ -228,7 +230,7 @@ impl World {
         self.nodes[at].is_forced &= is_quoin;
         let node = &self.nodes[at];
         if !is_quoin {
-            // etcd reads this flag in apply, so it must not be below that of any other member.
+            // etcd enforces this limit during apply, so it must be at least every other member's.
             settings.retain(|(flag, _)| *flag != "max-learners");
             settings.push(("max-learners", "3".to_owned()));
         } else if self.backs_up {
@@ -292,8 +294,8 @@ impl World {
         (0..self.nodes.len()).for_each(|at| self.kill(at));
     }
 
-    /// Stops one member either way, and then kills the others: a clean stop of a leader whose
-    /// followers are gone waits for a transfer that cannot succeed.
+    /// Stops `first` with SIGTERM or SIGKILL, then kills the others. Stopping them cleanly would
+    /// stall: a leader without followers waits for a leadership transfer that cannot succeed.
     pub(crate) fn stop_all(&mut self, first: usize) -> Verdict {
         self.stop(first)?;
         (0..self.nodes.len()).filter(|at| *at != first).for_each(|at| self.kill(at));
@@ -307,7 +309,7 @@ impl World {
         what: &str,
         mut request: impl FnMut(&Client) -> Result<T, Status>,
     ) -> Verdict<T> {
-        // The token is kept: a login needs a quorum, which `member add` can take away.
+        // Reuse the token: a login needs a quorum, which `member add` can take away.
         let mut client = Client::anonymous(self.nodes[at].url());
         wait_for(&format!("{what} on {}", self.name(at)), || {
             if client.token.is_none() {
