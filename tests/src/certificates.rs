@@ -1,15 +1,15 @@
-//! Certificates as an operator makes them, with the program `openssl`.
+//! Issues test certificates with the `openssl` command, as an operator would.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// An authority, its files and all that it signed, in a directory of its own.
+/// A certificate authority (CA) that keeps its files and issued certificates in one directory.
 #[derive(Debug)]
 pub struct Authority {
     dir: PathBuf,
 }
 
-/// What `openssl ca` must know.
+/// Configuration file for `openssl ca`.
 const SETTINGS: &str = "[ca]\ndefault_ca = authority\n[authority]\ndatabase = index.txt\n\
     rand_serial = yes\ncrlnumber = crlnumber\nnew_certs_dir = .\ndefault_md = sha256\n\
     default_days = 30\ndefault_crl_days = 30\npolicy = names\ncopy_extensions = copy\n\
@@ -18,49 +18,51 @@ const SETTINGS: &str = "[ca]\ndefault_ca = authority\n[authority]\ndatabase = in
 const NEW_KEY: [&str; 5] = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
 
 impl Authority {
-    /// Makes an authority in `dir`, which must not exist.
+    /// Creates a CA in `dir`, which must not exist.
     ///
     /// # Panics
-    /// If the directory cannot be written or there is no `openssl`.
+    /// If the directory cannot be written or `openssl` is missing.
     pub fn new(dir: &Path) -> Self {
         std::fs::create_dir_all(dir).unwrap_or_else(|error| panic!("{dir:?}: {error}"));
         let authority = Self { dir: dir.to_owned() };
         for (name, text) in [("ca.cnf", SETTINGS), ("index.txt", ""), ("crlnumber", "01\n")] {
-            std::fs::write(dir.join(name), text).expect("the directory was just made");
+            std::fs::write(dir.join(name), text).expect("the directory was just created");
         }
         let files = ["-keyout", "ca.key", "-out", "ca.pem", "-subj", "/CN=authority"];
         authority.openssl(&[&["req", "-x509", "-days", "30"], &NEW_KEY[..], &files].concat());
         authority
     }
 
-    /// The path of a file: `ca.pem`, and what was signed as `NAME.pem` and `NAME.key`.
+    /// Returns the path of a file in the CA's directory: `ca.pem`, or `NAME.pem` and `NAME.key` for
+    /// an issued certificate.
     pub fn path(&self, file: &str) -> String {
         self.dir.join(file).display().to_string()
     }
 
-    /// Signs a certificate for a new key. `hosts` is as `DNS:localhost,IP:127.0.0.1`.
+    /// Issues a certificate for a new key. `hosts` lists the subject alternative names, e.g.
+    /// `DNS:localhost,IP:127.0.0.1`.
     pub fn sign(&self, name: &str, hosts: &str) {
         self.sign_with(name, hosts, &[], &[]);
     }
 
-    /// Signs a certificate that is good for one purpose only, as `clientAuth`.
+    /// Issues a certificate restricted to one extended key usage, e.g. `clientAuth`.
     pub fn sign_for(&self, purpose: &str, name: &str, hosts: &str) {
         let purpose = format!("extendedKeyUsage={purpose}");
         self.sign_with(name, hosts, &["-addext", &purpose], &[]);
     }
 
-    /// Signs a certificate that is good for some days only.
+    /// Issues a certificate that expires after `days` days.
     pub fn sign_for_days(&self, days: u32, name: &str, hosts: &str) {
         self.sign_with(name, hosts, &[], &["-days", &days.to_string()]);
     }
 
-    /// Signs a certificate that was good in the year 2020.
+    /// Issues an expired certificate, valid only during 2020.
     pub fn sign_expired(&self, name: &str, hosts: &str) {
         let dates = ["-startdate", "20200101000000Z", "-enddate", "20210101000000Z"];
         self.sign_with(name, hosts, &[], &dates);
     }
 
-    /// Signs a certificate that will be good in the year 2999.
+    /// Issues a certificate that is not valid until the year 2999.
     pub fn sign_early(&self, name: &str, hosts: &str) {
         let dates = ["-startdate", "29990101000000Z", "-enddate", "30000101000000Z"];
         self.sign_with(name, hosts, &[], &dates);
@@ -75,7 +77,7 @@ impl Authority {
         self.ca(&[&request[..], dates].concat());
     }
 
-    /// Revokes a certificate and writes the list of all that are revoked as `crl.der`.
+    /// Revokes a certificate and writes the updated revocation list to `crl.der`.
     pub fn revoke(&self, name: &str) {
         self.ca(&["-revoke", &format!("{name}.pem")]);
         self.ca(&["-gencrl", "-out", "crl.pem"]);
@@ -89,7 +91,7 @@ impl Authority {
 
     fn openssl(&self, args: &[&str]) {
         let output = Command::new("openssl").args(args).current_dir(&self.dir).output();
-        let output = output.expect("this machine has openssl");
+        let output = output.expect("openssl is installed");
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{args:?}: {said}");
     }

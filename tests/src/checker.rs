@@ -1,50 +1,51 @@
-//! Did the cluster keep its word? A check guided by revisions.
+//! A linearizability checker that uses revisions to order operations.
 //!
-//! The store orders everything that changed it by revision, and every answer carries the revision
-//! at which it was given. So no search is needed: the order of all operations is known, and what
-//! remains is to hold it against what the clients saw:
+//! The store orders all writes by revision, and every response carries the revision at which it was
+//! served. The order of operations is therefore known without a search, and the checker only
+//! compares it with what the clients observed:
 //!
-//! - each revision follows from the one before by one operation, with right counters;
-//! - each acknowledged change is at its revision, exactly as asked, and alone there;
-//! - each change at a revision is some client's, acknowledged or unanswered;
-//! - each read shows the state at the revision that it names;
-//! - an operation called after another one returned has no lower revision, and a change has a
-//!   higher one.
+//! - Each revision follows from the previous one by a single operation, with correct key metadata.
+//! - Each acknowledged write appears at its revision exactly as requested, and shares that revision
+//!   with no other write.
+//! - Each write in the store belongs to a client operation, acknowledged or not.
+//! - Each read returns the state at the revision in its response.
+//! - An operation that starts after another has returned has at least the same revision; a write
+//!   has a higher one.
 //!
-//! Together these say that the run was linearizable. An operation without an answer may or may
-//! not have happened; if it did, the value that it wrote says where. A deletion has no value:
-//! one that nobody owns up to is given to an unanswered delete of that key that was called early
-//! enough.
+//! Together these imply that the run was linearizable. An operation without a response may or may
+//! not have taken effect; if it did, its unique value identifies its revision. A deletion has no
+//! value, so an unattributed deletion is matched with an unacknowledged delete of that key that was
+//! invoked early enough.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Call, Change, Entry, History, Nanos, Operation, Outcome, Seen};
 use crate::{search, tenants};
 
-/// Violations after which the check stops looking.
+/// Maximum number of violations to report.
 const MAX_VIOLATIONS: usize = 20;
 
-/// The values that an operation leaves behind: none is a deletion.
+/// The keys that an operation writes, with their new values; `None` is a deletion.
 type Effect<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
-/// What a run consisted of, so that a test can see that it was worth checking.
+/// Statistics of a run, so that a test can assert that the workload was not trivial.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Operations that were answered.
+    /// Number of operations that received a response.
     pub answered: usize,
-    /// Operations that were not.
+    /// Number of operations with an unknown outcome.
     pub unknown: usize,
-    /// Changes in the store that belong to unanswered operations.
+    /// Number of writes that took effect although the client received no response.
     pub happened_unanswered: usize,
     /// The last revision.
     pub revisions: i64,
 }
 
-/// Checks a run, also by [`search`]. The keys of [`tenants`] change at revisions of their own, and
-/// are not judged here.
+/// Checks that a run is linearizable, both by revision order and with [`search`]. Skips the
+/// revisions that only change the keys of [`tenants`].
 ///
 /// # Errors
-/// What is wrong, the first twenty findings.
+/// Returns the first 20 violations.
 pub fn check(operations: &[Operation], history: &History) -> Result<Summary, Vec<String>> {
     let mut checker = Checker::new(operations, history);
     checker.replay();
@@ -66,7 +67,7 @@ struct Checker<'a> {
     operations: &'a [Operation],
     history: &'a History,
     floors: Floors,
-    /// Which answered operation made the change at a revision.
+    /// Maps a revision to the index of the acknowledged operation that wrote it.
     owners: BTreeMap<i64, usize>,
     happened_unanswered: usize,
     violations: Vec<String>,
@@ -90,7 +91,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Checks that each revision changes something, and that its counters are right.
+    /// Checks that each revision changes a key and sets the correct create revision, mod revision
+    /// and version.
     fn replay(&mut self) {
         let history = self.history;
         for (revision, change) in history.changes() {
@@ -120,7 +122,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Holds every answer against the store.
+    /// Checks every response against the store's history.
     fn answered(&mut self) {
         for (position, operation) in self.operations.iter().enumerate() {
             let Outcome::Done { revision, seen, .. } = &operation.outcome else { continue };
@@ -176,7 +178,7 @@ impl<'a> Checker<'a> {
         before.map_or(0, |entry| entry.modified) == *modified
     }
 
-    /// Finds who made the changes that nobody was answered for.
+    /// Attributes each remaining revision to an operation that received no response.
     fn unexplained(&mut self) {
         let history = self.history;
         let mut open = Unanswered::new(self.operations, &self.floors);
@@ -189,12 +191,12 @@ impl<'a> Checker<'a> {
             if owner.is_some_and(|operation| self.condition_held(&operation.call, revision)) {
                 self.happened_unanswered += 1;
             } else {
-                self.fail(format!("revision {revision} is nobody's: {change:?}"));
+                self.fail(format!("revision {revision} matches no operation: {change:?}"));
             }
         }
     }
 
-    /// Holds the order of revisions against the clock.
+    /// Checks that revision order is consistent with real-time order.
     fn real_time(&mut self) {
         for operation in self.operations {
             let Outcome::Done { revision, seen, .. } = &operation.outcome else { continue };
@@ -210,11 +212,14 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// The operations without an answer, by what they leave behind if they happened. A value has one
-/// writer. The deletions of a key look alike: one that may have happened at a revision may also
-/// have happened at each later one, so it does not matter which of them is taken first.
+/// Operations that received no response, indexed by the effect they would have had.
+///
+/// Each value has a single writer. Deletes of the same key are interchangeable: a delete that could
+/// have happened at one revision could also have happened at any later one, so the order in which
+/// they are matched does not matter.
 struct Unanswered<'a> {
-    /// With the highest revision that somebody had seen when each was called, the lowest last.
+    /// Each operation is paired with the highest revision observed by any client when it was
+    /// invoked. Sorted by that revision, descending.
     operations: BTreeMap<Effect<'a>, Vec<(i64, &'a Operation)>>,
 }
 
@@ -231,7 +236,7 @@ impl<'a> Unanswered<'a> {
         Self { operations: open }
     }
 
-    /// Takes an operation away that can have done this at that revision.
+    /// Removes and returns an operation that could have produced `effect` at `revision`.
     fn take_owner(&mut self, effect: &Effect<'a>, revision: i64) -> Option<&'a Operation> {
         let alike = self.operations.get_mut(effect)?;
         let (_, operation) = alike.pop_if(|(floor, _)| *floor < revision)?;
@@ -239,9 +244,9 @@ impl<'a> Unanswered<'a> {
     }
 }
 
-/// The highest revision that any client had seen by a point in time.
+/// The highest revision observed by any client, as a function of time.
 struct Floors {
-    /// In order of time; the revisions never fall.
+    /// Sorted by time; the revisions never decrease.
     seen: Vec<(Nanos, i64)>,
 }
 
@@ -268,7 +273,7 @@ impl Floors {
     }
 }
 
-/// What an operation does to the store when it happens.
+/// Returns the writes that `call` makes if it takes effect.
 fn effect(call: &Call) -> Effect<'_> {
     match call {
         Call::Put { key, value } => Effect::from([(key.as_str(), Some(value.as_str()))]),

@@ -1,8 +1,8 @@
-//! Members started from YAML configuration files, one directory and one file per member.
+//! Starts clusters from YAML configuration files, with one file and one data directory per member.
 //!
-//! The files have exactly the keys that an operator of a small static cluster writes. Ports are
-//! chosen when the cluster is made; if another program takes one before the first start, the
-//! whole cluster moves to other ports.
+//! The files contain exactly the keys that an operator writes for a small static cluster. Ports are
+//! chosen when the cluster is created; if another process takes one before the first start, the
+//! whole cluster is retried on new ports.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -16,12 +16,12 @@ use crate::rpc;
 use crate::server::{Launch, START_TIMEOUT, Server};
 use crate::temp_dir::TempDir;
 
-/// Starts of a whole cluster before a taken port is reported.
+/// Maximum attempts to start a cluster when a port is already in use.
 const PORT_ATTEMPTS: usize = 5;
-/// A member answers this from memory.
+/// Timeout of a `Status` RPC, which a member serves from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What one configuration file says.
+/// The configuration of one member.
 #[derive(Clone, Debug)]
 pub struct Member {
     /// `name`
@@ -36,12 +36,12 @@ pub struct Member {
     pub advertised_peer_url: String,
     /// `initial-cluster`
     pub initial_cluster: String,
-    /// Further settings, which few tests need. They go before those above.
+    /// Additional settings. They override the fields above.
     pub settings: Vec<(&'static str, String)>,
 }
 
 impl Member {
-    /// A member that is alone in its cluster, on free ports, with its data below `dir`.
+    /// Configures a single-member cluster on free ports, with its data under `dir`.
     pub fn alone(dir: &Path, name: &str) -> Self {
         let peer_url = format!("http://127.0.0.1:{}", free_port());
         Self {
@@ -55,11 +55,11 @@ impl Member {
         }
     }
 
-    /// A member with the IDs and settings of this one, and a server and data of its own below
-    /// `home`, which is made: the two answer alike.
+    /// Creates the directory `home` and configures a separate member there with the same IDs and
+    /// settings as this one, so that their responses are comparable.
     ///
     /// # Panics
-    /// If the directory cannot be made.
+    /// If the directory cannot be created.
     #[must_use]
     pub fn twin(&self, home: &Path) -> Self {
         std::fs::create_dir(home).expect("a new directory");
@@ -71,7 +71,7 @@ impl Member {
         }
     }
 
-    /// The names and values of all settings.
+    /// Returns all settings as name-value pairs.
     fn all_settings(&self) -> Vec<(&'static str, String)> {
         let mut all = vec![
             ("name", self.name.clone()),
@@ -89,16 +89,17 @@ impl Member {
         all
     }
 
-    /// The configuration file.
+    /// Renders the configuration file.
     pub fn yaml(&self) -> String {
         let mut text = String::new();
         for (key, value) in self.all_settings() {
-            writeln!(text, "{key}: {value}").expect("a string takes all");
+            writeln!(text, "{key}: {value}").expect("writing to a String cannot fail");
         }
         text
     }
 
-    /// How to start the member from flags: some settings have no place in a file.
+    /// Returns a command that configures the member with flags, for settings that a configuration
+    /// file cannot express.
     pub fn launch_by_flags(&self, program: &Path, dir: &Path) -> Launch {
         let settings = self.all_settings();
         let flags = settings.iter().map(|(flag, value)| format!("--{flag}={value}"));
@@ -107,7 +108,8 @@ impl Member {
         Launch::new(program, dir, &self.name).args(&flags)
     }
 
-    /// Writes the configuration file into `dir` and returns how to start the member from it.
+    /// Writes the configuration file to `dir` and returns the command that starts the member with
+    /// it.
     ///
     /// # Panics
     /// If the file cannot be written.
@@ -119,38 +121,38 @@ impl Member {
     }
 }
 
-/// A static cluster; members are addressed by position, from zero.
+/// A static cluster. Members are addressed by zero-based index.
 #[derive(Debug)]
 pub struct Cluster {
-    /// What each configuration file says.
+    /// The configuration of each member.
     pub members: Vec<Member>,
     servers: Vec<Option<Server>>,
     programs: Vec<PathBuf>,
-    // Last, so that the processes end before their files go.
+    // Declared last, so that the processes are killed before their files are removed.
     dir: TempDir,
 }
 
 impl Cluster {
-    /// Starts `size` members of `program` and waits until all of them serve.
+    /// Starts `size` members running `program` and waits until all are ready.
     ///
     /// # Panics
-    /// If they do not, for another reason than a port that somebody else took.
+    /// If startup fails for any reason other than a port conflict, which is retried.
     pub fn start(program: &Path, size: usize, label: &str) -> Self {
         Self::start_with(program, size, label, &[])
     }
 
-    /// The same with one member of each of these programs.
+    /// Like `start`, but runs one member with each of `programs`.
     ///
     /// # Panics
-    /// As [`Cluster::start`].
+    /// See [`Cluster::start`].
     pub fn start_mixed(programs: &[PathBuf], label: &str) -> Self {
         Self::start_all_with(programs, label, &[])
     }
 
-    /// The same with further settings in every file.
+    /// Like `start`, but adds `settings` to every member's configuration.
     ///
     /// # Panics
-    /// As [`Cluster::start`].
+    /// See [`Cluster::start`].
     pub fn start_with(
         program: &Path,
         size: usize,
@@ -179,15 +181,15 @@ impl Cluster {
                 }
             }
         }
-        unreachable!("the attempts are bounded above")
+        unreachable!("the assertion above bounds the attempts")
     }
 
-    /// Writes nothing and starts nothing yet: a cluster whose members are all down.
+    /// Configures a cluster without writing configuration files or starting any member.
     pub fn prepare(program: &Path, size: usize, label: &str) -> Self {
         Self::prepare_mixed(&vec![program.to_owned(); size], label)
     }
 
-    /// The same with one member of each of these programs.
+    /// Like `prepare`, but with one member for each of `programs`.
     pub fn prepare_mixed(programs: &[PathBuf], label: &str) -> Self {
         let (dir, size) = (TempDir::new(label), programs.len());
         let names = (1..=size).map(|number| format!("m{number}"));
@@ -201,11 +203,11 @@ impl Cluster {
         Self { members, servers, programs: programs.to_owned(), dir }
     }
 
-    /// Starts every member that is down and waits until all serve. A quorum must be started
-    /// together: no member serves before there is a leader.
+    /// Starts every stopped member and waits until all are ready. A quorum must start together,
+    /// because no member is ready until there is a leader.
     ///
     /// # Errors
-    /// If one of them does not serve in time; the text holds its log.
+    /// If a member is not ready in time. The error includes its log.
     pub fn start_all(&mut self) -> Result<(), String> {
         for position in 0..self.members.len() {
             if self.servers[position].is_none() {
@@ -215,61 +217,61 @@ impl Cluster {
         (0..self.members.len()).try_for_each(|position| self.wait_ready(position, START_TIMEOUT))
     }
 
-    /// Starts one member and returns at once.
+    /// Starts one member without waiting for it to be ready.
     pub fn spawn(&mut self, position: usize) {
         let launch = self.members[position].launch(&self.programs[position], self.dir.path());
         self.servers[position] = Some(Server::spawn(&launch));
     }
 
-    /// Waits until a member that was started serves.
+    /// Waits until a started member is ready to serve clients.
     ///
     /// # Errors
-    /// If it does not within the time.
+    /// If the member is not ready in time.
     pub fn wait_ready(&mut self, position: usize, within: Duration) -> Result<(), String> {
         let name = self.members[position].name.clone();
         let error = |text| format!("{name}: {text}");
         self.server(position).wait_ready(within).map_err(error)
     }
 
-    /// The process of a member that is up.
+    /// Returns the process of a running member.
     ///
     /// # Panics
-    /// If it is not.
+    /// If the member is not running.
     pub fn server(&mut self, position: usize) -> &mut Server {
         self.servers[position].as_mut().expect("the member was started")
     }
 
-    /// Ends a member as a power cut would. A member that is down stays down.
+    /// Kills a member with SIGKILL. Does nothing if the member is not running.
     pub fn kill(&mut self, position: usize) {
         if let Some(mut server) = self.servers[position].take() {
             server.kill();
         }
     }
 
-    /// Whether a member is up.
+    /// Returns whether a member has been started and not killed since.
     pub fn is_up(&self, position: usize) -> bool {
         self.servers[position].is_some()
     }
 
-    /// The client URLs of all members, in order.
+    /// Returns the client URLs of all members, in order.
     pub fn endpoints(&self) -> Vec<String> {
         self.members.iter().map(|member| member.client_url.clone()).collect()
     }
 
-    /// The directory of the cluster.
+    /// Returns the cluster's temporary directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Prints the end of every log, for a failure that no single process explains.
+    /// Returns the log tails of all running members, for failure messages.
     pub fn logs(&self) -> String {
         let running = self.servers.iter().flatten();
         running.map(Server::log_tail).collect::<Vec<String>>().join("\n")
     }
 }
 
-/// The position of the leader that the member at `asked` knows; none while one of the two is
-/// silent.
+/// Returns the index of the leader according to member `asked`, or `None` if that member or the
+/// leader does not respond.
 pub async fn leader_known_to(urls: &[String], asked: usize) -> Option<usize> {
     let known = status(&urls[asked]).await?.leader;
     for (position, url) in urls.iter().enumerate() {
@@ -297,14 +299,14 @@ pub async fn make_leader(urls: &[String], to: usize) {
         }
         let header = status(&urls[to]).await.and_then(|status| status.header);
         if let (Some(from), Some(header)) = (known[to].filter(|from| *from != to), header) {
-            // An election may overtake the request, so an error only means another attempt.
+            // The request can race with an election, so retry on any error.
             let mut leader = rpc::maintenance(rpc::channel(&urls[from], STATUS_TIMEOUT));
             last =
                 Some(leader.move_leader(MoveLeaderRequest { target_id: header.member_id }).await);
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("member {to} does not become the leader: {last:?}");
+    panic!("member {to} did not become the leader: {last:?}");
 }
 
 async fn status(url: &str) -> Option<StatusResponse> {
@@ -317,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_has_exactly_the_keys_of_a_static_cluster() {
+    fn config_file_has_exactly_the_static_cluster_keys() {
         let cluster = Cluster::prepare(Path::new("none"), 3, "keys");
         let yaml = cluster.members[1].yaml();
         let keys: Vec<&str> = yaml.lines().filter_map(|line| line.split(": ").next()).collect();

@@ -1,7 +1,7 @@
-//! One request to two servers, and where their answers may differ.
+//! Compares two servers' responses to the same request, and lists the accepted differences.
 //!
-//! Answers are compared whole: every field, the header with its revision, term and IDs, and for
-//! an error its code and text. A difference is accepted only if an entry of [`KNOWN`] explains it.
+//! Responses are compared in full: every field, the header's revision, term and IDs, and an error's
+//! code and message. A difference is accepted only if an entry of [`KNOWN`] explains it.
 
 mod ties;
 
@@ -17,7 +17,7 @@ use tonic::{Code, Response, Status};
 use crate::programs::Version;
 use crate::rpc::{self, Kv, Lease, Maintenance};
 
-/// A request of the kinds that are compared.
+/// A request to one of the RPCs under comparison.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     /// KV.Put
@@ -42,35 +42,35 @@ pub enum Request {
     Leases(LeaseLeasesRequest),
 }
 
-/// What a server answers.
+/// A server's response to a `Request`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// To a put.
+    /// KV.Put
     Put(PutResponse),
-    /// To a range.
+    /// KV.Range
     Range(RangeResponse),
-    /// To a delete.
+    /// KV.DeleteRange
     DeleteRange(DeleteRangeResponse),
-    /// To a transaction.
+    /// KV.Txn
     Txn(TxnResponse),
-    /// To a compaction.
+    /// KV.Compact
     Compact(CompactionResponse),
-    /// To a request for the hash.
+    /// Maintenance.HashKV
     HashKv(HashKvResponse),
-    /// To a grant.
+    /// Lease.LeaseGrant
     Grant(LeaseGrantResponse),
-    /// To a revocation.
+    /// Lease.LeaseRevoke
     Revoke(LeaseRevokeResponse),
-    /// To a question for what is left of a lease.
+    /// Lease.LeaseTimeToLive
     TimeToLive(LeaseTimeToLiveResponse),
-    /// To a question for all leases.
+    /// Lease.LeaseLeases
     Leases(LeaseLeasesResponse),
-    /// A refusal: the gRPC code and the text.
+    /// An error: the gRPC status code and message.
     Error(i32, String),
 }
 
 impl Reply {
-    /// The revision in the header.
+    /// Returns the revision in the response header, or `None` for an error.
     pub fn revision(&self) -> Option<i64> {
         let header: &Option<ResponseHeader> = match self {
             Self::Put(reply) => &reply.header,
@@ -90,28 +90,28 @@ impl Reply {
 }
 
 impl Reply {
-    /// Whether this is no server's answer but the lack of one, which is never as it should be.
+    /// Returns whether this is a transport failure or timeout, which always fails a comparison.
     fn is_no_answer(&self) -> bool {
         let lack = [Code::Unavailable, Code::Cancelled, Code::DeadlineExceeded, Code::Unknown];
         matches!(self, Self::Error(code, _) if lack.contains(&Code::from_i32(*code)))
     }
 }
 
-/// The connection to one server.
+/// gRPC clients for one server.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Its KV service.
+    /// Client of the KV service.
     pub kv: Kv,
-    /// Its Maintenance service.
+    /// Client of the Maintenance service.
     pub maintenance: Maintenance,
-    /// Its Lease service.
+    /// Client of the Lease service.
     pub lease: Lease,
-    /// A channel for streams.
+    /// Channel for streaming RPCs.
     pub streams: Channel,
 }
 
 impl Session {
-    /// The services of the server at `url`, most of them through `channel`.
+    /// Creates clients for the server at `url`. Unary RPCs use `channel`; streams get their own.
     pub fn new(url: &str, channel: Channel) -> Self {
         Self {
             kv: rpc::kv(channel.clone()),
@@ -121,7 +121,7 @@ impl Session {
         }
     }
 
-    /// Sends one request and waits for the answer.
+    /// Sends one request and waits for the response.
     pub async fn call(&mut self, request: &Request) -> Reply {
         match request.clone() {
             Request::Put(request) => reply(self.kv.put(request).await, Reply::Put),
@@ -155,18 +155,19 @@ fn reply<T>(answer: Result<Response<T>, Status>, wrap: fn(T) -> Reply) -> Reply 
     }
 }
 
-/// A difference between an older etcd and the version that the subject speaks.
+/// A known difference between an older etcd and the etcd version that the subject implements.
 #[derive(Clone, Copy, Debug)]
 pub struct Known {
-    /// The first version of etcd that always answers like the subject.
+    /// The first etcd version that always responds like the subject.
     pub fixed_in: Version,
-    /// What changed, and why the newer answer is the right one.
+    /// Description of the older etcd's behavior.
     pub reason: &'static str,
-    /// Whether this explains the difference; the reference's answer comes first.
+    /// Returns whether this entry explains a mismatch. Takes the request, the reference's response
+    /// and the subject's response.
     pub explains: fn(&Request, &Reply, &Reply) -> bool,
 }
 
-/// Every difference that is accepted.
+/// All accepted differences.
 pub const KNOWN: &[Known] = &[
     Known {
         fixed_in: Version { major: 3, minor: 6 },
@@ -181,7 +182,7 @@ pub const KNOWN: &[Known] = &[
     },
     Known {
         fixed_in: Version { major: 3, minor: 6 },
-        reason: "of several faults of a transaction, another one was named",
+        reason: "a transaction with several errors reported a different one",
         explains: |request, reference, subject| {
             let is_txn = matches!(request, Request::Txn(_));
             is_txn && is_late_fault(reference) && is_late_fault(subject)
@@ -189,7 +190,7 @@ pub const KNOWN: &[Known] = &[
     },
     Known {
         fixed_in: Version { major: 3, minor: 7 },
-        reason: "keys without values came with their leases",
+        reason: "keys-only ranges included lease IDs",
         explains: |request, reference, subject| {
             let without = ties::without_leases_of_keys;
             without(request, reference) == without(request, subject)
@@ -204,8 +205,8 @@ pub const KNOWN: &[Known] = &[
     },
 ];
 
-/// The reply without what depends on when the request arrived: the second in which the rest of a
-/// lease is read, and which of two leases that were granted one after the other ends first.
+/// Normalizes the timing-dependent parts of a response: a lease's remaining TTL, and the order of
+/// listed leases, which follows their expiry times. Also sorts a lease's keys.
 fn timeless(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     match &mut reply {
@@ -221,7 +222,8 @@ fn timeless(reply: &Reply) -> Reply {
     reply
 }
 
-/// A fault that shows only when the request meets the data.
+/// Returns whether the response is an error that depends on the store's contents, as opposed to a
+/// request validation error.
 fn is_late_fault(reply: &Reply) -> bool {
     let Reply::Error(_, text) = reply else { return false };
     let texts = [
@@ -233,18 +235,18 @@ fn is_late_fault(reply: &Reply) -> bool {
     texts.contains(&text.as_str())
 }
 
-/// How a pair of answers is judged.
+/// The result of comparing two responses.
 #[derive(Clone, Copy, Debug)]
 pub enum Verdict {
-    /// They are equal.
+    /// The responses are equal.
     Equal,
-    /// They differ as this entry of the table says.
+    /// The responses differ in a way that this known difference explains.
     Explained(&'static Known),
-    /// They differ and nothing says why.
+    /// The responses differ unexpectedly.
     Different,
 }
 
-/// Judges a pair of answers, given the version of the reference.
+/// Compares two responses. `version` is the version of the reference etcd.
 pub fn judge(version: Version, request: &Request, reference: &Reply, subject: &Reply) -> Verdict {
     if reference.is_no_answer() || subject.is_no_answer() {
         return Verdict::Different;

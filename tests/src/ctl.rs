@@ -1,4 +1,4 @@
-//! The online tool as a process: arguments and input in, output and exit code out.
+//! Runs `etcdctl` as a child process and captures its output and exit code.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use crate::server::shell_code;
 
-/// How long one command may take; etcdctl's own default for a command is five seconds.
+/// Timeout of one process run. etcdctl's own default command timeout is five seconds.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A tool and the endpoints that it is pointed at.
+/// An `etcdctl` binary with the endpoints and environment to run it with.
 #[derive(Clone, Debug)]
 pub struct Etcdctl {
     program: PathBuf,
@@ -19,45 +19,46 @@ pub struct Etcdctl {
     env: Vec<(String, String)>,
 }
 
-/// What one command did.
+/// The output and exit code of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// Standard output.
     pub stdout: String,
     /// Standard error.
     pub stderr: String,
-    /// The code that a shell would report.
+    /// The exit code, as a shell would report it.
     pub code: i32,
 }
 
 impl Etcdctl {
-    /// The tool `program` for these client URLs.
+    /// Creates a runner that passes `endpoints` to `program`.
     pub fn new(program: &Path, endpoints: &[String]) -> Self {
         let endpoints = Some(endpoints.join(","));
         Self { program: program.to_owned(), endpoints, env: Vec::new() }
     }
 
-    /// The tool `program`, to which the arguments or the environment must tell the endpoints.
+    /// Creates a runner that passes no `--endpoints` flag; set the endpoints through arguments or
+    /// the environment.
     pub fn bare(program: &Path) -> Self {
         Self { program: program.to_owned(), endpoints: None, env: Vec::new() }
     }
 
-    /// The same with this environment variable added.
+    /// Adds an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.env.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// Runs a command without input.
+    /// Runs a command with empty standard input.
     pub fn run(&self, args: &[&str]) -> Outcome {
         self.run_with_input(args, "")
     }
 
-    /// Runs a command that must succeed and returns its standard output.
+    /// Runs a command and returns its standard output.
     ///
     /// # Panics
-    /// If it does not succeed.
+    /// If the command fails.
     pub fn ok(&self, args: &[&str]) -> String {
         let outcome = self.run(args);
         assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
@@ -77,7 +78,7 @@ impl Etcdctl {
         command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let mut stdin = child.stdin.take().expect("standard input is a pipe");
-        // A tool that does not read its input may be gone already.
+        // Ignore the error: the process may exit without reading its input.
         drop(stdin.write_all(input.as_bytes()));
         drop(stdin);
         let stdout = reader(child.stdout.take());
@@ -90,7 +91,7 @@ impl Etcdctl {
 fn wait(child: &mut Child, command: &Command) -> i32 {
     let deadline = Instant::now() + COMMAND_TIMEOUT;
     loop {
-        if let Some(status) = child.try_wait().expect("our own child can be waited for") {
+        if let Some(status) = child.try_wait().expect("waiting for a child process succeeds") {
             return shell_code(status);
         }
         if Instant::now() > deadline {

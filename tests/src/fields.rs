@@ -1,5 +1,5 @@
-//! Requests for every method, made from the protocol files: a plain one, and the same with each
-//! field in turn set to each of some values that are likely to be handled badly.
+//! Generates requests for every RPC from the protobuf descriptors: a baseline ("plain") request,
+//! and variants that set one field at a time to an edge-case value.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,40 +11,41 @@ use prost_reflect::{
 };
 use serde_json::Value as Json;
 
-/// The lease that plain requests name. Their keys, users and roles are all `a`.
+/// The lease ID in baseline requests. Their keys, users and roles are all named `a`.
 pub const LEASE: i64 = 7;
-/// Messages within each other: a transaction, an operation, a put.
+/// Maximum message nesting depth: enough for a put inside an operation inside a transaction.
 const DEPTH_MAX: usize = 3;
 
-/// A request, and how it differs from the plain one.
+/// A generated request, named after its difference from the baseline request.
 #[derive(Clone, Debug)]
 pub struct Case {
-    /// As `success.request_put.lease=-1`.
+    /// The changed field and its value, e.g. `success.request_put.lease=-1`.
     pub name: String,
     message: DynamicMessage,
 }
 
-/// All methods in the protocol files.
+/// Returns all RPC methods defined in the `.proto` files.
 ///
 /// # Panics
-/// If the generated descriptors are damaged.
+/// If the generated descriptors cannot be decoded.
 pub fn methods() -> Vec<MethodDescriptor> {
-    let pool = DescriptorPool::decode(quoin_api::SERVICES).expect("they are generated");
+    let pool =
+        DescriptorPool::decode(quoin_api::SERVICES).expect("the generated descriptors are valid");
     pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 }
 
 impl Case {
-    /// All cases of a method.
+    /// Generates all cases for `method`.
     pub fn all_of(method: &MethodDescriptor) -> Vec<Self> {
         cases(&method.input(), DEPTH_MAX)
     }
 
-    /// The request as it is sent.
+    /// Encodes the request as protobuf.
     pub fn bytes(&self) -> Bytes {
         self.message.encode_to_vec().into()
     }
 
-    /// The request as it is sent to the JSON gateway.
+    /// Encodes the request for the JSON gateway.
     pub fn json(&self) -> String {
         json(&Value::Message(self.message.clone())).to_string()
     }
@@ -67,7 +68,7 @@ fn json(value: &Value) -> Json {
     }
 }
 
-/// Removes the fields whose full names contain one of `hidden` from a message in JSON.
+/// Removes from a JSON message every field whose full protobuf name contains one of `hidden`.
 pub fn hide(json: &mut Json, descriptor: &MessageDescriptor, hidden: &[&str]) {
     if let Json::Array(items) = json {
         items.iter_mut().for_each(|item| hide(item, descriptor, hidden));
@@ -139,7 +140,7 @@ fn values(field: &FieldDescriptor, depth: usize) -> Vec<(String, Value)> {
     values.into_iter().map(|value| (format!("={}", show(&value, &[])), value)).collect()
 }
 
-/// Writes a value in one line, without the fields whose full names contain one of `hidden`.
+/// Formats a value on one line, omitting fields whose full names contain one of `hidden`.
 pub fn show(value: &Value, hidden: &[&str]) -> String {
     match value {
         Value::Message(message) => {

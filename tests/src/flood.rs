@@ -1,7 +1,7 @@
-//! A client that has far more calls under way than a member can answer.
+//! A load generator that keeps far more RPCs in flight than a member can serve.
 //!
-//! All calls are the same bytes, written as fast as the member reads, so that the client costs the
-//! machine little beside the member.
+//! Every RPC carries the same bytes and is written as fast as the member reads, so the client uses
+//! little CPU compared with the member.
 
 use std::io::Write as _;
 use std::net::Shutdown;
@@ -14,13 +14,13 @@ use crate::frames::{
     ACK, DATA, END_STREAM, Frame, HEADERS, PING, RST_STREAM, RawConnection, SETTINGS, WINDOW_UPDATE,
 };
 
-/// Calls that are written at once.
+/// Number of RPCs sent in one write.
 const BATCH: u32 = 64;
 const PATIENCE: Duration = Duration::from_secs(600);
-/// How often a connection looks whether it is to end.
+/// How often a writer thread checks the stop flag.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Connections with calls without end.
+/// A set of connections that send RPCs continuously until dropped.
 #[derive(Debug)]
 pub struct Flood {
     stop: Arc<AtomicBool>,
@@ -28,8 +28,8 @@ pub struct Flood {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// What one connection may still send. Only one thread writes to the socket, so that no frame comes
-/// into another.
+/// Flow-control state shared by a connection's reader and writer threads. Only the writer writes to
+/// the socket, so that frames never interleave.
 #[derive(Debug, Default)]
 struct Room {
     state: Mutex<State>,
@@ -40,23 +40,23 @@ struct Room {
 struct State {
     under_way: u32,
     window_bytes: i64,
-    /// Frames that the member must get.
+    /// Control frames (ACKs and window updates) that the reader queued for the writer.
     replies: Vec<u8>,
     is_over: bool,
 }
 
-/// What is to be written next.
+/// The writer's next write: pending control frames, and possibly a batch of RPCs.
 struct Turn {
     replies: Vec<u8>,
     has_batch: bool,
 }
 
 impl Flood {
-    /// Calls `path` with a message on each of these connections, with up to `under_way` calls that
-    /// are not answered.
+    /// Opens `connections` connections that each call `path` with `message` repeatedly, keeping up
+    /// to `under_way` RPCs in flight.
     ///
     /// # Panics
-    /// If nobody listens.
+    /// If a connection cannot be opened.
     pub fn start(url: &str, connections: u32, under_way: u32, path: &str, message: &[u8]) -> Self {
         let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let length = u32::try_from(message.len()).expect("a short message").to_be_bytes();
@@ -83,14 +83,14 @@ impl Flood {
                         break;
                     }
                 }
-                // The thread that reads ends with the socket.
+                // Shutting down the socket stops the reader thread.
                 writer.stream.shutdown(Shutdown::Both).ok();
             }));
         }
         Self { stop, answered, threads }
     }
 
-    /// Calls that were answered, also with a refusal.
+    /// Returns the number of completed RPCs, including failed ones.
     pub fn answered(&self) -> u64 {
         self.answered.load(Ordering::Relaxed)
     }
@@ -106,16 +106,17 @@ impl Drop for Flood {
 }
 
 impl Room {
-    /// Waits until there is something to write. None if the connection is over.
+    /// Waits until there is something to write, or for at most `LOOK`. Returns `None` once the
+    /// connection is closed.
     fn next(&self, under_way: u32, message_bytes: usize) -> Option<Turn> {
         let bytes = i64::from(BATCH) * i64::try_from(message_bytes).expect("a short message");
         let has_room =
             |state: &State| state.under_way + BATCH <= under_way && state.window_bytes >= bytes;
         let is_idle =
             |state: &mut State| !state.is_over && state.replies.is_empty() && !has_room(state);
-        let state = self.state.lock().expect("no panic");
+        let state = self.state.lock().expect("the mutex is not poisoned");
         let waited = self.changed.wait_timeout_while(state, LOOK, is_idle);
-        let mut state = waited.expect("no panic").0;
+        let mut state = waited.expect("the mutex is not poisoned").0;
         let has_batch = has_room(&state);
         if has_batch {
             state.under_way += BATCH;
@@ -126,12 +127,12 @@ impl Room {
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
-        change(&mut self.state.lock().expect("no panic"));
+        change(&mut self.state.lock().expect("the mutex is not poisoned"));
         self.changed.notify_one();
     }
 }
 
-/// The bytes of the next calls.
+/// Encodes the next `BATCH` RPCs and advances the stream ID.
 fn batch(stream: &mut u32, path: &str, message: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..BATCH {
@@ -142,7 +143,8 @@ fn batch(stream: &mut u32, path: &str, message: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Reads responses until the connection ends, and lets the member send more.
+/// Reads frames until the connection closes, counting completed RPCs and replenishing the
+/// flow-control window.
 fn read(mut from: RawConnection, room: &Room, answered: &AtomicU64) {
     let mut taken_bytes = 0;
     while let Ok(Some(frame)) = from.next(PATIENCE) {

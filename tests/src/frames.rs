@@ -1,4 +1,4 @@
-//! A connection of HTTP/2 by hand, for clients that do not behave.
+//! Raw HTTP/2 connections, for simulating misbehaving clients.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -6,68 +6,68 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// The kinds of frames that tests need.
+/// Type of a DATA frame.
 pub const DATA: u8 = 0;
-/// A request, or the head of an answer.
+/// Type of a HEADERS frame.
 pub const HEADERS: u8 = 1;
-/// The end of a stream by force.
+/// Type of a RST_STREAM frame.
 pub const RST_STREAM: u8 = 3;
-/// What a side expects of the other.
+/// Type of a SETTINGS frame.
 pub const SETTINGS: u8 = 4;
-/// A question for a sign of life.
+/// Type of a PING frame.
 pub const PING: u8 = 6;
-/// The end of a connection.
+/// Type of a GOAWAY frame.
 pub const GOAWAY: u8 = 7;
-/// More may be sent.
+/// Type of a WINDOW_UPDATE frame.
 pub const WINDOW_UPDATE: u8 = 8;
-/// The flag of a header block that is whole.
+/// Flag that marks the end of a header block.
 pub const END_HEADERS: u8 = 4;
-/// The flag of the last frame of a side.
+/// Flag that marks the sender's last frame on a stream.
 pub const END_STREAM: u8 = 1;
-/// The flag of an answer to SETTINGS or PING.
+/// Flag that acknowledges a SETTINGS or PING frame.
 pub const ACK: u8 = 1;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
-/// What may be sent before a server says anything.
+/// The flow-control window that applies until the server changes it.
 const DEFAULT_WINDOW_BYTES: i64 = 65_535;
-/// The setting that says how much may be sent on a new stream.
+/// Identifier of `SETTINGS_INITIAL_WINDOW_SIZE`.
 const INITIAL_WINDOW: u16 = 4;
-/// Bytes in a frame of data.
+/// Maximum payload of the DATA frames that this client sends.
 const PIECE_BYTES: usize = 16_000;
-/// How long a client waits until it may send more.
+/// How long the client waits for flow-control credit before reporting `Sent::Stuck`.
 const STUCK_AFTER: Duration = Duration::from_millis(300);
 
-/// One frame.
+/// An HTTP/2 frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Its kind.
+    /// The frame type.
     pub kind: u8,
-    /// Its flags.
+    /// The frame flags.
     pub flags: u8,
-    /// Its stream; 0 is the connection.
+    /// The stream ID; 0 addresses the connection.
     pub stream: u32,
-    /// What it carries.
+    /// The frame payload.
     pub payload: Vec<u8>,
 }
 
 impl Frame {
-    /// A frame without flags.
+    /// Creates a frame with no flags set.
     pub fn new(kind: u8, stream: u32, payload: &[u8]) -> Self {
         Self { kind, flags: 0, stream, payload: payload.to_vec() }
     }
 
-    /// The head of a call of gRPC; nothing says that the call ends.
+    /// Creates the HEADERS frame that starts a gRPC call, leaving the stream open.
     ///
     /// # Panics
-    /// If the path is too long for one byte of length.
+    /// If the length of `path` does not fit in one HPACK byte.
     pub fn call(stream: u32, path: &str) -> Self {
         let text = |text: &str| {
             let length = u8::try_from(text.len()).ok().filter(|length| *length < 127);
-            [&[length.expect("a short text")], text.as_bytes()].concat()
+            [&[length.expect("the string is shorter than 127 bytes")], text.as_bytes()].concat()
         };
-        // Method POST, scheme http, then literals whose names have a number or stand here (RFC
-        // 7541).
+        // HPACK (RFC 7541): indexed `:method: POST` and `:scheme: http`, then literal values with
+        // indexed or literal names.
         let payload = [
             vec![0x83, 0x86, 0x04],
             text(path),
@@ -82,10 +82,10 @@ impl Frame {
         Self { kind: HEADERS, flags: END_HEADERS, stream, payload: payload.concat() }
     }
 
-    /// The bytes of the frame.
+    /// Encodes the frame.
     ///
     /// # Panics
-    /// If the payload does not fit.
+    /// If the payload is too large.
     pub fn bytes(&self) -> Vec<u8> {
         let length = u32::try_from(self.payload.len()).expect("a payload fits").to_be_bytes();
         let head = [&length[1..], &[self.kind, self.flags], &self.stream.to_be_bytes()].concat();
@@ -93,7 +93,7 @@ impl Frame {
     }
 }
 
-/// A connection whose frames are sent and read one by one.
+/// An HTTP/2 client connection that sends and receives individual frames.
 #[derive(Debug)]
 pub struct RawConnection {
     /// The socket.
@@ -101,40 +101,42 @@ pub struct RawConnection {
 }
 
 impl RawConnection {
-    /// Connects and says no more than a client must.
+    /// Connects and sends only the preface and an empty SETTINGS frame.
     ///
     /// # Panics
-    /// If nobody listens.
+    /// If the connection fails.
     pub fn open(url: &str) -> Self {
         let mut connection = Self::silent(url);
-        connection.stream.write_all(PREFACE).expect("a few bytes fit");
-        connection.send(&Frame::new(SETTINGS, 0, &[])).expect("a few bytes fit");
+        connection.stream.write_all(PREFACE).expect("the write fits in the socket buffer");
+        connection
+            .send(&Frame::new(SETTINGS, 0, &[]))
+            .expect("the write fits in the socket buffer");
         connection
     }
 
-    /// Connects and says nothing.
+    /// Connects without sending anything.
     ///
     /// # Panics
-    /// If nobody listens.
+    /// If the connection fails.
     pub fn silent(url: &str) -> Self {
-        let host = url.strip_prefix("http://").expect("a plain URL");
+        let host = url.strip_prefix("http://").expect("an http:// URL");
         let stream = TcpStream::connect(host).unwrap_or_else(|error| panic!("{host}: {error}"));
-        stream.set_nodelay(true).expect("an option of every socket");
+        stream.set_nodelay(true).expect("TCP_NODELAY is supported");
         Self { stream }
     }
 
     /// Sends a frame.
     ///
     /// # Errors
-    /// If the connection is gone, or takes nothing within its time.
+    /// If the connection is closed or the write times out.
     pub fn send(&mut self, frame: &Frame) -> io::Result<()> {
         self.stream.write_all(&frame.bytes())
     }
 
-    /// Reads the next frame, if one comes in time; none at the end of the connection.
+    /// Reads the next frame. Returns `None` if the server closed the connection.
     ///
     /// # Errors
-    /// If none comes in time, or the connection breaks.
+    /// If the read times out or the connection fails.
     pub fn next(&mut self, within: Duration) -> io::Result<Option<Frame>> {
         self.stream.set_read_timeout(Some(within))?;
         let mut head = [0; FRAME_HEAD_BYTES];
@@ -150,8 +152,8 @@ impl RawConnection {
     }
 }
 
-/// A client that begins calls, sends parts of their messages as far as the server lets it, and
-/// reads no answers.
+/// A client that starts RPCs, sends as much of each partial message as flow control allows, and
+/// ignores the responses.
 #[derive(Debug)]
 pub struct UnfinishedCalls {
     connection: RawConnection,
@@ -159,35 +161,35 @@ pub struct UnfinishedCalls {
     calls: u32,
 }
 
-/// What the server lets a client send.
+/// The send windows granted by the server, and the connection's status.
 #[derive(Debug, Default)]
 struct Windows {
     connection: i64,
     initial: i64,
-    /// Of the calls that go on.
+    /// Send window of each open stream.
     streams: BTreeMap<u32, i64>,
     refused: usize,
     is_over: bool,
 }
 
-/// What became of a part of a message.
+/// The result of sending a partial message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// It is on its way.
+    /// All bytes were written to the socket.
     Whole,
-    /// The server has answered the call.
+    /// The server responded to the RPC or reset its stream.
     Refused,
-    /// The server takes no more for now.
+    /// The server granted no more flow-control credit in time.
     Stuck,
-    /// The connection has ended.
+    /// The connection is closed.
     Gone,
 }
 
 impl UnfinishedCalls {
-    /// Connects.
+    /// Connects and exchanges SETTINGS with the server.
     ///
     /// # Panics
-    /// If nobody listens.
+    /// If the connection fails.
     pub fn open(url: &str) -> Self {
         let connection = RawConnection::open(url);
         let mut reader = RawConnection { stream: connection.stream.try_clone().expect("a socket") };
@@ -199,37 +201,39 @@ impl UnfinishedCalls {
         let shared = Arc::clone(&windows);
         std::thread::spawn(move || {
             while let Ok(Some(frame)) = reader.next(Duration::from_secs(600)) {
-                shared.lock().expect("no panic").take(&frame);
+                shared.lock().expect("the mutex is not poisoned").take(&frame);
             }
-            shared.lock().expect("no panic").is_over = true;
+            shared.lock().expect("the mutex is not poisoned").is_over = true;
         });
         let mut calls = Self { connection, windows, calls: 0 };
-        // What the server expects holds from when the client has taken note of it.
-        while calls.windows.lock().expect("no panic").initial == DEFAULT_WINDOW_BYTES {
+        // Wait for the server's SETTINGS, which take effect once the client acknowledges them.
+        while calls.windows.lock().expect("the mutex is not poisoned").initial
+            == DEFAULT_WINDOW_BYTES
+        {
             std::thread::sleep(Duration::from_millis(1));
         }
         calls.connection.send(&Frame { flags: ACK, ..Frame::new(SETTINGS, 0, &[]) }).ok();
         calls
     }
 
-    /// Begins a call and sends nothing of its message. Returns its stream.
+    /// Starts an RPC by sending only its headers. Returns the stream ID.
     ///
     /// # Errors
-    /// If the connection has ended.
+    /// If the connection is closed.
     ///
     /// # Panics
-    /// If the thread that reads has.
+    /// If the reader thread panicked.
     pub fn begin_silent(&mut self, path: &str) -> io::Result<u32> {
         let stream = self.calls * 2 + 1;
         self.calls += 1;
-        let mut windows = self.windows.lock().expect("no panic");
+        let mut windows = self.windows.lock().expect("the mutex is not poisoned");
         let initial = windows.initial;
         windows.streams.insert(stream, initial);
         drop(windows);
         self.connection.send(&Frame::call(stream, path)).map(|()| stream)
     }
 
-    /// Begins a call and sends the head of a message, and as much of it as there is.
+    /// Starts an RPC that announces a message of `message_bytes` bytes but sends only `part`.
     pub fn begin(&mut self, path: &str, message_bytes: u32, part: &[u8]) -> Sent {
         let Ok(stream) = self.begin_silent(path) else { return Sent::Gone };
         let prefix = [&[0][..], &message_bytes.to_be_bytes()].concat();
@@ -242,19 +246,19 @@ impl UnfinishedCalls {
         Sent::Whole
     }
 
-    /// How many calls the server has answered.
+    /// Returns the number of RPCs that the server responded to or reset.
     ///
     /// # Panics
-    /// If the thread that reads has.
+    /// If the reader thread panicked.
     pub fn refused(&self) -> usize {
-        self.windows.lock().expect("no panic").refused
+        self.windows.lock().expect("the mutex is not poisoned").refused
     }
 
     fn send_piece(&mut self, stream: u32, piece: &[u8]) -> Sent {
         let wanted = i64::try_from(piece.len()).expect("a piece is small");
         let begun = Instant::now();
         loop {
-            let mut windows = self.windows.lock().expect("no panic");
+            let mut windows = self.windows.lock().expect("the mutex is not poisoned");
             if windows.is_over {
                 return Sent::Gone;
             }
@@ -278,7 +282,8 @@ impl UnfinishedCalls {
 
 impl Drop for UnfinishedCalls {
     fn drop(&mut self) {
-        // The thread that reads has the socket, too. It may have ended already.
+        // The reader thread holds a clone of the socket, so shut it down explicitly. It may already
+        // be closed.
         self.connection.stream.shutdown(Shutdown::Both).ok();
     }
 }

@@ -1,9 +1,9 @@
-//! Random requests for the comparison with etcd: mostly valid ones on few keys, and every kind of
-//! bad one now and then.
+//! Generates random requests for differential tests against etcd: mostly valid requests on a small
+//! key set, and occasionally each kind of invalid one.
 //!
-//! Keys share prefixes and hold the bytes 0x00 and 0xff, so that ranges, prefixes and the special
-//! range ends meet. The generator learns the revision from the answers, so that it can ask for
-//! past, current, compacted and future ones.
+//! Keys share prefixes and contain the bytes 0x00 and 0xff, to exercise ranges, prefixes and the
+//! special range ends together. The generator tracks the revision from responses, so that it can
+//! request past, current, compacted and future revisions.
 
 use std::collections::BTreeSet;
 
@@ -19,59 +19,60 @@ use crate::compare::{Reply, Request};
 use crate::programs::Version;
 use crate::rng::Rng;
 
-/// Transactions are nested at most this deep.
+/// Maximum nesting depth of transactions.
 const MAX_DEPTH: u32 = 3;
-/// More operations than etcd takes in one transaction (128 by default).
+/// One more than etcd's default limit of 128 operations per transaction.
 const TOO_MANY_OPS: usize = 129;
-/// More bytes than etcd takes in one request (1.5 MiB by default).
+/// One more than etcd's default request size limit of 1.5 MiB.
 const TOO_MANY_BYTES: usize = (3 << 19) + 1;
-/// A lease that nobody granted.
+/// A lease ID that is never granted.
 const NO_SUCH_LEASE: i64 = 0x0bad_1ea5;
 
-/// The first version that refuses unknown sort options; older ones panic on some of them.
+/// The first etcd version that rejects unknown sort options; older ones panic on some of them.
 const SORT_OPTIONS_CHECKED: Version = Version { major: 3, minor: 6 };
 
-/// The first version that keeps the hashes of compactions, of those that are compared with.
+/// The oldest tested etcd version that stores compaction hashes.
 const COMPACTIONS_HASHED: Version = Version { major: 3, minor: 6 };
-/// The first version that refuses a watcher from a negative revision, of those compared with.
+/// The oldest tested etcd version that rejects a watch with a negative start revision.
 const NEGATIVE_STARTS_REFUSED: Version = Version { major: 3, minor: 5 };
-/// The first version, of those compared with, whose compactions keep a deletion that they stop at:
-/// older ones tell no watcher of it that begins there.
+/// The oldest tested etcd version that keeps a tombstone at the compaction revision. Older versions
+/// do not send that delete event to a watcher starting there.
 const LAST_DELETIONS_KEPT: Version = Version { major: 3, minor: 5 };
-/// The longest time to live that is granted.
+/// The largest lease TTL that etcd accepts, in seconds.
 const MAX_LEASE_TTL_S: i64 = 9_000_000_000;
 
-/// Yields requests; the same seed and the same answers give the same requests.
+/// A deterministic request generator: the same seed and responses produce the same requests.
 #[derive(Debug)]
 pub struct Generator {
     rng: Rng,
     keys: Vec<Vec<u8>>,
     revision: i64,
     compacted: i64,
-    /// Revisions at which compactions stopped.
+    /// Revisions of all successful compactions.
     compactions: BTreeSet<i64>,
     /// Revisions of transactions that may have deleted a key and put it again.
     recreations: BTreeSet<i64>,
-    /// Leases that were granted and not revoked since.
+    /// Leases that are granted and not yet revoked.
     leases: BTreeSet<i64>,
-    /// Whether compactions leave hashes behind, and for which that is certain: a compaction that
-    /// waits until it is done waits for those before it too.
+    /// Whether the reference stores compaction hashes. `hashed` lists the compactions whose hash is
+    /// known to be stored: a physical compaction also waits for all earlier ones.
     hashes_compactions: bool,
     hashed: BTreeSet<i64>,
-    /// Compactions that leave a hash some time.
+    /// Compactions whose hash will be stored eventually.
     awaited: BTreeSet<i64>,
-    /// Whether the last compaction was over when it was answered.
+    /// Whether the last compaction was physical, i.e. complete when it returned.
     compacted_physically: bool,
-    /// Whether a watcher from a negative revision is refused.
+    /// Whether the reference rejects watches with a negative start revision.
     refuses_negative_starts: bool,
-    /// Whether a watcher from the compacted revision is told of a deletion there.
+    /// Whether the reference sends a delete event at the compaction revision to a watcher that
+    /// starts there.
     keeps_last_deletions: bool,
-    /// Whether sort options that do not exist may be asked for.
+    /// Whether it is safe to send invalid sort options to the reference.
     bad_sort_options: bool,
 }
 
 impl Generator {
-    /// A generator for two servers that are empty; `reference` is the older of their versions.
+    /// Creates a generator for two empty servers. `reference` is the older of their versions.
     pub fn new(seed: u64, reference: Version) -> Self {
         Self {
             rng: Rng::new(seed),
@@ -91,7 +92,7 @@ impl Generator {
         }
     }
 
-    /// The next request.
+    /// Generates the next request.
     pub fn request(&mut self) -> Request {
         match self.rng.below(1000) {
             0..340 => Request::Put(self.put()),
@@ -111,7 +112,7 @@ impl Generator {
         }
     }
 
-    /// Takes note of what the answer says about the history.
+    /// Updates the tracked revision, compactions and leases from a response.
     pub fn learn(&mut self, request: &Request, reply: &Reply) {
         let Some(revision) = reply.revision() else { return };
         if let Request::Txn(txn) = request
@@ -124,7 +125,7 @@ impl Generator {
         if let Request::Compact(compaction) = request {
             self.compacted = self.compacted.max(compaction.revision);
             self.compactions.insert(compaction.revision);
-            // etcd leaves no hash if the compaction before may still be under way.
+            // etcd stores no hash if the previous compaction may still be running.
             if self.compacted_physically {
                 self.awaited.insert(compaction.revision);
             }
@@ -140,7 +141,8 @@ impl Generator {
         }
     }
 
-    /// A watcher from now on, from the past, or from a revision that is gone or negative.
+    /// Generates a watch that starts at the current revision or at a past, compacted or negative
+    /// one.
     pub fn watch(&mut self) -> WatchCreateRequest {
         let key = self.key();
         let range_end = if self.rng.chance(70) { self.range_end(&key) } else { Vec::new() };
@@ -171,7 +173,7 @@ impl Generator {
         }
     }
 
-    /// The newest revision that an answer has told of.
+    /// Returns the highest revision seen in a response.
     pub fn revision(&self) -> i64 {
         self.revision
     }
@@ -211,7 +213,7 @@ impl Generator {
 
     fn value(&mut self) -> Vec<u8> {
         let longest = if self.rng.chance(5) { 3000 } else { 24 };
-        // Values repeat, so that compares and sorting by value meet equal ones.
+        // Repeat values, so that compares and sorting by value encounter equal ones.
         match self.rng.below(3) {
             0 => vec![b'v'; usize::try_from(self.rng.below(4)).expect("small")],
             _ => (0..self.rng.below(longest)).map(|_| self.byte()).collect(),
@@ -256,7 +258,7 @@ impl Generator {
         if self.bad_sort_options { value } else { value.clamp(0, last) }
     }
 
-    /// Mostly a declared value, sometimes one before or behind them.
+    /// Returns an enum value in `0..=last`, or occasionally one just outside that range.
     fn enumeration(&mut self, last: i64) -> i32 {
         let beyond = i64::from(self.rng.chance(3));
         let value = self.rng.between(-beyond, last + beyond);
@@ -275,7 +277,7 @@ impl Generator {
 
     fn delete(&mut self) -> DeleteRangeRequest {
         let key = self.key();
-        // Deleting whole prefixes too often would leave nothing to ask for.
+        // Keep range deletes rare, or the store would be mostly empty.
         let end = if self.rng.chance(25) { self.range_end(&key) } else { Vec::new() };
         let prev_kv = self.rng.chance(40);
         DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv }
@@ -333,7 +335,7 @@ impl Generator {
         if self.rng.chance(30) { 0 } else { self.rng.between(self.compacted, self.revision + 1) }
     }
 
-    /// A lease that was granted, mostly; it may be gone.
+    /// Returns the ID of a live lease, or occasionally of a nonexistent one.
     fn lease_id(&mut self) -> i64 {
         if self.leases.is_empty() || self.rng.chance(3) {
             return NO_SUCH_LEASE;
@@ -354,8 +356,8 @@ impl Generator {
         }
     }
 
-    /// Leases that outlive the run, because when a lease ends is no part of an answer, and some
-    /// that are refused.
+    /// Generates a grant that is invalid or whose lease outlives the run, because the time of an
+    /// expiry differs between servers.
     fn grant(&mut self) -> LeaseGrantRequest {
         let id = match self.rng.below(20) {
             0 => self.lease_id(),
@@ -376,20 +378,21 @@ impl Generator {
             1 => self.rng.between(-1, self.compacted),
             _ => self.rng.between(self.compacted, self.revision),
         };
-        // etcd 3.7 loses a key if the revision that it is compacted at deleted it and put it again:
-        // the next read of the key ends the process.
+        // etcd 3.7 loses a key when compacting at a revision that both deleted and recreated it,
+        // and crashes on the next read of that key.
         while self.recreations.contains(&revision) {
             revision -= 1;
         }
-        // Compacting a new store to 0 succeeds; afterwards etcd takes HashKV(0) for that point.
+        // Avoid compacting a new store at 0: it succeeds, and etcd then treats HashKV(0) as a
+        // request for that compaction's hash.
         if revision == 0 && self.compacted < 0 {
             revision = 1;
         }
         CompactionRequest { revision, physical: self.rng.chance(50) }
     }
 
-    /// The hash of a compaction is known some time after it: what a server says before depends on
-    /// when it is asked, so it is not asked.
+    /// Generates a HashKV request. Avoids the revision of a compaction whose hash may not be stored
+    /// yet, because the response would depend on timing.
     fn hash(&mut self) -> HashKvRequest {
         let recent = self.rng.chance(30);
         let revision = match self.compactions.last().filter(|_| recent) {
@@ -400,7 +403,7 @@ impl Generator {
         HashKvRequest { revision: if uncertain { 0 } else { revision } }
     }
 
-    /// A request beyond a limit of the server.
+    /// Generates a request that exceeds the size limit or the operation limit.
     fn oversized(&mut self) -> Request {
         if self.rng.chance(50) {
             let value = vec![b'x'; TOO_MANY_BYTES];
@@ -413,12 +416,12 @@ impl Generator {
             1 => txn.failure = (0..TOO_MANY_OPS).map(|_| self.op(MAX_DEPTH)).collect(),
             _ => txn.compare = (0..TOO_MANY_OPS).map(|_| self.compare()).collect(),
         }
-        // Refused before the operations are looked at.
+        // The server rejects this before it validates the operations.
         Request::Txn(txn)
     }
 }
 
-/// Whether one of the operations is a delete.
+/// Returns whether the transaction contains a delete, at any depth.
 fn deletes(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
         Some(Op::RequestDeleteRange(_)) => true,
@@ -427,8 +430,9 @@ fn deletes(txn: &TxnRequest) -> bool {
     })
 }
 
-/// Makes all puts bring their value and lease. A put that keeps them panics every etcd if the
-/// same transaction deletes its key first: the check before the transaction still sees the key.
+/// Clears `ignore_value` and `ignore_lease` on all puts. Every etcd version panics on such a put if
+/// the same transaction deletes its key first, because the check before the transaction still sees
+/// the key.
 fn keep_nothing(txn: &mut TxnRequest) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut op.request {
@@ -439,7 +443,8 @@ fn keep_nothing(txn: &mut TxnRequest) {
     }
 }
 
-/// About thirty keys: prefixes of each other, neighbours, and the bytes at both ends.
+/// Returns about 30 keys, including prefixes of each other, adjacent keys, and keys with 0x00 and
+/// 0xff bytes.
 fn key_space() -> Vec<Vec<u8>> {
     let words = ["a", "b", "app", "apple", "apply", "k/", "k/1", "k/10", "k/2", "key", "z"];
     let mut keys: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
@@ -455,7 +460,7 @@ fn key_space() -> Vec<Vec<u8>> {
     keys
 }
 
-/// The first key behind all keys that begin with `prefix`, as clients compute it.
+/// Returns the range end that selects all keys starting with `prefix`, as clients compute it.
 fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -467,12 +472,15 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     vec![0]
 }
 
-/// The first version that applies a transaction alike with and without a client that waits for it.
+/// The first etcd version that applies a transaction the same way whether or not a client is
+/// waiting for the result.
 const TXN_READS_ALWAYS: Version = Version { major: 3, minor: 6 };
 
-/// Whether members of an etcd of this version do different things with a request: where no client
-/// waits for a transaction, as after a restart, older ones leave its reads out, also one that would
-/// have refused the whole transaction because its revision was compacted or has not come yet.
+/// Returns whether `request` can make etcd members of this version diverge.
+///
+/// When no client waits for a transaction, e.g. during replay after a restart, older members skip
+/// its reads. That includes a read at a compacted or future revision, which would have failed the
+/// whole transaction.
 pub fn splits_old_members(request: &Request, version: Version) -> bool {
     fn reads_at_revision(txn: &TxnRequest) -> bool {
         txn.success.iter().chain(&txn.failure).any(|operation| match &operation.request {
@@ -489,7 +497,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_prefix_is_behind_all_its_keys() {
+    fn prefix_end_is_after_all_keys_with_the_prefix() {
         assert_eq!(prefix_end(b"ab"), b"ac");
         assert_eq!(prefix_end(b"a\xff\xff"), b"b");
         assert_eq!(prefix_end(b"\xff"), b"\0");
@@ -497,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_requests() {
+    fn same_seed_generates_same_requests() {
         let requests = |seed| {
             let mut generator = Generator::new(seed, SORT_OPTIONS_CHECKED);
             (0..200).map(|_| format!("{:?}", generator.request())).collect::<Vec<String>>()

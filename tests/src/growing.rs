@@ -1,4 +1,4 @@
-//! A cluster whose members come and go by `etcdctl member`, as an operator has them.
+//! A cluster that is resized with `etcdctl member add` and `member remove`, as an operator would.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,23 +10,24 @@ use crate::programs;
 use crate::server::Server;
 use crate::temp_dir::TempDir;
 
-/// How long something that happens by itself may take on a busy machine.
+/// Timeout for asynchronous cluster events, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(200);
-/// A cluster says one of these until its members have been connected, and a learner has caught up.
+/// Transient errors of a membership change, returned until the members are connected and a learner
+/// has caught up.
 const NOT_YET: [&str; 3] = ["unhealthy cluster", "in sync with leader", "connection refused"];
 
-/// The members of one cluster that run.
+/// The running members of a resizable cluster.
 #[derive(Debug)]
 pub struct Growing {
-    /// Each with its process.
+    /// The configuration and process of each member.
     pub members: Vec<(Member, Server)>,
-    // Last, so that the processes end before their files go.
+    // Declared last, so that the processes are killed before their files are removed.
     dir: TempDir,
 }
 
 impl Growing {
-    /// Founds a cluster of one.
+    /// Bootstraps a single-member cluster.
     pub fn found(program: &Path, settings: &[(&'static str, &str)]) -> Self {
         let dir = TempDir::new("members");
         let mut member = Member::alone(dir.path(), "m1");
@@ -35,22 +36,22 @@ impl Growing {
         Self { members: vec![(member, server)], dir }
     }
 
-    /// A cluster of members that run already. Those that join have their files in `dir`.
+    /// Wraps members that are already running. New members keep their files in `dir`.
     pub fn of(members: Vec<(Member, Server)>, dir: TempDir) -> Self {
         Self { members, dir }
     }
 
-    /// Adds a member to the cluster and starts it. Returns its ID.
+    /// Adds a member named `name` to the cluster and starts it. Returns its ID.
     pub fn grow(&mut self, program: &Path, name: &str, options: &[&str]) -> String {
         let member = Member::alone(self.dir.path(), name);
         self.join(member, program, options)
     }
 
-    /// Adds this member to the cluster, and starts it with
-    /// what the tool says. Returns its ID.
+    /// Adds `member` to the cluster and starts it with the initial cluster that `member add`
+    /// prints. Returns its ID.
     ///
     /// # Panics
-    /// If it cannot join.
+    /// If the member cannot join.
     pub fn join(&mut self, mut member: Member, program: &Path, options: &[&str]) -> String {
         let peers = format!("--peer-urls={}", member.advertised_peer_url);
         let mut args = vec!["member", "add", &member.name, &peers];
@@ -65,25 +66,25 @@ impl Growing {
         said.split_whitespace().nth(1).unwrap_or_default().to_owned()
     }
 
-    /// Where the files of the members are.
+    /// Returns the directory that holds the members' files.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// The client URLs of the members.
+    /// Returns the client URLs of the members.
     pub fn urls(&self) -> Vec<String> {
         self.members.iter().map(|(member, _)| member.client_url.clone()).collect()
     }
 
-    /// The official tool for one member.
+    /// Returns the reference `etcdctl`, pointed at one member.
     pub fn ctl(&self, position: usize) -> Etcdctl {
         Etcdctl::new(&programs::reference_etcdctl(), &self.urls()[position..=position])
     }
 
-    /// The position of the leader.
+    /// Returns the index of the leader.
     ///
     /// # Panics
-    /// If there is none for long.
+    /// If no leader is elected in time.
     pub fn leader(&self) -> usize {
         let (urls, deadline) = (self.urls(), Instant::now() + PATIENCE);
         loop {
@@ -95,10 +96,10 @@ impl Growing {
         }
     }
 
-    /// The ID of a member, as the tool takes it.
+    /// Returns the hexadecimal ID of member `position`, as listed by member `asked`.
     ///
     /// # Panics
-    /// If the member that is asked does not list it.
+    /// If the member is not listed.
     pub fn id(&self, position: usize, asked: usize) -> String {
         let list = self.ctl(asked).ok(&["member", "list"]);
         let name = format!(" {},", self.members[position].0.name);
@@ -107,10 +108,10 @@ impl Growing {
         id.unwrap_or_else(|| panic!("{list}")).to_owned()
     }
 
-    /// Removes a member, whose process must end by itself. `asked` is the member that is asked.
+    /// Removes member `position` through member `asked`, and waits for its process to exit.
     ///
     /// # Panics
-    /// If it does not.
+    /// If the process does not exit successfully on its own.
     pub fn shrink(&mut self, position: usize, asked: usize) {
         let id = self.id(position, asked);
         let said = when_possible(&self.ctl(asked), &["member", "remove", &id]);
@@ -125,10 +126,10 @@ fn start(member: &Member, program: &Path, dir: &Path) -> Server {
     Server::start(&member.launch(program, dir)).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Runs a command again until the cluster is ready for it.
+/// Runs a membership command, retrying on transient errors. Returns its standard output.
 ///
 /// # Panics
-/// If that takes long, or it fails for another reason.
+/// If the retries time out or the command fails with another error.
 pub fn when_possible(ctl: &Etcdctl, args: &[&str]) -> String {
     let deadline = Instant::now() + PATIENCE;
     loop {

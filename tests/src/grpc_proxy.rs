@@ -1,4 +1,4 @@
-//! `etcd grpc-proxy` in front of members.
+//! Runs `etcd grpc-proxy` in front of a cluster.
 
 use std::path::Path;
 
@@ -6,20 +6,20 @@ use crate::ports::free_port;
 use crate::server::{Launch, START_TIMEOUT, Server};
 use crate::temp_dir::TempDir;
 
-/// A proxy and its address.
+/// A running gRPC proxy.
 #[derive(Debug)]
 pub struct Proxy {
-    /// Its host and port.
+    /// The `host:port` that the proxy listens on.
     pub address: String,
-    /// Its process.
+    /// The proxy process.
     pub server: Server,
 }
 
 impl Proxy {
-    /// Starts one on a free port.
+    /// Starts a proxy on a free port.
     ///
     /// # Panics
-    /// If it does not serve in time.
+    /// If the proxy is not ready in time.
     pub fn start(program: &Path, dir: &TempDir, endpoints: &[String], flags: &[&str]) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
         let endpoints = format!("--endpoints={}", endpoints.join(","));
@@ -33,15 +33,15 @@ impl Proxy {
         Self { address, server }
     }
 
-    /// Where clients without TLS find it.
+    /// Returns the proxy's `http://` URL.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// Asks it to end.
+    /// Sends SIGTERM and waits for the proxy to exit.
     ///
     /// # Panics
-    /// If it does not.
+    /// If the proxy does not exit in time.
     pub fn stop(mut self) {
         self.server.terminate(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
     }

@@ -1,7 +1,6 @@
-//! What the clients of a run did and saw, and what the store says happened.
+//! The two inputs of `checker`: the operations that clients observed, and the store's own history.
 //!
-//! Every value is written by at most one operation, so a value found in the store names its
-//! writer. Not here: judging any of it (`checker`).
+//! Every value is written by at most one operation, so a value in the store identifies its writer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,30 +12,30 @@ use quoin_api::mvccpb::event::EventType;
 use crate::rpc::{self, Kv};
 use crate::watch::WatchStream;
 
-/// How many revisions are read as they were.
+/// Approximate number of past revisions to cross-check with a range read.
 const SAMPLES: i64 = 200;
-/// How long a member may take to go on.
+/// Timeout for each response from a member.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// As first key and as end of a range: all keys.
+/// Selects all keys when used as both key and range end.
 const ALL: &[u8] = b"\0";
 
-/// Nanoseconds since the run began; one clock for all clients.
+/// Nanoseconds since the start of the run, on a clock shared by all clients.
 pub type Nanos = u64;
 
-/// One request of one client.
+/// One client request and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Which client.
+    /// Index of the client.
     pub client: usize,
-    /// What it asked for.
+    /// The request.
     pub call: Call,
-    /// When it asked.
+    /// When the request was sent.
     pub called_at: Nanos,
-    /// What came of it.
+    /// The response, if any.
     pub outcome: Outcome,
 }
 
-/// What can be asked.
+/// A request in the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
     /// Writes a value.
@@ -56,55 +55,55 @@ pub enum Call {
         /// The key.
         key: String,
     },
-    /// Writes two keys in one transaction if the first was last modified at the given revision
-    /// (0: does not exist), or else reads the first.
+    /// A transaction that writes both keys if the mod revision of `key` equals `modified`, and
+    /// otherwise reads `key`.
     Swap {
         /// The key that is compared and written.
         key: String,
-        /// The key that is written with it.
+        /// The second key, written with the same value.
         twin: String,
-        /// The revision that the key must have been modified at.
+        /// The expected mod revision of `key`; 0 means that the key does not exist.
         modified: i64,
         /// The value, which no other operation writes.
         value: String,
     },
 }
 
-/// What a client learned.
+/// The result of an operation, as its client observed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing: an error or no answer in time. It may have happened, or may yet happen.
+    /// An error or a timeout. The operation may have taken effect, or may still do so.
     Unknown,
-    /// The answer.
+    /// A successful response.
     Done {
-        /// When it came.
+        /// When the response arrived.
         returned_at: Nanos,
-        /// The revision in its header.
+        /// The revision in the response header.
         revision: i64,
-        /// The rest of it.
+        /// The operation's result.
         seen: Seen,
     },
 }
 
-/// The part of an answer that depends on the operation.
+/// The operation-specific part of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
     /// The operation wrote or deleted.
     Changed,
-    /// The operation changed nothing and found this.
+    /// The operation changed nothing and observed this state of the key.
     Found(Option<Entry>),
 }
 
-/// One key at one revision.
+/// The value and metadata of a key at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its value.
+    /// The value.
     pub value: String,
-    /// The revision that created it.
+    /// The create revision.
     pub created: i64,
-    /// The revision that modified it last.
+    /// The mod revision.
     pub modified: i64,
-    /// How often it was written since it was created.
+    /// Number of writes since the key was created.
     pub version: i64,
 }
 
@@ -119,20 +118,20 @@ impl From<&KeyValue> for Entry {
     }
 }
 
-/// What one revision did to the keys that it touched: none is a deletion.
+/// The keys that one revision changed, with their new state; `None` is a deletion.
 pub type Change = BTreeMap<String, Option<Entry>>;
 
-/// What the store says happened: every change since the first revision.
+/// Every change since the first revision, as reported by the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// The change at revision `r` is at position `r - 1`.
+    /// The change at revision `r` is at index `r - 1`.
     changes: Vec<Change>,
-    /// Each key's changes and their revisions, in order.
+    /// The changes to each key, in revision order.
     timelines: BTreeMap<String, Vec<(i64, Option<Entry>)>>,
 }
 
 impl History {
-    /// The history with these changes, the one at revision `r` at position `r - 1`.
+    /// Builds a history in which `changes[r - 1]` is the change at revision `r`.
     pub fn new(changes: Vec<Change>) -> Self {
         let mut timelines: BTreeMap<String, Vec<(i64, Option<Entry>)>> = BTreeMap::new();
         for (revision, change) in (1..).zip(&changes) {
@@ -143,30 +142,30 @@ impl History {
         Self { changes, timelines }
     }
 
-    /// The last revision.
+    /// Returns the last revision.
     pub fn last(&self) -> i64 {
         i64::try_from(self.changes.len()).unwrap_or(i64::MAX)
     }
 
-    /// The changes with their revisions, in order.
+    /// Iterates over the changes with their revisions, in order.
     pub fn changes(&self) -> impl Iterator<Item = (i64, &Change)> {
         (1..).zip(&self.changes)
     }
 
-    /// What a revision changed; none if there is no such revision.
+    /// Returns the change at `revision`, or `None` if the revision is out of range.
     pub fn change(&self, revision: i64) -> Option<&Change> {
         let position = usize::try_from(revision.checked_sub(1)?).ok()?;
         self.changes.get(position)
     }
 
-    /// A key as it was at a revision.
+    /// Returns the state of `key` at `revision`.
     pub fn entry(&self, key: &str, revision: i64) -> Option<&Entry> {
         let timeline = self.timelines.get(key)?;
         let count = timeline.partition_point(|(changed_at, _)| *changed_at <= revision);
         timeline[..count].last()?.1.as_ref()
     }
 
-    /// All keys as they were at a revision.
+    /// Returns all keys that exist at `revision`.
     fn state(&self, revision: i64) -> BTreeMap<String, Entry> {
         let keys = self.timelines.keys();
         let entries = keys.map(|key| (key.clone(), self.entry(key, revision).cloned()));
@@ -174,13 +173,13 @@ impl History {
     }
 }
 
-/// Reads what a member says happened up to a revision, by a watcher that begins at the first one.
-/// Some revisions are also read as they were, which must show the same.
+/// Reads a member's history up to revision `last` by watching from revision 1, and cross-checks it
+/// with range reads at sampled revisions.
 ///
 /// # Errors
-/// If the member does not answer, or contradicts itself.
+/// If the member does not respond, or the watch and the reads disagree.
 pub async fn read_history(url: &str, last: i64) -> Result<History, String> {
-    // A linearizable read: from here on the member has all there is.
+    // A linearizable read ensures that the member has applied all committed writes.
     let mut kv = rpc::kv(rpc::channel(url, PATIENCE));
     current_revision(&mut kv).await?;
     let history = History::new(watched(url, last).await?);
@@ -194,17 +193,17 @@ pub async fn read_history(url: &str, last: i64) -> Result<History, String> {
     Ok(history)
 }
 
-/// The revision of a linearizable read.
+/// Returns the current revision, using a linearizable read.
 ///
 /// # Errors
-/// If the member does not answer.
+/// If the read fails.
 pub async fn current_revision(kv: &mut Kv) -> Result<i64, String> {
     let answer = kv.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await;
     let answer = answer.map_err(|status| format!("a read: {status}"))?.into_inner();
-    Ok(answer.header.ok_or("an answer without header")?.revision)
+    Ok(answer.header.ok_or("response has no header")?.revision)
 }
 
-/// The change at each revision up to the last one, from one watcher of all keys.
+/// Collects the change at each revision up to `last` from a watch on all keys.
 async fn watched(url: &str, last: i64) -> Result<Vec<Change>, String> {
     let length = usize::try_from(last).map_err(|_| format!("revision {last}"))?;
     let mut changes = vec![Change::new(); length];
@@ -216,7 +215,7 @@ async fn watched(url: &str, last: i64) -> Result<Vec<Change>, String> {
     };
     let opened = WatchStream::open(rpc::streams(url), all).await;
     let mut stream = opened.map_err(|status| format!("a watch: {status}"))?;
-    // Nothing happens at the first revision, and all events of one are in one response.
+    // Revision 1 has no events, and a revision's events are never split across responses.
     let mut seen = 1;
     while seen < last {
         let response = stream.next(PATIENCE).await.map_err(|status| format!("{status}"))?;
@@ -233,7 +232,7 @@ async fn watched(url: &str, last: i64) -> Result<Vec<Change>, String> {
             }
             seen = kv.mod_revision;
             let position = usize::try_from(seen - 1).map_err(|_| format!("revision {seen}"))?;
-            // What happens after the last one is not asked for.
+            // Ignore events after `last`.
             let Some(change) = changes.get_mut(position) else { break };
             if change.insert(key, (!is_deletion).then(|| Entry::from(&kv))).is_some() {
                 return Err(format!("revision {seen} changes a key twice"));
@@ -243,7 +242,7 @@ async fn watched(url: &str, last: i64) -> Result<Vec<Change>, String> {
     Ok(changes)
 }
 
-/// Reads all keys as they were at a revision.
+/// Reads all keys at `revision`.
 async fn read(kv: &mut Kv, revision: i64) -> Result<BTreeMap<String, Entry>, String> {
     let request = RangeRequest {
         key: ALL.into(),

@@ -1,5 +1,4 @@
-//! A disk that hangs under one process, so that its syncs do not return until the disk is well
-//! again; or one that is slow to write.
+//! Simulates a hung or slow disk for one process by delaying its system calls with `strace`.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -7,30 +6,29 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long strace may take to stop every thread once.
+/// Timeout for strace to attach to every thread.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Every fsync and fdatasync of a process, or every write, hangs as long as this value exists.
+/// Delays a process's syncs or writes until dropped.
 #[derive(Debug)]
 pub struct HungDisk {
     strace: Child,
 }
 
 impl HungDisk {
-    /// Lets the syncs of a process hang from now on, each for up to `longest`.
+    /// Blocks each `fsync` and `fdatasync` of `process` for up to `longest`.
     ///
     /// # Panics
-    /// If there is no strace, or it may not trace the process: a test that needs a hung disk says
-    /// nothing without one.
+    /// If strace is missing or cannot attach, since the test would then prove nothing.
     pub fn under(process: Pid, longest: Duration) -> Self {
         Self::delay("fsync,fdatasync", process, longest)
     }
 
-    /// Lets each write to a place in a file take so long from now on.
+    /// Delays each `pwrite64` of `process` by `write`.
     ///
     /// # Panics
-    /// As [`HungDisk::under`].
+    /// See [`HungDisk::under`].
     pub fn slow_under(process: Pid, write: Duration) -> Self {
         Self::delay("pwrite64", process, write)
     }
@@ -44,20 +42,20 @@ impl HungDisk {
         let mut hung = Self { strace: strace.unwrap_or_else(|error| panic!("strace: {error}")) };
         let deadline = Instant::now() + ATTACH_TIMEOUT;
         while !is_traced(process) {
-            let status = hung.strace.try_wait().expect("our own child can be waited for");
+            let status = hung.strace.try_wait().expect("waiting for a child process succeeds");
             assert!(status.is_none(), "strace cannot trace the process: {status:?}");
-            assert!(Instant::now() < deadline, "strace is too slow");
+            assert!(Instant::now() < deadline, "strace did not attach in time");
             std::thread::sleep(POLL);
         }
         hung
     }
 }
 
-/// Ends the hang: syncs that were under way go on.
+/// Detaches strace, which lets the blocked system calls complete.
 impl Drop for HungDisk {
     fn drop(&mut self) {
         let id = i32::try_from(self.strace.id()).ok().and_then(Pid::from_raw);
-        // At a signal strace detaches from the process before it ends.
+        // On SIGTERM, strace detaches from the process before it exits.
         if let Some(id) = id {
             kill_process(id, Signal::TERM).ok();
         }
@@ -65,12 +63,12 @@ impl Drop for HungDisk {
     }
 }
 
-/// Whether somebody traces all threads of a process.
+/// Returns whether a tracer is attached to every thread of `process`.
 fn is_traced(process: Pid) -> bool {
     let tasks = PathBuf::from(format!("/proc/{}/task", process.as_raw_nonzero()));
-    let tasks = std::fs::read_dir(tasks).expect("the process runs");
+    let tasks = std::fs::read_dir(tasks).expect("the process is running");
     tasks.flatten().all(|task| {
-        // A thread that has just ended needs no tracer.
+        // A thread that just exited has no status file and counts as traced.
         let status = std::fs::read_to_string(task.path().join("status")).unwrap_or_default();
         !status.contains("TracerPid:\t0\n")
     })

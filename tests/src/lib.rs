@@ -1,17 +1,17 @@
-//! The harness of the black-box tests: real processes, real sockets, real files.
+//! Harness for the black-box tests, which use real processes, sockets and files.
 //!
-//! A test starts the programs under test (the *subject*) and, where answers are compared, the
-//! programs of etcd (the *reference*), talks to them as any client would, and looks at nothing but
-//! answers, exit codes, log lines and files. Everything started here is stopped by its process ID
-//! and every directory removed when its value goes out of scope, also when a test panics;
-//! `QUOIN_KEEP=1` keeps the directories.
+//! A test starts the programs under test (the *subject*) and, to compare responses, etcd's programs
+//! (the *reference*). It acts as an ordinary client and observes only responses, exit codes, logs
+//! and files; the harness does not link the server. Processes are killed by PID and directories are
+//! removed on drop, even when a test panics. A test fails if a program that it needs is missing.
 //!
-//! Environment: `QUOIN_ETCD`, `QUOIN_ETCDCTL` name the subject, `QUOIN_REFERENCE_ETCD`,
-//! `QUOIN_REFERENCE_ETCDCTL` the reference, `QUOIN_SEED` repeats a random run (`new`: a seed that
-//! nobody tried), `SLOW_TESTS=1` runs the long versions. A program that is missing fails the test
-//! that needs it.
-//!
-//! Not here: anything that links the server; the only crate of ours in use is the wire schema.
+//! | environment variable | effect |
+//! |---|---|
+//! | `QUOIN_ETCD`, `QUOIN_ETCDCTL` | paths of the subject |
+//! | `QUOIN_REFERENCE_ETCD`, `QUOIN_REFERENCE_ETCDCTL` | paths of the reference |
+//! | `QUOIN_SEED` | seed that reproduces a random run; `new` picks a fresh one |
+//! | `QUOIN_KEEP=1` | keeps the temporary directories |
+//! | `SLOW_TESTS=1` | runs the long variants |
 
 pub mod certificates;
 pub mod checker;

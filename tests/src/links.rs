@@ -1,33 +1,33 @@
-//! A network of the test's own, in which each member has an address and each direction between two
-//! of them can be cut.
+//! An isolated network in which each member has its own address, and each direction of a link
+//! between two members can be cut.
 //!
-//! The test runs again as a process in a new network namespace. A rule of its routing drops the
-//! packets from one address to another; connections stay as they are and are silent, as when a
-//! cable is pulled.
+//! The test re-executes itself in a new network namespace. A routing rule drops the packets from
+//! one address to another, so connections stay open but go silent, as if a cable were unplugged.
 
 use std::process::Command;
 
 use crate::cluster::Member;
 use crate::install::succeed;
 
-/// Set in the process that has a network of its own.
+/// Environment variable that is set in the re-executed process.
 const INSIDE: &str = "QUOIN_OWN_NETWORK";
-/// The priority of a cut. The local addresses come after it, and not first as usual.
+/// Priority of the blackhole rules. `connect` moves the local routing rule, normally the first,
+/// behind them.
 const CUT: &str = "1";
 const LOCAL: &str = "100";
 
-/// Whether this process may cut links.
+/// Returns whether this process runs in its own network namespace, and so may cut links.
 pub fn is_inside() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Runs a test of this program again in a network of its own. Returns false if this machine allows
-/// no such thing.
+/// Re-runs the named test of this binary in a new network namespace. Returns false if this machine
+/// does not allow creating one.
 ///
 /// # Panics
-/// If the test fails there.
+/// If the re-executed test fails.
 pub fn run_inside(test: &str) -> bool {
-    let program = std::env::current_exe().expect("a test knows its program");
+    let program = std::env::current_exe().expect("the test binary has a path");
     for own_network in
         [&["--net", "--mount"][..], &["--user", "--map-root-user", "--net", "--mount"]]
     {
@@ -41,14 +41,14 @@ pub fn run_inside(test: &str) -> bool {
         }
         let mut inside = command();
         inside.arg(&program).args([test, "--exact", "--nocapture"]).env(INSIDE, "1");
-        let status = inside.status().expect("the program of this test can be started");
-        assert!(status.success(), "{test} in a network of its own: {status}");
+        let status = inside.status().expect("the test binary can be started");
+        assert!(status.success(), "{test} in its own network namespace: {status}");
         return true;
     }
     false
 }
 
-/// Gives each member an address of its own for other members.
+/// Sets up the network and gives each member its own peer IP address.
 ///
 /// # Panics
 /// If the network cannot be set up.
@@ -62,7 +62,7 @@ pub fn connect(members: &mut [Member]) {
         member.peer_url = format!("http://{}:2380", address(position));
         member.advertised_peer_url.clone_from(&member.peer_url);
         everyone.push(format!("{}={}", member.name, member.peer_url));
-        // Or all would call each other from one address.
+        // Without this, all members would dial from the same source address.
         member.settings.push(("feature-gates", "SetMemberLocalAddr=true".to_owned()));
     }
     for member in members {
@@ -70,15 +70,15 @@ pub fn connect(members: &mut [Member]) {
     }
 }
 
-/// Loses everything that one member sends to another.
+/// Drops all packets from member `from` to member `to`.
 ///
 /// # Panics
-/// If the network cannot be changed.
+/// If the routing rule cannot be added.
 pub fn cut(from: usize, to: usize) {
     ip(&["rule", "add", "pref", CUT, "from", &address(from), "to", &address(to), "blackhole"]);
 }
 
-/// Mends what [`cut`] did.
+/// Restores a link that [`cut`] blocked.
 ///
 /// # Panics
 /// If the link was not cut.
@@ -86,21 +86,21 @@ pub fn mend(from: usize, to: usize) {
     ip(&["rule", "del", "pref", CUT, "from", &address(from), "to", &address(to), "blackhole"]);
 }
 
-/// Loses some of the packets that other members send to one, at random.
+/// Randomly drops `percent` percent of the peer packets sent to member `to`.
 ///
 /// # Panics
-/// If the network cannot be changed.
+/// If the firewall rule cannot be added.
 pub fn lose_packets(to: usize, percent: u32) {
-    // On arrival: the kernel would tell the sender of a packet that is dropped on its way out.
+    // Drop on input, because the kernel reports a drop on output to the sender.
     let rule = format!("ip daddr {} numgen random mod 100 < {percent} drop", address(to));
     let chain = format!("chain input {{ type filter hook input priority 0; {rule}; }}");
     succeed(Command::new("nft").arg(format!("table ip loss {{ {chain}; }}")));
 }
 
-/// Ends what [`lose_packets`] began.
+/// Stops the packet loss started by [`lose_packets`].
 ///
 /// # Panics
-/// If no packets were being lost.
+/// If no packet loss is configured.
 pub fn lose_no_packets() {
     succeed(Command::new("nft").arg("delete table ip loss"));
 }
@@ -110,7 +110,7 @@ fn address(position: usize) -> String {
 }
 
 fn ip(args: &[&str]) {
-    let output = Command::new("ip").args(args).output().expect("the package iproute2");
+    let output = Command::new("ip").args(args).output().expect("iproute2 is installed");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "ip {args:?}: {errors}");
 }

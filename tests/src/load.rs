@@ -1,7 +1,5 @@
-//! Clients that write, read, delete and compare on all members while something happens to these,
-//! and record what they saw, for [`checker`](crate::checker).
-//!
-//! Not here: what happens to the members.
+//! A workload of concurrent clients that put, get, delete and compare-and-swap on all members while
+//! a test injects faults. The clients record their operations for [`checker`](crate::checker).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,31 +20,32 @@ use crate::history::{
 use crate::rng::Rng;
 use crate::rpc::{self, Kv};
 
-/// What the keys of all clients begin with.
+/// Prefix of all keys in the workload.
 pub const PREFIX: &str = "k";
 const CLIENTS: usize = 8;
 const KEYS: [&str; 5] = ["k0", "k1", "k2", "k3", "k4"];
-/// A client gives up on an answer after this long.
+/// Timeout of one client request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A member that has just come back may take longer for a read.
+/// Timeout of the final read, which can be slow on a member that just restarted.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause of a client between calls, and after a call that failed.
+/// Pause between a client's requests.
 const PACE: Duration = Duration::from_millis(10);
 const PACE_AFTER_ERROR: Duration = Duration::from_millis(50);
 
-/// A runtime for the calls of a test.
+/// Builds a single-threaded tokio runtime for a test's RPCs.
 ///
 /// # Panics
-/// If there is none.
+/// If the runtime cannot be built.
 pub fn runtime() -> tokio::runtime::Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread")
+    runtime.expect("a current-thread runtime can be built")
 }
 
-/// Reads the whole history through each member; they must agree. Nothing may be written meanwhile.
+/// Reads the full history from every member and checks that all agree. The caller must ensure that
+/// no writes are in progress.
 ///
 /// # Errors
-/// If a member does not answer, or has something else than the first one.
+/// If a member does not respond, or its history differs from the first member's.
 pub async fn read_everywhere(endpoints: &[String]) -> Result<History, String> {
     let first = endpoints.first().ok_or("no members")?;
     let last = current_revision(&mut rpc::kv(rpc::channel(first, READ_TIMEOUT))).await?;
@@ -63,7 +62,7 @@ pub async fn read_everywhere(endpoints: &[String]) -> Result<History, String> {
     Ok(history)
 }
 
-/// The clients, on a thread of their own.
+/// Handle to the workload, which runs on its own thread.
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
@@ -71,7 +70,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts them.
+    /// Starts the clients.
     pub fn start(endpoints: &[String], rng: &mut Rng) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let epoch = Instant::now();
@@ -96,10 +95,10 @@ impl Load {
         Self { stop, thread }
     }
 
-    /// Stops them, and returns what they did.
+    /// Stops the clients and returns their recorded operations.
     ///
     /// # Panics
-    /// If one of them did.
+    /// If a client panicked.
     pub fn stop(self) -> Vec<Operation> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("the clients do not panic")
@@ -110,11 +109,11 @@ struct Client {
     number: usize,
     rng: Rng,
     members: Vec<Kv>,
-    /// The member it talks to.
+    /// Index of the member that the client currently uses.
     member: usize,
     epoch: Instant,
     written: u64,
-    /// The revision at which it last saw each key modified, for compares that often hold.
+    /// The last mod revision observed for each key, used so that compares often succeed.
     modified: [i64; KEYS.len()],
 }
 
@@ -211,7 +210,7 @@ impl Client {
                     Some(OpReply::ResponseRange(range)) => {
                         Ok((answer.header, Seen::Found(range.kvs.first().map(Entry::from))))
                     }
-                    other => panic!("a read was answered with {other:?}"),
+                    other => panic!("unexpected response to a range: {other:?}"),
                 }
             }
         }

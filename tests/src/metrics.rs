@@ -1,4 +1,5 @@
-//! The page of `/metrics`, read strictly: whatever is not in the grammar is an error.
+//! Fetches `/metrics` and parses it strictly: any deviation from the Prometheus text format is an
+//! error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -7,32 +8,32 @@ use std::time::Duration;
 
 pub mod families;
 
-/// How long a page may take.
+/// Read timeout of an HTTP request.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The labels of a sample.
 pub type Labels = BTreeMap<String, String>;
 
-/// A page.
+/// A parsed `/metrics` response.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// The families by name.
+    /// The metric families, by name.
     pub families: BTreeMap<String, Family>,
 }
 
-/// One family.
+/// A metric family.
 #[derive(Clone, Debug, Default)]
 pub struct Family {
-    /// Its type.
+    /// The metric type, e.g. `counter`.
     pub kind: String,
-    /// Its samples in order: the name, the labels and the value.
+    /// The samples in order, as (name, labels, value).
     pub samples: Vec<(String, Labels, f64)>,
 }
 
-/// Fetches the page of a server by its URL.
+/// Fetches and parses `/metrics` from the server at `url`.
 ///
 /// # Panics
-/// If there is no answer, or it is no page.
+/// If the request fails or the response is malformed.
 pub fn page(url: &str) -> Page {
     let (head, body) = fetch(url, "/metrics");
     assert!(head.starts_with("HTTP/1.0 200") || head.starts_with("HTTP/1.1 200"), "{url}: {head}");
@@ -41,17 +42,17 @@ pub fn page(url: &str) -> Page {
     parse(&body).unwrap_or_else(|error| panic!("{url}: {error}"))
 }
 
-/// Fetches any page of a server: the head and the body of the answer.
+/// Sends a GET request for `path` and returns the response head and body.
 ///
 /// # Panics
-/// If there is no answer.
+/// If the request fails.
 pub fn fetch(url: &str, path: &str) -> (String, String) {
-    let host = url.strip_prefix("http://").expect("a plain URL");
+    let host = url.strip_prefix("http://").expect("an http:// URL");
     let mut stream = TcpStream::connect(host).unwrap_or_else(|error| panic!("{host}: {error}"));
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout that is not zero");
-    // This version of HTTP has no chunks.
+    stream.set_read_timeout(Some(PATIENCE)).expect("the timeout is nonzero");
+    // HTTP/1.0 avoids chunked encoding.
     let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("a request of one packet");
+    stream.write_all(request.as_bytes()).expect("the request fits in the socket buffer");
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap_or_else(|error| panic!("{url}{path}: {error}"));
     let answer = String::from_utf8(answer).expect("text");
@@ -60,10 +61,10 @@ pub fn fetch(url: &str, path: &str) -> (String, String) {
 }
 
 impl Page {
-    /// The value of the only sample of this name whose labels include these.
+    /// Returns the value of the sample named `name` whose labels include `labels`.
     ///
     /// # Panics
-    /// If there is none, or more than one.
+    /// Unless exactly one sample matches.
     #[track_caller]
     pub fn value(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
         let values = self.values(name, labels);
@@ -71,7 +72,7 @@ impl Page {
         values[0]
     }
 
-    /// The values of all samples of this name whose labels include these.
+    /// Returns the values of all samples named `name` whose labels include `labels`.
     pub fn values(&self, name: &str, labels: &[(&str, &str)]) -> Vec<f64> {
         let samples = self.families.values().flat_map(|family| &family.samples);
         let found = samples.filter(|(known, of, _)| {
@@ -83,25 +84,25 @@ impl Page {
 }
 
 impl Family {
-    /// The sets of label names that its samples have, without those of buckets.
+    /// Returns the distinct sets of label names among the samples, ignoring `le`.
     pub fn label_names(&self) -> BTreeSet<Vec<String>> {
         let names = |labels: &Labels| labels.keys().filter(|name| *name != "le").cloned().collect();
         self.samples.iter().map(|(_, labels, _)| names(labels)).collect()
     }
 
-    /// The bounds of its buckets.
+    /// Returns the histogram's bucket bounds.
     pub fn bounds(&self) -> BTreeSet<String> {
         self.samples.iter().filter_map(|(_, labels, _)| labels.get("le").cloned()).collect()
     }
 }
 
-/// Reads a page.
+/// Parses the Prometheus text format.
 ///
 /// # Errors
-/// The first line that is not in its place, and why.
+/// Returns the first invalid line and the reason.
 pub fn parse(text: &str) -> Result<Page, String> {
     if !text.ends_with('\n') {
-        return Err("the last line does not end".to_owned());
+        return Err("missing final newline".to_owned());
     }
     let mut page = Page::default();
     let mut current = String::new();
@@ -111,18 +112,23 @@ pub fn parse(text: &str) -> Result<Page, String> {
         if let Some(help) = line.strip_prefix("# HELP ") {
             let (name, help) = help.split_once(' ').ok_or_else(|| wrong("no help"))?;
             let is_new = is_name(name) && !help.is_empty() && helped.insert(name.to_owned());
-            current = if is_new { name.to_owned() } else { return Err(wrong("a second help")) };
+            current = if is_new {
+                name.to_owned()
+            } else {
+                return Err(wrong("invalid or duplicate HELP line"));
+            };
         } else if let Some(kind) = line.strip_prefix("# TYPE ") {
             let (name, kind) = kind.split_once(' ').ok_or_else(|| wrong("no type"))?;
             let known = ["counter", "gauge", "histogram", "summary", "untyped"].contains(&kind);
             if name != current || !known || page.families.contains_key(name) {
-                return Err(wrong("a type out of place"));
+                return Err(wrong("invalid or misplaced TYPE line"));
             }
             let family = Family { kind: kind.to_owned(), samples: Vec::new() };
             page.families.insert(name.to_owned(), family);
         } else {
-            let sample = sample(line).ok_or_else(|| wrong("no sample"))?;
-            let family = page.families.get_mut(&current).ok_or_else(|| wrong("no family"))?;
+            let sample = sample(line).ok_or_else(|| wrong("malformed sample"))?;
+            let family =
+                page.families.get_mut(&current).ok_or_else(|| wrong("sample outside a family"))?;
             let suffix = sample.0.strip_prefix(&current);
             let fits = match (family.kind.as_str(), suffix) {
                 ("histogram", Some("_bucket")) => sample.1.contains_key("le"),
@@ -135,7 +141,7 @@ pub fn parse(text: &str) -> Result<Page, String> {
                 .iter()
                 .any(|(name, labels, _)| (name.as_str(), labels) == (sample.0.as_str(), &sample.1));
             if !fits || is_known {
-                return Err(wrong("a sample out of place"));
+                return Err(wrong("duplicate or misplaced sample"));
             }
             family.samples.push(sample);
         }
@@ -146,14 +152,15 @@ pub fn parse(text: &str) -> Result<Page, String> {
     Ok(page)
 }
 
-/// The buckets of a histogram, each with its bound, and its count.
+/// A histogram's buckets as (bound, value), and its `_count`.
 type Series = (Vec<(f64, f64)>, Option<f64>);
 
-/// Counters do not fall below zero, and buckets add up.
+/// Checks that counters are not negative, and that histogram buckets are cumulative and match the
+/// count.
 fn check_values(name: &str, family: &Family) -> Result<(), String> {
     let wrong = |why: &str| Err(format!("{name}: {why}"));
     if family.kind == "counter" && family.samples.iter().any(|(_, _, value)| *value < 0.0) {
-        return wrong("a counter below zero");
+        return wrong("negative counter");
     }
     if family.kind != "histogram" {
         return Ok(());
@@ -173,7 +180,7 @@ fn check_values(name: &str, family: &Family) -> Result<(), String> {
         let ascends = buckets.is_sorted_by(|one, two| one.0 < two.0 && one.1 <= two.1);
         let last = buckets.last().filter(|(bound, _)| *bound == f64::INFINITY);
         if !ascends || last.map(|(_, value)| *value) != *count {
-            return wrong("buckets that do not add up");
+            return wrong("inconsistent histogram buckets");
         }
     }
     Ok(())
@@ -190,7 +197,7 @@ fn sample(line: &str) -> Option<(String, Labels, f64)> {
     is_name(name).then(|| (name.to_owned(), labels, value))
 }
 
-/// Reads labels up to the brace that ends them; returns what follows it.
+/// Parses labels up to the closing brace. Returns them with the remaining input.
 fn labels(mut rest: &str) -> Option<(Labels, &str)> {
     let mut all = Labels::new();
     loop {
@@ -206,7 +213,7 @@ fn labels(mut rest: &str) -> Option<(Labels, &str)> {
     }
 }
 
-/// Reads a value up to the quote that ends it.
+/// Unescapes a label value up to the closing quote. Returns it with the remaining input.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut characters = text.char_indices();
@@ -242,7 +249,7 @@ mod tests {
         h_sum 7.5\nh_count 3\n";
 
     #[test]
-    fn a_page_is_read() {
+    fn parses_valid_page() {
         let page = parse(GOOD).unwrap();
         assert_eq!(page.value("a", &[("x", "1\"\n")]), 2.0);
         assert_eq!(page.values("a", &[]), [2.0, 1e6]);
@@ -252,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_in_the_grammar_is_an_error() {
+    fn rejects_malformed_page() {
         let bad = [
             ("a 1e+06\n", "a 1e+06\na 2\n"),
             ("a 1e+06\n", "b 1\n"),

@@ -1,23 +1,21 @@
-//! The pages of `docs/` as tests: their commands are run, and what they print is compared.
+//! Runs the pages in `docs/` as tests: executes their commands and checks the output.
 //!
-//! A page is run from top to bottom by one `bash`, as a reader would paste it. What the fenced
-//! blocks of a page mean:
+//! One `bash` process runs a page from top to bottom, as if a reader pasted each block. Fenced
+//! blocks are interpreted as follows:
 //!
-//! - ` ```sh ` is a step: its lines are pasted together.
-//! - ` ```text ` is what the step above it prints, on both streams. A step without such a block
-//!   prints nothing.
-//! - A step below a line `<!-- not run: REASON -->` is left out, and so is its output.
-//! - Every other block is for the reader alone.
+//! - An `sh` block is a step. Its lines are run together.
+//! - A `text` block is the expected stdout and stderr of the preceding step. A step without one
+//!   must print nothing.
+//! - A step that follows a `<!-- not run: REASON -->` line is skipped, along with its output.
+//! - All other blocks are ignored.
 //!
-//! What varies from run to run is written as an ellipsis (one character, U+2026). It stands for any
-//! text within a line, also for none; alone in a line, for any lines. White space at the ends of
-//! lines and empty lines at both ends of a block do not count.
+//! An ellipsis (the single character U+2026) marks output that varies between runs. It matches any
+//! text within a line, including none; on a line of its own, it matches any number of lines.
+//! Trailing whitespace, and blank lines at the start and end of a block, are ignored.
 //!
-//! The session has a directory of its own that looks like a checkout after the build:
-//! `target/release` has the programs. Ports in pages are fixed, so a session gets a network
-//! of its own where that is allowed (to root), and everything it started ends with it.
-//!
-//! Not here: which programs a page is run with.
+//! Each session runs in its own directory, laid out like a built checkout with the binaries in
+//! `target/release`. Pages use fixed ports, so a session gets its own network namespace when run as
+//! root. All its processes are killed when it is dropped.
 
 mod matching;
 mod page;
@@ -29,11 +27,11 @@ pub use session::{Programs, Session};
 
 use std::path::Path;
 
-/// Runs a page to its end.
+/// Runs every step of the page at `path`.
 ///
 /// # Errors
-/// The first step that did not print what the page says, with the step, both outputs and where
-/// it stands; or a page that cannot be read or parsed.
+/// If the page cannot be read or parsed, or a step prints unexpected output. The error shows the
+/// step, its location, and the expected and actual output.
 pub fn run(path: &Path, programs: &Programs) -> Result<(), String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!("{path:?}: {error}"))?;
     let page = Page::parse(&text).map_err(|error| format!("{}:{error}", path.display()))?;
@@ -45,8 +43,8 @@ pub fn run(path: &Path, programs: &Programs) -> Result<(), String> {
         if !matches(&step.expected, &printed) {
             let Step { commands, expected, .. } = step;
             return Err(format!(
-                "{place}: the step\n\n{commands}\nprints by the page\n\n{expected}\nand printed \
-                 with {}\n\n{printed}",
+                "{place}: the step\n\n{commands}\nshould print\n\n{expected}\nbut with \
+                 {} it printed\n\n{printed}",
                 programs.name
             ));
         }

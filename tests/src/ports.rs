@@ -1,8 +1,8 @@
-//! Ports on 127.0.0.1 for servers that a test starts.
+//! Allocates ports on 127.0.0.1 for the servers that tests start.
 //!
-//! They lie below the range from which the kernel takes ports for outgoing connections, so that a
-//! member that is down does not lose its port to a client. Each test program reserves a block of
-//! ports, so that several can run at once.
+//! The ports are below the kernel's ephemeral range, so an outgoing connection cannot take the port
+//! of a stopped member. Each test binary reserves its own block of ports, so several can run at
+//! once.
 
 use std::net::{TcpListener, UdpSocket};
 use std::sync::LazyLock;
@@ -12,7 +12,7 @@ const FIRST: u16 = 20_000;
 const BLOCKS: u16 = 6;
 const BLOCK_PORTS: u16 = 2_000;
 
-/// The first port of this program's block. A UDP socket on that port is the reservation.
+/// The first port of this process's block, and the UDP socket bound to it that reserves the block.
 static BLOCK: LazyLock<(u16, UdpSocket)> = LazyLock::new(|| {
     let mut firsts = (0..BLOCKS).map(|block| FIRST + block * BLOCK_PORTS);
     let reserved = firsts.find_map(|port| Some((port, UdpSocket::bind(("127.0.0.1", port)).ok()?)));
@@ -25,7 +25,8 @@ static BLOCK: LazyLock<(u16, UdpSocket)> = LazyLock::new(|| {
 /// If every port of the block is in use.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Successive programs get the same block, and connections of the last one may linger.
+    // Start at a PID-dependent offset: consecutive processes get the same block, and the previous
+    // one's connections may linger.
     let start = std::process::id().wrapping_mul(7919);
     for _ in 0..BLOCK_PORTS {
         let step = start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));

@@ -1,75 +1,77 @@
-//! Which programs a run is about, and which version each of them says it is.
+//! Locates the binaries under test and the reference binaries, and queries their versions.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::install;
 
-/// The version of etcd that a program speaks, as far as tests need to tell versions apart.
+/// An etcd version, without the patch number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
-    /// The first number.
+    /// The major version.
     pub major: u32,
-    /// The second number.
+    /// The minor version.
     pub minor: u32,
 }
 
-/// The server under test.
+/// Returns the path of the `etcd` under test.
 pub fn subject_etcd() -> PathBuf {
     chosen("QUOIN_ETCD", built("etcd"))
 }
 
-/// The online tool under test.
+/// Returns the path of the `etcdctl` under test.
 pub fn subject_etcdctl() -> PathBuf {
     chosen("QUOIN_ETCDCTL", built("etcdctl"))
 }
 
-/// The offline tool under test.
+/// Returns the path of the `etcdutl` under test.
 pub fn subject_etcdutl() -> PathBuf {
     chosen("QUOIN_ETCDUTL", built("etcdutl"))
 }
 
-/// Upstream `etcdutl`.
+/// Returns the path of upstream `etcdutl`.
 pub fn reference_etcdutl() -> PathBuf {
     upstream("QUOIN_REFERENCE_ETCDUTL", "etcdutl")
 }
 
-/// Upstream `etcd`, in the version that `tests/upstream/go.mod` pins.
+/// Returns the path of upstream `etcd`, by default the version pinned in `tests/upstream/go.mod`.
 pub fn reference_etcd() -> PathBuf {
     upstream("QUOIN_REFERENCE_ETCD", "etcd")
 }
 
-/// Upstream `etcd` of the minor version before that, as `tests/previous/go.mod` pins it.
+/// Returns the path of the previous minor release of upstream `etcd`, pinned in
+/// `tests/previous/go.mod`.
 pub fn previous_etcd() -> PathBuf {
     install::upstream_etcd("previous").join("etcd")
 }
 
-/// The etcd server whose answers about the v2 API are right: Debian's 3.4, whichever version the
-/// others are compared with, because etcd 3.6 has no such API any more.
+/// Returns the path of the reference server for the v2 API. This is Debian's etcd 3.4 regardless of
+/// the main reference version, because etcd 3.6 removed that API.
 pub fn reference_v2_etcd() -> PathBuf {
     chosen("QUOIN_REFERENCE_V2_ETCD", on_path("etcd"))
 }
 
-/// The official tool that still has the commands of the v2 API (`ETCDCTL_API=2`).
+/// Returns the path of an upstream `etcdctl` that still has the v2 commands (`ETCDCTL_API=2`).
 pub fn reference_v2_etcdctl() -> PathBuf {
     chosen("QUOIN_REFERENCE_V2_ETCDCTL", on_path("etcdctl"))
 }
 
-/// Upstream `etcdctl`.
+/// Returns the path of upstream `etcdctl`.
 pub fn reference_etcdctl() -> PathBuf {
     upstream("QUOIN_REFERENCE_ETCDCTL", "etcdctl")
 }
 
-/// The program that checks a server of HTTP/2, where `.ci/run` installs it unless it is elsewhere.
+/// Returns the path of the HTTP/2 conformance tester: `QUOIN_H2SPEC`, the one on `PATH`, or the one
+/// that `.ci/run` installs.
 pub fn h2spec() -> PathBuf {
     let installed = target_dir().join("tools/bin/h2spec");
     chosen("QUOIN_H2SPEC", on_path("h2spec").or(Some(installed)))
 }
 
-/// Asks a server program for the version of etcd that it speaks.
+/// Returns the etcd version that a server binary reports.
 ///
 /// # Panics
-/// If the program does not answer `--version` with an etcd version.
+/// If the output of `--version` contains no etcd version.
 pub fn etcd_version(program: &Path) -> Version {
     let text = output_of(program, "--version");
     let line = text.lines().find_map(|line| line.strip_prefix("etcd Version:"));
@@ -77,18 +79,18 @@ pub fn etcd_version(program: &Path) -> Version {
         .unwrap_or_else(|| panic!("{}: no etcd version in {text:?}", program.display()))
 }
 
-/// Whether a server program is etcd itself and not ours, which says its own name as well.
+/// Returns whether a server binary is upstream etcd rather than quoin, judging by `--version`.
 pub fn is_original(program: &Path) -> bool {
     !output_of(program, "--version").contains("quoin")
 }
 
-/// Where this workspace is built.
+/// Returns Cargo's target directory for this workspace.
 pub fn target_dir() -> PathBuf {
     let target = std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from);
     target.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target"))
 }
 
-/// Whether the long versions of the tests are wanted.
+/// Returns whether `SLOW_TESTS=1` enables the long test variants.
 pub fn slow_tests() -> bool {
     std::env::var_os("SLOW_TESTS").is_some_and(|value| value == "1")
 }
@@ -102,7 +104,7 @@ fn output_of(program: &Path, argument: &str) -> String {
 fn chosen(variable: &str, default: Option<PathBuf>) -> PathBuf {
     let path = std::env::var_os(variable).map(PathBuf::from).or(default);
     let path = path.unwrap_or_else(|| panic!("{variable} is not set and nothing is on the PATH"));
-    assert!(path.is_file(), "{variable}: there is no {}", path.display());
+    assert!(path.is_file(), "{variable}: {} does not exist", path.display());
     path
 }
 

@@ -1,4 +1,4 @@
-//! A real Prometheus that reads members every second and answers queries.
+//! Runs a real Prometheus server that scrapes the members every second.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,11 +9,11 @@ use crate::metrics::fetch;
 use crate::ports::free_port;
 use crate::server::{Launch, Server};
 
-/// How long it takes to start on a busy machine.
+/// Startup timeout, generous enough for a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(500);
 
-/// The running server.
+/// A running Prometheus server.
 #[derive(Debug)]
 pub struct Prometheus {
     url: String,
@@ -21,10 +21,10 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Reads the members at these URLs as the job `etcd`, with its files in `dir`.
+    /// Starts Prometheus with its files in `dir`, scraping the URLs in `members` as the job `etcd`.
     ///
     /// # Panics
-    /// If the program is missing or does not start.
+    /// If `prometheus` is missing or fails to start.
     pub fn start(dir: &Path, members: &[String]) -> Self {
         let targets: Vec<String> =
             members.iter().map(|url| format!("'{}'", url.trim_start_matches("http://"))).collect();
@@ -49,10 +49,10 @@ impl Prometheus {
         Self { url: format!("http://{address}"), _server: server }
     }
 
-    /// The values that an expression has now; an alert fires if there are any.
+    /// Evaluates a PromQL instant query. An alert expression is firing if the result is not empty.
     ///
     /// # Panics
-    /// If the expression is none.
+    /// If the expression is invalid.
     pub fn query(&self, expression: &str) -> Vec<f64> {
         let escaped: String = expression.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let (head, body) = fetch(&self.url, &format!("/api/v1/query?query={escaped}"));
@@ -63,10 +63,10 @@ impl Prometheus {
         results.iter().filter_map(value).collect()
     }
 
-    /// Waits until an expression has values.
+    /// Polls a query until its result is not empty, and returns the values.
     ///
     /// # Panics
-    /// If it has none in time.
+    /// On timeout.
     pub fn wait_for(&self, what: &str, expression: &str, within: Duration) -> Vec<f64> {
         let began = Instant::now();
         loop {

@@ -1,8 +1,8 @@
-//! What programs do with the crate etcd-client, over TLS: without users, because it sends no token
-//! with a lease, and then with users.
+//! Exercises the `etcd-client` crate over TLS: first without authentication, because the crate
+//! sends no token with lease requests, and then with it.
 //!
-//! `tests/tests/clients.rs` gives the arguments. Every operation is asserted; the last line says
-//! that all of it was done.
+//! `tests/tests/clients.rs` passes the arguments. Every operation is asserted, and the last output
+//! line confirms that all of them ran.
 
 use std::time::Duration;
 
@@ -109,12 +109,14 @@ async fn main() -> Result<(), Error> {
         client.user_grant_role(user, role).await?;
     }
     client.auth_enable().await?;
-    let refused = client.put("app/name", "x", None).await.expect_err("nobody has logged in");
+    let refused =
+        client.put("app/name", "x", None).await.expect_err("the client is not authenticated");
     assert!(refused.to_string().contains("user name is empty"), "{refused}");
     let mut user = connect(port, authority, Some("rust")).await?;
     keys(&mut user).await?;
     watch(&mut user).await?;
-    let refused = user.put("private", "x", None).await.expect_err("the key is not for this user");
+    let refused =
+        user.put("private", "x", None).await.expect_err("the user has no permission for the key");
     assert!(refused.to_string().contains("permission denied"), "{refused}");
     println!("etcd-client: all done");
     Ok(())

@@ -1,4 +1,4 @@
-//! The checker accepts a right run and finds each kind of wrong one.
+//! Tests that the checker accepts a valid run and detects each kind of violation.
 
 use super::*;
 
@@ -45,7 +45,7 @@ fn found(revision: i64, key: &str) -> Seen {
     Seen::Found(History::new(store()).entry(key, revision).cloned())
 }
 
-/// A run that is right: one after the other, everything answered.
+/// Returns a valid run: sequential operations that all received a response.
 fn right() -> Vec<Operation> {
     vec![
         done(put("a", "1"), (10, 20), 2, Seen::Changed),
@@ -64,13 +64,13 @@ fn finds(operations: &[Operation], changes: &[Change], text: &str) {
 }
 
 #[test]
-fn a_right_run_passes() {
+fn valid_run_passes() {
     let summary = judge(&right(), &store()).unwrap();
     assert_eq!(summary, Summary { answered: 6, revisions: 5, ..Summary::default() });
 }
 
 #[test]
-fn a_lost_write_is_found() {
+fn detects_lost_write() {
     finds(&right(), &store()[..4], "lost write: the store ends");
     let mut changes = store();
     let third = changes[4].get_mut("a").unwrap().as_mut().unwrap();
@@ -79,17 +79,17 @@ fn a_lost_write_is_found() {
 }
 
 #[test]
-fn a_stale_read_is_found() {
+fn detects_stale_read() {
     let mut run = right();
     run.push(done(get("a"), (130, 140), 4, found(4, "a")));
     finds(&run, &store(), "stale: revision 5 was seen before");
     run.pop();
     run.push(done(get("a"), (115, 140), 4, found(4, "a")));
-    judge(&run, &store()).expect("a read beside a write may miss it");
+    judge(&run, &store()).expect("a read concurrent with a write may miss it");
 }
 
 #[test]
-fn the_search_needs_no_revisions() {
+fn search_does_not_need_revisions() {
     let lost = done(get("a"), (130, 140), 0, Seen::Found(None));
     let mut run = [right(), vec![lost]].concat();
     finds(&run, &store(), "no order is found for a");
@@ -98,21 +98,21 @@ fn the_search_needs_no_revisions() {
 }
 
 #[test]
-fn a_wrong_value_is_found() {
+fn detects_wrong_value() {
     let mut run = right();
     run.push(done(get("b"), (130, 140), 5, Seen::Found(None)));
     finds(&run, &store(), "wrong value");
 }
 
 #[test]
-fn a_revision_given_twice_is_found() {
+fn detects_duplicate_revision() {
     let mut run = right();
     run.push(done(delete("a"), (65, 81), 4, Seen::Changed));
     finds(&run, &store(), "one revision for two changes");
 }
 
 #[test]
-fn reordered_real_time_is_found() {
+fn detects_real_time_order_violation() {
     let mut run = right();
     run[1].called_at = 1;
     run[1].outcome = Outcome::Done { returned_at: 5, revision: 3, seen: Seen::Changed };
@@ -120,7 +120,7 @@ fn reordered_real_time_is_found() {
 }
 
 #[test]
-fn an_unanswered_write_may_have_happened_once() {
+fn unacknowledged_write_may_take_effect_once() {
     let mut run = right();
     run[5].outcome = Outcome::Unknown;
     run.push(unknown(put("b", "never"), 10));
@@ -129,32 +129,32 @@ fn an_unanswered_write_may_have_happened_once() {
 }
 
 #[test]
-fn an_unanswered_delete_explains_a_deletion_if_it_was_called_before() {
+fn unacknowledged_delete_explains_only_later_deletions() {
     let mut run = right();
     run[3] = unknown(delete("a"), 70);
-    judge(&run, &store()).expect("called in time");
+    judge(&run, &store()).expect("the delete was invoked early enough");
     run[3] = unknown(delete("b"), 70);
-    finds(&run, &store(), "revision 4 is nobody's");
+    finds(&run, &store(), "revision 4 matches no operation");
     run[3] = unknown(delete("a"), 130);
-    finds(&run, &store(), "revision 4 is nobody's");
+    finds(&run, &store(), "revision 4 matches no operation");
 }
 
 #[test]
-fn a_change_that_nobody_asked_for_is_found() {
+fn detects_unrequested_write() {
     let mut run = right();
     run.remove(1);
-    finds(&run, &store(), "revision 3 is nobody's");
+    finds(&run, &store(), "revision 3 matches no operation");
 }
 
 #[test]
-fn wrong_counters_are_found() {
+fn detects_wrong_key_metadata() {
     let mut changes = store();
     changes[4].get_mut("a").unwrap().as_mut().unwrap().version = 2;
     finds(&right(), &changes, "revision 5: a is");
 }
 
 #[test]
-fn a_swap_whose_compare_did_not_hold_is_found() {
+fn detects_swap_with_false_compare() {
     let swap = |modified| Call::Swap {
         key: "a".to_owned(),
         twin: "a".to_owned(),
@@ -168,7 +168,7 @@ fn a_swap_whose_compare_did_not_hold_is_found() {
     finds(&run, &store(), "the compare did not hold");
     run.truncate(5);
     run.push(unknown(swap(2), 110));
-    finds(&run, &store(), "revision 5 is nobody's");
+    finds(&run, &store(), "revision 5 matches no operation");
     run.push(done(swap(2), (55, 60), 3, found(3, "a")));
     finds(&run, &store(), "took the wrong branch");
 }

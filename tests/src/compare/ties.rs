@@ -1,8 +1,8 @@
-//! Sorted ranges whose keys are equal under the sort target.
+//! Normalizes sorted range responses in which keys tie on the sort target.
 //!
-//! etcd sorts with an algorithm that is not stable, so the order of equal keys, and which of them
-//! a limit cuts off, is nobody's promise and changes with the Go release. [`canonical`] puts equal
-//! keys in the order of their names and forgets the ones that a limit chose from.
+//! etcd uses an unstable sort, so the order of tied keys, and which of them a limit cuts off, is
+//! unspecified and varies with the Go release. [`canonical`] orders tied keys by name and blanks
+//! the group that the limit cut through.
 
 use quoin_api::etcdserverpb::range_request::SortTarget;
 use quoin_api::etcdserverpb::request_op::Request as Op;
@@ -12,7 +12,7 @@ use quoin_api::mvccpb::KeyValue;
 
 use super::{Reply, Request};
 
-/// The reply with everything undetermined about sorted ranges removed.
+/// Returns the response with the unspecified order of tied keys normalized.
 pub(super) fn canonical(request: &Request, reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     match (request, &mut reply) {
@@ -23,7 +23,7 @@ pub(super) fn canonical(request: &Request, reply: &Reply) -> Reply {
     reply
 }
 
-/// The reply without the leases of keys that were asked for without their values.
+/// Returns the normalized response with the lease IDs of keys-only ranges cleared.
 pub(super) fn without_leases_of_keys(request: &Request, reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     match (request, &mut reply) {
@@ -65,7 +65,7 @@ fn range(request: &RangeRequest, reply: &mut RangeResponse) {
     if target == SortTarget::Key {
         return;
     }
-    // Without the values nothing says where a run of equal values ends: it may be all of them.
+    // A keys-only response does not show which values are equal, so treat all as tied.
     let hidden = target == SortTarget::Value && request.keys_only;
     let equal = |one: &KeyValue, two: &KeyValue| hidden || same(target, one, two);
     for run in reply.kvs.chunk_by_mut(equal) {
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_order_of_equal_keys_is_free() {
+    fn only_tied_keys_may_be_reordered() {
         let one = reply(&[("a", 1), ("b", 1), ("c", 2)], false);
         assert!(equal(&one, &reply(&[("b", 1), ("a", 1), ("c", 2)], false)));
         assert!(!equal(&one, &reply(&[("a", 1), ("c", 2), ("b", 1)], false)));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_chooses_freely_among_the_last_equal_keys_only() {
+    fn limit_may_choose_only_among_the_last_tied_keys() {
         let one = reply(&[("a", 1), ("b", 2)], true);
         assert!(equal(&one, &reply(&[("a", 1), ("c", 2)], true)));
         assert!(!equal(&one, &reply(&[("c", 1), ("b", 2)], true)));

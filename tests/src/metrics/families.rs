@@ -1,7 +1,7 @@
-//! The families of etcd 3.7.1, by type: those that every member shows, and those that it shows when
-//! there are peers, alarms, snapshots or broken streams. Without those of the Go runtime.
+//! Names of etcd 3.7.1's metric families, by type, excluding those of the Go runtime. Includes
+//! families that appear only with peers, alarms, snapshots or failed streams.
 
-/// The counters.
+/// Counter families.
 pub const COUNTERS: &[&str] = &[
     "etcd_debugging_lease_granted_total",
     "etcd_debugging_lease_renewed_total",
@@ -50,7 +50,7 @@ pub const COUNTERS: &[&str] = &[
     "promhttp_metric_handler_requests_total",
 ];
 
-/// The gauges.
+/// Gauge families.
 pub const GAUGES: &[&str] = &[
     "etcd_cluster_version",
     "etcd_debugging_auth_revision",
@@ -102,7 +102,7 @@ pub const GAUGES: &[&str] = &[
     "promhttp_metric_handler_requests_in_flight",
 ];
 
-/// The histograms.
+/// Histogram families.
 pub const HISTOGRAMS: &[&str] = &[
     "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
     "etcd_debugging_disk_backend_commit_spill_duration_seconds",

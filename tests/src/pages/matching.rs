@@ -1,9 +1,9 @@
-//! Whether an output is what a page says, where the page has an ellipsis for what varies.
+//! Matches command output against the expected output in a page, with an ellipsis as wildcard.
 
-/// Stands for any text within a line; alone in a line, for any lines.
+/// Matches any text within a line or, on a line of its own, any number of lines.
 const ANYTHING: char = '\u{2026}';
 
-/// Whether `printed` is the output that `expected` describes.
+/// Returns whether `printed` matches the pattern `expected`.
 pub fn matches(expected: &str, printed: &str) -> bool {
     let expected = lines(expected);
     let printed = lines(printed);
@@ -23,9 +23,10 @@ fn lines(text: &str) -> Vec<&str> {
     text.trim_matches('\n').lines().map(str::trim_end).collect()
 }
 
-/// Matches a sequence against a pattern in which some items are wild: they stand for any items.
-/// When an item does not fit, the last wild item takes one more: the earlier ones need not be
-/// looked at again, so the time is at most the product of both lengths.
+/// Matches `items` against a pattern in which a wildcard matches any number of items.
+///
+/// On a mismatch, only the most recent wildcard is extended by one item. Earlier wildcards need no
+/// backtracking, so the running time is at most the product of the two lengths.
 fn wildcard_matches<P, T>(
     pattern: &[P],
     items: &[T],
@@ -52,7 +53,7 @@ fn wildcard_matches<P, T>(
     pattern[at..].iter().all(is_wild)
 }
 
-/// A wild item of the pattern, and where what it stands for ends.
+/// The index of a wildcard in the pattern, and the end of the items that it has consumed.
 struct Wild {
     at: usize,
     taken_until: usize,
@@ -62,9 +63,9 @@ struct Wild {
 mod tests {
     use super::*;
 
-    /// In this table a tilde is the ellipsis.
+    /// The cases write the ellipsis as a tilde.
     #[test]
-    fn an_output_matches_as_the_page_says() {
+    fn ellipsis_matches_any_text_or_lines() {
         let cases = [
             ("ts1\n", "ts1", true),
             ("ts1\n", "ts2\n", false),

@@ -1,27 +1,27 @@
-//! The steps of a page: fenced blocks of Markdown, as [`crate::pages`] explains them.
+//! Parses the fenced blocks of a Markdown page into steps. See [`crate::pages`] for the format.
 
-/// What a page has its reader do, in order.
+/// The runnable content of a documentation page.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Page {
-    /// The blocks that are run.
+    /// The steps, in order.
     pub steps: Vec<Step>,
 }
 
-/// One block of commands.
+/// One block of shell commands and its expected output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// The line of the page where the block begins, from 1.
+    /// The 1-based line number at which the block starts.
     pub line: usize,
-    /// What is pasted, with its newlines.
+    /// The commands, including newlines.
     pub commands: String,
-    /// What it prints, with an ellipsis for what varies.
+    /// The expected output, with an ellipsis as wildcard.
     pub expected: String,
 }
 
 const FENCE: &str = "```";
 const LEFT_OUT: &str = "<!-- not run: ";
 
-/// To which step a block of output belongs.
+/// The kind of block that precedes an output block.
 enum Above {
     Nothing,
     Step,
@@ -29,11 +29,11 @@ enum Above {
 }
 
 impl Page {
-    /// Finds the steps in the text of a page.
+    /// Extracts the steps from a Markdown page.
     ///
     /// # Errors
-    /// The line and what is wrong there: a block without an end, an indented block (it would be
-    /// overlooked), or an output that belongs to no step.
+    /// Returns the line number and the problem: an unterminated block, an indented block (which
+    /// would be silently skipped), or an output block without a step.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut steps: Vec<Step> = Vec::new();
         let mut above = Above::Nothing;
@@ -43,13 +43,13 @@ impl Page {
             let number = index + 1;
             let Some(kind) = line.strip_prefix(FENCE) else {
                 if line.trim_start().starts_with(FENCE) {
-                    return Err(format!("{number}: a block that is indented"));
+                    return Err(format!("{number}: indented block"));
                 }
-                // The marker holds for the next block only, whatever stands between.
+                // The marker applies to the next block only, even with prose in between.
                 left_out |= line.starts_with(LEFT_OUT);
                 continue;
             };
-            let body = body(&mut lines).ok_or(format!("{number}: a block without an end"))?;
+            let body = body(&mut lines).ok_or(format!("{number}: unterminated block"))?;
             match (kind, &above) {
                 ("sh", _) if left_out => above = Above::LeftOut,
                 ("sh", _) => {
@@ -64,7 +64,7 @@ impl Page {
                 }
                 ("text", Above::LeftOut) => above = Above::Nothing,
                 ("text", Above::Nothing) => {
-                    return Err(format!("{number}: an output that belongs to no step"));
+                    return Err(format!("{number}: output block without a step"));
                 }
                 _ => {}
             }
@@ -74,7 +74,7 @@ impl Page {
     }
 }
 
-/// The lines up to the end of a block; none if it has no end.
+/// Consumes the lines up to the closing fence. Returns `None` if there is no closing fence.
 fn body<'a>(lines: &mut impl Iterator<Item = (usize, &'a str)>) -> Option<String> {
     let mut body = String::new();
     for (_, line) in lines {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_its_steps() {
+    fn parses_steps_and_expected_output() {
         let page = "# Page\n\n```sh\necho a\necho b\n```\n\nIt prints:\n\n```text\na\nb\n```\n\
                     \n```yaml\nname: s1\n```\n```sh\ntrue\n```\n\
                     <!-- not run: it needs the network -->\n```sh\npip\n```\n```text\nok\n```\n";
@@ -105,15 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_would_be_misread_is_refused() {
+    fn rejects_malformed_blocks() {
         for (page, wanted) in [
-            ("```sh\ntrue\n", "1: a block without an end"),
-            ("- item\n  ```sh\n  true\n  ```\n", "2: a block that is indented"),
-            ("```text\na\n```\n", "1: an output that belongs to no step"),
-            (
-                "```sh\nx\n```\n```text\na\n```\n```text\nb\n```\n",
-                "7: an output that belongs to no step",
-            ),
+            ("```sh\ntrue\n", "1: unterminated block"),
+            ("- item\n  ```sh\n  true\n  ```\n", "2: indented block"),
+            ("```text\na\n```\n", "1: output block without a step"),
+            ("```sh\nx\n```\n```text\na\n```\n```text\nb\n```\n", "7: output block without a step"),
         ] {
             assert_eq!(Page::parse(page), Err(wanted.to_owned()));
         }

@@ -1,5 +1,5 @@
-//! One `bash` that is given the steps of a page, in a directory and, where possible, a network
-//! of its own.
+//! A `bash` process that runs the steps of a page in its own directory and, if possible, its own
+//! network namespace.
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, PipeReader, Write};
@@ -15,14 +15,14 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::temp_dir::TempDir;
 
-/// How long a step may take. The slowest wait for elections and for requests that time out.
+/// Timeout of one step. The slowest steps wait for an election or a request timeout.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Lines that a step may print before it counts as run wild.
+/// Maximum number of lines that a step may print.
 const LINES_MAX: usize = 10_000;
 
-/// A network with nothing but its loopback, and processes that end with the first of them, which
-/// ends with the thread that started it.
+/// Command prefix that creates network and PID namespaces. All processes inside die with the first
+/// one, which is killed when the spawning thread exits.
 const ISOLATED: [&str; 9] = [
     "setpriv",
     "--pdeathsig",
@@ -35,18 +35,18 @@ const ISOLATED: [&str; 9] = [
     "--mount-proc",
 ];
 
-/// What a page is run with.
+/// The binaries to run a page with.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    /// Says in failures which programs these are.
+    /// Label for this set of binaries in failure messages.
     pub name: String,
-    /// The program of each name in `target/release`.
+    /// The binaries to link into `target/release`, by name.
     pub built: Vec<(String, PathBuf)>,
-    /// Directories in front of the PATH, for the programs that a page has its reader install.
+    /// Directories prepended to `PATH`, for programs that a page asks the reader to install.
     pub installed: Vec<PathBuf>,
 }
 
-/// A running session. Dropping it ends everything that was started in it.
+/// A running shell session. Dropping it kills every process that it started.
 #[derive(Debug)]
 pub struct Session {
     bash: Child,
@@ -57,16 +57,16 @@ pub struct Session {
 }
 
 impl Session {
-    /// Starts a session in a new directory.
+    /// Starts a session in a new temporary directory.
     ///
     /// # Errors
-    /// If the machine has no `bash` or gives no pipes.
+    /// If the directory cannot be set up or `bash` cannot be started.
     pub fn start(programs: &Programs) -> Result<Self, String> {
         let failed = |error: std::io::Error| format!("cannot start bash: {error}");
         let dir = TempDir::new("page");
         lay_out(dir.path(), programs).map_err(failed)?;
         let is_isolated = can_be_isolated();
-        // Two pages in the machine's own network would meet at the same ports.
+        // Without isolation, sessions run one at a time, because pages use the same fixed ports.
         let ports = (!is_isolated).then(|| {
             static PORTS: Mutex<()> = Mutex::new(());
             PORTS.lock().unwrap_or_else(PoisonError::into_inner)
@@ -81,7 +81,7 @@ impl Session {
             .stdin(Stdio::piped())
             .stdout(writer.try_clone().map_err(failed)?)
             .stderr(writer)
-            // What a page leaves behind in the background is found by its group.
+            // A separate process group lets `drop` kill the page's background processes.
             .process_group(0)
             .spawn()
             .map_err(failed)?;
@@ -90,21 +90,21 @@ impl Session {
         Ok(Self { bash, lines, dir, steps: 0, _ports: ports })
     }
 
-    /// Runs commands and returns what they printed on both streams.
+    /// Runs `commands` and returns their combined stdout and stderr.
     ///
     /// # Errors
-    /// If they take too long, print without end, or end the session.
+    /// If the commands time out, print too many lines, or exit the shell.
     pub fn run(&mut self, commands: &str) -> Result<String, String> {
         self.steps += 1;
         let file = self.dir.join(format!(".step-{}", self.steps));
         std::fs::write(&file, commands).map_err(|error| format!("{file:?}: {error}"))?;
-        // The commands are read from a file, so that one of them that reads its input does not
-        // swallow the following steps. The mark begins with a newline because the output need
-        // not end with one.
+        // Source the commands from a file, so that a command that reads stdin cannot consume the
+        // following steps. Print a newline before the marker, because the output may not end with
+        // one.
         let mark = format!("=== end of step {} ===", self.steps);
         let line = format!(". '{}' </dev/null; printf '\\n%s\\n' '{mark}'\n", file.display());
-        let input = self.bash.stdin.as_mut().ok_or("the session has ended")?;
-        input.write_all(line.as_bytes()).map_err(|error| format!("bash has ended: {error}"))?;
+        let input = self.bash.stdin.as_mut().ok_or("the session is closed")?;
+        input.write_all(line.as_bytes()).map_err(|error| format!("bash has exited: {error}"))?;
 
         let end = Instant::now() + STEP_TIMEOUT;
         let mut printed = Vec::new();
@@ -118,7 +118,7 @@ impl Session {
                     return Err(format!("not done after {STEP_TIMEOUT:?}; printed\n{printed}"));
                 }
                 Err(RecvTimeoutError::Disconnected) => {
-                    return Err(format!("the session ended; printed\n{}", printed.join("\n")));
+                    return Err(format!("bash exited; printed\n{}", printed.join("\n")));
                 }
             }
             if printed.len() > LINES_MAX {
@@ -131,17 +131,16 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // Isolated processes end with the first of them, the others with their group.
+        // Isolated processes die with their PID namespace; otherwise, the group kill reaches them.
         if let Some(group) = Pid::from_raw(self.bash.id().cast_signed()) {
-            // It fails only when all of them have ended.
+            // Fails only if all processes have already exited.
             kill_process_group(group, Signal::KILL).ok();
         }
-        // Nothing can be done about a process that cannot be waited for.
         self.bash.wait().ok();
     }
 }
 
-/// Makes the directory look like a checkout after the build.
+/// Lays out `dir` like a built checkout, with symlinks in `target/release`.
 fn lay_out(dir: &Path, programs: &Programs) -> std::io::Result<()> {
     let release = dir.join("target/release");
     std::fs::create_dir_all(&release)?;
@@ -169,7 +168,7 @@ fn bash(is_isolated: bool) -> Command {
     command
 }
 
-/// Whether this machine gives a session a network of its own; not if the user is not root.
+/// Returns whether a session can get its own namespaces, which requires root.
 fn can_be_isolated() -> bool {
     let mut command = Command::new(ISOLATED[0]);
     command.args(&ISOLATED[1..]).args(["ip", "link", "set", "lo", "up"]);
@@ -177,7 +176,7 @@ fn can_be_isolated() -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Hands over what is printed, line by line, until nobody can print or nobody listens.
+/// Sends each output line to the channel, until the pipe closes or the receiver is dropped.
 fn forward(reader: PipeReader, lines: &SyncSender<String>) {
     let mut reader = BufReader::new(reader);
     let mut line = Vec::new();
