@@ -1,21 +1,23 @@
-//! A Python with the client libraries that the tests and the pages use.
+//! Provides a Python environment with the client libraries that the tests and documentation pages
+//! use.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::install::{once, succeed};
 
-/// What is installed, with versions.
+/// Path of the file that pins the packages.
 const REQUIREMENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python/requirements.txt");
 
-/// The directory with a `python3` that has the packages of `tests/python/requirements.txt`. It is
-/// made on first use, which needs the network, and kept beside what is built.
+/// Returns the `bin` directory of a virtualenv with the packages in
+/// `tests/python/requirements.txt`. The first call creates it in the target directory, which
+/// requires network access.
 ///
 /// # Panics
-/// If it cannot be made: without it no test that needs it can run.
+/// If the virtualenv cannot be created.
 pub fn programs_dir() -> PathBuf {
     let root = once("python", &[Path::new(REQUIREMENTS)], |root| {
-        // The system's own Python where there is one: the first on the PATH may be of any version.
+        // Prefer the system Python: the first one on `PATH` could be any version.
         let system = Path::new("/usr/bin/python3");
         let python = if system.is_file() { system } else { Path::new("python3") };
         succeed(Command::new(python).args(["-m", "venv", "--clear"]).arg(root.join("venv")));

@@ -1,5 +1,5 @@
-//! For tests of continuous backups: random writes with a model of every revision, and restores that
-//! are compared with it.
+//! Helpers for continuous backup tests: a random workload that models every revision, and restores
+//! that are checked against the model.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,13 +22,13 @@ use crate::server::Server;
 use crate::temp_dir::TempDir;
 use crate::{load, rpc};
 
-/// How long anything may take on a busy machine.
+/// General timeout, generous enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Waits until `done`.
+/// Polls until `done` returns true.
 ///
 /// # Panics
-/// If that takes too long.
+/// On timeout; the message includes `what`.
 #[track_caller]
 pub fn wait(what: &str, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
@@ -38,22 +38,22 @@ pub fn wait(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// The keys at one revision, and when the write that made it was under way.
+/// The keys at one revision, and the time span of the write that created the revision.
 #[derive(Clone, Debug)]
 pub struct Revision {
     keys: BTreeMap<String, KeyValue>,
-    /// When it was sent.
+    /// When the write was sent.
     pub sent: OffsetDateTime,
-    /// When it was acknowledged.
+    /// When the write was acknowledged.
     pub acknowledged: OffsetDateTime,
 }
 
-/// The only client of a new cluster.
+/// The sole client of a new cluster, with a model of the keys at every revision.
 #[derive(Debug)]
 pub struct Model {
-    /// Every revision so far.
+    /// The expected state at each revision so far.
     pub revisions: BTreeMap<i64, Revision>,
-    /// Draws the writes.
+    /// Source of randomness for the workload.
     pub rng: Rng,
     /// The lease that keys may be attached to, or 0.
     lease: i64,
@@ -61,7 +61,7 @@ pub struct Model {
 }
 
 impl Model {
-    /// An empty cluster, with the seed of this test.
+    /// Creates the model of an empty cluster, seeded for the test named `test`.
     pub fn new(test: &str) -> Self {
         let (now, seed) = (OffsetDateTime::now_utc(), Rng::seed_of_run(test));
         let empty = Revision { keys: BTreeMap::new(), sent: now, acknowledged: now };
@@ -69,15 +69,15 @@ impl Model {
         Self { revisions, rng, lease: 0, runtime: load::runtime() }
     }
 
-    /// The newest revision.
+    /// Returns the latest revision.
     pub fn revision(&self) -> i64 {
         self.revisions.len() as i64
     }
 
-    /// Sends random requests: puts, deletes, grants and revokes of leases, compactions.
+    /// Sends `count` random requests: puts, deletes, lease grants and revokes, and compactions.
     ///
     /// # Panics
-    /// If one fails.
+    /// If a request fails.
     pub fn write(&mut self, url: &str, count: usize) {
         let channel = self.runtime.block_on(async { rpc::channel(url, PATIENCE) });
         let (mut kv, mut leases) = (rpc::kv(channel.clone()), rpc::lease(channel));
@@ -86,7 +86,7 @@ impl Model {
             let mut keys = self.revisions[&revision].keys.clone();
             match self.rng.below(40) {
                 0 => {
-                    // It fails if this revision is compacted already, and is an entry all the same.
+                    // Fails if this revision is already compacted, but still adds a log entry.
                     let request = CompactionRequest { revision, physical: false };
                     self.runtime.block_on(kv.compact(request)).ok();
                 }
@@ -133,10 +133,11 @@ impl Model {
         RequestOp { request: Some(Request::RequestPut(put)) }
     }
 
-    /// Compares the keys of a server with those of a revision, and returns the server's revision.
+    /// Asserts that the server's keys equal the model's at `revision`. Returns the server's
+    /// revision.
     ///
     /// # Panics
-    /// If they differ.
+    /// If the keys differ.
     pub fn assert_served(&self, url: &str, revision: i64) -> i64 {
         let all = RangeRequest { key: "0".into(), range_end: "9".into(), ..Default::default() };
         let read = async { rpc::kv(rpc::channel(url, PATIENCE)).range(all).await };
@@ -147,36 +148,36 @@ impl Model {
     }
 }
 
-/// A backup, as `etcdutl` reads it.
+/// A continuous backup, accessed through `etcdutl`.
 #[derive(Debug)]
 pub struct Backup {
-    /// Where it is.
+    /// URL of the backup location.
     pub url: String,
-    /// Its key file, or nothing.
+    /// Path of the encryption key file; empty if the backup is not encrypted.
     pub key_file: String,
-    /// The tool, with its environment.
+    /// The `etcdutl` runner, with its environment.
     pub tool: Etcdctl,
-    /// Has the objects below `bucket`, and room for other files.
+    /// Holds the backup's objects under `bucket`; tests may put other files next to it.
     pub dir: TempDir,
 }
 
 impl Backup {
-    /// A backup in a new directory.
+    /// Creates a `file://` backup location in a new temporary directory.
     pub fn new(label: &str) -> Self {
         let dir = TempDir::new(label);
         let url = format!("file://{}", dir.join("bucket").display());
         Self { url, key_file: String::new(), tool: Etcdctl::bare(&subject_etcdutl()), dir }
     }
 
-    /// Runs a command on it.
+    /// Runs an `etcdutl` command against this backup.
     pub fn run(&self, args: &[&str]) -> Outcome {
         self.tool.run(&[args, &["--from", &self.url, "--key-file", &self.key_file]].concat())
     }
 
-    /// The output of a command.
+    /// Runs a command against this backup and returns its standard output.
     ///
     /// # Panics
-    /// If it fails.
+    /// If the command fails.
     #[track_caller]
     pub fn ok(&self, args: &[&str]) -> String {
         let outcome = self.run(args);
@@ -184,12 +185,12 @@ impl Backup {
         outcome.stdout
     }
 
-    /// Its timelines; none while there is no backup.
+    /// Lists the backup's timelines. Returns an empty list if no backup exists yet.
     pub fn timelines(&self) -> Vec<serde_json::Value> {
         serde_json::from_str(&self.run(&["backup", "list", "-wjson"]).stdout).unwrap_or_default()
     }
 
-    /// Waits until so many timelines can be restored and end with this revision.
+    /// Waits until at least `timelines` restorable timelines end at `revision`.
     #[track_caller]
     pub fn wait_for(&self, revision: i64, timelines: usize) {
         let has = |timeline: &&serde_json::Value| timeline["span"]["to"]["revision"] == revision;
@@ -197,11 +198,11 @@ impl Backup {
         wait(&what, || self.timelines().iter().filter(has).count() >= timelines);
     }
 
-    /// Restores a member, starts it and compares it with the model. Returns the revision that the
-    /// tool reported, and all its output.
+    /// Restores a member at the point `at`, starts it and checks it against the model. Returns the
+    /// revision that `etcdutl` reported, and its full output.
     ///
     /// # Panics
-    /// If one of the steps fails.
+    /// If any step fails.
     #[track_caller]
     pub fn assert_restores(&self, at: &str, model: &Model) -> (i64, String) {
         let dir = TempDir::new("restored");
@@ -213,7 +214,7 @@ impl Backup {
         (revision, output)
     }
 
-    /// Restores the data directory of a member.
+    /// Restores the data directory of `member` at the point `at`. Returns the command's output.
     #[track_caller]
     pub fn restore(&self, at: &str, member: &Member) -> String {
         let data_dir = format!("--data-dir={}", member.data_dir.display());
@@ -221,20 +222,20 @@ impl Backup {
         self.ok(&["restore", "--at", at, &data_dir, &cluster, "--name", &member.name])
     }
 
-    /// The files of all objects, in the order of their names.
+    /// Returns the paths of all backup objects, sorted by name.
     pub fn objects(&self) -> Vec<PathBuf> {
         let mut files = files_below(&self.dir.join("bucket"));
-        // Uploads that broke off are no objects.
+        // Skip the temporary files of interrupted uploads.
         files.retain(|path| !path.to_string_lossy().contains('#'));
         files.sort();
         files
     }
 }
 
-/// The word that follows a text in an output.
+/// Returns the first word after `text` in `output`.
 ///
 /// # Panics
-/// If there is none.
+/// If there is no such word.
 pub fn word_after<'a>(output: &'a str, text: &str) -> &'a str {
     let word = output.split_once(text).and_then(|(_, rest)| rest.split_whitespace().next());
     word.unwrap_or_else(|| panic!("no {text:?} in {output}"))

@@ -1,10 +1,9 @@
-//! One call of every method, and the ways in which a client can make it.
+//! Sample requests for every RPC, and clients that send them over gRPC or the JSON gateway, for
+//! authorization tests.
 //!
-//! Each call is written twice, as a message and as JSON, so that gRPC and the JSON gateway are
-//! asked the same. Calls leave the state as it was or say the same when they come again: who is let
-//! through gets the same response as the one before.
-//!
-//! Not here: who calls, and what is expected.
+//! Each request is defined both as a protobuf message and as JSON, so that both entry points
+//! receive the same request. The requests are repeatable: every authorized caller gets the same
+//! response as the previous one.
 
 use std::time::{Duration, Instant};
 
@@ -27,24 +26,24 @@ mod calls;
 
 pub use calls::{PEER_URL, every_call, leases};
 
-/// How long a response may take.
+/// Timeout for one response.
 const PATIENCE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// A request to one method.
+/// A request to one RPC method.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// What is asked, in a few words.
+    /// Short description of the request.
     pub name: &'static str,
-    /// The service and the method: `KV/Range`.
+    /// The service and method, e.g. `KV/Range`.
     pub method: &'static str,
     message: Bytes,
-    /// The path below `/v3/`, and the body; nothing if the gateway has no such path.
+    /// The gateway path under `/v3/` and the JSON body, or `None` if the gateway lacks this method.
     json: Option<(&'static str, String)>,
 }
 
 impl Call {
-    /// In `json` a text in `<>` stands for its base64.
+    /// In `json`, text in angle brackets is replaced with its quoted base64 encoding.
     fn new(
         name: &'static str,
         method: &'static str,
@@ -56,7 +55,7 @@ impl Call {
         Self { name, method, message: message.encode_to_vec().into(), json }
     }
 
-    /// Whether the gateway has a path for it.
+    /// Returns whether the JSON gateway exposes this method.
     pub fn has_path(&self) -> bool {
         self.json.is_some()
     }
@@ -82,28 +81,28 @@ fn with_base64(json: &str) -> String {
     text
 }
 
-/// A client of one member or proxy, with what it shows of itself.
+/// A client connected to one member or proxy.
 #[derive(Debug)]
 pub enum Client {
-    /// Over gRPC.
+    /// Uses gRPC.
     Grpc(Channel),
-    /// Over the JSON gateway.
+    /// Uses the JSON gateway.
     Json(Connection),
 }
 
 impl Client {
-    /// A client over gRPC.
+    /// Creates a gRPC client.
     pub fn grpc(url: &str) -> Self {
         Self::Grpc(rpc::channel(url, PATIENCE))
     }
 
-    /// A client of the gateway.
+    /// Creates a JSON gateway client.
     pub fn json(url: &str) -> Self {
         Self::Json(Connection::new(url))
     }
 
-    /// Makes a call with or without a token. Returns `OK`, or the code and the text of the refusal;
-    /// of a stream the first response counts.
+    /// Sends `call` with an optional auth token. Returns `OK`, or the error's code and message. For
+    /// a stream, only the first response is considered.
     pub async fn call(&mut self, call: &Call, token: Option<&str>) -> String {
         match self {
             Self::Grpc(channel) => call_grpc(channel.clone(), call, token).await,
@@ -116,7 +115,7 @@ impl Client {
 }
 
 async fn call_grpc(channel: Channel, call: &Call, token: Option<&str>) -> String {
-    // A watch ends with its requests.
+    // Keep a watch's request stream open, because closing it would end the watch.
     let is_watch = call.method == "Watch/Watch";
     let requests = tokio_stream::iter([call.message.clone()]);
     let requests: Box<dyn Stream<Item = Bytes> + Send + Unpin> = if is_watch {
@@ -152,7 +151,7 @@ fn call_json(
     call: &Call,
     token: Option<&str>,
 ) -> Result<String, String> {
-    let (path, body) = call.json.as_ref().expect("a call that the gateway has");
+    let (path, body) = call.json.as_ref().expect("the gateway exposes this method");
     let request = HttpRequest::new("POST", &format!("/v3/{path}")).body("application/json", body);
     let request = match token {
         Some(token) => request.header("Authorization", token),
@@ -162,13 +161,13 @@ fn call_json(
     let head = connection.open(&request, deadline)?;
     let text = if head.header("Transfer-Encoding").is_some() {
         let line = first_line(connection, deadline);
-        // The rest of a stream is of no interest.
+        // Discard the rest of the stream.
         connection.close();
         line?
     } else {
         connection.read_body(&head, deadline)?
     };
-    // A stream that ends at once says as little as over gRPC.
+    // Report an empty stream the same way as over gRPC.
     if text.is_empty() {
         return Ok("no message".to_owned());
     }

@@ -1,19 +1,20 @@
-//! Seeded randomness: one number repeats a whole run.
+//! Seeded randomness, so that a whole run can be reproduced from one number.
 
-/// Draws the numbers and choices of a run.
+/// A deterministic random number generator.
 #[derive(Clone, Debug)]
 pub struct Rng(fastrand::Rng);
 
 impl Rng {
-    /// A generator that yields the same numbers for the same seed.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(fastrand::Rng::with_seed(seed))
     }
 
-    /// The seed of this run: `QUOIN_SEED`, where `new` takes one from the clock, or else one that
-    /// belongs to the test, so that every change is judged by the same requests. New seeds find
-    /// what the usual ones do not; they are searched apart from CI. Printed, so that the log of a
-    /// failed run says how to repeat it.
+    /// Returns the seed for this run, and prints it so that a failure can be reproduced.
+    ///
+    /// The default is derived from the test name, so CI checks every change with the same requests.
+    /// `QUOIN_SEED` overrides it; the value `new` takes a seed from the clock, for exploring
+    /// outside CI.
     ///
     /// # Panics
     /// If `QUOIN_SEED` is neither a number nor `new`.
@@ -27,41 +28,41 @@ impl Rng {
         seed
     }
 
-    /// Any 64 bits.
+    /// Returns a random `u64`.
     pub fn any(&mut self) -> u64 {
         self.0.u64(..)
     }
 
-    /// A number from 0 to `bound - 1`; 0 if the bound is 0.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.0.u64(..bound) }
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: i64, high: i64) -> i64 {
         self.0.i64(low..=high)
     }
 
-    /// True in `percent` of 100 cases.
+    /// Returns true with a probability of `percent` percent.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// One of the items.
+    /// Returns a random element of `items`.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.0.usize(..items.len())]
     }
 
-    /// A generator for another task, independent of what this one yields later.
+    /// Derives an independent generator for another task.
     pub fn fork(&mut self) -> Self {
         Self(self.0.fork())
     }
 }
 
-/// The name of the test as a seed.
+/// Hashes a test name into a seed.
 fn test_seed(test: &str) -> u64 {
     let mut state = 0;
     for byte in test.bytes() {
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_numbers() {
+    fn same_seed_generates_same_numbers() {
         let numbers = |seed| {
             let mut rng = Rng::new(seed);
             (0..10).map(|_| rng.between(-3, 3)).collect::<Vec<i64>>()

@@ -1,4 +1,4 @@
-//! gRPC clients for one member, and its plain HTTP pages.
+//! Constructors for gRPC clients, and a minimal HTTP GET helper.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -11,80 +11,80 @@ use quoin_api::v3electionpb::election_client::ElectionClient;
 use quoin_api::v3lockpb::lock_client::LockClient;
 use tonic::transport::{Channel, Endpoint};
 
-/// The KV service of one member.
+/// Client of the KV service.
 pub type Kv = KvClient<Channel>;
 
-/// The Maintenance service of one member.
+/// Client of the Maintenance service.
 pub type Maintenance = MaintenanceClient<Channel>;
 
-/// The Lease service of one member.
+/// Client of the Lease service.
 pub type Lease = LeaseClient<Channel>;
 
-/// The Lock service of one member.
+/// Client of the Lock service.
 pub type Lock = LockClient<Channel>;
 
-/// The Election service of one member.
+/// Client of the Election service.
 pub type Election = ElectionClient<Channel>;
 
-/// Largest answer that a client of these tests takes.
+/// Maximum message size of the KV client, in both directions.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
-/// A channel that connects when it is first used and again after every failure, and that gives
-/// each call at most `timeout`.
+/// Returns a channel that connects lazily, reconnects after failures, and limits each RPC to
+/// `timeout`.
 ///
 /// # Panics
-/// If `url` is not a URL.
+/// If `url` is invalid.
 pub fn channel(url: &str, timeout: Duration) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_owned()).expect("a client URL");
     endpoint.connect_timeout(timeout).timeout(timeout).connect_lazy()
 }
 
-/// A client of the KV service.
+/// Creates a KV client with raised message size limits.
 pub fn kv(channel: Channel) -> Kv {
     KvClient::new(channel)
         .max_decoding_message_size(MAX_ANSWER_BYTES)
         .max_encoding_message_size(MAX_ANSWER_BYTES)
 }
 
-/// A client of the Maintenance service.
+/// Creates a Maintenance client.
 pub fn maintenance(channel: Channel) -> Maintenance {
     MaintenanceClient::new(channel)
 }
 
-/// A client of the Lease service.
+/// Creates a Lease client.
 pub fn lease(channel: Channel) -> Lease {
     LeaseClient::new(channel)
 }
 
-/// A client of the Lock service.
+/// Creates a Lock client.
 pub fn lock(channel: Channel) -> Lock {
     LockClient::new(channel)
 }
 
-/// A client of the Election service.
+/// Creates an Election client.
 pub fn election(channel: Channel) -> Election {
     ElectionClient::new(channel)
 }
 
-/// A channel whose calls may take for ever.
+/// Returns a channel without a timeout, for long-lived streams.
 ///
 /// # Panics
-/// If `url` is not a URL.
+/// If `url` is invalid.
 pub fn streams(url: &str) -> Channel {
     Endpoint::from_shared(url.to_owned()).expect("a client URL").connect_lazy()
 }
 
-/// An HTTP/1.1 GET: the status code and the body.
+/// Sends an HTTP/1.1 GET request and returns the status code and body.
 ///
 /// # Panics
-/// If there is no answer.
+/// If the request fails.
 pub fn http_get(url: &str, path: &str) -> (u16, String) {
-    let host = url.strip_prefix("http://").expect("a plain URL");
+    let host = url.strip_prefix("http://").expect("an http:// URL");
     let mut stream = TcpStream::connect(host).unwrap_or_else(|error| panic!("{host}: {error}"));
     let limit = Some(Duration::from_secs(10));
-    stream.set_read_timeout(limit).expect("a timeout that is not zero");
+    stream.set_read_timeout(limit).expect("the timeout is nonzero");
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("a request of one packet");
+    stream.write_all(request.as_bytes()).expect("the request fits in the socket buffer");
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).unwrap_or_else(|error| panic!("{url}{path}: {error}"));
     let answer = String::from_utf8_lossy(&answer).into_owned();

@@ -1,6 +1,6 @@
-//! A second opinion beside [`checker`](crate::checker): for each key, a search for an order that
-//! explains what the clients saw. It trusts neither the history that members tell, nor that
-//! revisions grow.
+//! An independent cross-check of [`checker`](crate::checker): searches, per key, for a
+//! linearization of the operations that the clients observed. It relies neither on the members'
+//! history nor on revisions increasing.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use quoin_linearizability::{self as linearizability, Content};
 
 use crate::history::{Call, Operation, Outcome, Seen};
 
-/// Returns what is wrong with each key for which no order is found.
+/// Returns a message for each key whose operations are not linearizable.
 pub fn violations(operations: &[Operation]) -> Vec<String> {
     let mut numbers: BTreeMap<&str, u64> = BTreeMap::new();
     let mut number = |value| {

@@ -1,4 +1,4 @@
-//! One server process: start, wait, signals, exit, log.
+//! Manages one server process: startup, readiness, signals, exit status and log.
 
 use std::fs::File;
 use std::io::PipeReader;
@@ -10,34 +10,34 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The line by which etcd, and tools that start it, know that it serves.
+/// The log message that signals readiness. etcd prints it, and tools that start etcd wait for it.
 pub const READY: &str = "ready to serve client requests";
 
-/// How long a start may take on a busy machine with a slow disk.
+/// Startup timeout, generous enough for a busy machine with a slow disk.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL: Duration = Duration::from_millis(10);
 
-/// What to start, and where.
+/// The command line, environment and working directory of a server process.
 #[derive(Clone, Debug)]
 pub struct Launch {
-    /// The program.
+    /// Path of the binary.
     pub program: PathBuf,
-    /// Its arguments.
+    /// Command-line arguments.
     pub args: Vec<String>,
-    /// Its environment, in addition to the PATH; nothing else is inherited.
+    /// Environment variables. Only `PATH` is inherited from the test.
     pub env: Vec<(String, String)>,
-    /// Its working directory; the log file is written here.
+    /// Working directory, which also holds the log file.
     pub dir: PathBuf,
-    /// Names the log file.
+    /// Prefix of the log file's name.
     pub name: String,
-    /// Start it with SIGXFSZ ignored, so that a write beyond the file size limit is an error
-    /// that the program sees and not the end of it.
+    /// Ignores SIGXFSZ in the process, so that a write past the file size limit returns an error
+    /// instead of killing it.
     pub ignore_file_size_signal: bool,
 }
 
 impl Launch {
-    /// A start of `program` in `dir` without arguments.
+    /// Creates a command that runs `program` in `dir` with no arguments.
     pub fn new(program: &Path, dir: &Path, name: &str) -> Self {
         Self {
             program: program.to_owned(),
@@ -49,14 +49,14 @@ impl Launch {
         }
     }
 
-    /// The same with these arguments added.
+    /// Appends arguments.
     #[must_use]
     pub fn args(mut self, args: &[&str]) -> Self {
         self.args.extend(args.iter().map(|&arg| arg.to_owned()));
         self
     }
 
-    /// The same with this environment variable added.
+    /// Adds an environment variable.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.env.push((name.to_owned(), value.to_owned()));
@@ -77,21 +77,22 @@ impl Launch {
     }
 }
 
-/// A running process, or one whose end has been seen. Dropping it kills it.
+/// A child process, running or exited. It is killed on drop.
 #[derive(Debug)]
 pub struct Server {
     child: Child,
     log: PathBuf,
-    /// Copies the output into the log file; a limit on file sizes must not silence the process.
+    /// Thread that copies the output to the log file. Using a pipe keeps the log working when the
+    /// process has a file size limit.
     copier: Option<JoinHandle<()>>,
     status: Option<ExitStatus>,
 }
 
 impl Server {
-    /// Starts the process and returns at once; its output goes to a new log file.
+    /// Starts the process without waiting for it to be ready. Its output goes to a new log file.
     ///
     /// # Panics
-    /// If the program cannot be started at all.
+    /// If the process cannot be spawned.
     pub fn spawn(launch: &Launch) -> Self {
         let log = new_log(launch);
         let file = File::create(&log).unwrap_or_else(|error| panic!("{log:?}: {error}"));
@@ -100,34 +101,36 @@ impl Server {
         let mut command = launch.command();
         command.stdin(Stdio::null()).stdout(output).stderr(errors);
         let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        // The command holds our copies of the writing end; the pipe must end with the process.
+        // `command` holds the pipe's write ends. Close them, so that the reader sees EOF when the
+        // process exits.
         drop(command);
         let copier = std::thread::spawn(move || copy(reader, file));
         Self { child, log, copier: Some(copier), status: None }
     }
 
-    /// Starts the process and waits until it serves.
+    /// Starts the process and waits until it is ready.
     ///
     /// # Errors
-    /// If it ends or says nothing within [`START_TIMEOUT`]; the text holds the end of its log.
+    /// If the process exits or is not ready within [`START_TIMEOUT`]. The error includes its log
+    /// tail.
     pub fn start(launch: &Launch) -> Result<Self, String> {
         let mut server = Self::spawn(launch);
         server.wait_ready(START_TIMEOUT)?;
         Ok(server)
     }
 
-    /// Waits until the log says that client requests are served.
+    /// Waits until the process logs that it is ready to serve clients.
     ///
     /// # Errors
-    /// If the process ends first or the time is over.
+    /// If the process exits first or the wait times out.
     pub fn wait_ready(&mut self, within: Duration) -> Result<(), String> {
         self.wait_log(READY, within)
     }
 
-    /// Waits until the log holds `text`.
+    /// Waits until the log contains `text`.
     ///
     /// # Errors
-    /// If the process ends first or the time is over.
+    /// If the process exits first or the wait times out.
     pub fn wait_log(&mut self, text: &str, within: Duration) -> Result<(), String> {
         let deadline = Instant::now() + within;
         loop {
@@ -145,22 +148,23 @@ impl Server {
         }
     }
 
-    /// The process ID.
+    /// Returns the process ID.
     ///
     /// # Panics
-    /// Never: the kernel gives out positive numbers.
+    /// Never in practice: process IDs are positive.
     pub fn pid(&self) -> Pid {
         let id = i32::try_from(self.child.id()).expect("a process ID fits");
         Pid::from_raw(id).expect("a process ID is not zero")
     }
 
-    /// Sends a signal; a process that has ended is left alone.
+    /// Sends a signal, unless the process has exited. For SIGSTOP, also waits until it takes
+    /// effect.
     ///
     /// # Panics
-    /// If the signal cannot be sent to a process that runs.
+    /// If the signal cannot be sent.
     pub fn signal(&mut self, signal: Signal) {
         if self.try_exit().is_none() {
-            kill_process(self.pid(), signal).expect("our own child can be signalled");
+            kill_process(self.pid(), signal).expect("a child process can be signaled");
             if signal == Signal::STOP {
                 self.wait_stopped();
             }
@@ -183,26 +187,26 @@ impl Server {
         }
     }
 
-    /// Ends the process as a power cut would: SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits until the process exits.
     ///
     /// # Panics
-    /// If the kernel does not end it.
+    /// If the process does not exit in time.
     pub fn kill(&mut self) {
         self.signal(Signal::KILL);
         assert!(self.wait_exit(Duration::from_secs(30)).is_some(), "SIGKILL had no effect");
     }
 
-    /// Asks the process to end (SIGTERM) and returns how it did.
+    /// Sends SIGTERM and returns the exit status.
     ///
     /// # Errors
-    /// If it is still there after `within`.
+    /// If the process is still running after `within`.
     pub fn terminate(&mut self, within: Duration) -> Result<ExitStatus, String> {
         self.signal(Signal::TERM);
         let status = self.wait_exit(within);
-        status.ok_or_else(|| format!("runs {within:?} after SIGTERM\n{}", self.log_tail()))
+        status.ok_or_else(|| format!("still running {within:?} after SIGTERM\n{}", self.log_tail()))
     }
 
-    /// Waits for the end of the process.
+    /// Waits for the process to exit. Returns `None` on timeout.
     pub fn wait_exit(&mut self, within: Duration) -> Option<ExitStatus> {
         let deadline = Instant::now() + within;
         loop {
@@ -214,13 +218,13 @@ impl Server {
         }
     }
 
-    /// How the process ended, if it has.
+    /// Returns the exit status if the process has exited, without blocking.
     ///
     /// # Panics
-    /// If the kernel denies knowing our child.
+    /// If waiting for the child fails.
     pub fn try_exit(&mut self) -> Option<ExitStatus> {
         if self.status.is_none() {
-            self.status = self.child.try_wait().expect("our own child can be waited for");
+            self.status = self.child.try_wait().expect("waiting for a child process succeeds");
             if self.status.is_some() {
                 let copied = self.copier.take().map(JoinHandle::join);
                 copied.transpose().expect("copying the log does not panic");
@@ -229,13 +233,13 @@ impl Server {
         self.status
     }
 
-    /// Everything the process has written.
+    /// Returns all output of the process so far.
     pub fn log_text(&self) -> String {
         let bytes = std::fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// The last lines that the process has written, for the text of a failure.
+    /// Returns the last 40 lines of output, for failure messages.
     pub fn log_tail(&self) -> String {
         let text = self.log_text();
         let lines: Vec<&str> = text.lines().collect();
@@ -257,10 +261,11 @@ impl Drop for Server {
     }
 }
 
-/// The code a shell reports: the exit code, or 128 and the signal.
+/// Returns the exit code as a shell reports it: 128 plus the signal number if a signal killed the
+/// process.
 pub fn shell_code(status: ExitStatus) -> i32 {
     let by_signal = status.signal().map(|signal| 128 + signal);
-    status.code().or(by_signal).expect("a process ends with a code or by a signal")
+    status.code().or(by_signal).expect("a process exits with a code or a signal")
 }
 
 fn copy(mut reader: PipeReader, mut file: File) {
@@ -269,8 +274,8 @@ fn copy(mut reader: PipeReader, mut file: File) {
     }
 }
 
-/// The first name of this form that is not taken: every start has a log of its own.
+/// Returns the first unused `NAME.N.log` path, so that every start has its own log.
 fn new_log(launch: &Launch) -> PathBuf {
     let mut names = (1..).map(|number| launch.dir.join(format!("{}.{number}.log", launch.name)));
-    names.find(|path| !path.exists()).expect("names do not end")
+    names.find(|path| !path.exists()).expect("the sequence of names is infinite")
 }

@@ -1,7 +1,8 @@
-//! Tools with servers that cannot be told apart, so that what two of them print can be compared.
+//! Pairs an `etcdctl` with a server that has fixed IDs, so that the output of two such pairs can be
+//! compared.
 //!
-//! Only what cannot be equal is taken out: the servers' addresses, durations, sizes of files, the
-//! tool's own log lines, and the explanation of a command's flags that follows an error.
+//! Normalization removes only the parts that cannot match: server addresses, durations, file sizes,
+//! the tool's own log lines, and the usage text after an error.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,25 +15,26 @@ use crate::rpc;
 use crate::server::{START_TIMEOUT, Server};
 use crate::temp_dir::TempDir;
 
-/// What stands for all that varies.
+/// Placeholder for normalized values.
 const VARIES: &str = "VARIES";
 
-/// A tool and its server.
+/// One side of a comparison: an `etcdctl` and its server.
 #[derive(Debug)]
 pub struct Side {
-    /// The tool, pointed at the server.
+    /// The `etcdctl` runner, pointed at the server.
     pub ctl: Etcdctl,
     address: String,
     _server: Server,
 }
 
-/// An etcd is ready before it has set the version of its cluster, and then that of its storage.
+/// Waits until the cluster version and then the storage version are set, which etcd does only after
+/// it reports readiness.
 fn wait_for_versions(url: &str) {
     let began = Instant::now();
     loop {
         let versions: Value = rpc::http_get(url, "/version").1.parse().expect("JSON");
         let cluster = &versions["etcdcluster"];
-        // Before 3.6 the storage has no version.
+        // etcd before 3.6 has no storage version.
         if cluster != "not_decided" && versions.get("storage").is_none_or(|it| it == cluster) {
             return;
         }
@@ -42,10 +44,10 @@ fn wait_for_versions(url: &str) {
 }
 
 impl Side {
-    /// Starts a server with the IDs that `twin` gives it; `role` names its directory.
+    /// Starts `server` with the same IDs as `twin`, in the subdirectory `role` of `dir`.
     ///
     /// # Panics
-    /// If it does not start.
+    /// If the server fails to start.
     pub fn start(server: &Path, tool: &Path, twin: &Member, dir: &TempDir, role: &str) -> Self {
         let home = dir.join(role);
         let member = twin.twin(&home);
@@ -57,14 +59,14 @@ impl Side {
         Self { ctl, address, _server: server }
     }
 
-    /// Runs a command, its words separated by blanks; `''` is an empty one.
+    /// Runs a command line, split at spaces; `''` denotes an empty argument.
     pub fn run(&self, line: &str, input: &str) -> Outcome {
         let args: Vec<&str> =
             line.split(' ').map(|arg| if arg == "''" { "" } else { arg }).collect();
         self.run_args(&args, input)
     }
 
-    /// Runs a command.
+    /// Runs a command and returns its normalized output.
     pub fn run_args(&self, args: &[&str], input: &str) -> Outcome {
         let outcome = self.ctl.run_with_input(args, input);
         Outcome {
@@ -96,24 +98,25 @@ pub fn hide_patch_release(text: &str) -> String {
     kept.collect::<Vec<&str>>().join("\n")
 }
 
-/// The tool's log lines are JSON objects with a level.
+/// Removes the tool's log lines, which are JSON objects starting with `level`.
 fn without_log(text: &str) -> String {
     let lines = text.lines().filter(|line| !line.starts_with("{\"level\":"));
     lines.map(|line| format!("{line}\n")).collect()
 }
 
-/// What a flag is for is said in our own words; the error before that is etcd's.
+/// Removes the usage text: quoin words its flag descriptions differently, but the preceding error
+/// must match etcd's.
 fn without_usage(text: &str) -> &str {
     text.split_once("\nUsage:\n").map_or(text, |(error, _)| error)
 }
 
-/// The size of the database, and how much of it is unused, depend on when it was last written.
+/// Masks the database size and its unused percentage, which depend on when it was last written.
 fn hide_size(field: &str) -> &str {
     let varies = field.ends_with(" kB") || field.ends_with('%');
     if varies { VARIES } else { field }
 }
 
-/// Hides what varies in the cells of a table, and with it the widths of its columns.
+/// Masks sizes and durations in table cells, and removes the column padding that depends on them.
 fn hide_cells(text: &str) -> String {
     let shown = |line: &str| {
         if line.starts_with(['\u{250c}', '\u{251c}', '\u{2514}']) {
@@ -132,7 +135,7 @@ fn hide_cells(text: &str) -> String {
     text.split('\n').map(shown).collect::<Vec<String>>().join("\n")
 }
 
-/// Replaces every duration and size, known by the words before it: both are the moment's.
+/// Masks every duration and size that follows a known marker, because they vary between runs.
 fn hide_varying(text: &str) -> String {
     let mut rest = text;
     let mut result = String::new();
@@ -172,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_varies_is_hidden() {
+    fn masks_only_varying_values() {
         assert_eq!(hide_varying("took = 1.5ms\nnext 2ms"), "took = VARIES\nnext 2ms");
         assert_eq!(hide_varying(r#"{"took":"12.1us","x":3}"#), r#"{"took":"VARIES","x":3}"#);
         assert_eq!(hide_varying("took = "), "took = ");

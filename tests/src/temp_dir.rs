@@ -1,19 +1,19 @@
-//! A directory of one test, removed with everything in it when the value is dropped.
+//! Temporary directories for tests.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A directory that exists as long as this value, and no longer unless `QUOIN_KEEP=1`.
+/// A directory that is removed recursively on drop, unless `QUOIN_KEEP=1` is set.
 #[derive(Debug)]
 pub struct TempDir {
     path: PathBuf,
 }
 
 impl TempDir {
-    /// Makes a new empty directory whose name begins with `label`.
+    /// Creates an empty directory whose name includes `label`.
     ///
     /// # Panics
-    /// If the directory cannot be made: without it no test can run.
+    /// If the directory cannot be created.
     pub fn new(label: &str) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -23,12 +23,12 @@ impl TempDir {
         Self { path }
     }
 
-    /// The directory itself.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A path inside the directory; nothing is created.
+    /// Returns a path inside the directory, without creating it.
     pub fn join(&self, name: impl AsRef<Path>) -> PathBuf {
         self.path.join(name)
     }

@@ -1,7 +1,7 @@
-//! Clients that keep leases alive whatever happens to the members, and give one up now and then.
+//! A lease workload: clients keep leases alive during faults, and occasionally abandon one.
 //!
-//! No lease may end before its time, which begins again when a client asks for a renewal that is
-//! answered. One that is given up must end, and all its keys with it.
+//! No lease may expire before its TTL has elapsed, counted from when the client sent its last
+//! acknowledged renewal. An abandoned lease must expire, and all its keys must be deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,33 +20,33 @@ use crate::load::runtime;
 use crate::rng::Rng;
 use crate::rpc;
 
-/// What the keys of all leases begin with.
+/// Prefix of all keys attached to the leases.
 pub const PREFIX: &str = "lease/";
 const CLIENTS: usize = 10;
 const LEASES_OF_EACH: usize = 10;
-/// Long enough to find a leader after everybody was killed.
+/// Long enough to elect a leader after all members were killed.
 const TIME_TO_LIVE: Duration = Duration::from_secs(15);
 const RENEWAL_PAUSE: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// In so many of 100 rounds a client gives up a lease.
+/// Probability that a client abandons a lease in a given round.
 const GIVEN_UP_PERCENT: u64 = 20;
-/// How long a lease may be there after its time: a leader that is new gives it the time again.
+/// How long an abandoned lease may linger. A new leader resets every lease's TTL.
 const END_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// What became of the leases.
+/// Statistics of the lease workload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Leases that were kept alive until the end.
     pub kept: usize,
-    /// Leases that were given up, and ended.
+    /// Leases that were abandoned and expired.
     pub given_up: usize,
-    /// Leases that nobody could renew in time, because the cluster did not answer.
+    /// Leases that expired because the cluster was unavailable for longer than their TTL.
     pub out_of_reach: usize,
-    /// Renewals that were answered.
+    /// Acknowledged renewals.
     pub renewals: usize,
 }
 
-/// The clients, on a thread of their own.
+/// Handle to the lease workload, which runs on its own thread.
 #[derive(Debug)]
 pub struct Tenants {
     url: String,
@@ -55,7 +55,7 @@ pub struct Tenants {
 }
 
 impl Tenants {
-    /// Starts them.
+    /// Starts the clients.
     pub fn start(endpoints: &[String], rng: &mut Rng) -> Self {
         let new = |number| Tenant {
             number,
@@ -82,14 +82,16 @@ impl Tenants {
         Self { url: endpoints[0].clone(), is_over, thread }
     }
 
-    /// Keeps the leases alive until no others are left, and ends them too: afterwards nothing
-    /// changes by itself. All members must be well.
+    /// Stops the workload and checks the result. All members must be healthy.
+    ///
+    /// Renews the remaining leases until the abandoned ones have expired, then revokes them, so
+    /// that the store no longer changes on its own.
     ///
     /// # Errors
-    /// Which lease ended too early or not at all, and which keys did not go with it.
+    /// If a lease expired early or never, or its keys outlived it.
     ///
     /// # Panics
-    /// If a client did.
+    /// If a client panicked.
     pub fn judge(self) -> Result<Summary, String> {
         self.is_over.store(true, Ordering::Relaxed);
         let tenants = self.thread.join().expect("the tenants do not panic")?;
@@ -124,18 +126,19 @@ async fn settle(url: &str, mut tenants: Vec<Tenant>) -> Result<Summary, String> 
     Ok(summary)
 }
 
-/// Holds the keys against the leases that are there, and revokes these.
+/// Checks that exactly the keys of the `kept` leases exist, then revokes those leases and checks
+/// that the keys are deleted.
 async fn end(url: &str, kept: &BTreeSet<i64>) -> Result<(), String> {
     let expected: Vec<String> = kept.iter().flat_map(|id| keys(*id)).collect();
     let found = found_keys(url).await.map_err(|status| format!("the keys: {status}"))?;
     if found != expected {
-        return Err(format!("the keys {found:?} are there, not {expected:?}"));
+        return Err(format!("found the keys {found:?}, expected {expected:?}"));
     }
     let mut lease = rpc::lease(rpc::channel(url, END_TIMEOUT));
     for id in kept {
         match lease.lease_revoke(LeaseRevokeRequest { id: *id }).await {
             Ok(_) => {}
-            // Nobody renews them any more, and a busy machine may need longer than they live.
+            // Renewals have stopped, so on a busy machine a lease may already have expired.
             Err(status) if status.code() == Code::NotFound => {}
             Err(status) => return Err(format!("lease {id} cannot be revoked: {status}")),
         }
@@ -163,7 +166,7 @@ async fn found_keys(url: &str) -> Result<Vec<String>, Status> {
     Ok(found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
 }
 
-/// The keys of a lease.
+/// Returns the two keys attached to lease `id`.
 fn keys(id: i64) -> [String; 2] {
     ["a", "b"].map(|name| format!("{PREFIX}{id:08}/{name}"))
 }
@@ -173,7 +176,7 @@ struct Tenant {
     number: usize,
     rng: Rng,
     endpoints: Vec<String>,
-    /// Until when each lease must live.
+    /// The earliest time at which each lease may expire.
     leases: BTreeMap<i64, Instant>,
     granted: usize,
     summary: Summary,
@@ -187,7 +190,7 @@ impl Tenant {
             attempt += 1;
             let pause = match self.one_round(&url).await? {
                 Ok(()) => RENEWAL_PAUSE,
-                // The next member may know more.
+                // Retry soon on the next member.
                 Err(_) => RENEWAL_PAUSE / 20,
             };
             let ids: Vec<i64> = self.leases.keys().copied().collect();
@@ -200,14 +203,14 @@ impl Tenant {
         Ok(self)
     }
 
-    /// Renews all leases and takes new ones for those that are gone. The outer error is a broken
-    /// promise, the inner one no answer.
+    /// Renews all leases and grants replacements for missing ones. The outer error reports a lease
+    /// that expired early; the inner one is an RPC failure.
     async fn one_round(&mut self, url: &str) -> Result<Result<(), Status>, String> {
         match self.renew(url).await {
             Ok(gone) => {
                 for (id, missing) in gone {
                     if !missing.is_zero() {
-                        return Err(format!("lease {id} ended {missing:?} before its time"));
+                        return Err(format!("lease {id} expired {missing:?} early"));
                     }
                     self.summary.out_of_reach += 1;
                 }
@@ -222,7 +225,7 @@ impl Tenant {
         Ok(Ok(()))
     }
 
-    /// Returns the leases that are gone, and how much of their time they should have had left.
+    /// Renews all leases. Returns the expired ones, each with the time it should have had left.
     async fn renew(&mut self, url: &str) -> Result<Vec<(i64, Duration)>, Status> {
         let ids: Vec<i64> = self.leases.keys().copied().collect();
         let requests: Vec<_> = ids.iter().map(|id| LeaseKeepAliveRequest { id: *id }).collect();
@@ -244,7 +247,7 @@ impl Tenant {
         Ok(gone)
     }
 
-    /// Takes a lease with two keys. Asked again after no answer, it takes the same lease.
+    /// Grants a lease and attaches two keys. A retry after a failure reuses the same lease ID.
     async fn grant(&mut self, url: &str) -> Result<(), Status> {
         let id = i64::try_from(1 + self.granted * CLIENTS + self.number).expect("few leases");
         let asked_at = Instant::now();
@@ -263,13 +266,13 @@ impl Tenant {
         let txn = TxnRequest { success: keys(id).map(put).into(), ..TxnRequest::default() };
         match rpc::kv(channel).txn(txn).await {
             Ok(_) => {
-                // How long it has been there is known only if it was granted just now.
+                // If an earlier attempt granted the lease, its remaining TTL is unknown.
                 let until = if is_new { asked_at + TIME_TO_LIVE } else { asked_at };
                 self.leases.insert(id, until);
                 self.granted += 1;
                 Ok(())
             }
-            // It ended while nobody answered: the next one is another one.
+            // The lease expired between attempts; move on to the next ID.
             Err(status) if status.code() == Code::NotFound => {
                 self.granted += 1;
                 Ok(())

@@ -1,28 +1,28 @@
-//! TLS for clients that speak none: what comes in over plain TCP goes on over TLS, with a client's
-//! certificate. The program `openssl` does it, one process for each connection.
+//! A TLS tunnel for plaintext test clients: forwards each TCP connection over TLS with a client
+//! certificate, using one `openssl s_client` process per connection.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 
-/// What a connection shows, and what it speaks.
+/// The target and TLS settings of a tunnel.
 #[derive(Clone, Debug)]
 pub struct Tunnel {
-    /// The address of the server: `127.0.0.1:2379`, or the absolute path of a socket.
+    /// The server's address: `host:port`, or the absolute path of a Unix socket.
     pub server: String,
-    /// The file with the authority that signed the server's certificate.
+    /// Path of the CA certificate that verifies the server.
     pub authority: String,
-    /// The client's certificate and its key.
+    /// Paths of the client certificate and its key.
     pub certificate: [String; 2],
-    /// The protocol inside, as `h2`.
+    /// The ALPN protocol, e.g. `h2`.
     pub protocol: &'static str,
 }
 
 impl Tunnel {
-    /// Listens until the process ends. Returns the URL for clients.
+    /// Starts a listener that runs until the test process exits. Returns its `http://` URL.
     ///
     /// # Panics
-    /// If there is no port left.
+    /// If no port is available.
     pub fn open(self) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("the listener has an address");
@@ -43,26 +43,26 @@ impl Tunnel {
         command.args([option, &self.server, "-CAfile", &self.authority]);
         command.args(["-cert", certificate, "-key", key, "-alpn", self.protocol]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        command.spawn().expect("this machine has openssl")
+        command.spawn().expect("openssl is installed")
     }
 }
 
-/// Copies both ways until one side ends.
+/// Copies bytes in both directions until either side closes.
 fn carry(client: &TcpStream, mut server: Child) {
-    let to_server = server.stdin.take().expect("it was asked for");
-    let from_server = server.stdout.take().expect("it was asked for");
+    let to_server = server.stdin.take().expect("stdin is piped");
+    let from_server = server.stdout.take().expect("stdout is piped");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             copy(client, to_server);
-            // The process has no more to do: the test has closed its side.
-            server.kill().and_then(|()| server.wait()).expect("our own child ends");
+            // The client closed the connection, so stop openssl.
+            server.kill().and_then(|()| server.wait()).expect("a child process can be killed");
         });
         copy(from_server, client);
         client.shutdown(Shutdown::Both).unwrap_or_default();
     });
 }
 
-/// Passes on each piece as it comes. An error is an end like any other.
+/// Copies and flushes each chunk as it arrives. Treats an error like EOF.
 fn copy(mut from: impl Read, mut to: impl Write) {
     let mut bytes = vec![0; 1 << 16];
     while let Ok(count @ 1..) = from.read(&mut bytes) {

@@ -1,7 +1,8 @@
-//! Users and roles as a script of short lines, each of which is one request to a member.
+//! A small script language for authentication tests, in which each line is one request to a member.
 //!
-//! A line is who asks, what, and its words: `root user-add alice secret`. `-` is nobody, and for no
-//! text or no end; `*` is the end that stands for no end. Who has logged in has a token.
+//! A line consists of the caller, the command and its arguments, e.g. `root user-add alice secret`.
+//! `-` denotes the anonymous caller or an empty argument, and `*` an unbounded range end. After
+//! `login`, a user's requests carry its token.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -24,10 +25,10 @@ use tonic::{Request, Response, Status};
 
 use crate::rpc;
 
-/// How long one request may take.
+/// Timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Everybody who asks one member.
+/// Runs script lines against one member and keeps each user's token.
 #[derive(Debug)]
 pub struct Script {
     url: String,
@@ -36,31 +37,31 @@ pub struct Script {
 }
 
 impl Script {
-    /// Nobody has logged in yet.
+    /// Creates a runner with no logged-in users.
     pub fn new(url: &str) -> Self {
         let channel = rpc::channel(url, TIMEOUT);
         Self { url: url.to_owned(), channel, tokens: BTreeMap::new() }
     }
 
-    /// Where the member is.
+    /// Returns the member's client URL.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// The token that a user got, if it did.
+    /// Returns the token of user `who`, if logged in.
     pub fn token(&self, who: &str) -> Option<&str> {
         self.tokens.get(who).map(String::as_str)
     }
 
-    /// Gives a user a token.
+    /// Sets the token that user `who` sends.
     pub fn set_token(&mut self, who: &str, token: &str) {
         self.tokens.insert(who.to_owned(), token.to_owned());
     }
 
-    /// Runs a line. Returns the answer as text, or the code and the text of the error.
+    /// Runs one line. Returns the response as text, or the error's code and message.
     ///
     /// # Panics
-    /// If the line says nothing that is known.
+    /// If the command is unknown.
     pub async fn run(&mut self, line: &str) -> String {
         let words: Vec<&str> = line.split(' ').collect();
         let [who, what, rest @ ..] = &words[..] else { panic!("{line:?} has too few words") };
@@ -69,7 +70,7 @@ impl Script {
         if line.what == "login" {
             return self.log_in(&line).await;
         }
-        // Each is asked for what it knows.
+        // Each handler returns `None` for commands outside its group.
         let answers = [
             line.of_users().await,
             line.of_roles().await,
@@ -78,7 +79,7 @@ impl Script {
             line.of_members().await,
         ];
         let answer = answers.into_iter().flatten().next();
-        answer.unwrap_or_else(|| panic!("{what:?} is no request"))
+        answer.unwrap_or_else(|| panic!("unknown command {what:?}"))
     }
 
     async fn log_in(&mut self, line: &Line<'_>) -> String {
@@ -92,7 +93,7 @@ impl Script {
     }
 }
 
-/// What somebody asks.
+/// A parsed script line, with the caller's token.
 struct Line<'a> {
     what: &'a str,
     words: &'a [&'a str],
@@ -100,7 +101,7 @@ struct Line<'a> {
     channel: Channel,
 }
 
-/// Sends a request and shows the answer as it is.
+/// Sends a request and formats the unmodified response.
 macro_rules! ask {
     ($line:ident $client:ident.$method:ident($request:expr)) => {
         show($client.$method($line.by($request)).await, |_| ())
@@ -132,7 +133,7 @@ impl Line<'_> {
         self.word(at).parse().unwrap_or(0)
     }
 
-    /// A request with the token of who asks.
+    /// Wraps `message` in a request that carries the caller's token.
     fn by<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
@@ -216,7 +217,8 @@ impl Line<'_> {
                 let prev_kv = self.has("prev");
                 ask!(self kv.delete_range(DeleteRangeRequest { key, range_end, prev_kv }))
             }
-            // A key to compare, and a put or nothing for each branch, the second in another one.
+            // Arguments: the key to compare, then an optional key to put for each branch. The
+            // failure branch's put is in a nested transaction.
             "txn" => {
                 let wrap = |request| RequestOp { request: Some(request) };
                 let put = |at| (!self.word(at).is_empty()).then(|| put(&[self.word(at), "v"]));
@@ -244,7 +246,7 @@ impl Line<'_> {
         let start_revision = self.id(2);
         let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         let request_union = Some(RequestUnion::CreateRequest(create));
-        // The stream must not end before the answer is there.
+        // Keep the request stream open until the response arrives.
         let requests = tokio_stream::iter([WatchRequest { request_union }]);
         let requests = tokio_stream::StreamExt::chain(requests, tokio_stream::pending());
         let watching = WatchClient::new(self.channel.clone()).watch(self.by(requests)).await;
@@ -317,7 +319,7 @@ fn put(words: &[&str]) -> PutRequest {
     PutRequest { key, value, lease, prev_kv: words.contains(&"prev"), ..Default::default() }
 }
 
-/// The first answer of a stream.
+/// Formats the first response of a stream.
 async fn first<T: Debug>(opened: Result<Response<tonic::Streaming<T>>, Status>) -> String {
     let answer = match opened {
         Ok(stream) => stream.into_inner().message().await,
@@ -341,7 +343,7 @@ fn refused(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
-/// Leaves out what two members need not have in common.
+/// Removes the cluster ID, member ID and Raft term, which may differ between two servers.
 fn without_ids(text: &str) -> String {
     let mut kept = text.to_owned();
     for field in ["cluster_id: ", "member_id: ", "raft_term: "] {

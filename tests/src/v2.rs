@@ -1,15 +1,15 @@
-//! The v2 API seen from outside: raw requests, random ones, and the comparison of two servers.
+//! Differential testing of the v2 API.
 //!
-//! A request goes to two servers in lockstep, and status, headers and bodies must be equal.
+//! Each request is sent to two servers in lockstep, and the status, headers and body must match.
 //!
-//! - [`http`] writes requests as they are, also bad ones, and reads answers header by header.
-//! - [`json`] keeps the order and the escapes of what it reads.
-//! - [`generate`] yields requests; the same seed and the same answers give the same requests.
-//! - [`compare`] says which differences are none: dates, remaining times, the order of listings
-//!   that etcd does not sort.
-//! - [`watches`] holds the same watchers open on both servers.
-//! - [`expiry`] lets keys end by themselves and waits until both servers agree that they are gone.
-//! - [`twins`] runs two servers that cannot be told apart by their IDs.
+//! - [`http`] sends raw requests, including malformed ones, and preserves response headers.
+//! - [`json`] parses JSON while preserving member order and escapes.
+//! - [`generate`] produces requests deterministically from a seed and the earlier responses.
+//! - [`compare`] defines the tolerated differences: dates, remaining TTLs, and the order of
+//!   unsorted listings.
+//! - [`watches`] keeps the same watches open on both servers.
+//! - [`expiry`] lets keys expire and waits until they are gone from both servers.
+//! - [`twins`] runs two servers with identical IDs.
 
 pub mod auth;
 pub mod compare;

@@ -1,6 +1,7 @@
-//! The calls. Keys from `k` to `m` are those that some callers may use; `a`, `x` and `z` are not.
+//! Defines the sample requests. Some callers may access the key range from `k` to `m`; `a`, `x` and
+//! `z` are outside it.
 //!
-//! [`leases`] says which leases there are.
+//! [`leases`] creates the leases that the requests refer to.
 
 use prost::bytes::Bytes;
 use quoin_api::authpb::Permission;
@@ -13,21 +14,21 @@ use quoin_api::v3lockpb::{LockRequest, UnlockRequest};
 
 use super::Call;
 
-/// The lease with the key `k1`, which some may write.
+/// Lease attached to the key `k1`, which some users may write.
 const ALLOWED: i64 = 7;
-/// The lease with the key `x1`, which only `root` may write.
+/// Lease attached to the key `x1`, which only `root` may write.
 const FOREIGN: i64 = 8;
-/// A lease for locks and elections.
+/// Lease used for locks and elections.
 const HELD: i64 = 9;
-/// The leader that nobody is any more.
+/// JSON form of a leader key that no longer holds the election.
 const LEADER: &str = r#"{"name":<k>,"key":<k/0>,"rev":"1","lease":"9"}"#;
 
-/// Every call, each method at least once. Calls of leases need [`leases`] before them.
+/// Returns all sample requests, at least one per method. Send [`leases`] before the lease requests.
 pub fn every_call() -> Vec<Call> {
     [keys(), transactions(), of_leases(), sessions(), upkeep(), users(), roles()].concat()
 }
 
-/// Calls of `root` that make the leases again, with their keys.
+/// Returns the requests with which `root` recreates the leases and their keys.
 pub fn leases() -> Vec<Call> {
     let grant = |id| grant("grant", id);
     let attach = |key, lease| put("attach", key, lease, false);
@@ -130,7 +131,7 @@ fn keys() -> Vec<Call> {
     ]
 }
 
-/// An operation as a message and as JSON.
+/// A transaction operation, as protobuf and as JSON.
 type Step = (Operation, String);
 
 fn step_range(key: &str, end: &str) -> Step {
@@ -287,7 +288,8 @@ fn sessions() -> Vec<Call> {
     ]
 }
 
-/// What the member must announce: those who may add a member are then told that it exists.
+/// The peer URL that the member must advertise, so that an authorized `MemberAdd` fails as a
+/// duplicate instead of changing the cluster.
 pub const PEER_URL: &str = "http://127.0.0.1:2";
 
 fn upkeep() -> Vec<Call> {
@@ -440,7 +442,7 @@ fn roles() -> Vec<Call> {
             "auth/role/grant" "{\"name\":\"none\",\"perm\":{\"key\":<k>}}"),
         call!("role revoke" "Auth/RoleRevokePermission" forbid,
             "auth/role/revoke" "{\"role\":\"none\",\"key\":<k>}"),
-        // The last, because who may do it changes what the others get.
+        // These come last, because they change the outcome of all other requests.
         call!("auth enable" "Auth/AuthEnable" AuthEnableRequest {}, "auth/enable" "{}"),
         call!("auth disable" "Auth/AuthDisable" AuthDisableRequest {}, "auth/disable" "{}"),
     ]

@@ -1,7 +1,7 @@
-//! Random requests about users, roles and what they may do, with the credentials of one or the
-//! other, right and wrong.
+//! Generates random v2 requests for users, roles and permissions, sent with the valid or invalid
+//! credentials of various users.
 //!
-//! Every check of a password costs a server tens of milliseconds, so there are few of these.
+//! Each password check costs the server tens of milliseconds, so tests send few of these.
 
 use std::fmt::Write as _;
 
@@ -12,13 +12,13 @@ use crate::v2::keys::KEYS;
 const USERS: &[&str] = &["root", "alice", "bob", "c%20d"];
 const PASSWORDS: &[&str] = &["p1", "p2"];
 const ROLES: &[&str] = &["root", "guest", "r1", "r2"];
-/// No empty one: an etcd that matches it panics and closes the connection.
+/// Excludes the empty pattern: etcd panics when matching it and closes the connection.
 const PATTERNS: &[&str] = &["/*", "/a*", "/a/*", "/a", "/b", "*", "a", "/_h*"];
 const PATHS: &[&str] = &["/", "", "/a", "/a/f", "/ab", "/b", "/b/f", "/_h", "/b/../a"];
-/// Bodies that are no user and no role.
+/// Bodies that are not a valid user or role.
 const BODIES: &[&str] = &["", "{", "null", "[]", "{}", "{\"user\":1}", "{\"role\":[]}", "{} {"];
 
-/// Yields requests; the same seed gives the same requests.
+/// A deterministic generator of v2 auth requests.
 #[derive(Clone, Debug)]
 pub struct AuthRequests {
     rng: Rng,
@@ -26,12 +26,12 @@ pub struct AuthRequests {
 }
 
 impl AuthRequests {
-    /// A generator for servers without users.
+    /// Creates a generator for servers that have no users yet.
     pub fn new(rng: Rng) -> Self {
         Self { rng, sent: 0 }
     }
 
-    /// The next request. The first few make a user of each kind and turn authentication on.
+    /// Generates the next request. The first three create the root user and enable authentication.
     pub fn request(&mut self) -> Request {
         self.sent += 1;
         let json = "application/json";
@@ -83,12 +83,12 @@ impl AuthRequests {
         let mut body = format!("{{\"user\":\"{}\"", named.replace("%20", " "));
         if self.rng.chance(60) {
             let password = self.password();
-            write!(body, ",\"password\":\"{password}\"").expect("a string takes all");
+            write!(body, ",\"password\":\"{password}\"").expect("writing to a String cannot fail");
         }
         for (member, chance) in [("roles", 25), ("grant", 40), ("revoke", 12)] {
             if self.rng.chance(chance) {
                 let roles = self.list(ROLES);
-                write!(body, ",\"{member}\":{roles}").expect("a string takes all");
+                write!(body, ",\"{member}\":{roles}").expect("writing to a String cannot fail");
             }
         }
         body.push('}');
@@ -112,7 +112,7 @@ impl AuthRequests {
             if self.rng.chance(chance) {
                 let (read, write) = (self.list(PATTERNS), self.list(PATTERNS));
                 let kv = format!("{{\"kv\":{{\"read\":{read},\"write\":{write}}}}}");
-                write!(body, ",\"{member}\":{kv}").expect("a string takes all");
+                write!(body, ",\"{member}\":{kv}").expect("writing to a String cannot fail");
             }
         }
         body.push('}');
@@ -125,12 +125,12 @@ impl AuthRequests {
         Request::new("PUT", target).body(content_type, body)
     }
 
-    /// Mostly the first one, so that it is mostly right.
+    /// Returns the same password most of the time, so that most logins succeed.
     fn password(&mut self) -> &'static str {
         if self.rng.chance(90) { PASSWORDS[0] } else { PASSWORDS[1] }
     }
 
-    /// Up to two of these as a JSON array, or `null`.
+    /// Returns a JSON array of up to two random `items`, or occasionally `null`.
     fn list(&mut self, items: &[&str]) -> String {
         if self.rng.chance(5) {
             return "null".to_owned();
@@ -164,7 +164,7 @@ impl AuthRequests {
     }
 }
 
-/// Base64 with its padding.
+/// Encodes `bytes` as padded base64.
 pub fn base64(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::new();

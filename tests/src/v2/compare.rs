@@ -1,45 +1,46 @@
-//! Whether two servers gave the same answer to one request.
+//! Compares two servers' responses to the same v2 request.
 //!
-//! Status, headers and bodies are compared whole, and JSON member by member in its order. What
-//! may differ:
-//! - `Date`, and that Go writes none where it could not read the request.
-//! - Whether the connection is closed after a request that asked whether to send its body.
-//! - When a key ends, and how long that is: by [`CLOCK_TOLERANCE_S`], because the requests come one
-//!   after the other.
-//! - The order of a listing for which `sorted` was not asked: etcd's has none.
-//! - `X-Raft-Index`: the log also has what a member writes by itself. It must not go back.
-//! - How long bodies are framed: Go's server knows the length of a body of less than
-//!   [`BUFFERED_BYTES`] and sends a longer one in chunks.
+//! The status, headers and body are compared in full, including the order of JSON members. These
+//! differences are tolerated:
+//! - The `Date` header, which Go also omits when it cannot parse the request.
+//! - Whether the connection is closed after a request with an `Expect` header.
+//! - A key's expiration time and TTL, by up to [`CLOCK_TOLERANCE_S`], because the two requests are
+//!   sequential.
+//! - The order of a listing without `sorted`, which is unspecified in etcd.
+//! - `X-Raft-Index`, because the log also contains the member's own entries. It must not decrease.
+//! - The framing of large bodies: Go's server sets a length for bodies under [`BUFFERED_BYTES`] and
+//!   uses chunked encoding for larger ones.
 
 use crate::v2::http::{Framing, Head, Request, Response};
 use crate::v2::json::Json;
 
-/// By how much two clocks of one request may differ.
+/// Tolerated difference between the two servers' timestamps and TTLs, in seconds.
 const CLOCK_TOLERANCE_S: u64 = 2;
-/// A body from this size on may be framed in another way.
+/// Bodies of at least this size may be framed differently.
 const BUFFERED_BYTES: usize = 2_000;
-/// Headers that are looked at apart.
+/// Headers that are excluded from the plain equality check.
 const APART: [&str; 4] = ["Date", "X-Raft-Index", "Content-Length", "Transfer-Encoding"];
 
-/// What is known of the two servers from the answers before.
+/// Compares responses and tracks the state needed across them.
 #[derive(Clone, Debug, Default)]
 pub struct Judge {
-    /// The highest log index that each has named, the reference first.
+    /// The highest `X-Raft-Index` seen from the reference and from the subject.
     raft_index: [u64; 2],
 }
 
 impl Judge {
-    /// Compares the answers to a request.
+    /// Compares the two responses to `request`.
     ///
     /// # Errors
-    /// What is different.
+    /// Describes the first difference.
     pub fn compare(
         &mut self,
         request: &Request,
         reference: &Response,
         subject: &Response,
     ) -> Result<(), String> {
-        // Go closes a connection on which it did not wait for the body; waiting is allowed too.
+        // Go closes the connection if it responds without waiting for the body; waiting for it is
+        // also valid.
         let asked_first = request.headers.iter().any(|(name, _)| name == "Expect");
         if asked_first {
             let kept = |head: &Head| {
@@ -56,10 +57,10 @@ impl Judge {
         compare_bodies(&reference.head, &reference.text(), &subject.text(), sorted)
     }
 
-    /// Compares two heads.
+    /// Compares the status lines and headers of two responses.
     ///
     /// # Errors
-    /// What is different.
+    /// Describes the first difference.
     pub fn compare_heads(&mut self, reference: &Head, subject: &Head) -> Result<(), String> {
         if (reference.status, &reference.reason) != (subject.status, &subject.reason) {
             return Err("status".to_owned());
@@ -72,7 +73,7 @@ impl Judge {
             if head.header("X-Raft-Index").is_none() {
                 continue;
             }
-            let index = head.number("X-Raft-Index").ok_or("X-Raft-Index is no number")?;
+            let index = head.number("X-Raft-Index").ok_or("X-Raft-Index is not a number")?;
             if index < *highest {
                 return Err(format!("X-Raft-Index went back from {highest} to {index}"));
             }
@@ -80,13 +81,13 @@ impl Judge {
         }
         let indexes = [reference, subject].map(|head| head.header("X-Raft-Index").is_some());
         if indexes[0] != indexes[1] {
-            return Err("X-Raft-Index in one answer only".to_owned());
+            return Err("X-Raft-Index is in only one response".to_owned());
         }
         Ok(())
     }
 }
 
-/// Compares how two answers say where their bodies end.
+/// Compares how the two responses delimit their bodies.
 fn compare_framing(
     request: &Request,
     reference: &Response,
@@ -99,7 +100,8 @@ fn compare_framing(
         Framing::Close => "close",
         Framing::Empty => "empty",
     });
-    // Go answers what it cannot read at all by hand, and closes the connection.
+    // For an unparsable request, Go writes a hard-coded response without `Date` and closes the
+    // connection.
     let by_hand = reference.head.header("Date").is_none();
     if by_hand || reference.body.len() >= BUFFERED_BYTES {
         return Ok(());
@@ -110,7 +112,7 @@ fn compare_framing(
     if lengths[0].is_some() && lengths[1].is_none() {
         return Err(format!("Content-Length: {lengths:?}"));
     }
-    // Numbers of remaining seconds and fractions of instants have no fixed width.
+    // TTLs and fractional seconds vary in width, so the lengths may differ.
     let timed = reference.text().contains("\"expiration\":") || request.method == "HEAD";
     if lengths[0].is_some() && !timed && lengths[0] != lengths[1] {
         return Err(format!("Content-Length: {lengths:?}"));
@@ -118,10 +120,10 @@ fn compare_framing(
     Ok(())
 }
 
-/// Compares two bodies of one type: JSON values, one a line, or text.
+/// Compares two bodies as newline-delimited JSON or as plain text, depending on the content type.
 ///
 /// # Errors
-/// What is different.
+/// Describes the first difference.
 pub fn compare_bodies(
     head: &Head,
     reference: &str,
@@ -135,7 +137,7 @@ pub fn compare_bodies(
         return Err("bodies".to_owned());
     }
     if reference.ends_with('\n') != subject.ends_with('\n') {
-        return Err("the end of the line behind the body".to_owned());
+        return Err("trailing newline of the body".to_owned());
     }
     let (expected, found): (Vec<&str>, Vec<&str>) =
         (reference.lines().collect(), subject.lines().collect());
@@ -148,10 +150,10 @@ pub fn compare_bodies(
     Ok(())
 }
 
-/// Compares two JSON values.
+/// Compares two JSON documents, ignoring node order unless `sorted` is set.
 ///
 /// # Errors
-/// What is different.
+/// Describes the first difference.
 pub fn compare_events(expected: &str, found: &str, sorted: bool) -> Result<(), String> {
     if expected == found {
         return Ok(());
@@ -196,8 +198,8 @@ fn close(one: Option<i64>, two: Option<i64>) -> bool {
     matches!((one, two), (Some(one), Some(two)) if one.abs_diff(two) <= CLOCK_TOLERANCE_S)
 }
 
-/// The seconds since the epoch of an instant as Go writes it: UTC, up to nine digits behind the
-/// second and no zero at their end (`"2026-11-28T07:31:38.753275179Z"`).
+/// Parses a quoted timestamp in Go's format into Unix seconds. The format is UTC with up to nine
+/// fractional digits and no trailing zeros, e.g. `"2026-11-28T07:31:38.753275179Z"`.
 fn instant_s(text: &str) -> Option<i64> {
     let text = text.strip_prefix('"')?.strip_suffix("Z\"")?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "1"));
@@ -219,7 +221,7 @@ fn instant_s(text: &str) -> Option<i64> {
     Some(days_since_epoch(*year, *month, *day) * 86_400 + hour * 3_600 + minute * 60 + second)
 }
 
-/// Days from 1970 on, in the calendar that begins its years in March.
+/// Converts a date to days since 1970-01-01. Years start in March here, so leap days come last.
 fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
     let shifted = if month <= 2 { year - 1 } else { year };
     let (era, year_of_era) = (shifted.div_euclid(400), shifted.rem_euclid(400));
@@ -227,12 +229,12 @@ fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
     era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
 }
 
-/// Whether a request asks for an order in the usual way.
+/// Returns whether the URL has `sorted=true` as its only `sorted` parameter.
 fn is_sorted(request: &Request) -> bool {
     request.target.matches("sorted=").count() == 1 && request.target.contains("sorted=true")
 }
 
-/// The headers that must be equal, by name.
+/// Returns the headers that must be equal, sorted by name.
 fn comparable(head: &Head) -> Vec<(&str, &str)> {
     let headers = head.headers.iter().filter(|(name, _)| !APART.contains(&name.as_str()));
     let mut headers: Vec<(&str, &str)> =
@@ -246,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn instants_are_read_as_go_writes_them() {
+    fn parses_go_timestamps() {
         assert_eq!(instant_s("\"1970-01-01T00:00:00Z\""), Some(0));
         assert_eq!(instant_s("\"2026-11-28T07:31:38.75Z\""), Some(1_795_851_098));
         assert_eq!(instant_s("\"2024-02-29T00:00:00.5Z\""), Some(1_709_164_800));
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn only_times_and_orders_may_differ() {
+    fn only_times_and_node_order_may_differ() {
         let one = r#"{"node":{"nodes":[{"key":"/b"},{"key":"/a","ttl":7}]}}"#;
         let two = r#"{"node":{"nodes":[{"key":"/a","ttl":8},{"key":"/b"}]}}"#;
         assert_eq!(compare_events(one, two, false), Ok(()));

@@ -1,9 +1,10 @@
-//! Keys that end by themselves, on both servers, in the same order.
+//! Checks that keys with a TTL expire in the same order on both servers.
 //!
-//! When a member removes such a key is its own affair, to half a second. So these keys have a part
-//! of the tree of their own, nothing else is changed while there are any, and the servers are
-//! compared when all are gone. A key must not end while others are still made: what ends at once
-//! comes last, and an episode that took longer than [`STALL`] says so.
+//! Each server's expiry timing varies by up to half a second. These keys therefore live in their
+//! own subtree, nothing else is modified while they exist, and the servers are compared once all
+//! have expired. No key may expire while others are still being created, so keys that expire
+//! immediately are created last, and an episode whose setup exceeds [`STALL`] is reported as
+//! stalled.
 
 use std::time::{Duration, Instant};
 
@@ -12,25 +13,26 @@ use crate::v2::http::Request;
 use crate::v2::keys::{EXPIRING, KEYS};
 use crate::v2::twins::{AGREEMENT_TIMEOUT, Twins};
 
-/// The shortest time to live but for those that end at once, in seconds.
+/// The shortest TTL in seconds, apart from keys that expire immediately.
 const SHORTEST_TTL_S: u64 = 2;
-/// Keys are made for at most this long, or some may have ended meanwhile.
+/// Time limit for creating the keys; beyond it, some may already have expired.
 const STALL: Duration = Duration::from_millis(1_500);
 const POLL: Duration = Duration::from_millis(100);
 
-/// How an episode went.
+/// The result of an expiry episode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Episode {
-    /// All keys ended, on both servers alike.
+    /// All keys expired, identically on both servers.
     Compared,
-    /// The machine was too slow: the servers may differ from here on.
+    /// The machine was too slow, so the servers' states may have diverged.
     Stalled,
 }
 
-/// Makes keys that end and waits until they have. Others may have been made before and after.
+/// Creates keys with TTLs, waits until they expire, and compares the resulting events. Other keys
+/// may exist outside the subtree.
 ///
 /// # Errors
-/// What is different.
+/// Describes the first difference.
 pub fn episode(twins: &mut Twins, rng: &mut Rng) -> Result<Episode, String> {
     let root = format!("{KEYS}/{EXPIRING}");
     let begin = |twins: &mut Twins| -> Result<u64, String> {
@@ -49,8 +51,8 @@ pub fn episode(twins: &mut Twins, rng: &mut Rng) -> Result<Episode, String> {
         return Ok(Episode::Stalled);
     }
     if rng.chance(40) {
-        // 10^10 seconds wrap to a time before 1970, which is no time for a new key and has passed
-        // for one that exists.
+        // A TTL of 10^10 seconds overflows to a time before 1970, which means "no expiry" for a new
+        // key and "already expired" for an existing one.
         let ttl = *rng.pick(&["0", "18446744073709551615", "10000000000"]);
         let exists = *rng.pick(&["", "&prevExist=true", "&dir=true"]);
         let key = name(rng);
@@ -59,7 +61,7 @@ pub fn episode(twins: &mut Twins, rng: &mut Rng) -> Result<Episode, String> {
     wait_until_gone(twins, &root)?;
     twins.ask(&Request::new("GET", &format!("{root}?recursive=true&sorted=true")))?;
     let last = twins.ask(&Request::new("GET", &root))?.head.number("X-Etcd-Index");
-    // Every event since the beginning, also those of which watchers are not notified.
+    // Replay every event of the episode, including those that do not notify watchers.
     for index in first..=last.unwrap_or(first) {
         let target = format!("{KEYS}/?wait=true&recursive=true&waitIndex={index}");
         twins.wait(&Request::new("GET", &target))?;
@@ -68,7 +70,8 @@ pub fn episode(twins: &mut Twins, rng: &mut Rng) -> Result<Episode, String> {
     Ok(Episode::Compared)
 }
 
-/// Polls both equally often, which counts as requests, until nothing has a time to live.
+/// Polls until no key has a TTL. Both servers get the same number of polls, because reads count in
+/// their statistics.
 fn wait_until_gone(twins: &mut Twins, root: &str) -> Result<(), String> {
     let request = Request::new("GET", &format!("{root}?recursive=true"));
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
@@ -79,7 +82,7 @@ fn wait_until_gone(twins: &mut Twins, root: &str) -> Result<(), String> {
             return Ok(());
         }
         if Instant::now() > deadline {
-            return Err(format!("keys do not end\nreference: {one}\nsubject:   {two}"));
+            return Err(format!("keys did not expire\nreference: {one}\nsubject:   {two}"));
         }
         std::thread::sleep(POLL);
     }

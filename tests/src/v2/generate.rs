@@ -1,13 +1,12 @@
-//! Random requests to every path of the v2 API, most of them to the keys.
+//! Generates random requests to every v2 endpoint, mostly to the keys API.
 //!
-//! Not here: users, roles and passwords that matter, see [`crate::v2::auth`].
+//! See [`crate::v2::auth`] for requests that change users and roles.
 
 use crate::rng::Rng;
 use crate::v2::http::{Request, Response};
 use crate::v2::keys::KeyRequests;
 
-/// Paths that answer, that once answered, and that never did. What they answer depends on nothing
-/// but the request.
+/// Existing, obsolete and unknown paths whose responses depend only on the request.
 const PATHS: &[&str] = &[
     "/v2/machines",
     "/v2/machines/",
@@ -48,7 +47,7 @@ const PATHS: &[&str] = &[
     "/v2//members",
 ];
 
-/// Bodies for `/v2/members` that do not make a member.
+/// Bodies that `/v2/members` rejects.
 const MEMBER_BODIES: &[&str] = &[
     "",
     "{",
@@ -67,33 +66,33 @@ const MEMBER_BODIES: &[&str] = &[
     "{\"peerURLs\":[1]}",
 ];
 
-/// What is sent next.
+/// A generated request and how to send it.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// A request that is answered at once.
+    /// A request that gets an immediate response.
     Ask(Request),
-    /// A request whose answer may come with a later change.
+    /// A watch request, whose response may wait for a later change.
     Wait(Request),
 }
 
-/// Yields requests; the same seed and the same answers give the same requests.
+/// A deterministic request generator: the same seed and responses produce the same requests.
 #[derive(Clone, Debug)]
 pub struct Generator {
     rng: Rng,
     keys: KeyRequests,
-    /// A peer URL that a member has.
+    /// The peer URL of an existing member.
     peer_url: String,
 }
 
 impl Generator {
-    /// A generator for servers without keys, one of whose members has this peer URL.
+    /// Creates a generator for empty servers that have a member with `peer_url`.
     pub fn new(seed: u64, peer_url: &str) -> Self {
         let mut rng = Rng::new(seed);
         let keys = KeyRequests::new(rng.fork());
         Self { rng, keys, peer_url: peer_url.to_owned() }
     }
 
-    /// The next request.
+    /// Generates the next request.
     pub fn step(&mut self) -> Step {
         match self.rng.below(100) {
             0..88 => Step::Ask(self.keys.request()),
@@ -103,12 +102,12 @@ impl Generator {
         }
     }
 
-    /// Takes note of an answer.
+    /// Updates the generator's state from a response.
     pub fn learn(&mut self, response: &Response) {
         self.keys.learn(response);
     }
 
-    /// The keys of the generator.
+    /// Returns the generator for the keys API.
     pub fn keys(&mut self) -> &mut KeyRequests {
         &mut self.keys
     }
@@ -118,13 +117,13 @@ impl Generator {
         let method = *self
             .rng
             .pick(&["GET", "GET", "GET", "GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "FOO"]);
-        // The switch of authentication is for the test of its own.
+        // Never toggle authentication here; it has its own test.
         let method = if path.starts_with("/v2/auth/enable") { "GET" } else { method };
         let query = if self.rng.chance(10) { "?recursive=true" } else { "" };
         Request::new(method, &format!("{path}{query}"))
     }
 
-    /// A request about members that leaves them as they are.
+    /// Generates a members API request that does not change the membership.
     fn member(&mut self) -> Request {
         let body = match self.rng.below(4) {
             0 => format!("{{\"peerURLs\":[\"{}\"]}}", self.peer_url),
