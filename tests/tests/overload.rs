@@ -263,7 +263,8 @@ fn frame_floods_affect_only_their_own_connection() {
         ("window updates", |_| vec![Frame::new(WINDOW_UPDATE, 0, &[0, 0, 0, 1])]),
     ];
     let (mut cluster, url) = alone("frames", &[]);
-    // Connections are dealt to the threads in turn: on two cores one of two meets the flood.
+    // Connections are assigned to threads round-robin, so on two cores one of two new connections
+    // shares a thread with the flood.
     let slowest = || {
         let [first, second] = [(); 2].map(|()| load::runtime().block_on(slowest_put(&url)));
         first.max(second)
@@ -286,9 +287,9 @@ fn frame_floods_affect_only_their_own_connection() {
     }
 }
 
-/// Hashing a password takes a core for a while. Who has a token does not wait for it.
+/// Password hashing is CPU-bound. Clients that already have a token must not wait for it.
 #[test]
-fn logins_at_once_leave_others_alone() {
+fn concurrent_logins_do_not_slow_other_clients() {
     let count = size(500, 10_000);
     let (mut cluster, url) = alone("logins", &[("bcrypt-cost", "8")]);
     load::runtime().block_on(async {
@@ -310,18 +311,18 @@ fn logins_at_once_leave_others_alone() {
         };
         let calm = times(&mut script).await;
         let began = Instant::now();
-        // On a thread of their own, so that they take no time of the other client.
+        // Run the logins on their own thread, so that they do not delay the measuring client.
         let logins = std::thread::spawn(move || load::runtime().block_on(log_in(&url, count)));
         let busy = times(&mut script).await;
         let [right, wrong, refused] = logins.join().expect("the clients do not panic");
         println!("{right} right, {wrong} wrong, {refused} refused in {:?}", began.elapsed());
         report(&format!("{count} logins"), calm, busy, &mut cluster);
-        assert!(right > 0, "nobody has logged in");
+        assert!(right > 0, "no login succeeded");
     });
 }
 
-/// Logs in so many times at once, every second time with a wrong password of which no outcome is
-/// known. Returns how many were right, wrong and refused for other reasons.
+/// Starts `count` concurrent logins. Every second one uses a unique wrong password, so its result
+/// cannot be cached. Returns the counts of successes, wrong passwords and other errors.
 async fn log_in(url: &str, count: usize) -> [usize; 3] {
     let mut logins = JoinSet::new();
     for number in 0..count {

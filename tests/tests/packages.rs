@@ -1,7 +1,7 @@
-//! The Debian packages, made of the programs under test and looked at as dpkg unpacks them.
+//! Builds the Debian packages from the binaries under test, and inspects their unpacked contents.
 //!
-//! They are installed, too, where a test may have a view of this system in which nothing is changed
-//! for others: as root, and not in every container.
+//! When run as root, also installs them in a copy-on-write overlay of this system, which some
+//! containers do not allow.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::process::Command;
 use quoin_tests::programs;
 use quoin_tests::temp_dir::TempDir;
 
-/// Makes a copy-on-write view of this system in the empty directory `$1`.
+/// Script that mounts a copy-on-write overlay of `/` under the empty directory `$1`.
 const VIEW: &str = r#"
 set -e
 mount -t tmpfs none "$1"
@@ -18,8 +18,8 @@ mkdir "$1/upper" "$1/work" "$1/view"
 mount -t overlay -o "lowerdir=/,upperdir=$1/upper,workdir=$1/work" none "$1/view"
 "#;
 
-/// Upgrades Debian's etcd in a copy-on-write view of this system and purges it again. `$1` is an
-/// empty directory, `$2` that of the packages. Each command must succeed.
+/// Script that upgrades Debian's etcd inside the overlay, purges it and reinstalls it. `$1` is the
+/// overlay's directory, and `$2` holds the packages. Every command must succeed.
 const UPGRADE: &str = r#"
 mount --rbind /dev "$1/view/dev"
 mkdir "$1/view/packages"
@@ -45,15 +45,15 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// What a command prints.
+/// Runs a command that must succeed, and returns its stdout.
 fn printed(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {stderr}");
-    String::from_utf8(output.stdout).expect("programs print text")
+    String::from_utf8(output.stdout).expect("UTF-8 output")
 }
 
-/// Makes the packages in `dir` and returns their paths, that of the client first.
+/// Builds the packages in `dir`, and returns the paths of the client and the server package.
 fn build(dir: &Path) -> [PathBuf; 2] {
     let built = dir.join("programs");
     std::fs::create_dir(&built).expect("the directory is new");
@@ -66,17 +66,17 @@ fn build(dir: &Path) -> [PathBuf; 2] {
     }
     let output = dir.join("packages");
     let mut build = Command::new(root().join("contrib/debian/build"));
-    // Compressing them would take most of the time.
+    // Compression would dominate the test's run time.
     build.args([&built, &output]).env("DPKG_DEB_COMPRESSOR_TYPE", "none");
     printed(&mut build);
-    let entries = std::fs::read_dir(output).expect("the packages are there");
+    let entries = std::fs::read_dir(output).expect("the output directory exists");
     let mut packages: Vec<PathBuf> =
-        entries.map(|entry| entry.expect("it can be read").path()).collect();
+        entries.map(|entry| entry.expect("the directory is readable").path()).collect();
     packages.sort();
-    packages.try_into().expect("there are two")
+    packages.try_into().expect("there are two packages")
 }
 
-/// Installs the packages in `dir` over those of Debian.
+/// Installs the packages from `dir` over Debian's, inside an overlay.
 fn upgrade(dir: &Path) {
     let view = dir.join("view");
     std::fs::create_dir(&view).expect("the directory is new");
@@ -93,10 +93,10 @@ fn field(package: &Path, name: &str) -> String {
     printed(Command::new("dpkg-deb").arg("--field").arg(package).arg(name)).trim().to_owned()
 }
 
-/// Debian's users have data in `/var/lib/etcd`, settings that they have changed, and scripts that
-/// install `etcd-server`.
+/// The packages must preserve what Debian's users rely on: data in `/var/lib/etcd`, edited
+/// settings, and the package name `etcd-server`.
 #[test]
-fn packages_upgrade_debians_and_have_all_that_a_member_needs() {
+fn packages_are_complete_and_upgrade_debian_etcd() {
     let dir = TempDir::new("packages");
     let [client, server] = build(dir.path());
     assert_eq!(field(&client, "Package"), "etcd-client");
@@ -127,16 +127,16 @@ fn packages_upgrade_debians_and_have_all_that_a_member_needs() {
         printed(Command::new("bash").arg("-n").arg(completions));
     }
     let unit = std::fs::read_to_string(unpacked.join("usr/lib/systemd/system/etcd.service"));
-    let unit = unit.expect("the unit is there");
+    let unit = unit.expect("the unit file exists");
     assert!(unit.contains("\nEnvironmentFile=-/etc/default/etcd\n"), "{unit}");
     assert!(unit.contains("\nExecStart=/usr/bin/etcd $DAEMON_ARGS\n"), "{unit}");
-    assert!(!unpacked.join("etc").exists(), "dpkg would ask for changed settings");
+    assert!(!unpacked.join("etc").exists(), "dpkg would prompt about modified configuration files");
 
     let scripts = dir.join("scripts");
     printed(Command::new("dpkg-deb").arg("--control").arg(&server).arg(&scripts));
     for script in ["postinst", "prerm", "postrm"] {
         let script = scripts.join(script);
-        let mode = std::fs::metadata(&script).expect("the script is there").permissions();
+        let mode = std::fs::metadata(&script).expect("the script exists").permissions();
         assert_eq!(mode.mode() & 0o777, 0o755, "{script:?}");
         printed(Command::new("sh").arg("-n").arg(script));
     }

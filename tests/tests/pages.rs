@@ -1,7 +1,8 @@
-//! The pages of `docs/` that a reader pastes into a terminal, run from the pages themselves.
+//! Runs the shell commands in the README and `docs/` pages, and checks the output that they show.
 //!
-//! Each page holds for our server with our tool, for our server with the official tool, and for
-//! a real etcd 3.4 with its own tool: what a page prints is what etcd's users know.
+//! Where possible, a page runs three ways: quoin's server with quoin's `etcdctl`, quoin's server
+//! with the official `etcdctl`, and etcd 3.4 with its own. This shows that the documented output is
+//! what etcd users expect.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -11,8 +12,9 @@ use quoin_tests::programs;
 use quoin_tests::python;
 use quoin_tests::temp_dir::TempDir;
 
-/// A real etcd as the pages expect it: the v2 API and the JSON log are the default only of ours,
-/// and a config file takes precedence over flags and variables.
+/// Wrapper script that gives etcd quoin's defaults, which the pages assume: the v2 API and JSON
+/// logs. A config file overrides flags and environment variables, so the script also patches that
+/// file.
 const REFERENCE: &str = r#"#!/bin/bash
 case ${1-} in
 --config-file=*)
@@ -29,7 +31,7 @@ fn page(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)
 }
 
-/// Runs a page with a server and a tool.
+/// Runs a page with the given `etcd` and `etcdctl` binaries.
 fn check(name: &str, label: &str, etcd: PathBuf, etcdctl: PathBuf) {
     let built = [("etcd", etcd), ("etcdctl", etcdctl), ("etcdutl", programs::subject_etcdutl())];
     let programs = Programs {
@@ -41,96 +43,97 @@ fn check(name: &str, label: &str, etcd: PathBuf, etcdctl: PathBuf) {
 }
 
 fn check_ours(name: &str) {
-    check(name, "our programs", programs::subject_etcd(), programs::subject_etcdctl());
+    check(name, "quoin", programs::subject_etcd(), programs::subject_etcdctl());
 }
 
 fn check_official_tool(name: &str) {
     let (etcd, etcdctl) = (programs::subject_etcd(), programs::reference_v2_etcdctl());
-    check(name, "our server and the official tool", etcd, etcdctl);
+    check(name, "quoin with the official etcdctl", etcd, etcdctl);
 }
 
 fn check_reference(name: &str) {
     let dir = TempDir::new("reference");
     let etcd = dir.join("etcd");
     let program = programs::reference_v2_etcd();
-    let script = REFERENCE.replace("ETCD", program.to_str().expect("the path is text"));
-    std::fs::write(&etcd, script).expect("the directory is there");
+    let script = REFERENCE.replace("ETCD", program.to_str().expect("the path is UTF-8"));
+    std::fs::write(&etcd, script).expect("the directory exists");
     let executable = std::fs::Permissions::from_mode(0o755);
-    std::fs::set_permissions(&etcd, executable).expect("the file is there");
-    check(name, "a real etcd", etcd, programs::reference_v2_etcdctl());
+    std::fs::set_permissions(&etcd, executable).expect("the file exists");
+    check(name, "etcd", etcd, programs::reference_v2_etcdctl());
 }
 
-/// The official tool needs `ETCDCTL_API` for this session; `first-steps.md` has that form.
+/// The README runs only with quoin's `etcdctl`: the official one would need `ETCDCTL_API`.
+/// `first-steps.md` has that variant.
 #[test]
-fn readme_with_our_programs() {
+fn readme_with_quoin() {
     check_ours("README.md");
 }
 
 #[test]
-fn first_steps_with_our_programs() {
+fn first_steps_with_quoin() {
     check_ours("docs/guides/first-steps.md");
 }
 
 #[test]
-fn first_steps_with_the_official_tool() {
+fn first_steps_with_official_etcdctl() {
     check_official_tool("docs/guides/first-steps.md");
 }
 
 #[test]
-fn first_steps_with_a_real_etcd() {
+fn first_steps_with_etcd() {
     check_reference("docs/guides/first-steps.md");
 }
 
 #[test]
-fn recipes_with_our_programs() {
+fn recipes_with_quoin() {
     check_ours("docs/guides/recipes.md");
 }
 
 #[test]
-fn recipes_with_the_official_tool() {
+fn recipes_with_official_etcdctl() {
     check_official_tool("docs/guides/recipes.md");
 }
 
 #[test]
-fn recipes_with_a_real_etcd() {
+fn recipes_with_etcd() {
     check_reference("docs/guides/recipes.md");
 }
 
 #[test]
-fn members_with_our_programs() {
+fn members_with_quoin() {
     check_ours("docs/guides/members.md");
 }
 
 #[test]
-fn members_with_the_official_tool() {
+fn members_with_official_etcdctl() {
     check_official_tool("docs/guides/members.md");
 }
 
 #[test]
-fn members_with_a_real_etcd() {
+fn members_with_etcd() {
     check_reference("docs/guides/members.md");
 }
 
-/// Its commands are our own, so no official tool can run the page.
+/// This page uses quoin-only commands, so the official `etcdctl` cannot run it.
 #[test]
-fn own_commands_of_etcdctl() {
+fn etcdctl_page_with_quoin() {
     check_ours("docs/reference/etcdctl.md");
 }
 
 #[test]
-fn operations_with_our_programs() {
+fn operations_with_quoin() {
     check_ours("docs/guides/operations.md");
 }
 
 #[test]
-fn operations_with_the_official_tool() {
+fn operations_with_official_etcdctl() {
     check_official_tool("docs/guides/operations.md");
 }
 
-/// Whoever finds a member ended looks for its last line on the page for operators.
+/// An operator whose member has exited looks up its last log line in `docs/guides/operations.md`.
 #[test]
 fn every_fatal_line_has_a_remedy() {
-    let read = |name| std::fs::read_to_string(page(name)).expect("the page is there");
+    let read = |name| std::fs::read_to_string(page(name)).expect("the page exists");
     let (logs, operations) = (read("docs/reference/logs.md"), read("docs/guides/operations.md"));
     let fatal: Vec<&str> = logs
         .lines()

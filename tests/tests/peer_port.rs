@@ -1,5 +1,4 @@
-//! What members ask each other beside consensus: the same questions to a real etcd and to ours, the
-//! same answers.
+//! Tests the peer port's non-Raft HTTP endpoints: etcd and quoin must respond identically.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -16,12 +15,12 @@ use quoin_tests::sides::hide_patch_release;
 use quoin_tests::temp_dir::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Headers that say something to whoever asks.
+/// The response headers that matter to callers.
 const COMPARED: [&str; 5] =
     ["allow", "content-length", "content-type", "x-content-type-options", "x-etcd-cluster-id"];
 
-/// One question: the minor version of the first etcd that answers as today, the line and the
-/// headers, the body.
+/// A request: the oldest etcd minor version with the current response, the request line and any
+/// headers, and the body.
 type Question = (u32, &'static str, &'static [u8]);
 
 const QUESTIONS: &[Question] = &[
@@ -54,7 +53,8 @@ const QUESTIONS: &[Question] = &[
     (6, "POST /downgrade/enabled", b""),
 ];
 
-/// Reads a head and a body of the length that it says. An etcd closes connections after seconds.
+/// Reads one response using its `Content-Length`, because etcd takes seconds to close the
+/// connection.
 fn read(mut stream: BufReader<TcpStream>) -> io::Result<String> {
     let (mut answer, mut length) = (String::new(), 0);
     while !answer.ends_with("\r\n\r\n") {
@@ -80,8 +80,8 @@ fn ask(member: &Member, question: &str, body: &[u8]) -> String {
     let head =
         format!("{line}\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n");
     let mut stream = TcpStream::connect(host).unwrap_or_else(|error| panic!("{host}: {error}"));
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout above zero");
-    stream.write_all(&[head.as_bytes(), body].concat()).expect("a request of one packet");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
+    stream.write_all(&[head.as_bytes(), body].concat()).expect("the request is sent");
     let answer = read(BufReader::new(stream)).unwrap_or_else(|error| panic!("{question}: {error}"));
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
     let mut lines = head.lines();
@@ -94,7 +94,8 @@ fn ask(member: &Member, question: &str, body: &[u8]) -> String {
     format!("{status}\n{}\n{body}", headers.join("\n"))
 }
 
-/// Asks everything that an etcd of this version answers as today.
+/// Starts `program`, sends each request that applies to etcd version `since`, and returns the
+/// responses.
 fn answers(program: &Path, member: &Member, dir: &Path, since: Version) -> Vec<String> {
     let server = Server::start(&member.launch(program, dir));
     let mut server = server.unwrap_or_else(|error| panic!("{error}"));
@@ -110,14 +111,14 @@ fn answers(program: &Path, member: &Member, dir: &Path, since: Version) -> Vec<S
     });
     let answers = answers.collect();
     server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
-    std::fs::remove_dir_all(&member.data_dir).expect("the directory of a member");
+    std::fs::remove_dir_all(&member.data_dir).expect("the data directory exists");
     answers
 }
 
 #[test]
-fn members_are_answered_as_by_etcd() {
+fn peer_endpoints_match_etcd() {
     let (dir, reference) = (TempDir::new("peer-port"), reference_etcd());
-    // The same URLs, and so the same IDs, one after the other.
+    // Run both servers in turn on the same URLs, so that they derive the same IDs.
     let member = Member::alone(dir.path(), "m1");
     let version = etcd_version(&reference);
     let expected = answers(&reference, &member, dir.path(), version);

@@ -1,4 +1,4 @@
-//! TLS between members, also with those of a real etcd, and what curl and openssl see of it.
+//! Tests peer TLS, including with etcd members, and probes the peer port with curl and openssl.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const HOSTS: &str = "DNS:localhost,IP:127.0.0.1";
 const REJECTED: &str = "rejected connection on peer endpoint";
 
-/// A cluster of these programs whose members talk over TLS, not started yet.
+/// Prepares, but does not start, a cluster of `programs` with HTTPS peer URLs.
 fn secure_cluster(programs: &[PathBuf], label: &str) -> Cluster {
     let mut cluster = Cluster::prepare_mixed(programs, label);
     for member in &mut cluster.members {
@@ -35,7 +35,7 @@ fn start(cluster: &mut Cluster) {
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
 }
 
-/// Whether every member has what is written through each of them.
+/// Writes through each member, and asserts that every member can read the value.
 fn check_writes(cluster: &Cluster) {
     for url in cluster.endpoints() {
         let ctl = Etcdctl::new(&reference_etcdctl(), std::slice::from_ref(&url));
@@ -47,7 +47,7 @@ fn check_writes(cluster: &Cluster) {
     }
 }
 
-/// The settings of one member in the configuration file.
+/// Returns a member's `peer-transport-security` entry for the configuration file.
 fn security(authority: &Authority, name: &str, more: &str) -> (&'static str, String) {
     let path = |file: &str| authority.path(file);
     let (cert, key, ca) =
@@ -60,14 +60,14 @@ fn security(authority: &Authority, name: &str, more: &str) -> (&'static str, Str
 }
 
 #[test]
-fn members_talk_over_tls() {
+fn members_connect_over_tls() {
     let programs = [subject_etcd(), subject_etcd(), reference_etcd()];
     let mut cluster = secure_cluster(&programs, "peer-tls");
     let authority = Authority::new(&cluster.dir().join("ca"));
     authority.sign("m4", HOSTS);
     for (position, name) in ["m1", "m2", "m3"].into_iter().enumerate() {
         authority.sign(name, HOSTS);
-        // The first shows another certificate where it connects.
+        // The first member uses a separate client certificate for outgoing connections.
         let other = format!(
             ", client-cert-file: {}, client-key-file: {}",
             authority.path("m4.pem"),
@@ -79,18 +79,18 @@ fn members_talk_over_tls() {
     start(&mut cluster);
     check_writes(&cluster);
 
-    // A certificate of a new authority counts from the next connection on, as soon as the others
-    // trust it.
+    // A certificate from a new CA takes effect on the next connection, once the peers trust that
+    // CA.
     let second = Authority::new(&cluster.dir().join("second"));
     second.sign("m1", HOSTS);
     let ca = [&authority, &second].map(|it| std::fs::read(it.path("ca.pem")).expect("a file"));
-    std::fs::write(authority.path("ca.pem"), ca.concat()).expect("the same file");
+    std::fs::write(authority.path("ca.pem"), ca.concat()).expect("the CA file is writable");
     for file in ["m1.pem", "m1.key"] {
-        std::fs::copy(second.path(file), authority.path(file)).expect("two files");
+        std::fs::copy(second.path(file), authority.path(file)).expect("the file is copied");
     }
     for ending in ["pem", "key"] {
         let from = second.path(&format!("m1.{ending}"));
-        std::fs::copy(from, authority.path(&format!("m4.{ending}"))).expect("two files");
+        std::fs::copy(from, authority.path(&format!("m4.{ending}"))).expect("the file is copied");
     }
     cluster.kill(1);
     cluster.spawn(1);
@@ -103,7 +103,7 @@ fn members_talk_over_tls() {
 }
 
 #[test]
-fn members_make_their_own_certificates() {
+fn auto_tls_generates_peer_certificates() {
     let programs = [subject_etcd(), reference_etcd(), subject_etcd()];
     let mut cluster = secure_cluster(&programs, "peer-auto");
     for member in &mut cluster.members {
@@ -115,10 +115,10 @@ fn members_make_their_own_certificates() {
     assert!(made.is_file());
 }
 
-/// All certificates are trusted and name the address from which they connect. That with which the
-/// third member connects does not name the host of its URL.
+/// All certificates are trusted and valid for their source address, but the third member's client
+/// certificate does not cover the host of its peer URL.
 #[test]
-fn nobody_speaks_for_a_member_on_another_host() {
+fn verify_sender_rejects_a_stream_with_a_mismatched_certificate() {
     let mut cluster = secure_cluster(&[(); 3].map(|()| subject_etcd()), "peer-sender");
     let authority = Authority::new(&cluster.dir().join("ca"));
     authority.sign("member", HOSTS);
@@ -142,12 +142,12 @@ fn nobody_speaks_for_a_member_on_another_host() {
     let lines = log.lines().filter(|line| line.contains("not valid for its peer URLs"));
     let mut senders: Vec<&str> = lines.filter_map(|it| it.split("peer-id-from").nth(1)).collect();
     senders.dedup();
-    assert_eq!(senders.len(), 1, "the second member is welcome");
+    assert_eq!(senders.len(), 1, "only the third member is rejected");
 }
 
-/// Curl posts in the name of a learner on 127.0.0.2 that never starts, so there is no stream.
+/// curl posts on behalf of a learner at 127.0.0.2 that never starts, so no stream is involved.
 #[test]
-fn nobody_posts_a_message_or_a_snapshot_for_a_member_on_another_host() {
+fn verify_sender_rejects_posts_with_a_mismatched_certificate() {
     let mut fixture = Fixture::new("peer-posts");
     fixture.authority.sign("learner", "IP:127.0.0.1,IP:127.0.0.2");
     fixture.authority.sign("other", "IP:127.0.0.1");
@@ -159,13 +159,13 @@ fn nobody_posts_a_message_or_a_snapshot_for_a_member_on_another_host() {
     let added: serde_json::Value = serde_json::from_str(&added).expect("JSON");
     let [cluster_id, to, from] = ["/header/cluster_id", "/header/member_id", "/member/ID"]
         .map(|field| added.pointer(field).and_then(|id| id.as_u64()).expect("an ID"));
-    // The URL that a sender announces must not replace that of the member.
+    // The URL in `X-PeerURLs` must not override the member's configured URL.
     let headers = format!(
         "X-Etcd-Cluster-ID: {cluster_id:x}\nX-Server-From: {from:x}\nX-Server-Version: 3.7.0\n\
          X-PeerURLs: https://127.0.0.1:1\n"
     );
     let file = |name: &str, content: &[u8]| {
-        std::fs::write(fixture.dir.join(name), content).expect("our own directory");
+        std::fs::write(fixture.dir.join(name), content).expect("the directory is writable");
         format!("@{}", fixture.dir.join(name).display())
     };
     let headers = file("headers", headers.as_bytes());
@@ -187,14 +187,14 @@ fn nobody_posts_a_message_or_a_snapshot_for_a_member_on_another_host() {
     let message = encoded(MessageType::MsgSnap);
     let snapshot = [&(message.len() as u64).to_be_bytes(), &message[..]].concat();
     assert_eq!(post("other", "/raft/snapshot", &snapshot), "401");
-    // That of the learner is let in, and fails only because it is empty.
+    // The learner's snapshot passes the check, and fails only because it is empty.
     assert_eq!(post("learner", "/raft/snapshot", &snapshot), "500");
     let failed = server.wait_log("failed to save incoming database snapshot", PATIENCE);
     failed.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(server.log_text().matches("receiving database snapshot").count(), 1);
 }
 
-/// A member that is alone, and those who connect to its peer port.
+/// A single member with peer TLS, and the CA that signs certificates for its peer port's clients.
 struct Fixture {
     authority: Authority,
     member: Member,
@@ -216,7 +216,8 @@ impl Fixture {
         fixture
     }
 
-    /// Adds a setting. Where its value is the name of a file of the authority, its path is taken.
+    /// Adds a setting. A value that names a certificate, key or CRL file is resolved in the CA's
+    /// directory.
     fn set(&mut self, setting: &'static str, value: &str) -> &mut Self {
         let is_file = [".pem", ".key", ".der"].iter().any(|ending| value.ends_with(ending));
         let value = if is_file { self.authority.path(value) } else { value.to_owned() };
@@ -229,14 +230,14 @@ impl Fixture {
         Server::start(&launch).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Whether somebody with this certificate, or with none, is answered.
+    /// Returns true if a client with the named certificate, or without one, gets a response.
     fn is_answered(&self, client: Option<&str>, options: &[&str]) -> bool {
         let status = self.status(client, "/members", options);
         assert!(status == "200" || status == "000", "{status}");
         status == "200"
     }
 
-    /// The status of the response to curl; `000` if there is none.
+    /// Sends a request with curl, and returns the HTTP status, or `000` if there is no response.
     fn status(&self, client: Option<&str>, target: &str, options: &[&str]) -> String {
         let path = |file: &str| self.authority.path(file);
         let mut command = Command::new("curl");
@@ -247,23 +248,23 @@ impl Fixture {
             command.args(["--cert", &cert, "--key", &key]);
         }
         let output = command.arg(format!("{}{target}", self.member.peer_url)).output();
-        String::from_utf8_lossy(&output.expect("this machine has curl").stdout).into_owned()
+        String::from_utf8_lossy(&output.expect("curl is installed").stdout).into_owned()
     }
 }
 
-/// The last line about a connection that was rejected for a reason. The client may hear of it
-/// before the log does.
+/// Returns the last log line that rejects a connection for `reason`. Waits for it, because the
+/// client may see the rejection before it is logged.
 #[track_caller]
 fn rejection(server: &mut Server, reason: &str) -> String {
     server.wait_log(reason, PATIENCE).unwrap_or_else(|error| panic!("{reason}: {error}"));
     let log = server.log_text();
-    let line = log.lines().rfind(|line| line.contains(reason)).expect("it was there");
+    let line = log.lines().rfind(|line| line.contains(reason)).expect("the line was just found");
     assert!(line.contains(REJECTED), "{line}");
     line.to_owned()
 }
 
 #[test]
-fn members_without_a_good_certificate_are_rejected() {
+fn peers_without_a_valid_certificate_are_rejected() {
     let mut fixture = Fixture::new("peer-clients");
     fixture.set("peer-crl-file", "crl.der");
     for client in ["good", "revoked"] {
@@ -292,7 +293,7 @@ fn members_without_a_good_certificate_are_rejected() {
 }
 
 #[test]
-fn only_members_with_an_allowed_name_connect() {
+fn only_peers_with_an_allowed_name_can_connect() {
     for (setting, value) in
         [("peer-cert-allowed-cn", "good,server"), ("peer-cert-allowed-hostname", "good.test")]
     {
@@ -308,7 +309,7 @@ fn only_members_with_an_allowed_name_connect() {
 }
 
 #[test]
-fn a_member_must_be_where_its_certificate_says() {
+fn peer_address_must_match_its_certificate() {
     let mut fixture = Fixture::new("peer-address");
     fixture.authority.sign("elsewhere", "IP:127.0.0.2");
     fixture.authority.sign("named", "DNS:localhost");

@@ -1,4 +1,4 @@
-//! Continuous backups and their restores, with real processes: each restored member is started and
+//! Tests continuous backup and restore with real processes. Each restored member is started and
 //! compared with a model of the writes.
 
 #![expect(clippy::unwrap_used, reason = "a failure in a helper is a failure of its test")]
@@ -22,13 +22,13 @@ use rustix::process::Signal;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Durations as the configuration file has them, in nanoseconds.
+/// Durations in nanoseconds, as the configuration file expects them.
 const MS_50: &str = "50000000";
 const SECOND: &str = "1000000000";
 const GAP: &str = "backup has a gap";
 const VERIFIED: &str = "backup passed a test restore";
 
-/// Starts members that back up, and waits for their first snapshots.
+/// Starts members with backups enabled, and waits for their first snapshots.
 fn start(backup: &Backup, size: usize, settings: &[(&'static str, &str)]) -> Cluster {
     let usual = [("backup-to", backup.url.as_str()), ("backup-log-interval", MS_50)];
     let settings = [&usual, settings].concat();
@@ -80,7 +80,7 @@ fn assert_refused(backup: &Backup, at: &str, text: &str) {
 }
 
 #[test]
-fn every_revision_and_time_is_restored() {
+fn any_revision_or_time_can_be_restored() {
     let (backup, mut model) = (Backup::new("points"), Model::new("points"));
     let mut cluster = start(&backup, 1, &[("backup-snapshot-interval", SECOND)]);
     let (url, began) = (&cluster.endpoints()[0], OffsetDateTime::now_utc());
@@ -118,7 +118,7 @@ fn every_revision_and_time_is_restored() {
 }
 
 #[test]
-fn a_cut_off_damaged_or_missing_object_is_named() {
+fn truncated_corrupt_or_missing_object_is_reported() {
     let (backup, mut model) = (Backup::new("damage"), Model::new("damage"));
     let mut cluster = start(&backup, 1, &[]);
     cluster.server(0).wait_log(VERIFIED, PATIENCE).unwrap();
@@ -128,7 +128,8 @@ fn a_cut_off_damaged_or_missing_object_is_named() {
     }
     cluster.kill(0);
     let objects: Vec<String> = backup.objects().iter().map(|it| it.display().to_string()).collect();
-    // The first batch that does not end at revision 1, a part and a manifest.
+    // Corrupt, in turn, the first log batch with writes after revision 1, a snapshot part and a
+    // manifest.
     for (folder, missing) in [
         ("/log/", "log is missing from revision 1 "),
         ("/parts/", "_0 is missing"),
@@ -155,7 +156,7 @@ fn a_cut_off_damaged_or_missing_object_is_named() {
     }
     assert_revisions(&backup, &mut model, 0);
 
-    // A member that finds damage with its own test restore takes a new snapshot.
+    // A member whose own test restore finds corruption takes a new snapshot.
     let is_lost = |path: &&String| path.contains("/parts/") || path.contains("/verified/");
     objects.iter().filter(is_lost).for_each(|path| fs::remove_file(path).unwrap());
     cluster.start_all().unwrap();
@@ -165,9 +166,9 @@ fn a_cut_off_damaged_or_missing_object_is_named() {
 }
 
 #[test]
-fn a_killed_server_continues_its_timeline() {
+fn killed_server_continues_its_timeline() {
     let (backup, mut model) = (Backup::new("kills"), Model::new("kills"));
-    // Snapshots and test restores follow each other without a pause, so kills hit those too.
+    // Snapshots and test restores run back to back, so the kills interrupt them too.
     let mut cluster = start(&backup, 1, &[("backup-snapshot-interval", MS_50)]);
     let url = &cluster.endpoints()[0];
     for _ in 0..15 {
@@ -176,7 +177,7 @@ fn a_killed_server_continues_its_timeline() {
         cluster.kill(0);
         cluster.start_all().unwrap();
     }
-    // A stop ships the last writes.
+    // A graceful shutdown ships the last writes.
     model.write(url, 20);
     cluster.server(0).terminate(PATIENCE).unwrap();
     assert_eq!(backup.timelines().len(), 1, "{}", backup.ok(&["backup", "list"]));
@@ -185,7 +186,7 @@ fn a_killed_server_continues_its_timeline() {
 }
 
 #[test]
-fn a_killed_restore_leaves_a_whole_member_or_none() {
+fn killed_restore_leaves_a_complete_member_or_none() {
     let (backup, mut model) = (Backup::new("restores"), Model::new("restores"));
     let cluster = start(&backup, 1, &[]);
     model.write(&cluster.endpoints()[0], 200);
@@ -203,7 +204,7 @@ fn a_killed_restore_leaves_a_whole_member_or_none() {
         "default.etcd",
     ]);
     let (launch, mut unfinished) = (member.launch(&subject_etcd(), dir), 0);
-    wait("five kills in the middle", || {
+    wait("five kills during a restore", || {
         fs::remove_dir_all(&member.data_dir).unwrap();
         let mut restore = Server::spawn(&restore);
         sleep(Duration::from_micros(model.rng.below(took_us) >> model.rng.below(4)));
@@ -222,7 +223,7 @@ fn a_killed_restore_leaves_a_whole_member_or_none() {
 }
 
 #[test]
-fn a_cluster_is_restored_after_it_lost_its_quorum() {
+fn cluster_is_restored_after_quorum_loss() {
     let (backup, mut model) = (Backup::new("quorum"), Model::new("quorum"));
     let mut cluster = start(&backup, 3, &[]);
     let urls = cluster.endpoints();
@@ -235,7 +236,7 @@ fn a_cluster_is_restored_after_it_lost_its_quorum() {
     let second = leader(&urls, (first + 1) % 3);
     model.write(&urls[second], 50);
     cluster.kill(3 - first - second);
-    // This gets into the log of the leader, and is never committed.
+    // This write is appended to the leader's log, but never committed.
     let hasty = Etcdctl::new(&subject_etcdctl(), &urls[second..=second]);
     assert_ne!(hasty.run(&["put", "0/uncommitted", "x", "--command-timeout=1s"]).code, 0);
     backup.wait_for(model.revision(), 1);
@@ -247,7 +248,7 @@ fn a_cluster_is_restored_after_it_lost_its_quorum() {
     assert!(backup.run(&restore).stderr.contains("is not empty"));
     cluster.members.iter().for_each(|member| fs::remove_dir_all(&member.data_dir).unwrap());
     backup.ok(&restore);
-    // A member that is restored by itself belongs to the same cluster.
+    // A member that is restored separately still belongs to the same cluster.
     fs::remove_dir_all(&cluster.members[2].data_dir).unwrap();
     assert!(backup.restore("latest", &cluster.members[2]).contains("other members with"));
     cluster.start_all().unwrap();
@@ -264,7 +265,7 @@ fn a_cluster_is_restored_after_it_lost_its_quorum() {
     backup.wait_for(bumped + 1, 3);
     (0..3).for_each(|position| cluster.kill(position));
     assert_eq!(backup.assert_restores("20", &model).0, 20);
-    // A member that is forced to go on alone keeps its log, and so its timeline.
+    // A member restarted with `--force-new-cluster` keeps its log, and therefore its timeline.
     cluster.members[0].settings.push(("force-new-cluster", "true".to_owned()));
     cluster.spawn(0);
     cluster.wait_ready(0, PATIENCE).unwrap();
@@ -277,14 +278,14 @@ fn a_cluster_is_restored_after_it_lost_its_quorum() {
 }
 
 #[test]
-fn a_member_with_the_same_id_and_another_history_begins_a_timeline() {
+fn same_member_id_with_a_new_history_starts_a_timeline() {
     let (backup, mut old, mut new) = (Backup::new("wiped"), Model::new("old"), Model::new("new"));
     let mut cluster = start(&backup, 1, &[]);
     let url = &cluster.endpoints()[0];
     old.write(url, 20);
     backup.wait_for(old.revision(), 1);
     cluster.kill(0);
-    // The new log gets an entry with the index and the term at which the timeline ends.
+    // The new log gets an entry with the same index and term as the end of the old timeline.
     fs::remove_dir_all(&cluster.members[0].data_dir).unwrap();
     let settings = std::mem::take(&mut cluster.members[0].settings);
     cluster.start_all().unwrap();
@@ -301,7 +302,7 @@ fn a_member_with_the_same_id_and_another_history_begins_a_timeline() {
 }
 
 #[test]
-fn other_members_cover_what_one_received_as_a_snapshot() {
+fn other_timelines_cover_entries_received_as_a_snapshot() {
     let (backup, mut model) = (Backup::new("behind"), Model::new("behind"));
     let settings = [("snapshot-count", "10"), ("snapshot-catchup-entries", "5")];
     let mut cluster = start(&backup, 3, &settings);
@@ -310,14 +311,14 @@ fn other_members_cover_what_one_received_as_a_snapshot() {
     let behind = (leading + 1) % 3;
     cluster.kill(behind);
     model.write(&urls[leading], 100);
-    // A second checkpoint begins only after the first was given to the log.
-    wait("checkpoints that the logs name", || {
+    // A second checkpoint starts only after the first is recorded in the WAL.
+    wait("checkpoints recorded in the WAL", || {
         let saved = |at| cluster.server(at).log_text().matches("saved snapshot").count() >= 2;
         let are_saved = [leading, (leading + 2) % 3].into_iter().all(saved);
         model.write(&urls[leading], 10);
         are_saved
     });
-    // After a restart, the others have only the entries since their last checkpoints.
+    // After a restart, the other members retain only the entries since their last checkpoint.
     (0..3).for_each(|position| cluster.kill(position));
     cluster.start_all().unwrap();
     cluster.server(behind).wait_log("a snapshot from the leader replaced", PATIENCE).unwrap();
@@ -329,7 +330,7 @@ fn other_members_cover_what_one_received_as_a_snapshot() {
 }
 
 #[test]
-fn wrong_settings_stop_the_start() {
+fn invalid_backup_settings_fail_startup() {
     let backup = Backup::new("settings");
     let dir = backup.dir.path();
     let launch = Member::alone(dir, "m1").launch_by_flags(&subject_etcd(), dir);
@@ -349,7 +350,7 @@ fn wrong_settings_stop_the_start() {
 }
 
 #[test]
-fn an_outage_longer_than_the_log_is_a_named_gap() {
+fn outage_longer_than_wal_retention_is_reported_as_a_gap() {
     let backup = Backup::new("outage");
     let mut cluster = start(&backup, 1, &[("max-wals", "2"), ("snapshot-count", "10")]);
     let (url, wal) = (&cluster.endpoints()[0], cluster.members[0].data_dir.join("member/wal"));
@@ -360,14 +361,17 @@ fn an_outage_longer_than_the_log_is_a_named_gap() {
     cluster.start_all().unwrap();
     let ctl = etcdctl(url);
     ctl.ok(&["put", "lost", "2"]);
-    // Puts that are refused fill the log, and not the store.
+    // Puts that fail in apply fill the WAL but not the store.
     let (value, mut megabytes) = ("x".repeat(1_000_000), 0);
     while wal.join("0000000000000000-0000000000000000.wal").exists() {
         ctl.run_with_input(&["put", "large", "--lease=1"], &value);
         megabytes += 1;
-        assert!(megabytes < 1000, "the log grows without a bound");
+        assert!(megabytes < 1000, "the WAL grows without bound");
     }
-    assert!(megabytes >= 128, "two segments are kept, but one went after {megabytes} MB");
+    assert!(
+        megabytes >= 128,
+        "two segments must be kept, but one was removed after {megabytes} MB"
+    );
     ctl.ok(&["put", "lost", "3"]);
     wait("a failure", || metric(url, "failures_total") > 0.0);
     cluster.server(0).signal(Signal::STOP);
@@ -405,7 +409,7 @@ fn old_backups_are_pruned() {
 }
 
 #[test]
-fn a_real_etcd_is_backed_up_from_beside_it() {
+fn sidecar_backs_up_a_running_etcd() {
     let (backup, mut model) = (Backup::new("beside"), Model::new("beside"));
     let mut cluster =
         Cluster::start_with(&reference_etcd(), 1, "real", &[("snapshot-count", "70")]);
@@ -436,7 +440,7 @@ fn a_real_etcd_is_backed_up_from_beside_it() {
     backup.ok(&["backup", "verify"]);
     assert_revisions(&backup, &mut model, 10);
 
-    // And back into the real etcd.
+    // Restore the backup, and export it back to etcd.
     cluster.kill(0);
     fs::remove_dir_all(data_dir).unwrap();
     let ours = Member { data_dir: dir.join("ours"), ..member.clone() };
@@ -447,7 +451,7 @@ fn a_real_etcd_is_backed_up_from_beside_it() {
     assert!(model.assert_served(url, 100) > 1_000_000_000);
 }
 
-/// Starts an S3 server whose buckets are the folders of `dir`.
+/// Starts an S3 server that serves the subdirectories of `dir` as buckets.
 fn serve_s3(dir: &Path, address: &str) -> Server {
     let launch = Launch::new(&from_conda_forge("s3").join("rclone"), dir, "s3")
         .args(&["serve", "s3", ".", "--addr", address, "--auth-key", "user,password"])
@@ -481,7 +485,7 @@ fn s3_with_encryption_and_an_outage() {
     let (mut server, url) = (Server::start(&launch).unwrap(), &member.client_url);
     server.wait_log(VERIFIED, PATIENCE).unwrap();
 
-    // A store that hangs stops no write, and one that is gone is reported.
+    // A hung object store does not block writes, and an unreachable one is logged.
     s3.signal(Signal::STOP);
     model.write(url, 100);
     assert_eq!(metric(url, "shipped_revision"), 1.0);
@@ -489,7 +493,7 @@ fn s3_with_encryption_and_an_outage() {
     server.wait_log("backup failed; retrying", PATIENCE).unwrap();
     s3 = serve_s3(&dir, &address);
     backup.wait_for(model.revision(), 1);
-    // Nor does it keep the member from stopping.
+    // A hung object store does not block shutdown either.
     s3.signal(Signal::STOP);
     model.write(url, 50);
     server.terminate(PATIENCE).unwrap();
@@ -500,7 +504,7 @@ fn s3_with_encryption_and_an_outage() {
     server.terminate(PATIENCE).unwrap();
     assert_revisions(&backup, &mut model, 5);
 
-    // With a new key, and pruning.
+    // Rotate to a new encryption key, and enable pruning.
     fs::write(&backup.key_file, format!("{}\n{}\n", "77".repeat(32), "5e".repeat(32))).unwrap();
     let pruning = launch.args(&["--backup-snapshot-interval=1s", "--backup-retention=1s"]);
     server = Server::start(&pruning).unwrap();

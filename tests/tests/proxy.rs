@@ -1,4 +1,4 @@
-//! `etcd gateway start`, of both programs: what it forwards, and how it refuses to start.
+//! Tests `etcd gateway start` in both etcd and quoin: forwarding, startup errors and help.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,13 +17,13 @@ fn both() -> [(&'static str, PathBuf); 2] {
 }
 
 #[test]
-fn clients_reach_the_servers_that_are_up() {
+fn gateway_forwards_to_live_endpoints() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "proxy");
     let dir = TempDir::new("proxy");
     for (whose, program) in both() {
         let address = format!("127.0.0.1:{}", free_port());
         let lost = format!("127.0.0.1:{}", free_port());
-        // Tools that start a gateway write the flags before the command, too.
+        // Some tools pass flags before the subcommand, so test that order too.
         let endpoints = format!("--endpoints={lost},{}", cluster.endpoints().join(","));
         let listen = format!("--listen-addr={address}");
         let launch = Launch::new(&program, dir.path(), whose);
@@ -42,7 +42,7 @@ fn clients_reach_the_servers_that_are_up() {
 }
 
 #[test]
-fn a_gateway_that_cannot_start_says_why() {
+fn startup_errors_match_etcd() {
     let dir = TempDir::new("proxy-refusals");
     for (flag, text) in [
         ("--listen-addr=x", "failed to validate listen address: x"),
@@ -69,7 +69,7 @@ fn a_gateway_that_cannot_start_says_why() {
 }
 
 #[test]
-fn the_commands_show_how_they_are_used() {
+fn help_shows_usage() {
     let dir = TempDir::new("proxy-help");
     for (arguments, text) in [
         (&["gateway"][..], "etcd gateway [command]"),

@@ -1,4 +1,4 @@
-//! The package `python-etcd`, which knows nothing but the v2 API, does its usual operations.
+//! Runs the common operations of `python-etcd`, a v2-only client, against a cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,7 +9,7 @@ use quoin_tests::{programs, python};
 const MEMBERS: usize = 3;
 
 #[test]
-fn the_python_client_does_what_it_does_with_etcd() {
+fn python_etcd_client_works() {
     let program = programs::subject_etcd();
     let cluster = Cluster::start_with(&program, MEMBERS, "python", &[("enable-v2", "true")]);
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/v2_client.py");

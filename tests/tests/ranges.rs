@@ -1,5 +1,5 @@
-//! Few pairs are decoded and encoded, many are sent as they are stored, and large responses are
-//! made on another thread. A client must not be able to tell.
+//! Checks that Range responses are identical on every path: small results are decoded and
+//! re-encoded, larger ones are sent as stored, and the largest are built on another thread.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use quoin_tests::cluster::Cluster;
 use quoin_tests::{load, programs, rpc};
 use tonic::codec::CompressionEncoding;
 
-/// A compressed request takes the general way through the server.
+/// Returns the responses to ranges of many sizes. `compresses` forces the server's slow path.
 async fn responses(program: &Path, compresses: bool) -> Vec<RangeResponse> {
     let cluster = Cluster::start(program, 1, "ranges");
     let mut kv = rpc::kv(rpc::channel(&cluster.endpoints()[0], Duration::from_secs(20)));
@@ -38,7 +38,7 @@ async fn responses(program: &Path, compresses: bool) -> Vec<RangeResponse> {
 }
 
 #[test]
-fn ranges_of_every_size_are_those_of_etcd() {
+fn ranges_of_every_size_match_etcd() {
     load::runtime().block_on(async {
         let expected = responses(&programs::reference_etcd(), false).await;
         for compresses in [false, true] {

@@ -1,5 +1,5 @@
-//! The recovery procedures of `docs/guides/members.md`, and the mistakes around them. All connections use
-//! TLS, and all requests need a password.
+//! Tests the recovery procedures of `docs/guides/members.md`, and common mistakes in them. All connections
+//! use TLS, and all requests need a password.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ struct Secure {
 }
 
 impl Secure {
-    /// Starts the members, enables authentication and writes the keys below `key/`.
+    /// Starts the members, enables authentication and writes `KEYS` keys under `key/`.
     fn start(program: &Path, size: usize, label: &str) -> Self {
         let mut cluster = Cluster::prepare(program, size, label);
         let authority = Authority::new(&cluster.dir().join("ca"));
@@ -67,7 +67,7 @@ impl Secure {
         self.anonymous(position).env("ETCDCTL_USER", "root:secret")
     }
 
-    /// Repeats a command until it succeeds, as the page does: a leader may be missing.
+    /// Retries a command until it succeeds, as the docs do, because there may be no leader yet.
     fn retry(&self, position: usize, args: &[&str]) -> String {
         let mut outcome = self.root(position).run(args);
         wait(&format!("{args:?}: {outcome:?}"), || {
@@ -89,7 +89,7 @@ impl Secure {
         self.retry(position, &["get", prefix, "--prefix", "--keys-only"]).matches(prefix).count()
     }
 
-    /// Asserts that a member has the keys, and serves them only with the password.
+    /// Asserts that a member has all the keys, and rejects unauthenticated reads.
     fn check(&self, position: usize) {
         assert_eq!(self.count(position, "key/"), KEYS);
         let refused = self.anonymous(position).run(&["get", "key/0"]);
@@ -142,7 +142,7 @@ impl Secure {
         self.cluster.wait_ready(position, PATIENCE).unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Starts a member that must exit with this text.
+    /// Starts a member, and asserts that it logs `text` and exits with an error.
     fn check_refused(&mut self, position: usize, text: &str) {
         self.cluster.spawn(position);
         self.wait_log(position, text);
@@ -168,7 +168,7 @@ impl Secure {
             .args([member.data_dir.as_path(), snapshot]));
     }
 
-    /// Adds a member with an empty directory to a cluster of the members before it.
+    /// Wipes the member at `position`, and adds it to the cluster of the members before it.
     fn add(&mut self, position: usize) {
         let member = self.cluster.members[position].clone();
         std::fs::remove_dir_all(&member.data_dir).expect("the directory exists");
@@ -195,7 +195,7 @@ fn run(command: &mut Command) {
 }
 
 #[test]
-fn a_member_without_its_checkpoint_is_rebuilt_and_one_without_its_disk_is_replaced() {
+fn lost_checkpoint_is_rebuilt_and_lost_disk_is_replaced() {
     let mut secure = Secure::start(&subject_etcd(), 3, "repair");
     secure.stop_after_checkpoint(1);
     secure.lose_checkpoint(1);
@@ -216,9 +216,10 @@ fn a_member_without_its_checkpoint_is_rebuilt_and_one_without_its_disk_is_replac
     assert_eq!(secure.members(), 3);
 }
 
-/// The flag stayed in the configuration, and the next restart removed the members that were added.
+/// If `--force-new-cluster` stays in the configuration, the next restart must not remove the
+/// members that were added since.
 #[test]
-fn a_forced_cluster_grows_again_and_can_be_forced_again() {
+fn forced_cluster_can_grow_and_be_forced_again() {
     let mut secure = Secure::start(&subject_etcd(), 2, "forced");
     secure.cluster.kill(1);
     secure.set(0, FORCE, "true");
@@ -239,10 +240,10 @@ fn a_forced_cluster_grows_again_and_can_be_forced_again() {
 }
 
 #[test]
-fn a_member_whose_rebuild_cannot_finish_goes_back_to_its_old_files() {
+fn member_with_a_stuck_rebuild_can_revert_to_its_old_files() {
     let mut secure = Secure::start(&subject_etcd(), 3, "last-resort");
     secure.retry(0, &["put", "victim", "MARKER-MARKER"]);
-    // Too large to be sent at the rate below.
+    // This value makes the snapshot too large to finish at the send rate set below.
     let put = secure.root(0).run_with_input(&["put", "large"], &"x".repeat(1 << 20));
     assert_eq!(put.code, 0, "{put:?}");
     let find = |file: &PathBuf| {
@@ -281,9 +282,10 @@ fn a_member_whose_rebuild_cannot_finish_goes_back_to_its_old_files() {
     secure.check(0);
 }
 
-/// The member started empty and without authentication.
+/// A restored member that loses its checkpoint must exit, rather than start empty and without
+/// authentication.
 #[test]
-fn a_restored_member_serves_the_snapshot_and_never_starts_empty() {
+fn restored_member_serves_the_snapshot_and_never_starts_empty() {
     let mut secure = Secure::start(&subject_etcd(), 1, "restored");
     let snapshot = secure.save("saved.db");
     secure.restore(0, &snapshot);
@@ -294,9 +296,10 @@ fn a_restored_member_serves_the_snapshot_and_never_starts_empty() {
     secure.check_refused(0, "the checkpoint is missing");
 }
 
-/// The checkpoint of the first takeover was combined with the log of the second.
+/// After a rollback to etcd, a second takeover must not combine the first takeover's checkpoint
+/// with the new log.
 #[test]
-fn a_second_takeover_has_what_etcd_had() {
+fn second_takeover_serves_only_the_etcd_data() {
     let mut secure = Secure::start(&reference_etcd(), 1, "second-takeover");
     secure.cluster.server(0).terminate(PATIENCE).unwrap();
     let (member, home) = (secure.cluster.members[0].clone(), secure.cluster.dir().to_owned());
@@ -325,10 +328,10 @@ fn a_second_takeover_has_what_etcd_had() {
     assert!(server.log_text().contains("store.kept-1"), "{}", server.log_tail());
 }
 
-/// The majority is restored from an older snapshot by mistake. The member with the newer data is
-/// outvoted and rebuilt, and deleted the only copy of that data.
+/// The majority is restored from an older snapshot by mistake, so the member with newer data is
+/// outvoted and rebuilt. It must keep its old files, which are the only copy of that data.
 #[test]
-fn an_outvoted_member_raises_corrupt_and_keeps_its_files() {
+fn outvoted_member_raises_corrupt_and_keeps_its_files() {
     let mut secure = Secure::start(&subject_etcd(), 3, "outvoted");
     let older = secure.save("older.db");
     secure.write("newer/", 2);
@@ -338,7 +341,8 @@ fn an_outvoted_member_raises_corrupt_and_keeps_its_files() {
         secure.set(position, "state-check-interval", "300000000");
     }
     secure.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
-    // Members compare their states once in many entries. The alarm refuses the later writes.
+    // Members compare their state only every so many entries, so keep writing. Once raised, the
+    // alarm rejects these writes.
     wait("the rebuild", || {
         secure.root(1).run(&["put", "filler", "value"]);
         secure.cluster.server(0).log_text().contains("put the damaged files aside")

@@ -1,9 +1,9 @@
-//! Who may do what: every method, called by everybody, over gRPC, the JSON gateway and the gRPC
-//! proxy.
+//! Tests authorization: every method, called by every kind of user, over gRPC, the JSON gateway and
+//! the gRPC proxy.
 //!
-//! `rights/table.txt` holds what etcd 3.7.1 says. `RIGHTS_TABLE=write` writes it again, from the
-//! reference, which must be of that version. A `*` before a row says that an etcd before 3.7 has
-//! other answers, and is not asked.
+//! `rights/table.txt` records the responses of etcd 3.7.1. `RIGHTS_TABLE=write` regenerates it from
+//! the reference etcd, which must be that version. A `*` marks a row that differs before etcd 3.7,
+//! and is not checked against an older reference.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,11 +24,11 @@ use quoin_tests::{load, rpc};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const TABLE: &str = include_str!("rights/table.txt");
-/// The first version with all the answers of the table.
+/// The oldest etcd version that matches every row of the table.
 const ALL_SINCE: Version = Version { major: 3, minor: 7 };
 
-/// Who calls: the server and the name, in the order of the columns of the table. `root` is the last
-/// of each server, because it may turn authentication off.
+/// Each server's name and its callers, in the table's column order. `root` comes last on each
+/// server, because it may disable authentication.
 const CALLERS: [(&str, &[&str]); 4] = [
     ("off", &["nobody"]),
     ("simple", &["nobody", "forged", "reader", "writer", "both", "revoked", "deleted", "root"]),
@@ -36,8 +36,8 @@ const CALLERS: [(&str, &[&str]); 4] = [
     ("cert", &["stranger", "both", "token", "json", "root"]),
 ];
 
-/// Refusals that say who may not, by the sign that they have in the table. Everything else is a
-/// response that only those get who may call.
+/// Authentication and authorization errors, with their symbols in the table. Any other response
+/// means that the caller was allowed.
 const REFUSALS: [(char, &str); 15] = [
     ('-', "PermissionDenied: etcdserver: permission denied"),
     ('-', "canceled: rpc error: code = PermissionDenied desc = etcdserver: permission denied"),
@@ -64,11 +64,11 @@ const REFUSALS: [(char, &str); 15] = [
     ),
 ];
 
-/// What quoin answers otherwise on purpose: docs/differences.md.
+/// Rows where quoin differs from etcd on purpose. See `docs/differences.md`.
 const INTENDED: [(&str, &str); 1] =
     [("observe ke", "observe ke                   + ET+d+dT+ ET+d+OO+ d++g+ OK")];
 
-/// Users, their roles and what these allow.
+/// Script that creates the users, their roles and the roles' permissions.
 const USERS: &str = "
 - user-add root secret
 - grant-role root root
@@ -92,7 +92,7 @@ const USERS: &str = "
 - put x 1
 - put k 1";
 
-/// How a caller reaches the member.
+/// The transport through which a caller reaches the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Grpc,
@@ -101,8 +101,8 @@ enum Way {
 }
 
 impl Way {
-    /// Whether a call comes to the member in this way. The proxy of etcd, and so ours, answers some
-    /// by itself.
+    /// Returns true if `call` reaches the member over this transport. Like etcd's proxy, quoin's
+    /// handles some methods itself.
     fn has(self, call: &Call) -> bool {
         match self {
             Self::Grpc => true,
@@ -115,7 +115,7 @@ impl Way {
     }
 }
 
-/// One who calls, in one way.
+/// One user on one transport.
 struct Caller {
     name: &'static str,
     way: Way,
@@ -123,10 +123,10 @@ struct Caller {
     token: Option<String>,
 }
 
-/// A server with everybody who calls it.
+/// A server with one authentication setup, and all of its callers.
 struct Scene {
     name: &'static str,
-    /// The administrator.
+    /// Runs administrative requests.
     script: Script,
     root: Client,
     callers: Vec<Caller>,
@@ -173,7 +173,8 @@ impl Scene {
             let mut add =
                 |way, client, token| callers.push(Caller { name: who, way, client, token });
             if authority.is_some() {
-                // The name in a certificate counts for gRPC only, and only without a token.
+                // A certificate's common name authenticates only gRPC calls, and only those without
+                // a token.
                 let reader = script.token("reader").map(str::to_owned);
                 match who {
                     "token" => add(Way::Grpc, Client::grpc(&root_url), reader),
@@ -196,7 +197,7 @@ impl Scene {
         Self { name, script, root: Client::grpc(&root_url), callers, _servers: servers }
     }
 
-    /// What everybody is told, by name.
+    /// Makes `call` as every caller. Returns the responses by caller name, one per transport.
     async fn ask(&mut self, call: &Call) -> BTreeMap<&'static str, Vec<String>> {
         let mut told: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for position in 0..self.callers.len() {
@@ -204,7 +205,8 @@ impl Scene {
             if !caller.way.has(call) {
                 continue;
             }
-            // Only `root`, who is the last, changes leases beside those who end them.
+            // Re-create the leases at the start and before each revoke. The only other caller that
+            // changes them is `root`, which comes last.
             let is_first = position == 0 && call.name.contains("lease");
             if is_first || call.method == "Lease/LeaseRevoke" {
                 for call in leases() {
@@ -220,7 +222,7 @@ impl Scene {
         told
     }
 
-    /// Turns authentication on or off again, as it is on this server.
+    /// Restores this server's authentication state after a call that may have toggled it.
     async fn restore(&mut self) {
         let lines: &[&str] = match self.name {
             "off" => &["- login root secret", "root disable"],
@@ -235,7 +237,7 @@ impl Scene {
     }
 }
 
-/// Gives a member certificates, and one to each who calls.
+/// Enables TLS with client certificates on `member`, and signs a certificate for each of `names`.
 fn with_certificates(member: &mut Member, home: &Path, names: &[&str]) -> Authority {
     let authority = Authority::new(&home.join("ca"));
     authority.sign("server", "IP:127.0.0.1");
@@ -287,8 +289,9 @@ fn start_proxy(program: &Path, dir: &Path, endpoint: &str) -> (Server, String) {
     (server, format!("http://{address}"))
 }
 
-/// The row of the table for a call: a sign for each who calls, then what those are told who may,
-/// which is `+` or, if there are several responses, its number.
+/// Formats the table row for a call: one symbol per caller, then the responses that allowed callers
+/// got. An allowed caller's symbol is `+` for the first distinct response, and otherwise the
+/// response's index.
 fn row(call: &Call, told: &[BTreeMap<&str, Vec<String>>]) -> String {
     let mut row = format!("{:<28}", call.name);
     let mut responses: Vec<&str> = Vec::new();
@@ -315,7 +318,7 @@ fn row(call: &Call, told: &[BTreeMap<&str, Vec<String>>]) -> String {
                 [] => row.push(' '),
                 ['0'] => row.push('+'),
                 [sign] => row.push(sign),
-                // The ways differ.
+                // The transports disagree.
                 _ => {
                     row.push('!');
                     mixed.push_str(&format!("\n    {server} {name}: {answers:?}"));
@@ -326,10 +329,10 @@ fn row(call: &Call, told: &[BTreeMap<&str, Vec<String>>]) -> String {
     format!("{row} {}{mixed}", responses.join(" | ")).trim_end().to_owned()
 }
 
-/// A row of the table as it was written.
+/// A row of the checked-in table.
 struct Row {
     text: String,
-    /// An older etcd says the same.
+    /// The row also holds for etcd versions before 3.7.
     is_old: bool,
 }
 
@@ -365,15 +368,15 @@ async fn table_of(program: &Path) -> Vec<String> {
 }
 
 #[test]
-fn everybody_may_do_what_etcd_lets_them() {
+fn permissions_match_etcd() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let reference = programs::reference_etcd();
     let version = programs::etcd_version(&reference);
     if std::env::var("RIGHTS_TABLE").is_ok_and(|value| value == "write") {
-        assert!(version >= ALL_SINCE, "the table is that of etcd 3.7");
+        assert!(version >= ALL_SINCE, "the table requires etcd 3.7");
         let seen = runtime.block_on(table_of(&reference));
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/rights/table.txt");
-        std::fs::write(file, seen.join("\n") + "\n").expect("the table is ours");
+        std::fs::write(file, seen.join("\n") + "\n").expect("the table is writable");
         return;
     }
     let rows = rows(TABLE);
@@ -395,10 +398,10 @@ fn differences<'a>(whose: &str, rows: impl Iterator<Item = (&'a str, &'a String)
     different.map(|(expected, seen)| format!("  table: {expected}\n{whose:>7}: {seen}")).collect()
 }
 
-/// Rights are looked at when a watch begins. What a watcher sees after its role is gone is what it
-/// sees from etcd.
+/// As in etcd, permissions are checked only when a watch is created, so an existing watch keeps
+/// receiving events after its role is revoked.
 #[test]
-fn a_watch_goes_on_without_the_role_that_allowed_it() {
+fn watch_continues_after_its_role_is_revoked() {
     let dir = TempDir::new("rights-watch");
     let seen = [programs::reference_etcd(), programs::subject_etcd()].map(|program| {
         let original = programs::is_original(&program);
@@ -417,15 +420,15 @@ fn a_watch_goes_on_without_the_role_that_allowed_it() {
             let headers = [("token", token.as_str())];
             let stream = WatchStream::open_with(channel, create.clone(), &headers).await;
             let mut stream = stream.expect("a stream");
-            stream.next(PATIENCE).await.expect("the stream goes on").expect("a response");
+            stream.next(PATIENCE).await.expect("the stream stays open").expect("a response");
             let mut seen = Vec::new();
             for line in ["root revoke-role both both", "root put k 2", "both get k"] {
                 seen.push(script.run(line).await);
             }
-            let event = stream.next(PATIENCE).await.expect("the stream goes on");
+            let event = stream.next(PATIENCE).await.expect("the stream stays open");
             seen.push(format!("{:?}", event.map(|event| (event.events.len(), event.canceled))));
             stream.create(create).await;
-            let second = stream.next(PATIENCE).await.expect("the stream goes on");
+            let second = stream.next(PATIENCE).await.expect("the stream stays open");
             seen.push(format!("{:?}", second.map(|it| (it.canceled, it.cancel_reason))));
             seen
         });

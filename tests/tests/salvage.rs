@@ -1,14 +1,14 @@
-//! The recovery procedures of `docs/guides/operations.md` under real faults, with TLS and passwords.
+//! Tests the recovery procedures of `docs/guides/operations.md` under real faults, with TLS and passwords.
 //!
-//! `pages` runs the page on a healthy cluster. Here each test sets the cluster up with the page's
-//! own commands, causes the fault, and then follows the page.
+//! `pages.rs` runs that page on a healthy cluster. Each test here sets up the cluster with the
+//! page's own commands, injects a fault, and then follows the page.
 
 use std::path::Path;
 
 use quoin_tests::pages::{Page, Programs, Session, matches};
 use quoin_tests::programs;
 
-/// Shell functions that cause faults and wait for their effects.
+/// Shell functions that inject faults and wait for their effects.
 const HELPERS: &str = r#"
 export ETCD_BCRYPT_COST=4
 up() { until etcdctl endpoint health > health 2>&1; do sleep 0.1; done; }
@@ -28,25 +28,26 @@ add() {
 }
 "#;
 
-/// A terminal in which the page was followed up to its backup.
+/// A shell session that has followed the page up to and including its backup step.
 struct Operator {
     session: Session,
     page: Page,
 }
 
 impl Operator {
-    /// `environment` has shell commands that set further variables of the members.
+    /// Sets up the cluster. `environment` is shell code that exports extra variables for the
+    /// members.
     fn start(environment: &str) -> Self {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/operations.md");
-        let text = std::fs::read_to_string(path).expect("the page is there");
+        let text = std::fs::read_to_string(path).expect("the page exists");
         let built = [
             ("etcd", programs::subject_etcd()),
             ("etcdctl", programs::subject_etcdctl()),
             ("etcdutl", programs::subject_etcdutl()),
         ];
         let built = built.map(|(name, program)| (name.to_owned(), program)).into();
-        let programs = Programs { name: "our programs".to_owned(), built, installed: Vec::new() };
-        let session = Session::start(&programs).expect("there is a bash");
+        let programs = Programs { name: "quoin".to_owned(), built, installed: Vec::new() };
+        let session = Session::start(&programs).expect("bash is installed");
         let mut operator = Self { session, page: Page::parse(&text).expect("the page is valid") };
         operator.run(&format!("{HELPERS}{environment}\n"), "");
         for step in ["mkdir -p target", "openssl", "tls.env", "member()", "auth enable", "save"] {
@@ -62,7 +63,7 @@ impl Operator {
         self.run(&step.commands, &step.expected);
     }
 
-    /// `~` in `expected` matches anything.
+    /// Runs `commands` and checks their output. `~` in `expected` is a wildcard.
     fn run(&mut self, commands: &str, expected: &str) {
         let expected = &expected.replace('~', "\u{2026}");
         let printed = self.session.run(commands);
@@ -73,13 +74,14 @@ impl Operator {
         }
     }
 
-    /// The cluster serves its keys, and only to those who may read them.
+    /// Asserts that the cluster serves its keys, and only to authorized users.
     fn check_serves(&mut self) {
         self.run("retry etcdctl put after recovery; etcdctl get greeting", "greeting\nhello");
         self.run("ETCDCTL_USER=shop:secret etcdctl get greeting", "~\n~permission denied\n~");
     }
 
-    /// Leaves `m1` alone and stopped, with the value of `victim` only in a corrupt record.
+    /// Stops the cluster, and restores `m1` so that the only copy of the value of `victim` is a
+    /// corrupt record.
     fn corrupt_a_value(&mut self) {
         self.run(
             "etcdctl put victim precious; on 1 etcdctl snapshot save with.db > saved 2>&1; stop
@@ -90,9 +92,9 @@ impl Operator {
     }
 }
 
-/// A transaction that compared a corrupt value stopped a lone member at every start.
+/// A transaction that compares a corrupt value must not make a single member exit at every start.
 #[test]
-fn a_corrupt_value_costs_one_key() {
+fn corrupt_value_loses_only_one_key() {
     let mut operator = Operator::start("");
     operator.corrupt_a_value();
     operator.run("export ETCDCTL_ENDPOINTS=https://127.0.0.1:12379", "");
@@ -110,7 +112,7 @@ fn a_corrupt_value_costs_one_key() {
     operator.run("etcdutl export --data-dir=m1 --output-dir=e", "~`etcdutl salvage`~");
     operator.run("etcdutl backup --with-v3 --data-dir=m1 --backup-dir=b", "~`etcdutl salvage`~");
     operator.run("etcdutl salvage --data-dir=m1 | grep key:", "~\nlost key: \"victim\"\n~");
-    // The repair without a restore.
+    // Repair in place, without a restore.
     operator.run("member 1; up; etcdctl del victim", "1");
     operator.follow("etcdctl compaction");
     operator.run("etcdctl snapshot save repaired.db > saved 2>&1 && echo saved", "saved");
@@ -146,14 +148,14 @@ fn salvage_recovers_a_member_that_cannot_start() {
 }
 
 #[test]
-fn a_lost_quorum_comes_back_in_each_way() {
+fn every_quorum_loss_procedure_works() {
     let mut operator = Operator::start("");
     let no_quorum = "on 1 etcdctl --command-timeout=1s --dial-timeout=1s put no quorum";
     operator.run("kill $(jobs -p | tail -n 2); wait $(jobs -p | tail -n 2)", "");
     operator.run(&format!("{no_quorum} > refused 2>&1 || echo refused"), "refused");
     operator.run("member 2; member 3; up", "");
     operator.check_serves();
-    // One directory is left. The other members are replaced.
+    // Only one data directory survives. Replace the other members.
     operator.run("stop; member 1 --force-new-cluster; on 1 up", "");
     operator.run("add 2 ${all%,*}", "");
     operator.run("add 3 $all; on 3 etcdctl get after", "after\nrecovery");
@@ -164,14 +166,14 @@ fn a_lost_quorum_comes_back_in_each_way() {
          etcdctl member list | grep -c ', started'",
         "3",
     );
-    // Only the backup is left.
+    // Only the backup survives.
     operator.follow("restore backup.db");
     operator.run("etcdctl get after", "");
     operator.check_serves();
 }
 
 #[test]
-fn the_alarm_nospace_ends_after_a_compaction() {
+fn nospace_alarm_clears_after_compaction() {
     let mut operator = Operator::start("export ETCD_QUOTA_BACKEND_BYTES=2000000");
     operator.run(
         "while head -c 500000 /dev/zero | tr '\\0' x | etcdctl put large > put 2>&1; do :; done
@@ -188,7 +190,7 @@ fn the_alarm_nospace_ends_after_a_compaction() {
 
 /// The state hash covers revisions, not values. Only the periodic hash check sees this difference.
 #[test]
-fn a_member_with_another_value_raises_corrupt() {
+fn member_with_a_different_value_raises_corrupt() {
     let mut operator = Operator::start("");
     operator.run(
         "for value in right wrong; do

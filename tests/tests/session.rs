@@ -1,7 +1,8 @@
-//! The session for which this project was started: two members from YAML files, the tool in v2
-//! mode, one member killed, and what the other says and does.
+//! Runs a basic operator session: start two members from YAML files, use `etcdctl` in v2 mode, kill
+//! one member, and check the survivor's logs and responses.
 //!
-//! With our tool and with etcd's. The files have only the keys that [`Cluster`] writes.
+//! Runs with both quoin's and etcd's `etcdctl`. The YAML files have only the keys that [`Cluster`]
+//! writes.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -12,14 +13,14 @@ use quoin_tests::cluster::Cluster;
 use quoin_tests::programs;
 
 const MEMBERS: usize = 2;
-/// Where the tool looks if nobody says where.
+/// The endpoints that v2 `etcdctl` uses by default.
 const DEFAULT_ENDPOINTS: [&str; 2] = ["127.0.0.1:2379", "127.0.0.1:4001"];
-/// How long a member may take to notice that it is alone, or that it is not alone any more.
+/// How long a member may take to detect that its peer has failed or returned.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(30);
 const REFUSED: &str = "connect: connection refused";
 const UNAVAILABLE: &str = "client: etcd cluster is unavailable or misconfigured; ";
 
-/// What the log of the one that is left must say: each event in the words of one logger or another.
+/// Events that the surviving member must log, each with its wording in either log format.
 const ALONE: [&[&str]; 3] = [
     &[
         "lost the TCP streaming connection with peer ",
@@ -28,7 +29,7 @@ const ALONE: [&[&str]; 3] = [
     &["stepped down to follower since quorum is not active"],
     &["is starting a new election at term "],
 ];
-/// The same where the old lines are asked for.
+/// Like `ALONE`, for `--logger=capnslog`.
 const ALONE_OLD: [&[&str]; 3] = [
     &[" W | rafthttp: lost the TCP streaming connection with peer "],
     &[" stepped down to follower since quorum is not active"],
@@ -36,12 +37,12 @@ const ALONE_OLD: [&[&str]; 3] = [
 ];
 
 #[test]
-fn the_session_with_our_tool() {
+fn session_with_quoin_etcdctl() {
     session(&programs::subject_etcdctl(), &[("logger", "capnslog")], &ALONE_OLD);
 }
 
 #[test]
-fn the_session_with_etcds_tool() {
+fn session_with_official_etcdctl() {
     session(&programs::reference_v2_etcdctl(), &[], &ALONE);
 }
 
@@ -50,7 +51,7 @@ fn session(tool: &Path, logger: &[(&'static str, &str)], alone: &[&[&str]]) {
     let program = programs::subject_etcd();
     let mut settings = logger.to_vec();
     if programs::is_original(&program) {
-        // Ours does it without being told.
+        // quoin enables the v2 API by default.
         settings.push(("enable-v2", "true"));
     }
     let mut cluster = Cluster::start_with(&program, MEMBERS, "session", &settings);
@@ -70,7 +71,7 @@ fn session(tool: &Path, logger: &[(&'static str, &str)], alone: &[&[&str]]) {
     cluster.spawn(other);
     cluster.wait_ready(other, NOTICE_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
     tool.leader(&cluster, other);
-    // Whether the write that failed was carried out later nobody has promised.
+    // The failed write may or may not have been applied later.
     let kept = tool.ok(other, &["get", "-q", "/ts/test/name"]);
     assert!(kept == "ts1\n" || kept == "ts2\n", "{kept:?}");
     assert_eq!(tool.ok(other, &["set", "/ts/test/name", "ts3"]), "ts3\n");
@@ -78,21 +79,21 @@ fn session(tool: &Path, logger: &[(&'static str, &str)], alone: &[&[&str]]) {
     tool.until(other, &["get", "/ts/test/name"], "ts3\n");
 }
 
-/// `member list` where nobody listens on this machine's own addresses.
+/// Checks the error from `member list` when nothing listens on the default endpoints.
 fn nobody_answers(tool: &Path) {
     let mut command = alone_command();
     let output = command.arg(tool).args(["member", "list"]).env("ETCDCTL_API", "2").output();
     let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    // The tool tries its endpoints in an order that is drawn each time.
+    // `etcdctl` tries its endpoints in random order.
     let frames =
         both_orders(DEFAULT_ENDPOINTS.map(|address| format!("dial tcp {address}: {REFUSED}")));
     assert!(frames.contains(&stderr), "{stderr:?} is none of {frames:?}");
     assert_eq!((output.status.code(), output.stdout), (Some(2), Vec::new()));
 }
 
-/// What begins a command in a network of its own, with nothing in it. If this machine allows
-/// no such thing, nothing may listen where the tool looks.
+/// Returns a command prefix that runs its arguments in an empty network namespace. If namespaces
+/// are unavailable, asserts that nothing listens on the default endpoints.
 fn alone_command() -> Command {
     let script = "ip link set lo up && exec \"$@\"";
     for own_network in [vec!["--net"], vec!["--user", "--map-root-user", "--net"]] {
@@ -113,7 +114,7 @@ fn alone_command() -> Command {
     command
 }
 
-/// The frame around the errors of all endpoints, in either order.
+/// Returns the full error output for two endpoint errors, in both possible orders.
 fn both_orders(errors: [String; 2]) -> [String; 2] {
     let frame = |one: &str, two: &str| {
         format!(
@@ -143,7 +144,7 @@ struct Tool {
 }
 
 impl Tool {
-    /// Runs a command on one member: output, errors and exit code.
+    /// Runs a command against one member. Returns stdout, stderr and the exit code.
     fn run(&self, member: usize, args: &[&str]) -> (String, String, Option<i32>) {
         let mut command = Command::new(&self.program);
         command.env("ETCDCTL_API", "2").arg("--endpoints").arg(&self.endpoints[member]).args(args);
@@ -158,7 +159,7 @@ impl Tool {
         stdout
     }
 
-    /// Runs a command until it prints this: a read may be answered by a member that is behind.
+    /// Retries a command until it prints `wanted`, because a lagging member may serve the read.
     fn until(&self, member: usize, args: &[&str], wanted: &str) {
         let deadline = Instant::now() + NOTICE_TIMEOUT;
         loop {
@@ -171,7 +172,7 @@ impl Tool {
         }
     }
 
-    /// Lists the members until one of them leads, and returns which.
+    /// Polls `member list` until it shows a leader, and returns the leader's index.
     fn leader(&self, cluster: &Cluster, member: usize) -> usize {
         let deadline = Instant::now() + NOTICE_TIMEOUT;
         loop {
@@ -211,7 +212,7 @@ impl Tool {
     }
 }
 
-/// One line per member, as etcd's tool prints it. Returns the position of the leader.
+/// Checks that `list` has one line per member in etcd's format, and returns the leader's index.
 fn leader_in(list: &str, cluster: &Cluster) -> usize {
     let lines: Vec<&str> = list.lines().collect();
     assert_eq!(lines.len(), MEMBERS, "{list}");
@@ -223,7 +224,7 @@ fn leader_in(list: &str, cluster: &Cluster) -> usize {
         );
         let line = lines.iter().find(|line| line.contains(&named));
         let line = line.unwrap_or_else(|| panic!("no {named:?} in {list}"));
-        let (id, leads) = line.split_once(&named).expect("it is there");
+        let (id, leads) = line.split_once(&named).expect("the line was just matched");
         assert!(u64::from_str_radix(id, 16).is_ok(), "{line}");
         match leads {
             "true" => leader = Some(position),

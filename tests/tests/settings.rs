@@ -1,6 +1,6 @@
-//! What single settings do, each as far as a client, an operator or a disk sees it.
+//! Tests individual settings through their effect on clients, operators and the disk.
 //!
-//! The table of all settings and their tests is in `crates/server/config/src/support/tests.rs`.
+//! `crates/server/config/src/support/tests.rs` maps every setting to its test.
 
 use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -17,11 +17,11 @@ use quoin_tests::temp_dir::TempDir;
 use quoin_tests::watch::WatchStream;
 use quoin_tests::{programs, rpc};
 
-/// How long something that happens by itself may take on a busy machine.
+/// Timeout for background effects, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A member of its own with a directory.
+/// A single-member cluster and its directory.
 struct Alone {
     server: Server,
     member: Member,
@@ -59,10 +59,10 @@ impl Alone {
 
 fn runtime() -> tokio::runtime::Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread")
+    runtime.expect("a single-threaded runtime")
 }
 
-/// The files of a log, oldest first.
+/// Returns the WAL segments in `dir`, oldest first.
 fn log_files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap_or_else(|error| panic!("{dir:?}: {error}"));
     let paths = entries.map(|entry| entry.expect("the directory can be read").path());
@@ -73,7 +73,7 @@ fn log_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn the_log_lies_where_it_is_told_to() {
+fn wal_dir_sets_the_wal_location() {
     let mut alone = Alone::subject(&[("wal-dir", "DIR/log")]);
     alone.ctl().ok(&["put", "key", "value"]);
     assert!(!log_files(&alone.dir.join("log")).is_empty());
@@ -82,11 +82,10 @@ fn the_log_lies_where_it_is_told_to() {
     assert_eq!(alone.ctl().ok(&["get", "key", "--print-value-only"]), "value\n");
 }
 
-/// The story: `--max-wals=0`, which keeps the log for whoever wants to read it later, was taken,
-/// and the files went all the same.
+/// `--max-wals=0` means unlimited retention, so no WAL segment may be deleted.
 #[test]
-fn files_of_the_log_stay_if_all_shall() {
-    // A file of the log has 64 MB.
+fn max_wals_zero_keeps_all_segments() {
+    // Enough data to fill more than one 64 MB WAL segment.
     const PUTS: u32 = 80;
     const PUT_BYTES: usize = 1_000_000;
     for (kept, stays) in [("0", true), ("5", false)] {
@@ -101,7 +100,7 @@ fn files_of_the_log_stay_if_all_shall() {
                 let (key, value) = ("key".into(), vec![number as u8; PUT_BYTES].into());
                 kv.put(PutRequest { key, value, ..PutRequest::default() }).await.expect("a put");
             }
-            // A snapshot behind the second file, after which the first is not needed.
+            // Trigger a snapshot in the second segment, which makes the first one obsolete.
             for _ in 0..PUTS {
                 let (key, value) = ("other".into(), "value".into());
                 kv.put(PutRequest { key, value, ..PutRequest::default() }).await.expect("a put");
@@ -122,7 +121,7 @@ fn files_of_the_log_stay_if_all_shall() {
 }
 
 #[test]
-fn requests_are_limited() {
+fn txn_ops_and_request_size_are_limited() {
     let settings = [("max-txn-ops", "2"), ("max-request-bytes", "1000")];
     let [reference, subject] =
         [programs::reference_etcd(), programs::subject_etcd()].map(|program| {
@@ -142,27 +141,28 @@ fn requests_are_limited() {
 }
 
 #[test]
-fn streams_of_a_connection_are_limited() {
+fn streams_per_connection_are_limited() {
     let alone = Alone::subject(&[("max-concurrent-streams", "1")]);
     runtime().block_on(async {
         let url = &alone.member.client_url;
         let channel = rpc::channel(url, Duration::from_secs(2));
         let everything = WatchCreateRequest { key: "key".into(), ..WatchCreateRequest::default() };
-        let stream = WatchStream::open(channel.clone(), everything).await.expect("the first");
+        let stream =
+            WatchStream::open(channel.clone(), everything).await.expect("the first stream");
         let range = RangeRequest { key: "key".into(), ..RangeRequest::default() };
-        rpc::kv(channel.clone()).range(range.clone()).await.expect_err("there is no room");
+        rpc::kv(channel.clone()).range(range.clone()).await.expect_err("no stream is available");
         rpc::kv(rpc::channel(url, PATIENCE))
             .range(range.clone())
             .await
             .expect("another connection");
         drop(stream);
-        rpc::kv(channel).range(range).await.expect("there is room again");
+        rpc::kv(channel).range(range).await.expect("a stream is available again");
     });
 }
 
-/// The connection speaks HTTP/2 and never answers.
+/// The client completes the HTTP/2 preface and then never responds.
 #[test]
-fn silent_connections_are_pinged() {
+fn idle_connections_are_pinged() {
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     const PING: u8 = 6;
@@ -171,7 +171,7 @@ fn silent_connections_are_pinged() {
     let alone = Alone::subject(&settings);
     let host = alone.member.client_url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(host).expect("the member listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout above zero");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
     stream.write_all(PREFACE).and_then(|()| stream.write_all(&EMPTY_SETTINGS)).expect("a packet");
     let began = Instant::now();
     let mut pinged_after = None;
