@@ -236,7 +236,7 @@ impl Reader<'_> {
     fn varint(&mut self) -> Option<u64> {
         let start = self.at;
         let number = varint::read_at(self.record, &mut self.at)?;
-                // A trailing zero byte means that the encoding is not the shortest.
+        // A trailing zero byte means that the encoding is not the shortest.
         (self.at == start + 1 || self.record[self.at - 1] != 0).then_some(number)
     }
 }

@@ -390,7 +390,7 @@ mod tests {
         let children = |dir| std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
         let mut text = String::new();
         for speaker in children(crates).flat_map(children) {
-            // The table itself is in this crate.
+            // Skip this crate, which contains the table itself.
             if !speaker.ends_with("log") {
                 read_sources(&speaker.join("src"), &mut text);
             }

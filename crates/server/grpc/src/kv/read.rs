@@ -66,7 +66,7 @@ impl Read {
         services: &Arc<Services>,
         confirmed: Result<(), Error>,
     ) -> Progress {
-        // A lagging member may have learned the token only while the read was being confirmed.
+        // A lagging member may have learned the token only while waiting for the read index.
         self.stats.audit.identify(services, &self.caller);
         let member = &services.member;
         let (mut bound, mut chosen) = (INLINE, None);
@@ -87,7 +87,7 @@ impl Read {
                     })?;
                     Ok(response.map(Response::ResponseRange))
                 }
-                // All its reads share one bound.
+                // All reads of the transaction share one inline budget.
                 ReadRequest::Txn(txn) => {
                     let read = view.txn_within(txn, &mut bound)?;
                     Ok(read.map(|(response, ranges)| {
@@ -107,7 +107,8 @@ impl Read {
                     return Progress::Done(self.end(services, answer));
                 }
                 let services = Arc::clone(services);
-                // A choice is only kept together with its room, which bounds how many there are.
+                // Keep the selected keys only if their response budget is available now, which
+                // bounds the number of selections in memory. Otherwise select them again later.
                 let entered = chosen.and_then(|chosen| {
                     services.room.try_enter(chosen.bytes()).map(|permit| (chosen, permit))
                 });
@@ -122,7 +123,8 @@ impl Read {
         }
     }
 
-    /// Reads the pairs of a range for which there is room.
+    /// Reads the values of a range's selected keys on a worker thread. `permit` covers the
+    /// response.
     async fn read_selected(
         self,
         services: Arc<Services>,
@@ -130,7 +132,7 @@ impl Read {
         permit: OwnedSemaphorePermit,
     ) -> Answered {
         let member = Arc::clone(&services.member);
-        // The room goes with the work, which goes on if the client does not wait for it.
+        // The closure owns the permit, because it keeps running if the RPC is canceled.
         let work = move || (read_chosen(&member, &chosen), chosen.response().clone(), permit);
         let read = services.room.off_thread(work).await.and_then(|(pairs, response, permit)| {
             let pairs = pairs?;
@@ -141,10 +143,11 @@ impl Read {
         self.end(&services, read.map_err(Status::from))
     }
 
-    /// Makes a large answer when there is room for it.
+    /// Repeats a read that exceeded the inline budget on a worker thread, once response budget is
+    /// available.
     async fn read_large(self, services: Arc<Services>) -> Answered {
         let (member, view) = (Arc::clone(&services.member), services.member.view());
-        // Rights may have been taken away since the first look.
+        // This view is newer, so permissions may have been revoked since the first attempt.
         if let Err(error) = self.request.authorize(&services, &self.caller, &view) {
             return self.end(&services, Err(error.into()));
         }
@@ -165,7 +168,7 @@ impl Read {
         self.end(&services, read.map_err(Status::from))
     }
 
-    /// Measures the read, and logs it if it was slow.
+    /// Records the read's metrics, logs it if it was slow, and fills in the response header.
     fn end(self, services: &Services, read: Answered) -> Answered {
         let Self { stats, request, .. } = self;
         let took = stats.took();
@@ -198,7 +201,7 @@ fn count_txn(member: &Member, ranges: u64) {
     metrics.txns.add(u64::from(ranges > 1));
 }
 
-/// Measures a read that was answered, or failed. Returns what to log if it was slow.
+/// Records a read's latency, whether or not it succeeded. Returns the timing to log if it was slow.
 fn note_read(
     services: &Services,
     histograms: &[Histogram; 2],

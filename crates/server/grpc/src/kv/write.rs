@@ -29,9 +29,10 @@ pub(super) struct CompletedWrite {
 }
 
 impl Write {
-    /// Takes the outcome of the entry. `is_awaited` is false if the client has gone.
+    /// Records the proposal's outcome and releases the write's quota charge. `is_awaited` is false
+    /// if the client has canceled the RPC.
     ///
-    /// This must not wait for the client, which may never read its response.
+    /// Call this as soon as the outcome is known: the client may never read its response.
     pub(super) fn complete(
         mut self,
         services: &Services,
@@ -63,7 +64,7 @@ impl Write {
 }
 
 impl CompletedWrite {
-    /// Answers the call with what its entry did.
+    /// Builds the response from the result of the applied entry.
     pub(super) fn respond(self, services: &Arc<Services>) -> Progress {
         let Self { write, reply } = self;
         let pending = match reply {
@@ -82,7 +83,7 @@ impl CompletedWrite {
                     let read = services.room.read(LargeReply(pending)).await;
                     let response = match read {
                         Ok((reply, held)) => response_of(reply).map(|it| Answer::large(it, held)),
-                        // That would say that nothing was done. But the entry took effect.
+                        // The write was applied, but `TooManyRequests` would imply that it was not.
                         Err(Unanswered::Failed(Error::TooManyRequests)) => {
                             Err(Error::Timeout.into())
                         }

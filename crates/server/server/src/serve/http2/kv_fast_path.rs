@@ -140,8 +140,8 @@ impl KeysCall {
     fn go_on(self, next: Next) {
         match next {
             Next::Submit(submission) => {
-        // The connection's lock must not be held here: if the node rejects the request, the
-        // callback runs synchronously and takes that lock.
+                // The connection's lock must not be held here: if the node rejects the request, the
+                // callback runs synchronously and takes that lock.
                 let shared = Arc::clone(&self.place.shared);
                 submission.submit(&shared.router.member, self);
             }
