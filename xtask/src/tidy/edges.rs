@@ -28,6 +28,7 @@ const NETWORKED: &[&str] = &[
     "console",
     "critical-task",
     "ctl",
+    "frontend",
     "grpc",
     "multicall",
     "peer",

@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::future::Future;
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,12 +34,23 @@ pub struct Listener {
 
 /// Serves the peers that connect to `listener` until `shutdown` resolves, then closes their
 /// connections.
-pub async fn serve(
+pub fn serve(
     listener: Listener,
     transport: Arc<Transport>,
-    shutdown: impl Future<Output = ()>,
-) {
-    let mut shutdown = pin!(shutdown);
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> BoxedTask {
+    serve_boxed(listener, transport, Box::pin(shutdown))
+}
+
+/// A future that is compiled, and optimized, in this crate instead of the caller's.
+type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+#[inline(never)]
+fn serve_boxed(listener: Listener, transport: Arc<Transport>, shutdown: BoxedTask) -> BoxedTask {
+    Box::pin(accept(listener, transport, shutdown))
+}
+
+async fn accept(listener: Listener, transport: Arc<Transport>, mut shutdown: BoxedTask) {
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {

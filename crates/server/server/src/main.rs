@@ -1,8 +1,5 @@
 //! The standalone `etcd` binary.
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> std::process::ExitCode {
     quoin_server::main()
 }

@@ -10,9 +10,6 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 type Main = fn() -> ExitCode;
 
 const PROGRAMS: [(&str, Main); 3] =

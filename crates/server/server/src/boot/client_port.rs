@@ -14,11 +14,12 @@ use quoin_log as log;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::error::BootError;
 use super::listeners::client_urls;
-use super::{BootError, Running};
-use crate::clock::request_timeout;
-use crate::serve::{Network, Router};
-use crate::tls::Listener;
+use super::running::Running;
+use quoin_frontend::clock::request_timeout;
+use quoin_frontend::serve::{Network, Router};
+use quoin_frontend::tls::Listener;
 
 /// How long a starting member waits for a leader before it opens the client port anyway. A normal
 /// restart finds the leader sooner, so clients keep using other endpoints until it is ready.

@@ -11,7 +11,7 @@ use quoin_tls::{BoundSocket, Protocols, Settings};
 
 use super::error::BootError;
 use super::sockets::{self, Unbound, has_descriptors};
-use crate::tls::{self, Listener, PeerTls, Traffic};
+use quoin_frontend::tls::{self, Listener, PeerTls, Traffic};
 
 /// etcd's error message for an HTTPS metrics URL without a certificate.
 const METRICS_WITHOUT_TLS: &str =

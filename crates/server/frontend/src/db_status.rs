@@ -9,12 +9,13 @@ use crate::clock::now_ms;
 
 /// The freshness of `member/snap/db`, as reported in the metrics.
 #[derive(Debug, Default)]
-pub(crate) struct DbStatus {
+pub struct DbStatus {
     /// The applied index stored in the file, or `u64::MAX` if the file is not a copy of the store.
-    pub(crate) index: AtomicU64,
+    pub index: AtomicU64,
     /// When the file was last known to be current, in milliseconds since the epoch.
-    pub(crate) current_at_ms: AtomicU64,
-    pub(crate) is_marker: AtomicBool,
+    pub current_at_ms: AtomicU64,
+    /// Whether the file is a marker database instead of a copy of the store.
+    pub is_marker: AtomicBool,
 }
 
 impl DbStatus {
@@ -26,7 +27,8 @@ impl DbStatus {
         Duration::from_millis(now_ms().saturating_sub(self.current_at_ms.load(Relaxed)))
     }
 
-    pub(crate) fn is_marker(&self) -> bool {
+    /// Returns true if the file is a marker database instead of a copy of the store.
+    pub fn is_marker(&self) -> bool {
         self.is_marker.load(Relaxed)
     }
 }

@@ -26,23 +26,32 @@ mod store;
 
 /// The sources of all metrics.
 #[derive(Clone)]
-pub(crate) struct Exporter {
-    pub(crate) member: Arc<Member>,
-    pub(crate) config: Arc<Config>,
-    pub(crate) quota: Arc<Quota>,
-    pub(crate) limiter: Arc<Limiter>,
-    pub(crate) room: Arc<ResponseBudget>,
-    pub(crate) transport: Arc<Transport>,
-    pub(crate) serving: Arc<Serving>,
+pub struct Exporter {
+    /// The running node, which owns most counters.
+    pub member: Arc<Member>,
+    /// The member's settings.
+    pub config: Arc<Config>,
+    /// The storage quota.
+    pub quota: Arc<Quota>,
+    /// The limits per user and prefix.
+    pub limiter: Arc<Limiter>,
+    /// The memory budget of large responses.
+    pub room: Arc<ResponseBudget>,
+    /// The peer connections.
+    pub transport: Arc<Transport>,
+    /// The state of the client port, which registers itself once it is created.
+    pub serving: Arc<Serving>,
     /// Whether requests are checked against `--host-whitelist`.
-    pub(crate) checks_host: bool,
-    pub(crate) db: Arc<DbStatus>,
-    pub(crate) backup: Option<Arc<quoin_backup::Metrics>>,
+    pub checks_host: bool,
+    /// The freshness of `member/snap/db`.
+    pub db: Arc<DbStatus>,
+    /// The continuous backup's progress, if one is configured.
+    pub backup: Option<Arc<quoin_backup::Metrics>>,
 }
 
 /// Metric sources owned by the client port. They are registered when its router is built.
 #[derive(Default)]
-pub(crate) struct Serving {
+pub struct Serving {
     watch: OnceLock<Arc<Shard>>,
     unfinished: OnceLock<Arc<Unfinished>>,
 }

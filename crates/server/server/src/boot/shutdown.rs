@@ -8,9 +8,9 @@ use quoin_node::raft::NodeId;
 use quoin_runtime::{Input, Queued};
 use tokio::sync::watch;
 
-use super::Running;
-use crate::http::Listening;
-use crate::serve::Network;
+use super::running::Running;
+use quoin_frontend::http::Listening;
+use quoin_frontend::serve::Network;
 
 /// How often a stopping leader checks whether a new leader has been elected.
 const TRANSFER_POLL: Duration = Duration::from_millis(10);

@@ -16,17 +16,18 @@ use super::{describe, versions};
 const SELF_SIGNED: &str = "fixtures/peer";
 
 /// The dialer for outgoing peer connections and the TLS acceptor for incoming ones.
-pub(crate) struct PeerTls {
-    pub(crate) dialer: Dialer,
+pub struct PeerTls {
+    /// Connects to other members.
+    pub dialer: Dialer,
     /// `None` if no peer URL uses TLS.
-    pub(crate) acceptor: Option<Arc<Acceptor>>,
+    pub acceptor: Option<Arc<Acceptor>>,
 }
 
 /// Loads the configured peer certificates and builds the dialer and acceptor.
 ///
 /// # Errors
 /// Returns etcd's error message if the settings are invalid.
-pub(crate) fn peers(config: &Config) -> Result<PeerTls, String> {
+pub fn peers(config: &Config) -> Result<PeerTls, String> {
     let cipher_suites = CipherSuites::parse(&config.cipher_suites)?;
     let (pair, is_self_signed) = pair(config)?;
     let has_pair = !(pair.cert_file.is_empty() && pair.key_file.is_empty());

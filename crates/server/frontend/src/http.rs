@@ -13,7 +13,7 @@ mod responses;
 mod v2_guards;
 mod vars;
 
-pub(crate) use listen::Listening;
+pub use listen::Listening;
 
 use std::io::Write as _;
 use std::sync::Arc;

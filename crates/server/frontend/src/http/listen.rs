@@ -28,7 +28,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The handle of the thread that serves the metrics listeners.
 #[derive(Debug)]
-pub(crate) struct Listening {
+pub struct Listening {
     thread: JoinHandle<()>,
     stop: watch::Sender<bool>,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Listening {
 impl Listening {
     /// Starts serving the listeners, each paired with its configured URL. Returns `None` if there
     /// are none.
-    pub(crate) fn start(
+    pub fn start(
         listeners: Vec<(String, Listener)>,
         exporter: &Exporter,
     ) -> io::Result<Option<Self>> {
@@ -52,7 +52,7 @@ impl Listening {
     }
 
     /// Closes all connections and joins the thread.
-    pub(crate) fn stop(self) {
+    pub fn stop(self) {
         self.stop.send_replace(true);
         if self.thread.join().is_err() {
             log::warn!("the metrics thread panicked");

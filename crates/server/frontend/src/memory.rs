@@ -1,4 +1,4 @@
-//! Makes the allocator return unused memory to the operating system.
+//! Installs the global allocator, and makes it return unused memory to the operating system.
 //!
 //! The allocator purges memory one second after it is freed, but only checks when a thread frees a
 //! whole page. A member that goes idle after heavy load frees no pages, so it would keep its peak
@@ -7,13 +7,17 @@
 use std::hint::black_box;
 use std::time::Duration;
 
+// Declared in an optimized crate, because every allocation calls the functions generated here.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The interval between purge triggers, equal to the allocator's purge delay.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An allocation of this size gets its own page, which is freed along with it.
 const PAGE_BYTES: usize = 4 << 20;
 
 /// Periodically allocates and frees a page to trigger the allocator's purge. Never returns.
-pub(crate) async fn give_back() {
+pub async fn give_back() {
     let mut reminders = tokio::time::interval(INTERVAL);
     loop {
         reminders.tick().await;

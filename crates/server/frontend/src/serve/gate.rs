@@ -14,13 +14,13 @@ const STATUS_PATHS: [&str; 4] = ["/health", "/metrics", "/v3/maintenance/status"
 
 /// A one-shot latch that opens when the member is ready.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub struct Gate {
     is_open: AtomicBool,
     opened: Notify,
 }
 
 impl Gate {
-    pub(crate) fn open(&self) {
+    pub fn open(&self) {
         self.is_open.store(true, Ordering::Release);
         self.opened.notify_waiters();
     }

@@ -33,7 +33,7 @@ use quoin_tls::{Acceptor, DetachedSocket, Stream};
 use tokio::sync::{mpsc, watch};
 
 use places::{Place, Places};
-pub(crate) use router::Router;
+pub use router::Router;
 
 use crate::exporter::Exporter;
 use crate::tls::{Listener, Traffic};
@@ -46,7 +46,7 @@ const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The threads that serve the client port.
 #[derive(Debug)]
-pub(crate) struct Network {
+pub struct Network {
     threads: Vec<thread::JoinHandle<()>>,
     stop: watch::Sender<bool>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Network {
 impl Network {
     /// Starts `threads` network threads and an accept thread, which serve `router` on the listeners
     /// until `stop` is set to true.
-    pub(crate) fn start(
+    pub fn start(
         listeners: Vec<Listener>,
         router: &Router,
         threads: usize,
@@ -76,7 +76,7 @@ impl Network {
     }
 
     /// Stops accepting, drains the requests in flight, and waits for the threads.
-    pub(crate) fn stop(self) {
+    pub fn stop(self) {
         self.stop.send_replace(true);
         for handle in self.threads {
             // A panic on one of these threads aborts the process, so the join cannot fail.

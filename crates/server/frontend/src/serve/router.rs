@@ -40,7 +40,7 @@ const PING_TIME_MIN_DEFAULT: Duration = Duration::from_secs(5 * 60);
 
 /// The handlers, limits and settings used to serve a client connection.
 #[derive(Clone)]
-pub(crate) struct Router {
+pub struct Router {
     pub(super) services: Arc<Services>,
     pub(super) exporter: Arc<Exporter>,
     pub(super) v2: Arc<V2>,
@@ -60,7 +60,8 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    pub(crate) fn new(
+    /// Creates a router whose readiness gate is closed.
+    pub fn new(
         services: Services,
         exporter: Exporter,
         v2: Arc<V2>,
@@ -91,7 +92,8 @@ impl Router {
         }
     }
 
-    pub(crate) fn gate(&self) -> &Gate {
+    /// Returns the gate that holds requests until the member is ready.
+    pub fn gate(&self) -> &Gate {
         &self.gate
     }
 

@@ -15,33 +15,38 @@ use quoin_tls::{
     self_signed,
 };
 
-pub(crate) use peers::{PeerTls, peers};
+pub use peers::{PeerTls, peers};
 
 /// The directory of the `--auto-tls` certificate, relative to the data directory, as in etcd.
 const SELF_SIGNED: &str = "fixtures/client";
 
 /// A bound socket that accepts client connections.
 #[derive(Debug)]
-pub(crate) struct Listener {
-    pub(crate) socket: BoundSocket,
+pub struct Listener {
+    /// The socket, bound but not yet accepting.
+    pub socket: BoundSocket,
     /// The TLS acceptor, if this listener serves TLS.
-    pub(crate) tls: Option<Arc<Acceptor>>,
+    pub tls: Option<Arc<Acceptor>>,
     /// Whether a TLS listener also accepts plaintext connections.
-    pub(crate) takes_plain: bool,
-    pub(crate) traffic: Traffic,
+    pub takes_plain: bool,
+    /// The kinds of requests to serve.
+    pub traffic: Traffic,
 }
 
 /// The kinds of requests that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Traffic {
+pub enum Traffic {
+    /// Both gRPC and plain HTTP.
     All,
+    /// Only gRPC.
     Grpc,
+    /// Only plain HTTP.
     Http,
 }
 
 impl Traffic {
     /// Returns the name used in etcd's log lines.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::All => "grpc+http",
             Self::Grpc => "grpc",
@@ -54,7 +59,7 @@ impl Traffic {
 ///
 /// # Errors
 /// Returns etcd's error message if the settings are invalid.
-pub(crate) fn settings(config: &Config) -> Result<Option<Settings>, String> {
+pub fn settings(config: &Config) -> Result<Option<Settings>, String> {
     let cipher_suites = CipherSuites::parse(&config.cipher_suites)?;
     let pair = pair(config)?;
     let has_pair = !(pair.cert_file.is_empty() && pair.key_file.is_empty());
@@ -90,7 +95,7 @@ pub(crate) fn settings(config: &Config) -> Result<Option<Settings>, String> {
 ///
 /// # Errors
 /// Returns etcd's error message if a certificate or key file cannot be loaded.
-pub(crate) fn acceptor(
+pub fn acceptor(
     settings: Option<&Settings>,
     urls: &[Url],
     protocols: Protocols,
@@ -162,7 +167,7 @@ fn describe(settings: &Settings, client: &Pair) -> String {
 }
 
 /// Performs the TLS handshake if `tls` is set. Logs the error and returns `None` if it fails.
-pub(crate) async fn open(socket: Socket, tls: Option<&Acceptor>) -> Option<Stream> {
+pub async fn open(socket: Socket, tls: Option<&Acceptor>) -> Option<Stream> {
     let Some(tls) = tls else { return Some(Stream::Plain(socket)) };
     let rejected = match tls.accept(socket).await {
         Ok(stream) => return Some(stream),

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quoin_config::Config;
 
 /// Returns milliseconds since the epoch.
-pub(crate) fn now_ms() -> u64 {
+pub fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
@@ -13,15 +13,18 @@ pub(crate) fn now_ms() -> u64 {
 /// The part of the request timeout that does not depend on elections, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) fn ticks_of(config: &Config, time: Duration) -> u64 {
+/// Converts a duration to heartbeat intervals, rounding down to at least one.
+pub fn ticks_of(config: &Config, time: Duration) -> u64 {
     let ticks = time.as_millis() / config.heartbeat().as_millis().max(1);
     u64::try_from(ticks).unwrap_or(u64::MAX).max(1)
 }
 
-pub(crate) fn request_timeout_ticks(config: &Config) -> u64 {
+/// Returns the request timeout in heartbeat intervals: five seconds plus two election timeouts.
+pub fn request_timeout_ticks(config: &Config) -> u64 {
     ticks_of(config, REQUEST_TIMEOUT) + 2 * config.election_ticks() as u64
 }
 
-pub(crate) fn request_timeout(config: &Config) -> Duration {
+/// Returns how long a request may wait for consensus.
+pub fn request_timeout(config: &Config) -> Duration {
     config.heartbeat() * u32::try_from(request_timeout_ticks(config)).unwrap_or(u32::MAX)
 }

@@ -1,0 +1,163 @@
+//! Bootstraps a new member or recovers an existing one from its data directory.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quoin_config::{Config, Feature};
+use quoin_gocompat::size;
+use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
+use quoin_log::{self as log};
+use quoin_node::etcd_db::EtcdDb;
+use quoin_node::recover::{Others, Recovered, recover_with};
+use quoin_node::{DataDir, Options, wal};
+use quoin_runtime::Waiters;
+use quoin_vfs::FileSystem;
+use tokio::runtime::Runtime;
+
+use super::error::BootError;
+use super::listeners::PeerListeners;
+use super::{bootstrap, data_dir, rebuild};
+use quoin_frontend::clock::{now_ms, request_timeout_ticks, ticks_of};
+
+/// The largest `--max-request-bytes` that etcd recommends.
+const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;
+
+/// How long to wait for a read index confirmation before retrying, as in etcd.
+const READ_RETRY: Duration = Duration::from_millis(500);
+
+/// The minimum interval between checkpoints of a lease's remaining TTL. Checkpoints keep a leader
+/// change from resetting the lease to its full TTL.
+const LEASE_CHECKPOINT: Duration = Duration::from_secs(10);
+
+pub(super) fn recover_member(
+    config: &Config,
+    initialized: bool,
+    fs: &Arc<dyn FileSystem>,
+    dir: &DataDir,
+    peer_listeners: &PeerListeners,
+    runtime: &Runtime,
+) -> Result<(Recovered<Waiters>, EtcdDb), BootError> {
+    if initialized {
+        log::info!("server has already been initialized",
+            "data-dir" => &config.data_dir, "dir-type" => "member");
+    }
+    log::write(&config.starting_record(initialized));
+    warn_of_settings(config);
+    let prepared = data_dir::prepare(Path::new(&config.data_dir)).map_err(BootError::Bootstrap);
+    let bootstrap = prepared
+        .and_then(|()| bootstrap::bootstrap(config, initialized, peer_listeners, runtime))
+        .map_err(|error| not_begun(config, error))?;
+    let ticks = u32::try_from(config.election_ticks()).unwrap_or(u32::MAX);
+    let options = Options {
+        id: bootstrap.metadata.node,
+        election_ticks: ticks,
+        heartbeat_ticks: 1,
+        lease_checkpoint_ticks: ticks_of(config, LEASE_CHECKPOINT),
+        // Lease checkpoints are on by default, unlike in etcd. An explicit feature gate overrides
+        // that.
+        lease_checkpoints: config.feature_gates.named(Feature::LeaseCheckpoint).unwrap_or(true),
+        tick_ms: u64::try_from(config.heartbeat().as_millis()).unwrap_or(u64::MAX),
+        request_timeout_ticks: request_timeout_ticks(config),
+        read_retry_ticks: ticks_of(config, READ_RETRY),
+        snapshot_count: config.snapshot_count,
+        memory_budget: config.memory_budget_bytes,
+        catchup_entries: config.snapshot_catchup_entries,
+        pre_vote: config.pre_vote,
+        seed: now_ms(),
+        start_ms: now_ms(),
+    };
+    let others = if config.force_new_cluster { Others::Removed } else { Others::Kept };
+    let wal_options = wal::Options::default();
+    let mut db = EtcdDb::lock(fs, dir)?;
+    let recover = || recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
+    let is_forced = rebuild::is_forced(config, fs.as_ref(), dir);
+    let recovered = match recover() {
+        Err(error) if error.is_damage() && is_forced => {
+            return Err(rebuild::unrepaired(config, error));
+        }
+        Err(error) if error.is_damage() => {
+            rebuild::prepare(config, error, fs.as_ref(), dir, peer_listeners, runtime)?;
+            recover()?
+        }
+        other => other?,
+    };
+    // A full disk must not prevent startup. The next refresh retries the update.
+    if let Err(error) = db.recovered() {
+        log::warn!("failed to update member/snap", "error" => error.to_string());
+    }
+    log_recovery(&recovered);
+    rebuild::log_kept(fs.as_ref(), dir);
+    log_member(&recovered, initialized);
+    Ok((recovered, db))
+}
+
+/// Logs the imports, repairs and cleanups that recovery performed.
+fn log_recovery(recovered: &Recovered<Waiters>) {
+    if let Some(imported) = &recovered.imported {
+        log::info!("imported the existing etcd database",
+            "path" => imported.database.display().to_string(),
+            "index" => imported.index, "revision" => imported.revision);
+    }
+    if let Some(repair) = &recovered.repaired {
+        log::warn!("cut off the unsynced end of the log",
+            "file" => repair.file.display().to_string(), "offset" => repair.offset,
+            "dropped-bytes" => repair.dropped_bytes);
+    }
+    if let Some(id) = recovered.received.adopted {
+        log::info!("Recovering from snapshot backend",
+            "snapshot-index" => id.index, "snapshot-term" => id.term);
+        log::info!("finished installing a snapshot after an interrupted run",
+            "snapshot-index" => id.index, "snapshot-term" => id.term);
+    }
+    for id in &recovered.received.discarded {
+        log::info!("removed a received snapshot that the WAL does not reference",
+            "snapshot-index" => id.index, "snapshot-term" => id.term);
+    }
+}
+
+/// Logs a bootstrap failure and returns the error to report.
+fn not_begun(config: &Config, error: BootError) -> BootError {
+    log::error!("bootstrap failed", "error" => error.to_string());
+    if !matches!(error, BootError::Discovery(_)) {
+        return error;
+    }
+    let endpoints: Vec<String> = config.discovery_endpoints.iter().cloned().collect();
+    log::warn!("failed to bootstrap; discovery token was already used",
+        "discovery-token" => &config.discovery_token, "discovery-endpoints" => endpoints,
+        "error" => error.to_string());
+    log::warn!("do not reuse discovery token; generate a new one to bootstrap a cluster");
+    BootError::Logged
+}
+
+/// Warns about settings outside the recommended range, with etcd's messages.
+fn warn_of_settings(config: &Config) {
+    if config.max_request_bytes > RECOMMENDED_REQUEST_BYTES {
+        log::warn!("exceeded recommended request limit",
+            "max-request-bytes" => config.max_request_bytes,
+            "max-request-size" => size(config.max_request_bytes as u64),
+            "recommended-request-bytes" => RECOMMENDED_REQUEST_BYTES,
+            "recommended-request-size" => size(RECOMMENDED_REQUEST_BYTES as u64));
+    }
+    let interval = config.watch_progress_notify_interval.std();
+    if !interval.is_zero() && interval < PROGRESS_PERIOD_MIN {
+        log::warn!("adjusting watch progress notify interval to minimum period",
+            "min-watch-progress-notify-interval" => PROGRESS_PERIOD_MIN);
+    }
+}
+
+/// Logs the member and cluster IDs at startup, with etcd's messages.
+fn log_member(recovered: &Recovered<Waiters>, initialized: bool) {
+    let member = format!("{:x}", recovered.metadata.node.0);
+    let cluster = format!("{:x}", recovered.metadata.cluster);
+    let commit = recovered.node.raft().commit().0;
+    if let Some(before) = recovered.forced_from {
+        log::info!("forcing restart member", "cluster-id" => cluster, "local-member-id" => member,
+            "wal-commit-index" => before.0, "commit-index" => commit);
+    } else if initialized {
+        log::info!("restarting local member", "cluster-id" => cluster,
+            "local-member-id" => member, "commit-index" => commit);
+    } else {
+        log::info!("starting local member", "local-member-id" => member, "cluster-id" => cluster);
+    }
+}

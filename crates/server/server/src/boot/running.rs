@@ -1,0 +1,176 @@
+//! Starts the consensus and log threads and the peer transport of a recovered member.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, SyncSender};
+use std::time::Duration;
+
+use quoin_auth::Authenticator;
+use quoin_backup::Shipper;
+use quoin_cluster::{MemberChanges, Peers, SendRate, join};
+use quoin_config::{Config, Url, version};
+use quoin_log::{self as log, record};
+use quoin_metrics::Metrics;
+use quoin_node::RequestIds;
+use quoin_node::etcd_db::EtcdDb;
+use quoin_node::recover::{Rebuild, Recovered};
+use quoin_peer::{self as peer, Dialer, Transport};
+use quoin_runtime::{INPUTS_MAX, Limits, Member, Parts, PeerNetwork, Queued, Threads, Waiters};
+use tokio::runtime::Handle;
+
+use super::error::BootError;
+use super::etcd_db::DbKeeper;
+use super::rebuild;
+use quoin_api_v2::Watchers;
+use quoin_frontend::clock::{now_ms, request_timeout};
+
+/// The `--metrics` value that enables handler latency histograms. As in etcd, any other value
+/// disables them.
+const EXTENSIVE: &str = "extensive";
+
+/// A member whose consensus and log threads are running.
+pub(super) struct Running {
+    pub(super) config: Arc<Config>,
+    pub(super) auth: Arc<Authenticator>,
+    pub(super) member: Arc<Member>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) transport: Arc<Transport>,
+    pub(super) changes: MemberChanges,
+    pub(super) watchers: Arc<Watchers>,
+    pub(super) threads: Threads,
+    pub(super) inputs: SyncSender<Queued>,
+    pub(super) backup: Option<Shipper>,
+    pub(super) db: DbKeeper,
+    /// The commit index recovered from the WAL.
+    pub(super) recovered_commit: u64,
+    pub(super) can_rebuild: bool,
+}
+
+impl Running {
+    pub(super) fn start(
+        config: &Arc<Config>,
+        auth: Arc<Authenticator>,
+        recovered: Recovered<Waiters>,
+        db: EtcdDb,
+        dialer: &Dialer,
+        runtime: &Handle,
+    ) -> Result<Self, BootError> {
+        let (inputs, receiver) = mpsc::sync_channel(INPUTS_MAX);
+        let member = Arc::new(new_member(config, &recovered, inputs.clone()));
+        let Recovered { node, wal, rebuild, .. } = recovered;
+        let recovered_commit = node.raft().commit().0;
+        let can_rebuild = rebuild::is_possible(db.dir());
+        let (fs, dir, view) = (Arc::clone(db.fs()), db.dir().clone(), node.store().view());
+        let peers = Peers::new(
+            Arc::clone(&member),
+            Arc::clone(&fs),
+            dir.clone(),
+            contacts(config, rebuild),
+            dialer.clone(),
+            SendRate::new(config.snapshot_send_rate_bytes),
+            runtime.clone(),
+        );
+        let peers = Arc::new(peers);
+        let transport = transport(config, &member, &peers, dialer, runtime)?;
+        let changes = MemberChanges::new(
+            Arc::clone(&member),
+            Arc::clone(&transport),
+            config,
+            request_timeout(config),
+        );
+        peers.connect(Arc::clone(&transport), changes.clone());
+        log_start(&member);
+        let watchers = Arc::new(Watchers::new(node.store().v2()));
+        let inbox = Arc::clone(&watchers);
+        let changed = Arc::clone(&auth);
+        let parts = Parts {
+            v2_changes: Box::new(move |changes| inbox.push(changes)),
+            auth_changes: Box::new(move |change| changed.changed(change)),
+            member: Arc::clone(&member),
+            network: Arc::clone(&peers) as Arc<dyn PeerNetwork>,
+            inputs: inputs.clone(),
+            fs,
+            data_dir: dir,
+            scrub_period: Some(config.scrub_interval.std()).filter(|period| !period.is_zero()),
+            hashes: Arc::clone(&member.hashes),
+            tick: config.heartbeat(),
+            slow_apply: config.warning_apply_duration.std(),
+            keeps_log: config.max_wals == 0,
+        };
+        let threads = quoin_runtime::start(node, wal, receiver, parts)?;
+        Ok(Self {
+            db: DbKeeper::start(db, config.snap_db_max_age.std(), view, Arc::clone(&member))?,
+            config: Arc::clone(config),
+            auth,
+            member,
+            peers,
+            transport,
+            changes,
+            watchers,
+            threads,
+            inputs,
+            backup: None,
+            recovered_commit,
+            can_rebuild,
+        })
+    }
+}
+
+fn new_member(
+    config: &Config,
+    recovered: &Recovered<Waiters>,
+    inputs: SyncSender<Queued>,
+) -> Member {
+    let Recovered { node, metadata, .. } = recovered;
+    let limits = Limits {
+        request_bytes: config.max_request_bytes,
+        txn_ops: config.max_txn_ops,
+        min_lease_ttl_s: node.options().min_lease_ttl_s(),
+    };
+    let ids = RequestIds::new(metadata.node, now_ms());
+    let metrics = Arc::new(Metrics::new(config.metrics == EXTENSIVE));
+    let view = node.store().view();
+    Member::new(metadata.node.0, metadata.cluster, limits, metrics, ids, inputs, view)
+}
+
+/// Returns the peer URLs of other members. The list saved by a rebuild takes precedence, because it
+/// may be newer than the flags.
+fn contacts(config: &Config, rebuild: Option<Rebuild>) -> Vec<String> {
+    let noted = rebuild.map(|rebuild| rebuild.contacts).filter(|contacts| !contacts.is_empty());
+    noted.unwrap_or_else(|| join::contacts(config))
+}
+
+fn transport(
+    config: &Config,
+    member: &Member,
+    peers: &Arc<Peers>,
+    dialer: &Dialer,
+    runtime: &Handle,
+) -> Result<Arc<Transport>, BootError> {
+    let mut options = peer::Options::new(member.id, member.cluster_id, version::ETCD_VERSION);
+    let urls = config.initial_advertise_peer_urls.iter();
+    options.local_peer_urls = urls.map(Url::to_string).collect();
+    options.dialer = dialer.clone();
+    options.verifies_sender = config.peer_verify_sender;
+    options.election_timeout = Duration::from_millis(config.election_timeout as u64);
+    // The transport spawns its tasks on the runtime that is current when it is created.
+    let _guard = runtime.enter();
+    let transport = Transport::new(options, Arc::clone(peers) as Arc<dyn peer::Inbound>);
+    transport.map_err(|error| BootError::Bootstrap(error.to_string()))
+}
+
+/// Logs etcd's "starting etcd server" line with the server and cluster versions.
+fn log_start(member: &Member) {
+    let mut started = record!(
+        Info, "starting etcd server",
+        "local-member-id" => format!("{:x}", member.id),
+        "local-server-version" => version::ETCD_VERSION,
+    );
+    let version = match member.view().membership().version() {
+        Some(version) => {
+            started = started.with("cluster-id", format!("{:x}", member.cluster_id));
+            format!("{}.{}", version.major, version.minor)
+        }
+        None => "to_be_decided".to_owned(),
+    };
+    log::write(&started.with("cluster-version", version));
+}

@@ -1,0 +1,160 @@
+//! Serves peers and clients until a signal arrives or the member is removed.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+
+use quoin_backup::Shipper;
+use quoin_cli::process::Signal;
+use quoin_cluster::{Leases, PeerVersions};
+use quoin_config::Config;
+use quoin_critical_task as vital;
+use quoin_grpc::Services;
+use quoin_grpc::limits::Limiter;
+use quoin_grpc::quota::Quota;
+use quoin_grpc::watch::Shard;
+use quoin_log::{self as log};
+use quoin_peer::{self as peer};
+use quoin_telemetry::trace::Tracing;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::client_port::ClientPort;
+use super::election;
+use super::error::BootError;
+use super::listeners::{Listeners, PeerListeners};
+use super::running::Running;
+use crate::notify::ServiceManager;
+use quoin_api_v2::V2;
+use quoin_frontend::clock::request_timeout;
+use quoin_frontend::exporter::Exporter;
+use quoin_frontend::http::Listening;
+use quoin_frontend::serve::Router;
+
+impl Running {
+    /// Serves until a shutdown signal arrives or this member is removed, then shuts down.
+    pub(super) async fn serve(self, listeners: Listeners) -> Result<Option<i32>, BootError> {
+        let (stop_peers, peers_stopped) = watch::channel(false);
+        self.serve_peers(listeners.peer, &peers_stopped)?;
+        let first_election = election::hasten(
+            Arc::clone(&self.member),
+            Arc::clone(&self.transport),
+            Arc::clone(&self.config),
+        );
+        tokio::spawn(first_election);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let _intercepted = [Signal::Terminate, Signal::Interrupt].map(Signal::intercept);
+        let peer_versions =
+            Arc::new(PeerVersions::new(Arc::clone(&self.member), self.transport.dialer().clone()));
+        let quota = Arc::new(Quota::new(self.config.quota_bytes()));
+        quota.announce();
+        let mut tasks = self.start_tasks(&peer_versions, &quota)?;
+        let (stop, stopped) = watch::channel(false);
+        let services = self.services(quota, stopped);
+        tasks.push(vital::spawn(Arc::clone(&services.limiter).run()));
+        let exporter = self.exporter(&services);
+        let metrics = Listening::start(listeners.metrics, &exporter)?;
+        let v2 = Arc::new(V2::new(
+            Arc::clone(&peer_versions),
+            Arc::clone(&self.config),
+            Arc::clone(&self.watchers),
+            Arc::clone(&self.transport),
+            self.changes.clone(),
+            Arc::clone(&services.room),
+        ));
+        let manager = ServiceManager::of_environment();
+        // The watchdog task is not aborted with the others, because shutdown can be slow too.
+        tokio::spawn(manager.clone().give_signs_of_life(Arc::clone(&self.member)));
+        let tracing = tracing(&self.config)?;
+        let router = Router::new(services.clone(), exporter, v2, &self.config, tracing.clone());
+        let mut port = ClientPort::new(listeners.client, router, stop);
+        let stopped_by = {
+            let mut ready = pin!(self.become_ready(&mut port, &peer_versions, &services));
+            let mut is_ready = false;
+            loop {
+                tokio::select! {
+                    started = &mut ready, if !is_ready => {
+                        started?;
+                        is_ready = true;
+                        manager.ready();
+                    }
+                    _ = terminate.recv() => break Some((SignalKind::terminate(), "terminated")),
+                    _ = interrupt.recv() => break Some((SignalKind::interrupt(), "interrupt")),
+                    () = self.peers.removed.notified() => break None,
+                }
+            }
+        };
+        if let Some((_, name)) = stopped_by {
+            log::info!("received signal; shutting down", "signal" => name);
+        }
+        manager.stopping();
+        tasks.iter().for_each(JoinHandle::abort);
+        self.stop(port.into_network(), metrics, &stop_peers).await;
+        if let Some(tracing) = tracing {
+            // Block on another thread, because the collector connection runs on this event loop.
+            tokio::task::spawn_blocking(move || tracing.shut_down()).await.ok();
+        }
+        Ok(stopped_by.map(|(kind, _)| kind.as_raw_value()))
+    }
+
+    /// Spawns the tasks that serve peer connections until `stopped` becomes true.
+    fn serve_peers(
+        &self,
+        listeners: PeerListeners,
+        stopped: &watch::Receiver<bool>,
+    ) -> io::Result<()> {
+        for (listener, (socket, _)) in listeners.open()?.into_iter().zip(&listeners.sockets) {
+            log::info!("serving peer traffic", "address" => socket.address());
+            let mut stopped = stopped.clone();
+            let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
+            vital::spawn(peer::serve(listener, Arc::clone(&self.transport), stop));
+        }
+        Ok(())
+    }
+
+    /// Builds the dependencies of the gRPC handlers.
+    fn services(&self, quota: Arc<Quota>, stopped: watch::Receiver<bool>) -> Services {
+        let (member, config) = (Arc::clone(&self.member), Arc::clone(&self.config));
+        let transport = Arc::clone(&self.transport);
+        let leases = Leases::new(Arc::clone(&member), transport, request_timeout(&config));
+        let (auth, changes, room) = (Arc::clone(&self.auth), self.changes.clone(), Arc::default());
+        let watch = Arc::new(Shard::new(&member, &config));
+        let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
+        Services { member, config, auth, leases, changes, watch, quota, limiter, room, stopped }
+    }
+
+    fn exporter(&self, services: &Services) -> Exporter {
+        Exporter {
+            member: Arc::clone(&services.member),
+            config: Arc::clone(&services.config),
+            quota: Arc::clone(&services.quota),
+            limiter: Arc::clone(&services.limiter),
+            room: Arc::clone(&services.room),
+            transport: Arc::clone(&self.transport),
+            serving: Arc::default(),
+            checks_host: true,
+            db: Arc::clone(&self.db.status),
+            backup: self.backup.as_ref().map(Shipper::metrics),
+        }
+    }
+}
+
+/// Starts exporting RPC spans if distributed tracing is enabled.
+fn tracing(config: &Config) -> Result<Option<Arc<Tracing>>, BootError> {
+    if !config.enable_distributed_tracing {
+        return Ok(None);
+    }
+    let settings = quoin_telemetry::trace::Settings {
+        address: config.distributed_tracing_address.clone(),
+        service_name: config.distributed_tracing_service_name.clone(),
+        instance_id: config.distributed_tracing_instance_id.clone(),
+        sampling_per_million: u32::try_from(config.distributed_tracing_sampling_rate).unwrap_or(0),
+    };
+    let tracing = Tracing::begin(&settings).map_err(BootError::Bootstrap)?;
+    log::debug!("distributed tracing enabled", "address" => settings.address,
+        "service-name" => settings.service_name, "service-instance-id" => settings.instance_id,
+        "sampling-rate" => settings.sampling_per_million);
+    Ok(Some(Arc::new(tracing)))
+}

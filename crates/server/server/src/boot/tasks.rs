@@ -1,0 +1,81 @@
+//! The background tasks of a running member. Shutdown aborts them.
+
+use std::sync::Arc;
+
+use quoin_cluster::{Comparison, PeerVersions, downgrade, publish, rebuild as rebuilding, states};
+use quoin_config::Feature;
+use quoin_critical_task as vital;
+use quoin_grpc::quota::{self, Quota};
+use quoin_log::{self as log};
+use quoin_runtime::Member;
+use tokio::task::JoinHandle;
+
+use super::error::BootError;
+use super::running::Running;
+use crate::compactor;
+use quoin_api_v2::{self as v2};
+use quoin_frontend::clock::request_timeout;
+use quoin_frontend::memory;
+
+impl Running {
+    /// Spawns the background tasks, which run until they are aborted.
+    pub(super) fn start_tasks(
+        &self,
+        peer_versions: &Arc<PeerVersions>,
+        quota: &Arc<Quota>,
+    ) -> Result<Vec<JoinHandle<()>>, BootError> {
+        let retention = self.config.auto_compaction().map_err(BootError::Bootstrap)?;
+        let auto_disarm = self.config.auto_disarm;
+        let mut tasks = self.watch_cluster(peer_versions);
+        tasks.extend([
+            vital::spawn(Arc::clone(&self.watchers).run()),
+            vital::spawn(v2::sync::run(Arc::clone(peer_versions))),
+            vital::spawn(compactor::run(Arc::clone(&self.member), retention)),
+            vital::spawn(quota::watch(Arc::clone(&self.member), Arc::clone(quota), auto_disarm)),
+            vital::spawn(memory::give_back()),
+        ]);
+        Ok(tasks)
+    }
+
+    pub(super) fn comparison(&self) -> Comparison {
+        let Member { id, cluster_id, .. } = *self.member;
+        let (dialer, timeout) = (self.transport.dialer().clone(), request_timeout(&self.config));
+        Comparison { id, cluster_id, dialer, timeout }
+    }
+
+    /// Spawns the cluster maintenance tasks: version and downgrade monitoring, learner promotion,
+    /// rebuilds, and the enabled consistency checks.
+    fn watch_cluster(&self, peer_versions: &Arc<PeerVersions>) -> Vec<JoinHandle<()>> {
+        let (member, config, comparison) = (&self.member, &self.config, self.comparison());
+        let period = config.downgrade_check_time.std();
+        let mut tasks = vec![
+            vital::spawn(publish::cluster_version(Arc::clone(peer_versions))),
+            vital::spawn(self.changes.clone().admit_deferred_learners()),
+            vital::spawn(downgrade::watch(Arc::clone(peer_versions), period)),
+            vital::spawn(rebuilding::watch(
+                Arc::clone(&self.peers),
+                comparison.dialer.clone(),
+                self.can_rebuild,
+            )),
+        ];
+        if config.auto_promote {
+            tasks.push(vital::spawn(self.changes.clone().auto_promote()));
+        }
+        let period = config.state_check_interval.std();
+        if !period.is_zero() {
+            let dialer = comparison.dialer.clone();
+            tasks.push(vital::spawn(states::watch(Arc::clone(member), dialer, period)));
+        }
+        let period = config.corrupt_check_time.std();
+        if !period.is_zero() {
+            log::info!("enabled corruption checking",
+                "local-member-id" => format!("{:x}", member.id), "interval" => period);
+            tasks.push(vital::spawn(comparison.clone().watch_data(Arc::clone(member), period)));
+        }
+        if config.feature_gates.enabled(Feature::CompactHashCheck) {
+            let period = config.compact_hash_check_time.std();
+            tasks.push(vital::spawn(comparison.watch_compactions(Arc::clone(member), period)));
+        }
+        tasks
+    }
+}
