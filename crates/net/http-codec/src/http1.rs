@@ -207,8 +207,14 @@ fn fields(lines: Lines<'_>) -> Result<(HeaderMap, Option<&'static str>), Refusal
         let mut value = head.slice_ref(line[colon + 1..].trim_ascii());
         // Obsolete line folding: a line that starts with whitespace continues the previous value.
         let is_more = |(begin, _): &(usize, usize)| matches!(head[*begin], b' ' | b'\t');
-        while let Some((begin, end)) = lines.next_if(is_more) {
-            value = [&value[..], b" ", head[begin..end].trim_ascii()].concat().into();
+        if lines.peek().is_some_and(is_more) {
+            // Append to one buffer: copying the value for each line would take quadratic time.
+            let mut unfolded = value.to_vec();
+            while let Some((begin, end)) = lines.next_if(is_more) {
+                unfolded.push(b' ');
+                unfolded.extend_from_slice(head[begin..end].trim_ascii());
+            }
+            value = unfolded.into();
         }
         let name = HeaderName::from_bytes(&line[..colon]);
         match (name, HeaderValue::from_maybe_shared(value)) {

@@ -6,6 +6,8 @@
 //!
 //! Passwords are hashed with bcrypt on blocking threads, [`HASHES_AT_ONCE`] at a time.
 
+use std::sync::Arc;
+
 use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
@@ -156,8 +158,10 @@ impl V2 {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let _permit = self.hashing.acquire().await.ok()?;
-        tokio::task::spawn_blocking(work).await.ok()
+        let permit = Arc::clone(&self.hashing).acquire_owned().await.ok()?;
+        // The closure owns the permit, because it keeps running if the client disconnects.
+        let hashed = tokio::task::spawn_blocking(move || (work(), permit));
+        hashed.await.ok().map(|(result, _permit)| result)
     }
 
     async fn hash(&self, password: &str) -> Outcome<String> {

@@ -63,9 +63,10 @@ impl V2 {
         drop(view);
         let permit = Arc::clone(&self.listing).acquire_owned().await.map_err(stopped)?;
         let (view, path) = (self.member.view(), path.to_vec());
-        let read = tokio::task::spawn_blocking(move || read_view(&view, &path, recursive));
-        let reading = read.await.map_err(stopped)??;
-        Ok(Reading { permit: Some(permit), ..reading })
+        // The closure owns the permit, because it keeps running if the client disconnects.
+        let read =
+            move || Ok(Reading { permit: Some(permit), ..read_view(&view, &path, recursive)? });
+        tokio::task::spawn_blocking(read).await.map_err(stopped)?
     }
 
     /// Renders a read result as a response without headers.

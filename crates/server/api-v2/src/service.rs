@@ -44,7 +44,7 @@ pub struct V2 {
     pub(crate) room: Arc<ResponseBudget>,
     reads: Reads,
     /// Limits concurrent password hashing.
-    pub(crate) hashing: Semaphore,
+    pub(crate) hashing: Arc<Semaphore>,
     /// Limits concurrent listings of large directories.
     pub(crate) listing: Arc<Semaphore>,
     pub(crate) has_auth_directories: AtomicBool,
@@ -86,7 +86,7 @@ impl V2 {
             changes,
             room,
             reads: Reads::default(),
-            hashing: Semaphore::new(auth::HASHES_AT_ONCE),
+            hashing: Arc::new(Semaphore::new(auth::HASHES_AT_ONCE)),
             listing: Arc::new(Semaphore::new(listing::LISTINGS_AT_ONCE)),
             has_auth_directories: AtomicBool::new(false),
             exemption_warning: Once::new(),

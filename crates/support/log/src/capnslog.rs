@@ -87,7 +87,7 @@ fn package_of(file: &str) -> &'static str {
         ("/src/boot", "embed"),
         ("/src/serve", "embed"),
         ("/src/exporter", "embed"),
-        ("/src/grpc", "etcdserver/api/v3rpc"),
+        ("server/grpc/src", "etcdserver/api/v3rpc"),
         ("/src/http", "etcdserver/api/etcdhttp"),
     ];
     let place = PLACES.iter().find(|(part, _)| file.contains(part));

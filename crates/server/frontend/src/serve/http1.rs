@@ -407,7 +407,10 @@ impl Connection {
                 let write = |context: &mut Context<'_>| {
                     Pin::new(&mut self.socket).poll_write(context, rest)
                 };
-                rest = &rest[poll_fn(write).await?..];
+                match poll_fn(write).await? {
+                    0 => return Err(io::ErrorKind::WriteZero.into()),
+                    written => rest = &rest[written..],
+                }
             }
         }
         if is_chunked {

@@ -286,13 +286,13 @@ impl Http2Connection {
             let now_ms = now_ms(self.began);
             state.connection.tick(now_ms)?;
             state.expire(now_ms);
+            if !state.connection.output().is_empty() {
+                // Schedule another turn to write the new output, such as a ping or a timeout error.
+                context.waker().wake_by_ref();
+            }
             let Some(due_ms) = due(&state) else { break };
             self.alarm_ms = due_ms;
             self.alarm.as_mut().reset(at(self.began, due_ms));
-            if !state.connection.output().is_empty() {
-                // Schedule another turn to write the new output, such as a keepalive ping.
-                context.waker().wake_by_ref();
-            }
         }
         Poll::Pending
     }
