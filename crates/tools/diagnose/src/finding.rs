@@ -1,9 +1,10 @@
 //! Findings: a problem, the evidence for it, and the steps to fix it.
 
-use serde::Serialize;
+use serde::ser::SerializeStruct as _;
+use serde::{Serialize, Serializer};
 
 /// A problem in the cluster, or a possible improvement.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The machine-readable type of the problem.
     pub kind: Kind,
@@ -14,20 +15,35 @@ pub struct Finding {
     /// The observations that support the finding.
     pub why: Vec<String>,
     /// The remediation steps, in order.
-    pub mend: Vec<Step>,
+    pub fix: Vec<Step>,
     /// The kinds of other findings that probably caused this one.
     pub follows_from: Vec<Kind>,
+}
+
+impl Serialize for Finding {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut finding = serializer.serialize_struct("Finding", 7)?;
+        finding.serialize_field("kind", &self.kind)?;
+        finding.serialize_field("severity", &self.severity)?;
+        finding.serialize_field("what", &self.what)?;
+        finding.serialize_field("why", &self.why)?;
+        finding.serialize_field("fix", &self.fix)?;
+        // The deprecated name of `fix`, which scripts may still read.
+        finding.serialize_field("mend", &self.fix)?;
+        finding.serialize_field("follows_from", &self.follows_from)?;
+        finding.end()
+    }
 }
 
 impl Finding {
     pub(crate) fn new(kind: Kind, what: impl Into<String>, why: Vec<String>) -> Self {
         let (severity, what) = (kind.severity(), what.into());
-        Self { kind, severity, what, why, mend: Vec::new(), follows_from: Vec::new() }
+        Self { kind, severity, what, why, fix: Vec::new(), follows_from: Vec::new() }
     }
 
     /// Appends a remediation step. `command` is empty if the step is only a note.
-    pub(crate) fn mend(mut self, command: impl Into<String>, note: impl Into<String>) -> Self {
-        self.mend.push(Step { command: command.into(), note: note.into() });
+    pub(crate) fn fix(mut self, command: impl Into<String>, note: impl Into<String>) -> Self {
+        self.fix.push(Step { command: command.into(), note: note.into() });
         self
     }
 }

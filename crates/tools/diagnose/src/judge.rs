@@ -44,7 +44,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
     let mut findings: Vec<Finding> = CHECKS.iter().flat_map(|check| check(observed)).collect();
     if findings.iter().any(|finding| finding.kind == Kind::QuorumLost) {
         for finding in &mut findings {
-            finding.mend.retain(|step| !needs_quorum(&step.command));
+            finding.fix.retain(|step| !needs_quorum(&step.command));
         }
     }
     findings

@@ -115,7 +115,7 @@ impl fmt::Display for Diagnosis {
             for (why, head) in finding.why.iter().zip(heads("why ")) {
                 writeln!(f, "   {head}  {}", plain(why))?;
             }
-            for (step, head) in finding.mend.iter().zip(heads("mend")) {
+            for (step, head) in finding.fix.iter().zip(heads("fix ")) {
                 writeln!(f, "   {head}  {}", plain(&line(step)))?;
             }
         }

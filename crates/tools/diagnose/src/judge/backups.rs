@@ -42,8 +42,8 @@ pub(super) fn stale(observed: &Observed) -> Vec<Finding> {
     why.extend((failures > 0.0).then(|| format!("failed attempts: {failures}")));
     vec![
         Finding::new(Kind::BackupStale, "the backup is stale or missing", why)
-            .mend("etcdctl snapshot save backup.db", "takes a manual backup now")
-            .mend(
+            .fix("etcdctl snapshot save backup.db", "takes a manual backup now")
+            .fix(
                 "journalctl -u etcd -g backup",
                 "on the members: shows why --backup-to is failing",
             ),

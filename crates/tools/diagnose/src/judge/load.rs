@@ -62,8 +62,8 @@ pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
     }
     vec![
         Finding::new(Kind::SlowDisk, "a disk is slow to sync writes", why)
-            .mend("iostat -x 1 5", "on the member's host: is another process using the disk?")
-            .mend("", "put --data-dir (or --wal-dir) on a dedicated local SSD"),
+            .fix("iostat -x 1 5", "on the member's host: is another process using the disk?")
+            .fix("", "put --data-dir (or --wal-dir) on a dedicated local SSD"),
     ]
 }
 
@@ -126,8 +126,8 @@ pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
             "the network to a member is slow or is losing packets",
             why,
         )
-        .mend("ping -c 20 HOST", "between the members' hosts; `ip -s link` shows dropped packets")
-        .mend("", "for distant members, raise --heartbeat-interval and --election-timeout"),
+        .fix("ping -c 20 HOST", "between the members' hosts; `ip -s link` shows dropped packets")
+        .fix("", "for distant members, raise --heartbeat-interval and --election-timeout"),
     ]
 }
 
@@ -256,7 +256,7 @@ pub(super) fn limits(observed: &Observed) -> Vec<Finding> {
         let why: Vec<String> = near.collect();
         if !why.is_empty() {
             let finding = Finding::new(Kind::LimitNear, "a member is close to a limit", why);
-            findings.push(finding.mend("", note));
+            findings.push(finding.fix("", note));
         }
     }
     findings
@@ -279,8 +279,8 @@ pub(super) fn hot_prefix(observed: &Observed) -> Vec<Finding> {
     let why = vec![format!("{rate:.0} writes per second, {percent:.0}% of all writes{by}")];
     vec![
         Finding::new(Kind::HotPrefix, format!("most writes go to {prefix}"), why)
-            .mend(format!("etcdctl watch --prefix -- {prefix}"), "shows the writes to this prefix")
-            .mend("", "change the application to write less often, or only when a value changes"),
+            .fix(format!("etcdctl watch --prefix -- {prefix}"), "shows the writes to this prefix")
+            .fix("", "change the application to write less often, or only when a value changes"),
     ]
 }
 
@@ -301,11 +301,11 @@ pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
     }
     vec![
         Finding::new(Kind::WatchersBehind, "watchers are not keeping up with writes", why)
-            .mend(
+            .fix(
                 "ss -tn state established '( sport = :2379 )'",
                 "on the member's host: clients with bytes in Send-Q are not reading",
             )
-            .mend("", "restart those clients, or narrow their watches"),
+            .fix("", "restart those clients, or narrow their watches"),
     ]
 }
 
@@ -337,12 +337,12 @@ pub(super) fn requests(observed: &Observed) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !slow.is_empty() {
         let finding = Finding::new(Kind::SlowRequests, "requests are slow", slow);
-        findings.push(finding.mend("etcdctl top", "shows what is being written, and by whom"));
+        findings.push(finding.fix("etcdctl top", "shows what is being written, and by whom"));
     }
     if !failing.is_empty() {
         let finding = Finding::new(Kind::FailingRequests, "requests are failing", failing);
         findings.push(
-            finding.mend("journalctl -u etcd -n 50", "on the member's host: shows the errors"),
+            finding.fix("journalctl -u etcd -n 50", "on the member's host: shows the errors"),
         );
     }
     findings

@@ -23,7 +23,7 @@ pub(super) fn foreign(observed: &Observed) -> Vec<Finding> {
     let why =
         format!("the cluster ID of {} differs from that of the other endpoints", list(endpoints));
     let what = "the endpoints belong to different clusters";
-    vec![Finding::new(Kind::ForeignEndpoint, what, vec![why]).mend(
+    vec![Finding::new(Kind::ForeignEndpoint, what, vec![why]).fix(
         "etcdctl endpoint status -w json",
         "shows each cluster ID; remove the wrong endpoints from --endpoints",
     )]
@@ -40,21 +40,21 @@ fn why_silent(observed: &Observed, member: &Member) -> Finding {
     if member.id != 0 && member.name.is_empty() {
         let why = vec!["it is in the member list but has not published its name".to_owned()];
         return Finding::new(Kind::MemberNotStarted, format!("{title} was never started"), why)
-            .mend("", "start it with the settings printed by `etcdctl member add`")
-            .mend(format!("etcdctl member remove {:x}", member.id), "if it will never be started");
+            .fix("", "start it with the settings printed by `etcdctl member add`")
+            .fix(format!("etcdctl member remove {:x}", member.id), "if it will never be started");
     }
     let mut why = vec![format!("{}: {}", member.endpoint, member.failure)];
     if is_distrusted(member) {
         return Finding::new(Kind::MemberUnreachable, format!("{title} cannot be queried"), why)
-            .mend("", "pass the correct certificates with --cacert, --cert and --key");
+            .fix("", "pass the correct certificates with --cacert, --cert and --key");
     }
     let (linked, unlinked) = connected(observed, member.id);
     if is_linked(observed, member) {
         why.push(format!("but these members are connected to it: {}", list(&linked)));
         let what = format!("{title} is running but is unreachable from this host");
         return Finding::new(Kind::MemberUnreachable, what, why)
-            .mend("", "set --endpoints to an address at which this host can reach the member")
-            .mend("etcdctl member list", "shows the member's advertised client URLs");
+            .fix("", "set --endpoints to an address at which this host can reach the member")
+            .fix("etcdctl member list", "shows the member's advertised client URLs");
     }
     if !unlinked.is_empty() {
         why.push(format!("these members are not connected to it either: {}", list(&unlinked)));
@@ -64,13 +64,13 @@ fn why_silent(observed: &Observed, member: &Member) -> Finding {
         false => (format!("{title} is down"), "systemctl start etcd"),
     };
     let finding = Finding::new(Kind::MemberDown, what, why)
-        .mend("journalctl -u etcd -n 50; df -h", "on its host: why did it stop? Is the disk full?")
-        .mend(remedy, "on its host");
+        .fix("journalctl -u etcd -n 50; df -h", "on its host: why did it stop? Is the disk full?")
+        .fix(remedy, "on its host");
     if member.id == 0 {
         return finding;
     }
     let remove = format!("etcdctl member remove {:x}", member.id);
-    finding.mend(remove, "only if its data is lost; then replace it with `etcdctl member add`")
+    finding.fix(remove, "only if its data is lost; then replace it with `etcdctl member add`")
 }
 
 /// Returns whether a member is running, even if it does not respond to this client.
@@ -114,7 +114,7 @@ pub(super) fn lagging(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     let finding = Finding::new(Kind::MemberLagging, "a member is far behind the others", why);
-    vec![finding.mend("", "check its CPU, disk and network; it catches up automatically")]
+    vec![finding.fix("", "check its CPU, disk and network; it catches up automatically")]
 }
 
 /// Returns how far each responding member is behind the highest applied index.
@@ -138,7 +138,7 @@ pub(super) fn versions(observed: &Observed) -> Vec<Finding> {
     let finding =
         Finding::new(Kind::VersionsDiffer, "members run different versions", why.collect());
     vec![
-        finding.mend(
+        finding.fix(
             "",
             "finish the upgrade: new features are disabled until all members are upgraded",
         ),
@@ -152,7 +152,7 @@ pub(super) fn learners(observed: &Observed) -> Vec<Finding> {
         let why = vec![format!("it is {} behind", count(lag, "entry", "entries"))];
         let what = format!("{} is a learner that has caught up", member.title());
         let promote = format!("etcdctl member promote {:x}", member.id);
-        Finding::new(Kind::LearnerReady, what, why).mend(promote, "makes it a voting member")
+        Finding::new(Kind::LearnerReady, what, why).fix(promote, "makes it a voting member")
     });
     ready.collect()
 }

@@ -38,22 +38,20 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
             "only if the other members are permanently lost: run on one member with intact data";
         return vec![
             Finding::new(Kind::QuorumLost, what, why)
-                .mend("", format!("restart {}", count(needed - alive, "member", "members")))
-                .mend("etcd --force-new-cluster ...", note),
+                .fix("", format!("restart {}", count(needed - alive, "member", "members")))
+                .fix("etcd --force-new-cluster ...", note),
         ];
     }
     if alive == needed && alive < voters {
         let finding =
             Finding::new(Kind::NoRedundancy, "one more member failure would lose the quorum", why);
-        return vec![finding.mend("", "bring the missing members back online")];
+        return vec![finding.fix("", "bring the missing members back online")];
     }
     if voters == 2 {
         let why = vec!["every write needs both members".to_owned()];
         let what = "a two-member cluster is unavailable if either member fails";
         let finding = Finding::new(Kind::TwoMembers, what, why);
-        return vec![
-            finding.mend("etcdctl member add NAME --peer-urls=URL", "adds a third member"),
-        ];
+        return vec![finding.fix("etcdctl member add NAME --peer-urls=URL", "adds a third member")];
     }
     Vec::new()
 }
@@ -70,8 +68,8 @@ pub(super) fn leader(observed: &Observed) -> Vec<Finding> {
     let finding = Finding::new(Kind::NoLeader, "some members have no leader", why);
     vec![
         finding
-            .mend("", "check the network: can the members reach each other's peer URLs?")
-            .mend("journalctl -u etcd -n 50", "on the members' hosts: shows the election results"),
+            .fix("", "check the network: can the members reach each other's peer URLs?")
+            .fix("journalctl -u etcd -n 50", "on the members' hosts: shows the election results"),
     ]
 }
 
@@ -96,5 +94,5 @@ pub(super) fn leader_changes(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     let note = "for distant members, raise --heartbeat-interval and --election-timeout";
-    vec![Finding::new(Kind::LeaderChanges, "the leader changes frequently", why).mend("", note)]
+    vec![Finding::new(Kind::LeaderChanges, "the leader changes frequently", why).fix("", note)]
 }

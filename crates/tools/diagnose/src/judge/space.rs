@@ -32,16 +32,16 @@ pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
         let finding = Finding::new(Kind::Corrupt, "the members' data is inconsistent", why);
         if member.is_some_and(is_ours) {
             return finding
-                .mend("", "wait a few minutes: the member is rebuilt from its peers automatically")
-                .mend("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");
+                .fix("", "wait a few minutes: the member is rebuilt from its peers automatically")
+                .fix("journalctl -u etcd -n 50", "on its host, if the alarm persists: shows why");
         }
         finding
-            .mend("etcdctl endpoint hashkv --cluster", "shows which member differs")
-            .mend(
+            .fix("etcdctl endpoint hashkv --cluster", "shows which member differs")
+            .fix(
                 format!("etcdctl member remove {id:x}"),
                 "then add it again with an empty data directory",
             )
-            .mend("etcdctl alarm disarm", "once all members have the same data")
+            .fix("etcdctl alarm disarm", "once all members have the same data")
     });
     raised.collect()
 }
@@ -67,8 +67,8 @@ pub(super) fn disks(observed: &Observed) -> Vec<Finding> {
     let what = "a disk is full or nearly full; the member exits if a write fails";
     vec![
         Finding::new(Kind::DiskFull, what, why)
-            .mend("df -h", "on the member's host: shows which file system is full")
-            .mend(
+            .fix("df -h", "on the member's host: shows which file system is full")
+            .fix(
                 "",
                 "enlarge the file system or delete other files; never delete the member's files",
             ),
@@ -103,17 +103,17 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     };
     let revision = observed.answering().map(|(_, status)| status.revision).max().unwrap_or(0);
     let mut finding = Finding::new(kind, what, why)
-        .mend("etcdctl du", "shows which keys use the space")
-        .mend(format!("etcdctl compaction --physical {revision}"), "discards old revisions");
+        .fix("etcdctl du", "shows which keys use the space")
+        .fix(format!("etcdctl compaction --physical {revision}"), "discards old revisions");
     if observed.answering().any(|(member, _)| !is_ours(member)) {
         let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
-        finding = finding.mend(defrag, "reclaims the space; blocks each member while it runs");
+        finding = finding.fix(defrag, "reclaims the space; blocks each member while it runs");
     }
     if is_full {
-        finding = finding.mend("etcdctl alarm disarm", "allows writes again");
+        finding = finding.fix("etcdctl alarm disarm", "allows writes again");
     }
     vec![
-        finding.mend(
+        finding.fix(
             "",
             "if all data is needed, restart the members with a higher --quota-backend-bytes",
         ),
@@ -153,8 +153,8 @@ pub(super) fn history(observed: &Observed) -> Vec<Finding> {
     let note = "start the members with this flag to compact automatically";
     vec![
         Finding::new(Kind::LongHistory, "the revision history needs compaction", why)
-            .mend(format!("etcdctl compaction {revision}"), "discards old revisions")
-            .mend("etcd --auto-compaction-retention=1h ...", note),
+            .fix(format!("etcdctl compaction {revision}"), "discards old revisions")
+            .fix("etcd --auto-compaction-retention=1h ...", note),
     ]
 }
 
@@ -175,7 +175,7 @@ pub(super) fn free(observed: &Observed) -> Vec<Finding> {
     }
     let defrag = format!("etcdctl --endpoints={} defrag", endpoints(observed));
     let finding = Finding::new(Kind::FreeSpace, "much of the database file is unused", why);
-    vec![finding.mend(defrag, "reclaims the space; blocks each member while it runs")]
+    vec![finding.fix(defrag, "reclaims the space; blocks each member while it runs")]
 }
 
 /// Reports values that are too large for etcd.
@@ -191,8 +191,8 @@ pub(super) fn large_values(observed: &Observed) -> Vec<Finding> {
     let what = "some values are too large; every write replicates them to all members";
     vec![
         Finding::new(Kind::LargeValue, what, why)
-            .mend("", "move them to an object store and keep only references here")
-            .mend(delete, "if the key is not needed"),
+            .fix("", "move them to an object store and keep only references here")
+            .fix(delete, "if the key is not needed"),
     ]
 }
 
@@ -206,10 +206,10 @@ pub(super) fn leases(observed: &Observed) -> Vec<Finding> {
     let what = "clients are granting leases that they do not use";
     vec![
         Finding::new(Kind::ForgottenLeases, what, why)
-            .mend(
+            .fix(
                 "etcdctl lease list",
                 "lists them; `lease timetolive --keys ID` shows attached keys",
             )
-            .mend("", "change clients to reuse one lease and revoke it on exit"),
+            .fix("", "change clients to reuse one lease and revoke it on exit"),
     ]
 }

@@ -31,8 +31,8 @@ pub(super) fn clocks(observed: &Observed) -> Vec<Finding> {
     let why = vec![format!("the clock of {ahead} is at least {difference:.0} s ahead of {behind}")];
     vec![
         Finding::new(Kind::ClockSkew, "the hosts' clocks are not synchronized", why)
-            .mend("timedatectl", "on each host: shows whether the clock is synchronized")
-            .mend("systemctl restart chrony", "or whichever time service the host uses"),
+            .fix("timedatectl", "on each host: shows whether the clock is synchronized")
+            .fix("systemctl restart chrony", "or whichever time service the host uses"),
     ]
 }
 
@@ -64,8 +64,8 @@ fn finding(kind: Kind, what: &str, certificates: &[&Certificate], now: u64) -> F
         format!("{holders}: {} ({when})", date(end))
     });
     Finding::new(kind, what, why.collect())
-        .mend("openssl x509 -noout -enddate -in FILE", "shows when a certificate expires")
-        .mend("", "replace the --cert-file and --key-file files; no restart is needed")
+        .fix("openssl x509 -noout -enddate -in FILE", "shows when a certificate expires")
+        .fix("", "replace the --cert-file and --key-file files; no restart is needed")
 }
 
 fn date(time: u64) -> String {
