@@ -184,16 +184,16 @@ fn idle_connections_are_pinged() {
         }
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         let mut payload = vec![0; length as usize];
-        stream.read_exact(&mut payload).expect("a frame is whole");
+        stream.read_exact(&mut payload).expect("a complete frame");
         if head[3] == PING {
             pinged_after = Some(began.elapsed());
         }
     }
-    let pinged_after = pinged_after.expect("a ping before the end");
+    let pinged_after = pinged_after.expect("a ping before the connection closes");
     assert!(pinged_after >= Duration::from_millis(900), "{pinged_after:?}");
 }
 
-/// A cluster of two, the position of its leader, and the other one.
+/// Starts two members. Returns the cluster and the indexes of its leader and its follower.
 fn pair(settings: &[(&'static str, &str)]) -> (Cluster, usize, usize) {
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 2, "pair", settings);
     let is_leader = cluster.server(1).log_text().contains("became leader at term");
@@ -202,7 +202,7 @@ fn pair(settings: &[(&'static str, &str)]) -> (Cluster, usize, usize) {
 }
 
 #[test]
-fn heartbeats_come_at_their_interval() {
+fn heartbeat_interval_sets_the_heartbeat_rate() {
     let sent = |interval: &str| {
         let (cluster, leader, _) =
             pair(&[("heartbeat-interval", interval), ("election-timeout", "5000")]);
@@ -215,22 +215,25 @@ fn heartbeats_come_at_their_interval() {
         bytes() - before
     };
     let (often, seldom) = (sent("20"), sent("1000"));
-    assert!(often > 2.0 * seldom, "{often} bytes against {seldom}");
+    assert!(often > 2.0 * seldom, "{often} bytes versus {seldom}");
 }
 
 #[test]
-fn a_lost_quorum_is_noticed_after_the_timeout() {
+fn quorum_loss_is_detected_after_the_election_timeout() {
     const STEPPED_DOWN: &str = "stepped down to follower since quorum is not active";
     let (mut cluster, leader, follower) = pair(&[("election-timeout", "4000")]);
     cluster.kill(follower);
     std::thread::sleep(Duration::from_secs(1));
-    assert!(!cluster.server(leader).log_text().contains(STEPPED_DOWN), "a second is too early");
+    assert!(
+        !cluster.server(leader).log_text().contains(STEPPED_DOWN),
+        "stepped down before the timeout"
+    );
     let waited = cluster.server(leader).wait_log(STEPPED_DOWN, PATIENCE);
     waited.unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[test]
-fn a_member_without_a_quorum_asks_before_it_campaigns() {
+fn pre_vote_keeps_an_isolated_member_from_campaigning() {
     for (pre_vote, becomes, never) in [
         ("true", "became pre-candidate", "became candidate"),
         ("false", "became candidate", "pre-candidate"),
@@ -250,7 +253,7 @@ fn a_member_without_a_quorum_asks_before_it_campaigns() {
 }
 
 #[test]
-fn the_first_election_need_not_come_early() {
+fn initial_election_tick_advance_can_be_disabled() {
     const ELECTED: &str = "elected leader";
     let settings = [("initial-election-tick-advance", "false"), ("election-timeout", "4000")];
     let (mut cluster, one, other) = pair(&settings);
@@ -259,27 +262,30 @@ fn the_first_election_need_not_come_early() {
     cluster.spawn(one);
     cluster.spawn(other);
     std::thread::sleep(Duration::from_secs(2));
-    assert!(!cluster.server(one).log_text().contains(ELECTED), "before one timeout");
+    assert!(
+        !cluster.server(one).log_text().contains(ELECTED),
+        "elected before one election timeout"
+    );
     cluster.wait_ready(one, PATIENCE).unwrap_or_else(|error| panic!("{error}"));
     let log = cluster.server(one).log_text();
     assert!(log.contains("skipping initial election tick advance"), "{log}");
 }
 
-/// The head of the answer to a request of a page from this origin.
+/// Sends a GET with this `Origin` header, and returns the raw response in lowercase.
 fn answer_to(origin: &str, url: &str, path: &str) -> String {
     let host = url.strip_prefix("http://").expect("a plain URL");
     let mut stream = TcpStream::connect(host).expect("the member listens");
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nConnection: close\r\n\r\n"
     );
-    stream.write_all(request.as_bytes()).expect("a request of one packet");
+    stream.write_all(request.as_bytes()).expect("the request is sent");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer of text");
+    stream.read_to_string(&mut answer).expect("a UTF-8 response");
     answer.to_ascii_lowercase()
 }
 
 #[test]
-fn pages_of_other_origins_are_kept_out() {
+fn cors_allows_only_the_listed_origins() {
     let alone = Alone::subject(&[("cors", "http://friend.example:8080")]);
     let allowed = |origin: &str| {
         let answer = answer_to(origin, &alone.member.client_url, "/v2/keys/");
@@ -290,7 +296,7 @@ fn pages_of_other_origins_are_kept_out() {
 }
 
 #[test]
-fn the_v2_api_can_be_turned_off() {
+fn v2_api_can_be_disabled() {
     for (enabled, code) in [("true", 200), ("false", 404)] {
         let alone = Alone::subject(&[("enable-v2", enabled)]);
         assert_eq!(rpc::http_get(&alone.member.client_url, "/v2/keys/").0, code, "{enabled}");
@@ -298,7 +304,7 @@ fn the_v2_api_can_be_turned_off() {
 }
 
 #[test]
-fn the_log_has_the_form_and_the_place_that_is_asked_for() {
+fn log_format_level_and_outputs_are_applied() {
     let dir = TempDir::new("settings");
     let mut member = Member::alone(dir.path(), "m1");
     let file = dir.join("etcd.log");
@@ -308,7 +314,7 @@ fn the_log_has_the_form_and_the_place_that_is_asked_for() {
     {
         member.settings.push((key, value.to_owned()));
     }
-    // Below the level there is no line by which its start could be known.
+    // At level `warn` the ready line is not logged, so `Server::start` cannot be used.
     let launch = member.launch(&programs::subject_etcd(), dir.path()).args(&[]);
     let mut server = Server::spawn(&launch);
     let deadline = Instant::now() + PATIENCE;
@@ -319,11 +325,11 @@ fn the_log_has_the_form_and_the_place_that_is_asked_for() {
         text = fs::read_to_string(&file).unwrap_or_default();
     }
     assert!(!text.contains("\tinfo\t") && !text.contains("{\"level\""), "{text}");
-    server.wait_log("\twarn\t", PATIENCE).expect("standard error has it, too");
+    server.wait_log("\twarn\t", PATIENCE).expect("the warning is also on stderr");
 }
 
 #[test]
-fn reads_that_take_longer_than_told_are_logged() {
+fn reads_slower_than_warning_apply_duration_are_logged() {
     const SLOW: &str = "apply request took too long";
     for (nanoseconds, is_slow) in [("1", true), ("60000000000", false)] {
         let mut alone = Alone::subject(&[("warning-apply-duration", nanoseconds)]);

@@ -1,5 +1,5 @@
-//! Side effects that an operator does not expect: of writes in flight on the quota and on limits,
-//! of `etcdctl` commands on limits and leases, and of lost responses on the audit log.
+//! Guards against side effects that would surprise an operator: of in-flight writes on the quota
+//! and limits, of `etcdctl` commands on limits and leases, and of lost responses on the audit log.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ mod tools;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Starts one member. Returns it, its client URL and an `etcdctl` for it.
+/// Starts one member. Returns the cluster, its client URL and an `etcdctl` for it.
 fn start(settings: &[(&'static str, &str)]) -> (Cluster, String, Etcdctl) {
     let settings = [&[("bcrypt-cost", "4")], settings].concat();
     let cluster = Cluster::start_with(&subject_etcd(), 1, "side-effects", &settings);

@@ -1,4 +1,5 @@
-//! One member and the official etcdctl: exact output, restarts, the plain HTTP pages.
+//! Tests a single member with the official `etcdctl`: exact output, restarts and plain HTTP
+//! endpoints.
 
 use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
@@ -12,7 +13,7 @@ use quoin_tests::server::{Launch, START_TIMEOUT, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
 use serde_json::Value;
 
-/// How long a member may take to end after SIGTERM.
+/// How long a member may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn alone(label: &str) -> (Cluster, Etcdctl) {
@@ -60,7 +61,7 @@ fn keys_are_put_read_and_deleted() {
 }
 
 #[test]
-fn transactions_take_the_branch_that_the_compares_choose() {
+fn txn_takes_the_branch_that_its_compares_select() {
     let (_cluster, ctl) = alone("txn");
     prints(&ctl, &["put", "a", "1"], "OK\n");
     let script = "val(\"a\") = \"1\"\nver(\"a\") = \"1\"\n\nput b 2\nget a\n\nget b\ndel a\n\n";
@@ -78,7 +79,7 @@ fn transactions_take_the_branch_that_the_compares_choose() {
 }
 
 #[test]
-fn compaction_forgets_the_past_and_nothing_else() {
+fn compaction_discards_only_older_revisions() {
     let (_cluster, ctl) = alone("compaction");
     for value in ["1", "2", "3"] {
         prints(&ctl, &["put", "a", value], "OK\n");
@@ -95,7 +96,7 @@ fn compaction_forgets_the_past_and_nothing_else() {
 }
 
 #[test]
-fn the_member_describes_itself() {
+fn member_list_health_and_version_are_correct() {
     let (cluster, ctl) = alone("describe");
     let member = &cluster.members[0];
     let (client, peer) = (&member.client_url, &member.peer_url);
@@ -106,7 +107,7 @@ fn the_member_describes_itself() {
     prints(&ctl, &["member", "list"], &line);
 
     let health = ctl.run(&["endpoint", "health"]);
-    // Which of the two streams it is differs between versions of the tool.
+    // `etcdctl` prints this to stdout or stderr, depending on its version.
     let said = health.stdout + &health.stderr;
     let expected = format!("{client} is healthy: successfully committed proposal: took = ");
     assert!(health.code == 0 && said.starts_with(&expected), "{said}");
@@ -122,9 +123,9 @@ fn the_member_describes_itself() {
     assert_eq!((code, &json(&body)["health"]), (200, &Value::from("true")), "{body}");
 }
 
-/// The tool of etcd 3.7 divides by the size of the database: it must not be zero.
+/// etcd 3.7's `etcdctl` divides by the database size, so the size must not be zero.
 #[test]
-fn the_member_tells_its_status() {
+fn endpoint_status_is_correct() {
     let (cluster, _) = alone("status");
     let address = cluster.members[0].client_url.replace("http://", "");
     let endpoints = [address.clone()];
@@ -144,10 +145,10 @@ fn the_member_tells_its_status() {
     assert!(line.starts_with(&expected), "{line}");
 }
 
-/// The tool of etcd 3.4 sends the endpoint of this command as it was given, with its scheme, as
-/// the `:authority`. That is no authority, but etcd answers.
+/// For this command, etcd 3.4's `etcdctl` sends the endpoint including its scheme as `:authority`.
+/// That is invalid, but etcd accepts it.
 #[test]
-fn the_status_is_told_to_a_tool_that_names_the_scheme() {
+fn endpoint_status_accepts_a_scheme_in_the_authority() {
     let (cluster, ctl) = alone("scheme");
     let line = ctl.ok(&["endpoint", "status"]);
     assert!(line.starts_with(&format!("{}, ", cluster.members[0].client_url)), "{line}");
@@ -157,17 +158,17 @@ fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
-/// The start of every version of the subject, `3.7.` for example.
+/// Returns the version prefix of the server under test, such as `3.7.`.
 fn version_prefix() -> String {
     let version = programs::etcd_version(&programs::subject_etcd());
     format!("{}.{}.", version.major, version.minor)
 }
 
-/// The IDs are hashes of the peer URL and the token; a cluster that is moved from etcd keeps
-/// them. The member listens elsewhere than it advertises, which nobody notices in a cluster of
-/// one.
+/// Member IDs are hashes of the peer URL and the cluster token, and a cluster that migrates from
+/// etcd keeps them. The member does not listen on its advertised URL, which is harmless without
+/// peers.
 #[test]
-fn member_ids_are_etcds() {
+fn member_ids_match_etcd() {
     let known = [
         ("http://30.1.3.42:2380", "e8e5aa3e0acdf16b"),
         ("http://30.1.3.43:2380", "6f840018249f939b"),
@@ -179,7 +180,7 @@ fn member_ids_are_etcds() {
         member.initial_cluster = format!("m1={url}");
         let mut launch = member.launch(&programs::subject_etcd(), dir.path());
         let text = member.yaml().replace("quoin-tests", "etcd-cluster-token");
-        std::fs::write(&launch.args[1], text).expect("the file is ours");
+        std::fs::write(&launch.args[1], text).expect("the file is writable");
         launch.name = "ids".to_owned();
         let _server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
         let endpoints = [member.client_url.clone()];
@@ -190,7 +191,7 @@ fn member_ids_are_etcds() {
 }
 
 #[test]
-fn flags_and_variables_do_what_the_file_does() {
+fn flags_and_environment_work_like_the_config_file() {
     let dir = TempDir::new("flags");
     let member = Member::alone(dir.path(), "flagged");
     let mut launch = member.launch(&programs::subject_etcd(), dir.path());
@@ -217,9 +218,9 @@ fn flags_and_variables_do_what_the_file_does() {
     assert!(member.data_dir.join("member/wal").is_dir());
 }
 
-/// The first minute of a new user: no arguments, etcd's default ports and directory.
+/// Covers a new user's first run: no arguments, so etcd's default ports and data directory.
 #[test]
-fn without_arguments_it_serves_on_the_default_ports() {
+fn no_arguments_serves_on_the_default_ports() {
     let dir = TempDir::new("default");
     for port in [2379, 2380] {
         let free = TcpListener::bind(("127.0.0.1", port));
@@ -238,7 +239,7 @@ fn without_arguments_it_serves_on_the_default_ports() {
 }
 
 #[test]
-fn sigterm_ends_the_member_as_etcd_and_keeps_the_data() {
+fn sigterm_exits_like_etcd_and_keeps_the_data() {
     let (mut cluster, ctl) = alone("sigterm");
     for round in 1..=3 {
         prints(&ctl, &["put", &format!("key{round}"), "kept"], "OK\n");
@@ -251,14 +252,14 @@ fn sigterm_ends_the_member_as_etcd_and_keeps_the_data() {
         let keys = ctl.ok(&["get", "key", "--prefix", "--print-value-only"]);
         assert_eq!(keys.lines().count(), round);
     }
-    // The revision goes on where it was: three puts after the empty store's revision 1.
+    // The revision survives restarts: 1 for the empty store, plus one for each of the four puts.
     prints(&ctl, &["put", "key4", "kept"], "OK\n");
     let answer = ctl.ok(&["get", "key4", "-w", "json"]);
     assert_eq!(json(&answer)["header"]["revision"], 5, "{answer}");
 }
 
 #[test]
-fn a_kill_loses_nothing_that_was_acknowledged() {
+fn kill_loses_no_acknowledged_write() {
     let (mut cluster, ctl) = alone("kill-one");
     for round in 1..=5 {
         let value = round.to_string();

@@ -1,17 +1,17 @@
-//! Everything at once, under a bound of memory: clients that do not read, do not finish, ask for
-//! all there is, and write as fast as they can, and one that only wants its puts to be
-//! acknowledged.
+//! Runs abusive loads together under a memory bound: clients that do not read, leave requests
+//! incomplete, read everything, or write at full speed. One well-behaved client must keep getting
+//! its puts acknowledged.
 //!
-//! Each load was a way to make a member take gigabytes, and together they must not either. In CI
-//! this takes seconds. By hand:
+//! Without the server's limits, any one of these loads could make a member use gigabytes. The test
+//! takes seconds in CI. To run it manually:
 //!
 //! ```text
 //! QUOIN_SOAK_S=600 QUOIN_SOAK_VALUES=64 cargo test -p quoin-tests --test soak -- --nocapture
-//! QUOIN_SOAK_LOADS=txns,writes ...       only these
-//! QUOIN_SOAK_MIB=4096 ...                another bound
+//! QUOIN_SOAK_LOADS=txns,writes ...       run only these loads
+//! QUOIN_SOAK_MIB=4096 ...                use another memory bound
 //! ```
 //!
-//! How long the puts took is printed and not judged: the machine has other things to do.
+//! Put latency is printed but not asserted, because the machine may be busy.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt as _;
@@ -34,26 +34,27 @@ use quoin_tests::temp_dir::TempDir;
 use quoin_tests::watch::WatchStream;
 use quoin_tests::{programs, rpc};
 
-/// How long the loads go on in CI.
+/// How long the loads run in CI.
 const SHORT: Duration = Duration::from_secs(8);
-/// MiB that the member may have resident.
+/// The bound on the member's resident memory.
 const MEMORY_MIB: u64 = 2048;
-/// How long a call of a client that behaves may take.
+/// RPC timeout for well-behaved clients.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const SIGTERM: i32 = 15;
-/// What is there from the beginning: so many values in CI, of so many bytes.
+/// The number of values written before the loads start, in CI. Each has `VALUE_BYTES` bytes.
 const VALUES: u64 = 16;
 const VALUE_BYTES: usize = 1 << 20;
 const SLOW_READERS: usize = 100;
-/// Bytes that a slow reader takes at once, and how long it waits then.
+/// A slow reader consumes this many bytes, then pauses for `SLOW_PAUSE`.
 const SLOW_BYTES: u32 = 16 << 10;
 const SLOW_PAUSE: Duration = Duration::from_millis(200);
 const WATCHERS: usize = 800;
 const SILENT_WATCHERS: usize = 200;
 const TXN_RANGES: usize = 12;
 const READ_RANGES: usize = 25;
-/// How many clients ask for everything at once, and how long each looks at what comes.
+/// The number of clients that request all keys concurrently. Each reads for `ASKING_PAUSE`, then
+/// disconnects.
 const ASKING: usize = 4;
 const ASKING_PAUSE: Duration = Duration::from_millis(500);
 const UNFINISHED: usize = 300;
@@ -61,10 +62,10 @@ const UNFINISHED_BYTES: usize = 1_400_000;
 const WRITERS: usize = 8;
 const WRITTEN_BYTES: usize = 256 << 10;
 const WRITTEN_BYTES_PER_S: u64 = 290_000_000;
-/// Keys that one request deletes.
+/// The number of keys that each range delete removes.
 const DELETED: usize = 10_000;
 
-/// Begins a load, which goes on until the soak is over.
+/// Starts a load, which runs until the soak ends.
 type Load = fn(&Arc<Soak>);
 
 const LOADS: [(&str, Load); 7] = [
@@ -77,7 +78,7 @@ const LOADS: [(&str, Load); 7] = [
     ("deletes", deletes),
 ];
 
-/// What all loads share.
+/// State shared by all loads.
 struct Soak {
     url: String,
     is_over: AtomicBool,
@@ -91,7 +92,7 @@ impl Soak {
     }
 }
 
-/// Ends the loads, also when the test fails.
+/// Stops the loads when dropped, even if the test panics.
 struct Over(Arc<Soak>);
 
 impl Drop for Over {
@@ -100,11 +101,11 @@ impl Drop for Over {
     }
 }
 
-/// A write transaction of 130 bytes took 5.3 GB on the member that answered it; 25 ranges in one
-/// transaction 3.9 GB; 300 puts that were not finished 720 MB; writes at 290 MB/s 1.5 GB in four
-/// seconds; and each stopped everybody else meanwhile.
+/// Without the server's limits, a 130-byte write transaction takes 5.3 GB on the member that serves
+/// it, 25 ranges in one transaction 3.9 GB, 300 incomplete puts 720 MB, and four seconds of writes
+/// at 290 MB/s 1.5 GB. Each would also stall all other clients.
 #[test]
-fn nothing_that_clients_do_takes_all_memory_or_stops_the_others() {
+fn abusive_clients_cannot_exhaust_memory_or_stall_others() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let time = number("QUOIN_SOAK_S").map_or(SHORT, Duration::from_secs);
     let bound = number("QUOIN_SOAK_MIB").unwrap_or(MEMORY_MIB);
@@ -135,17 +136,18 @@ fn nothing_that_clients_do_takes_all_memory_or_stops_the_others() {
     let peak = resident_mib(&server, "VmHWM:");
     let rate = soak.written.load(Ordering::Relaxed) / time.as_secs().max(1) / 1_000_000;
     let events = soak.events.load(Ordering::Relaxed);
-    println!("{before} MiB before, {peak} MiB at most; {rate} MB/s written, {events} events read");
+    println!("{before} MiB before, {peak} MiB peak; {rate} MB/s written, {events} events read");
     println!("puts of another client: {puts}");
-    assert!(server.try_exit().is_none(), "the member has ended");
+    assert!(server.try_exit().is_none(), "the member exited");
     assert!(peak < bound, "{peak} MiB");
     let ended = server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
-    // As etcd it ends by the signal it was sent.
+    // Like etcd, the member terminates with the signal that it received.
     let signal = ended.signal().unwrap_or(SIGTERM);
     assert_eq!(signal, SIGTERM, "{ended}");
 }
 
-/// Puts one small value after the other until the time is over. They must go on being acknowledged.
+/// Sends sequential small puts for `time`, and asserts that they keep succeeding and that memory
+/// stays below `bound`. Returns a latency summary.
 fn puts_of_another(soak: &Soak, time: Duration, server: &mut Server, bound: u64) -> String {
     let (mut took, mut failed) = (Vec::new(), 0);
     let began = Instant::now();
@@ -182,10 +184,10 @@ fn puts_of_another(soak: &Soak, time: Duration, server: &mut Server, bound: u64)
 
 fn runtime() -> tokio::runtime::Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread")
+    runtime.expect("a single-threaded runtime")
 }
 
-/// A line of `/proc/PID/status`, in MiB; 0 when the process is gone.
+/// Returns a field of `/proc/PID/status` in MiB, or 0 if the process has exited.
 fn resident_mib(server: &Server, name: &str) -> u64 {
     let path = format!("/proc/{}/status", server.pid().as_raw_nonzero());
     let text = std::fs::read_to_string(path).unwrap_or_default();
@@ -200,7 +202,7 @@ fn fill(soak: &Soak, values: u64) {
         for number in 0..values {
             let (key, value) = (format!("value{number}").into(), vec![b'v'; VALUE_BYTES].into());
             let put = PutRequest { key, value, ..PutRequest::default() };
-            kv.put(put).await.expect("nobody else is there");
+            kv.put(put).await.expect("a put on an idle member");
         }
     });
 }
@@ -210,7 +212,7 @@ fn everything() -> RangeRequest {
     RangeRequest { key: b"\0".as_slice().into(), range_end, ..RangeRequest::default() }
 }
 
-/// Sends a whole request on a connection of its own, and reads nothing.
+/// Sends a complete request on a new connection, without reading the response.
 fn ask(url: &str, path: &str, request: &impl Message) -> RawConnection {
     let mut connection = RawConnection::open(url);
     let message = request.encode_to_vec();
@@ -222,7 +224,7 @@ fn ask(url: &str, path: &str, request: &impl Message) -> RawConnection {
     connection
 }
 
-/// Repeats something on a thread of its own until the time is over.
+/// Calls `work` repeatedly on a new thread until the soak ends.
 fn repeat(soak: &Arc<Soak>, mut work: impl FnMut(&Soak) + Send + 'static) {
     let soak = Arc::clone(soak);
     thread::spawn(move || {
@@ -238,7 +240,7 @@ fn slow_readers(soak: &Arc<Soak>) {
             let mut connection = ask(&soak.url, "/etcdserverpb.KV/Range", &everything());
             let mut taken = 0;
             while soak.goes_on() {
-                // Silence is as good as a frame: the answer may wait for its turn.
+                // A long silence is fine: the response may be queued behind others.
                 let Ok(Some(frame)) = connection.next(PATIENCE) else { return };
                 taken += u32::try_from(frame.payload.len()).expect("a frame is small");
                 if frame.kind == DATA && taken >= SLOW_BYTES {
@@ -276,7 +278,8 @@ fn watchers(soak: &Arc<Soak>) {
             let mut reading = tokio::task::JoinSet::new();
             let channels: Vec<_> = (0..8).map(|_| rpc::streams(&soak.url)).collect();
             for number in 0..WATCHERS {
-                // Few of them want the large values: more than that this process could not read.
+                // Only a few watch the large values, because the test process could not keep up
+                // with more.
                 let key = match number % 100 {
                     0 => format!("written{}", number / 100).into(),
                     number if number % 2 == 0 => "txn".into(),
@@ -292,7 +295,7 @@ fn watchers(soak: &Arc<Soak>) {
                             Ok(Some(response)) => {
                                 let events = response.events.len() as u64;
                                 soak.events.fetch_add(events, Ordering::Relaxed);
-                                // A compaction was faster.
+                                // A compaction overtook the watcher, so create it again.
                                 if response.canceled {
                                     stream.create(create.clone()).await;
                                 }
@@ -350,7 +353,7 @@ fn unfinished(soak: &Arc<Soak>) {
     });
 }
 
-/// Writes at a rate, or as fast as it goes, and compacts what is not needed.
+/// Writes at up to `WRITTEN_BYTES_PER_S`, and compacts the history periodically.
 fn writes(soak: &Arc<Soak>) {
     let began = Instant::now();
     for writer in 0..WRITERS {
@@ -381,13 +384,13 @@ fn writes(soak: &Arc<Soak>) {
             let range = RangeRequest { key: "other".into(), ..RangeRequest::default() };
             let Ok(range) = kv.range(range).await else { return };
             let revision = range.into_inner().header.map_or(0, |header| header.revision);
-            // Another one may have been faster.
+            // Ignore errors: this revision may already be compacted.
             kv.compact(CompactionRequest { revision, physical: false }).await.ok();
         });
     });
 }
 
-/// One request after the other that deletes very many keys, which is one revision for all watchers.
+/// Repeatedly deletes `DELETED` keys in one request, which watchers receive as one large revision.
 fn deletes(soak: &Arc<Soak>) {
     repeat(soak, |soak| {
         runtime().block_on(async {

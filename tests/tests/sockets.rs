@@ -1,4 +1,4 @@
-//! Members that listen on sockets in the file system and not on ports.
+//! Tests members that listen on Unix domain sockets instead of TCP ports.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -16,15 +16,15 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn get(socket: &Path, path: &str) -> String {
     let mut stream = UnixStream::connect(socket).unwrap_or_else(|error| panic!("{error}"));
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("the member listens");
+    stream.write_all(request.as_bytes()).expect("the request is sent");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer in text");
+    stream.read_to_string(&mut answer).expect("a UTF-8 response");
     answer
 }
 
-/// The story: every URL with `unix` was refused at the start, although the configuration took it.
+/// Every kind of listener must accept a `unix` URL: client, HTTP, metrics and peer.
 #[test]
-fn a_cluster_without_ports_serves_and_leaves_no_socket() {
+fn cluster_on_unix_sockets_serves_and_removes_them_on_exit() {
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 2, "sockets");
     let dir = cluster.dir().to_owned();
     let authority = Authority::new(&dir.join("authority"));
@@ -33,7 +33,8 @@ fn a_cluster_without_ports_serves_and_leaves_no_socket() {
     let tls = format!("{{cert-file: {}, key-file: {}}}", tls[0], tls[1]);
     for member in &mut cluster.members {
         let (name, dir) = (&member.name, dir.display());
-        // The same socket for both. What is before the colon must be in the certificate.
+        // One socket serves both plaintext and TLS. The certificate must cover the file name up to
+        // the colon.
         let client = format!("{dir}/localhost:{}", &name[1..]);
         let settings = [
             ("listen-client-urls", format!("unix://{client},unixs://{client}")),
@@ -62,7 +63,7 @@ fn a_cluster_without_ports_serves_and_leaves_no_socket() {
     assert!(get(&dir.join("m1.http"), "/version").contains("\"etcdserver\""));
     assert!(get(&dir.join("m1.metrics"), "/metrics").contains("etcd_server_has_leader 1"));
 
-    // A process that is killed leaves its sockets, which must not keep the next one from starting.
+    // A killed process leaves its socket files behind, which must not prevent a restart.
     cluster.kill(0);
     assert!(dir.join("m1.peer:1").exists());
     cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
@@ -73,7 +74,7 @@ fn a_cluster_without_ports_serves_and_leaves_no_socket() {
         stopped.unwrap_or_else(|error| panic!("{error}"));
         let kinds = ["peer:1", "http", "metrics"].map(|kind| format!("{name}.{kind}"));
         for socket in kinds.into_iter().chain([format!("localhost:{}", position + 1)]) {
-            assert!(!dir.join(&socket).exists(), "{socket} is left");
+            assert!(!dir.join(&socket).exists(), "{socket} was not removed");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Space: the quota and its alarm, automatic compaction.
+//! Tests the storage quota, the NOSPACE alarm and automatic compaction.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -13,12 +13,12 @@ use quoin_tests::frames::{DATA, END_STREAM, Frame, RawConnection, SETTINGS, WIND
 use quoin_tests::metrics::page;
 use quoin_tests::{programs, rpc};
 
-/// How long something that happens by itself may take on a busy machine.
+/// Timeout for background effects, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
-/// Puts after which a quota of one megabyte must have been reached.
+/// Enough puts to exceed a quota of 1 MiB.
 const PUTS_MAX: usize = 40;
-/// Physical compactions whose hash is asked for at once.
+/// The number of physical compactions, each followed immediately by a `HashKV` request.
 const COMPACTIONS: usize = 100;
 
 const COMPACTED: &str = "Error: etcdserver: mvcc: required revision has been compacted";
@@ -30,14 +30,14 @@ fn start(label: &str, settings: &[(&'static str, &str)]) -> (Cluster, Etcdctl) {
     (cluster, ctl)
 }
 
-/// The last line that a command says on standard error.
+/// Runs a command. Returns the last line of stderr if it fails, or `None` if it succeeds.
 fn complaint(ctl: &Etcdctl, args: &[&str]) -> Option<String> {
     let outcome = ctl.run(args);
     if outcome.code == 0 { None } else { outcome.stderr.lines().last().map(str::to_owned) }
 }
 
 #[test]
-fn a_full_store_refuses_what_grows_until_it_is_disarmed() {
+fn full_store_rejects_growth_until_compacted_and_disarmed() {
     let (_cluster, ctl) = start("quota", &[("quota-backend-bytes", "1048576")]);
     let value = "v".repeat(64 << 10);
     let said = (0..PUTS_MAX).find_map(|_| complaint(&ctl, &["put", "key", &value]));
@@ -52,7 +52,7 @@ fn a_full_store_refuses_what_grows_until_it_is_disarmed() {
     assert_eq!(ctl.ok(&["get", "key", "--keys-only"]), "key\n\n");
     assert_eq!(ctl.ok(&["del", "key"]), "1\n");
 
-    // Disarmed while it is still full, the next put raises the alarm again.
+    // If the alarm is disarmed while the store is still full, the next put raises it again.
     ctl.ok(&["alarm", "disarm"]);
     assert_eq!(complaint(&ctl, &["put", "key", &value]).as_deref(), Some(NO_SPACE));
 
@@ -61,19 +61,19 @@ fn a_full_store_refuses_what_grows_until_it_is_disarmed() {
     let revision = status[0]["Status"]["header"]["revision"].to_string();
     ctl.ok(&["compaction", &revision, "--physical"]);
     ctl.ok(&["alarm", "disarm"]);
-    assert_eq!(ctl.ok(&["put", "key", &value]), "OK\n", "what was compacted is free at once");
+    assert_eq!(ctl.ok(&["put", "key", &value]), "OK\n", "compaction frees space immediately");
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
 }
 
-/// A write was only concluded when there was room for its response. If the client never read, the
-/// write stayed pending, and charged to the quota, until the member was restarted.
+/// A write must complete even if its response cannot be sent. Otherwise a client that never reads
+/// would leave it pending, and charged to the quota, until a restart.
 #[test]
-fn writes_are_concluded_although_their_client_does_not_read() {
+fn writes_complete_even_if_the_client_does_not_read() {
     const PUTS: u32 = 300;
     let (cluster, ctl) = start("unread", &[]);
     let url = &cluster.endpoints()[0];
     ctl.ok(&["put", "key", &"v".repeat(100 << 10)]);
-    // Small requests with large responses, and windows that let them fill the socket.
+    // Small requests with large responses, and flow-control windows big enough to fill the socket.
     let key = "key".into();
     let put = PutRequest { key, prev_kv: true, ignore_value: true, ..PutRequest::default() };
     let message = [vec![0; 4], put.encode_length_delimited_to_vec()].concat();
@@ -84,7 +84,7 @@ fn writes_are_concluded_although_their_client_does_not_read() {
         bytes.extend(Frame { flags: END_STREAM, ..Frame::new(DATA, stream, &message) }.bytes());
     }
     let mut connection = RawConnection::open(url);
-    connection.stream.write_all(&bytes).expect("the member reads");
+    connection.stream.write_all(&bytes).expect("the requests are sent");
     let deadline = Instant::now() + PATIENCE;
     let value = |name| page(url).value(name, &[]);
     while value("etcd_mvcc_put_total") < 2.0 || value("etcd_server_proposals_pending") > 0.0 {
@@ -94,25 +94,28 @@ fn writes_are_concluded_although_their_client_does_not_read() {
 }
 
 #[test]
-fn the_alarm_clears_itself_when_there_is_space() {
+fn auto_disarm_clears_nospace_when_space_is_freed() {
     let value = "v".repeat(64 << 10);
     let [(_manual, manual_ctl), (mut cluster, ctl)] = ["false", "true"].map(|wanted| {
         let settings = [("quota-backend-bytes", "1048576"), ("auto-disarm", wanted)];
         let (cluster, ctl) = start("auto-disarm", &settings);
         let puts = (0..PUTS_MAX).position(|_| complaint(&ctl, &["put", "key", &value]).is_some());
-        // Longer than between two looks at the size.
+        // Sleep longer than the interval between size checks.
         std::thread::sleep(15 * PAUSE);
-        assert!(ctl.ok(&["alarm", "list"]).contains("NOSPACE"), "it is still full");
-        ctl.ok(&["compaction", &puts.expect("it fills up").to_string(), "--physical"]);
+        assert!(ctl.ok(&["alarm", "list"]).contains("NOSPACE"), "the store is still full");
+        ctl.ok(&["compaction", &puts.expect("the store fills up").to_string(), "--physical"]);
         (cluster, ctl)
     });
-    cluster.server(0).wait_log("disarmed the alarm NOSPACE", PATIENCE).expect("there is space");
+    cluster
+        .server(0)
+        .wait_log("disarmed the alarm NOSPACE", PATIENCE)
+        .expect("the alarm is disarmed");
     assert_eq!(ctl.ok(&["put", "key", &value]), "OK\n");
     assert_eq!(complaint(&manual_ctl, &["put", "key", "v"]).as_deref(), Some(NO_SPACE));
 }
 
 #[test]
-fn a_negative_quota_is_none() {
+fn negative_quota_disables_the_quota() {
     let (_cluster, ctl) = start("no-quota", &[("quota-backend-bytes", "-1")]);
     let value = "v".repeat(100 << 10);
     for _ in 0..PUTS_MAX {
@@ -128,20 +131,20 @@ fn history_is_compacted_by_age() {
     ctl.ok(&["put", "key", "new"]);
     let deadline = Instant::now() + PATIENCE;
     while complaint(&ctl, &["get", "key", "--rev=2"]).as_deref() != Some(COMPACTED) {
-        assert!(Instant::now() < deadline, "revision 2 is still there");
+        assert!(Instant::now() < deadline, "revision 2 is not compacted");
         std::thread::sleep(PAUSE);
     }
     assert_eq!(ctl.ok(&["get", "key"]), "key\nnew\n");
 }
 
-/// The member answered a physical compaction, about once in many thousand times, before the thread
-/// that hashes had been told of it; the hash was then that of the compacted store and not the one
-/// that the compaction left behind, with which members compare one another.
+/// The member must notify the hashing thread before it responds to a physical compaction.
+/// Otherwise, in a rare race, `HashKV` returns the hash of the compacted store instead of the
+/// compaction's own hash, which members compare with each other.
 #[test]
-fn the_hash_of_a_physical_compaction_is_there_when_it_is_answered() {
+fn physical_compaction_hash_is_ready_when_it_responds() {
     let (cluster, _ctl) = start("physical", &[]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime of one thread");
+    let runtime = runtime.expect("a single-threaded runtime");
     runtime.block_on(async {
         let channel = rpc::channel(&cluster.members[0].client_url, PATIENCE);
         let (mut kv, mut maintenance) =

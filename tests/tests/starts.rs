@@ -1,7 +1,7 @@
-//! Starts that go wrong, or nearly: how the process ends, and what it says.
+//! Tests failing and unusual startups: the exit code and the logged messages.
 //!
-//! The table was seen with etcd 3.7.1. Where the reference is of 3.6 or later, it is held against
-//! it again. Differences that are intended are in `docs/differences.md` and not in the table.
+//! The expected results come from etcd 3.7.1, and every case also runs against the reference etcd.
+//! Intended differences are in `docs/differences.md`, and have no case here.
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -16,7 +16,7 @@ use quoin_tests::temp_dir::TempDir;
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// How a start ends.
+/// The result of a startup: the member serves, or exits with a code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Serves,
@@ -25,9 +25,9 @@ enum End {
 
 use End::{Code, Serves};
 
-/// One start. In all texts `DIR` is the directory of the start, `CLIENT` and `PEER` are URLs.
+/// One startup case. `DIR`, `CLIENT` and `PEER` stand for its directory, client URL and peer URL.
 struct Start {
-    /// Flags in place of the usual ones: `--name=value`, or `--name` to leave it out.
+    /// Overrides of the default flags: `--name=value` replaces one, and `--name` omits it.
     flags: &'static [&'static str],
     variables: &'static [(&'static str, &'static str)],
     prepare: fn(&Path),
@@ -55,7 +55,7 @@ const fn in_dir(prepare: fn(&Path), end: End, says: &'static [&'static str]) -> 
 
 fn make_dir(path: &Path, mode: u32) {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).expect("a new directory");
-    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("our own directory");
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the directory exists");
 }
 
 fn write_file(path: &Path, text: &str) {
@@ -66,7 +66,7 @@ const VERIFY: &str = "failed to verify flags";
 const BOOTSTRAP: &str = "bootstrap failed";
 const DISCOVERY: &str = "discovery failed";
 
-/// What lies where the data directory is to be.
+/// Cases for what already exists at the data directory's path.
 fn directories() -> Vec<Start> {
     vec![
         USUAL,
@@ -110,7 +110,7 @@ fn directories() -> Vec<Start> {
     ]
 }
 
-/// Paths, limits and variables.
+/// Cases for paths, file descriptor limits and environment variables.
 fn surroundings() -> Vec<Start> {
     vec![
         Start { flags: &["--data-dir=DIR/a/b/c"], ..USUAL },
@@ -151,7 +151,7 @@ fn surroundings() -> Vec<Start> {
     ]
 }
 
-/// Flags that are malformed, and end with code 2 and the usage.
+/// Malformed flags, which print the usage and exit with code 2.
 fn malformed() -> Vec<Start> {
     let malformed = |flags, said| with(flags, Code(2), said);
     vec![
@@ -193,7 +193,7 @@ fn malformed() -> Vec<Start> {
     ]
 }
 
-/// Settings that do not fit each other or the world, and end with code 1.
+/// Settings that conflict with each other or with the environment, and exit with code 1.
 fn unfit() -> Vec<Start> {
     let refused = |flags, said| with(flags, Code(1), said);
     vec![
@@ -233,7 +233,7 @@ fn unfit() -> Vec<Start> {
     ]
 }
 
-/// Settings that are odd and no reason to stay away.
+/// Unusual settings that do not prevent startup.
 fn odd() -> Vec<Start> {
     vec![
         with(&["--initial-cluster-token="], Serves, &[]),
@@ -260,7 +260,7 @@ fn odd() -> Vec<Start> {
     ]
 }
 
-/// Configuration files that end the start, and the words by which one knows how they were read.
+/// Configuration files that fail startup, with messages that show how they were parsed.
 fn files() -> Vec<Start> {
     macro_rules! file {
         ($text:expr, $($said:expr),+) => {
@@ -307,7 +307,7 @@ fn files() -> Vec<Start> {
     ]
 }
 
-/// What a program does at one start.
+/// Runs one case, and returns its result and the log.
 fn outcome(program: &Path, start: &Start) -> (End, String) {
     let dir = TempDir::new("starts");
     let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
@@ -329,7 +329,7 @@ fn outcome(program: &Path, start: &Start) -> (End, String) {
     let is_usual = |flag: &str| usual.iter().any(|usual| name_of(usual) == name_of(flag));
     let is_replaced = |usual: &str| start.flags.iter().any(|flag| name_of(flag) == name_of(usual));
     let kept = usual.into_iter().filter(|usual| !is_replaced(usual));
-    // A usual flag without a value is left out.
+    // A default flag given without a value is omitted.
     let given = start.flags.iter().copied().filter(|flag| flag.contains('=') || !is_usual(flag));
     let args: Vec<String> = kept.chain(given).map(fill).collect();
     let mut launch = match start.descriptors {
@@ -351,7 +351,7 @@ fn outcome(program: &Path, start: &Start) -> (End, String) {
         if server.log_text().contains(READY) {
             break Serves;
         }
-        assert!(Instant::now() < deadline, "{:?} neither serves nor ends", start.flags);
+        assert!(Instant::now() < deadline, "{:?} neither serves nor exits", start.flags);
         std::thread::sleep(PAUSE);
     };
     server.kill();
@@ -359,7 +359,7 @@ fn outcome(program: &Path, start: &Start) -> (End, String) {
     (end, log)
 }
 
-/// Checks the table against quoin and etcd.
+/// Runs the cases against both quoin and etcd.
 fn check(starts: &[Start]) {
     let all = [("quoin", programs::subject_etcd()), ("etcd", programs::reference_etcd())];
     let mut wrong = Vec::new();
@@ -378,32 +378,31 @@ fn check(starts: &[Start]) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The story: a directory that everybody could read, and a limit of 150 descriptors, were taken
-/// without a word; and a member that could not begin did not say `bootstrap failed`, by which
-/// tools know it.
+/// Like etcd, a member must warn about a world-readable data directory, and reject a limit of 150
+/// file descriptors.
 #[test]
-fn what_surrounds_the_process_is_checked() {
+fn data_directory_and_environment_are_checked() {
     check(&directories());
     check(&surroundings());
 }
 
 #[test]
-fn malformed_flags_are_refused_with_the_usage() {
+fn malformed_flags_exit_with_usage() {
     check(&malformed());
 }
 
 #[test]
-fn settings_that_do_not_fit_are_refused() {
+fn conflicting_settings_are_rejected() {
     check(&unfit());
 }
 
-/// The story stands at `crates/server/config/src/yaml/tests.rs`.
+/// See `crates/server/config/src/yaml/tests.rs` for the YAML dialect.
 #[test]
-fn configuration_files_are_read_in_the_yaml_of_etcd() {
+fn config_files_are_parsed_like_etcd() {
     check(&files());
 }
 
 #[test]
-fn odd_settings_are_served_with_a_warning() {
+fn unusual_settings_start_with_a_warning() {
     check(&odd());
 }

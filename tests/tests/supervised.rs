@@ -1,4 +1,4 @@
-//! What a service manager and an operator's `kill` see of a member: notices and signals.
+//! Tests a member's interface to service managers and `kill`: systemd notifications and signals.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -12,7 +12,7 @@ use quoin_tests::server::{Launch, START_TIMEOUT, Server, shell_code};
 use quoin_tests::temp_dir::TempDir;
 
 const SOON: Duration = Duration::from_secs(30);
-/// Long enough for a signal that ends a process to have ended it.
+/// Long enough for a fatal signal to have terminated the process.
 const MOMENT: Duration = Duration::from_millis(300);
 
 fn launch(program: &Path, dir: &TempDir, name: &str) -> Launch {
@@ -23,7 +23,7 @@ fn both() -> [(&'static str, PathBuf); 2] {
     [("reference", programs::reference_etcd()), ("subject", programs::subject_etcd())]
 }
 
-/// Returns the notices in order until one is `last`.
+/// Receives systemd notifications up to and including `last`, and returns them in order.
 fn notices_until(socket: &UnixDatagram, last: &str) -> Vec<String> {
     let deadline = Instant::now() + SOON;
     let mut notices = Vec::new();
@@ -36,10 +36,10 @@ fn notices_until(socket: &UnixDatagram, last: &str) -> Vec<String> {
     notices
 }
 
-/// The story: under `Type=notify`, as the units of every distribution have it, systemd waited for a
-/// notice that never came, and ended the member after 90 s.
+/// Distributions run etcd with `Type=notify`, so systemd kills a member that does not send
+/// `READY=1` within 90 s.
 #[test]
-fn a_service_manager_is_told_that_the_member_is_ready_and_alive_and_stops() {
+fn systemd_is_notified_of_ready_watchdog_and_stopping() {
     let dir = TempDir::new("notify");
     let path = dir.join("notify.sock").display().to_string();
     let abstract_name = format!("quoin-{}", std::process::id());
@@ -49,7 +49,7 @@ fn a_service_manager_is_told_that_the_member_is_ready_and_alive_and_stops() {
         (format!("@{abstract_name}"), UnixDatagram::bind_addr(&by_name).expect("the name is free")),
     ];
     for (name, socket) in sockets {
-        socket.set_read_timeout(Some(SOON)).expect("a timeout above zero");
+        socket.set_read_timeout(Some(SOON)).expect("a nonzero timeout");
         for (whose, program) in both() {
             let launch = launch(&program, &dir, whose).env("NOTIFY_SOCKET", &name);
             let mut server = Server::spawn(&launch.env("WATCHDOG_USEC", "400000"));
@@ -70,17 +70,17 @@ fn a_service_manager_is_told_that_the_member_is_ready_and_alive_and_stops() {
         }
         for (whose, _) in both() {
             let data = dir.join(format!("{whose}.etcd"));
-            std::fs::remove_dir_all(data).expect("a member was there");
+            std::fs::remove_dir_all(data).expect("the data directory exists");
         }
     }
 }
 
 #[test]
-fn signs_of_life_are_given_by_the_process_that_is_meant_and_by_no_other() {
+fn watchdog_is_skipped_if_watchdog_pid_is_another_process() {
     let dir = TempDir::new("watchdog");
     let path = dir.join("notify.sock").display().to_string();
     let socket = UnixDatagram::bind(&path).expect("the path is free");
-    socket.set_read_timeout(Some(SOON)).expect("a timeout above zero");
+    socket.set_read_timeout(Some(SOON)).expect("a nonzero timeout");
     let launch = launch(&programs::subject_etcd(), &dir, "other").env("NOTIFY_SOCKET", &path);
     let launch = launch.env("WATCHDOG_USEC", "20000").env("WATCHDOG_PID", "1");
     let mut server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
@@ -90,7 +90,7 @@ fn signs_of_life_are_given_by_the_process_that_is_meant_and_by_no_other() {
 }
 
 #[test]
-fn a_manager_that_is_not_there_is_an_error_line_and_no_more() {
+fn missing_notify_socket_only_logs_an_error() {
     for (whose, program) in both() {
         let dir = TempDir::new("no-manager");
         let launch = launch(&program, &dir, whose).env("NOTIFY_SOCKET", "/nowhere/notify.sock");
@@ -104,15 +104,16 @@ fn a_manager_that_is_not_there_is_an_error_line_and_no_more() {
 }
 
 fn send(server: &Server, signal: i32) {
-    // The shell knows real-time signals by number.
+    // Use the shell, which can send real-time signals by number.
     let command = format!("kill -{signal} {}", server.pid().as_raw_nonzero());
-    let status = Command::new("sh").args(["-c", &command]).status().expect("there is a shell");
+    let status = Command::new("sh").args(["-c", &command]).status().expect("sh is installed");
     assert!(status.success(), "{command}");
 }
 
-/// The story: a supervisor that sent SIGUSR1, which etcd does not even notice, ended the member.
+/// A supervisor may send signals that etcd ignores, such as SIGUSR1. They must not kill quoin
+/// either.
 #[test]
-fn signals_that_etcd_survives_do_not_end_the_process() {
+fn signals_that_etcd_ignores_are_ignored() {
     for (whose, program) in both() {
         let dir = TempDir::new("survive");
         let launch = launch(&program, &dir, whose);
@@ -129,7 +130,7 @@ fn signals_that_etcd_survives_do_not_end_the_process() {
 }
 
 #[test]
-fn signals_that_end_etcd_end_the_process_in_the_same_way() {
+fn fatal_signals_give_the_same_exit_code_as_etcd() {
     for signal in [1, 2, 3, 15, 34] {
         let codes = both().map(|(whose, program)| {
             let dir = TempDir::new("end");

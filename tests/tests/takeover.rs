@@ -1,8 +1,8 @@
-//! Data that goes from etcd to the subject and back: a killed etcd's directory, backups both ways.
-//! Every time the hash of the whole history must be the same.
+//! Moves data from etcd to quoin and back: a killed etcd's directory, and snapshots in both
+//! directions. The hash of the whole history must stay the same each time.
 //!
-//! Backups are restored with the etcdutl beside the reference etcd, or if there is none with the
-//! reference etcdctl, which could do it until etcd 3.5.
+//! Snapshots are restored with the `etcdutl` next to the reference etcd or, if there is none, with
+//! the reference `etcdctl`, which supports restores up to etcd 3.5.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,9 +20,9 @@ use quoin_tests::rpc;
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 
-/// Entries of the log that an etcd before 3.6 keeps for those who lag.
+/// The number of log entries that etcd before 3.6 retains for lagging followers.
 const KEPT_BY_OLD_ETCD: u32 = 5000;
-/// Requests that are answered before the kill.
+/// The number of random requests sent before the kill.
 const REQUESTS: u64 = 400;
 
 fn start(program: &Path, member: &Member, dir: &TempDir) -> Server {
@@ -32,7 +32,7 @@ fn start(program: &Path, member: &Member, dir: &TempDir) -> Server {
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread").block_on(future)
+    runtime.expect("a single-threaded runtime").block_on(future)
 }
 
 fn connect(member: &Member) -> Session {
@@ -40,7 +40,7 @@ fn connect(member: &Member) -> Session {
     Session::new(&member.client_url, channel)
 }
 
-/// Sends random requests, and keys that a restart cannot explain away.
+/// Sends random requests, then writes two known keys that must survive a restart.
 fn fill(member: &Member, label: &str) {
     let seed = Rng::seed_of_run(label);
     let version = programs::etcd_version(&programs::reference_etcd());
@@ -49,8 +49,8 @@ fn fill(member: &Member, label: &str) {
         let mut generator = Generator::new(seed, version);
         for _ in 0..REQUESTS {
             let request = generator.request();
-            // etcd would carry it out after the restart although it refused it before, or not: it
-            // depends on when its database was written.
+            // Skip requests that etcd rejects but may then apply on replay after a restart,
+            // depending on when its database was last committed.
             if splits_old_members(&request, version) {
                 continue;
             }
@@ -63,13 +63,13 @@ fn fill(member: &Member, label: &str) {
     ctl.ok(&["put", "large", &"x".repeat(100_000)]);
 }
 
-/// Hash and revision of all there is.
+/// Returns the hash of the member's whole history, and its current revision.
 fn hash(member: &Member) -> (u32, i64) {
     block_on(async {
         let mut session = connect(member);
         let answer = session.maintenance.hash_kv(HashKvRequest { revision: 0 }).await;
-        let answer = answer.expect("a member that serves").into_inner();
-        (answer.hash, answer.header.expect("every answer has a header").revision)
+        let answer = answer.expect("the member responds").into_inner();
+        (answer.hash, answer.header.expect("every response has a header").revision)
     })
 }
 
@@ -80,10 +80,10 @@ fn member_list(member: &Member) -> String {
 
 fn copy(from: &Path, to: &Path) {
     let status = Command::new("cp").arg("-a").arg(from).arg(to).status();
-    assert!(status.expect("there is cp").success());
+    assert!(status.expect("cp is installed").success());
 }
 
-/// What is in the files of a directory, but for the log, which goes on.
+/// Returns the path and contents of each file in `dir`, sorted by path.
 fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir).expect("a directory") {
@@ -99,7 +99,7 @@ fn save(member: &Member, file: &Path) {
     ctl.ok(&["snapshot", "save", &file.display().to_string()]);
 }
 
-/// Makes the data-dir of a member from a backup.
+/// Restores a snapshot into the member's data directory with etcd's own tool.
 fn restore(file: &Path, member: &Member) {
     let beside = programs::reference_etcd().with_file_name("etcdutl");
     let tool = if beside.is_file() { beside } else { programs::reference_etcdctl() };
@@ -108,21 +108,21 @@ fn restore(file: &Path, member: &Member) {
     command.args(["--name", &member.name, "--initial-cluster", &member.initial_cluster]);
     command.args(["--initial-advertise-peer-urls", &member.advertised_peer_url]);
     command.args(["--initial-cluster-token", "quoin-tests"]);
-    let output = command.output().expect("the tool can be started");
+    let output = command.output().expect("the restore tool runs");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// The killed directory twice: the reference starts on one copy and the subject on the other, so
-/// both have the same to recover, also what was under way.
+/// etcd and quoin each start on a copy of the killed directory, so both recover the same state,
+/// including in-flight writes.
 #[test]
-fn the_directory_of_a_killed_etcd_opens() {
+fn killed_etcd_directory_opens() {
     for snapshot_count in ["100000", "50"] {
         let dir = TempDir::new("takeover");
         let member = Member::alone(dir.path(), "m1");
         let reference = programs::reference_etcd();
         let launch = member.launch(&reference, dir.path());
         let text = format!("{}snapshot-count: {snapshot_count}\n", member.yaml());
-        std::fs::write(&launch.args[1], text).expect("the file is ours");
+        std::fs::write(&launch.args[1], text).expect("the file is writable");
         let mut server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
         fill(&member, "takeover");
         server.kill();
@@ -131,8 +131,8 @@ fn the_directory_of_a_killed_etcd_opens() {
         let mut server = start(&reference, &member, &dir);
         let expected = (hash(&member), member_list(&member));
         server.kill();
-        std::fs::remove_dir_all(&member.data_dir).expect("the directory is ours");
-        std::fs::rename(&twin, &member.data_dir).expect("the directory is ours");
+        std::fs::remove_dir_all(&member.data_dir).expect("the directory is writable");
+        std::fs::rename(&twin, &member.data_dir).expect("the directory is writable");
         let mut server = start(&programs::subject_etcd(), &member, &dir);
         assert_eq!((hash(&member), member_list(&member)), expected);
         let ctl = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));
@@ -145,7 +145,7 @@ fn the_directory_of_a_killed_etcd_opens() {
 }
 
 #[test]
-fn backups_go_both_ways() {
+fn snapshots_restore_in_both_directions() {
     let dir = TempDir::new("backup");
     let next = |name: &str| Member::alone(dir.path(), name);
     let first = next("m1");
@@ -177,15 +177,15 @@ fn backups_go_both_ways() {
 }
 
 #[test]
-fn a_database_that_is_cut_off_is_refused_and_kept() {
+fn truncated_database_is_rejected_and_left_unchanged() {
     let dir = TempDir::new("cut-off");
     let member = Member::alone(dir.path(), "m1");
     let mut server = start(&programs::reference_etcd(), &member, &dir);
     fill(&member, "cut-off");
     server.terminate(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
     let database = member.data_dir.join("member/snap/db");
-    let bytes = std::fs::read(&database).expect("the database is there");
-    std::fs::write(&database, &bytes[..8192]).expect("the database is ours");
+    let bytes = std::fs::read(&database).expect("the database exists");
+    std::fs::write(&database, &bytes[..8192]).expect("the database is writable");
     let before =
         (files(database.parent().expect("a parent")), files(&member.data_dir.join("member/wal")));
     let launch = member.launch(&programs::subject_etcd(), dir.path());
@@ -197,28 +197,29 @@ fn a_database_that_is_cut_off_is_refused_and_kept() {
     let after =
         (files(database.parent().expect("a parent")), files(&member.data_dir.join("member/wal")));
     assert!(before == after, "files were changed");
-    // The same directory starts as soon as the file is whole again.
-    std::fs::write(&database, &bytes).expect("the database is ours");
+    // The same directory starts once the file is intact again.
+    std::fs::write(&database, &bytes).expect("the database is writable");
     let _server = start(&programs::subject_etcd(), &member, &dir);
 }
 
-/// A member of a cluster whose members forget their log soon, so that who lags needs the state.
+/// Spawns a member that compacts its Raft log aggressively, so that a lagging peer needs a
+/// snapshot.
 fn forgetful(program: &Path, member: &Member, dir: &TempDir) -> Server {
     let launch = member.launch(program, dir.path());
     let settings = "snapshot-count: 20\nsnapshot-catchup-entries: 5\n";
     let text = format!("{}{settings}", member.yaml());
-    std::fs::write(&launch.args[1], text).expect("the file is ours");
+    std::fs::write(&launch.args[1], text).expect("the file is writable");
     Server::spawn(&launch)
 }
 
 fn put_many(ctl: &Etcdctl, prefix: &str) {
-    // More than a member keeps of its log at the least.
+    // More entries than the minimum that a member retains in its log.
     for number in 0..160 {
         ctl.ok(&["put", &format!("{prefix}{}", number % 30), &number.to_string()]);
     }
 }
 
-/// Puts this many times, as fast as one client can.
+/// Sends `times` sequential puts over gRPC, which is faster than running `etcdctl`.
 fn put_fast(member: &Member, times: u32) {
     block_on(async {
         let mut kv = rpc::kv(rpc::channel(&member.client_url, Duration::from_secs(30)));
@@ -231,7 +232,7 @@ fn put_fast(member: &Member, times: u32) {
     });
 }
 
-/// The members of one cluster.
+/// Configures three members of one cluster.
 fn three(dir: &TempDir) -> Vec<Member> {
     let mut members: Vec<Member> =
         ["m1", "m2", "m3"].map(|name| Member::alone(dir.path(), name)).into();
@@ -253,13 +254,13 @@ fn check_same_hash(members: &[Member]) {
             assert!(hashes.iter().all(|hash| hash.0 == hashes[0].0), "{hashes:?}");
             return;
         }
-        assert!(Instant::now() < deadline, "the members stay apart: {hashes:?}");
+        assert!(Instant::now() < deadline, "the members do not converge: {hashes:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Waits until a write is answered. One that is on its way to a leader that was killed is lost, and
-/// its client learns of it only when its time is over.
+/// Retries a put until it succeeds. A write forwarded to a killed leader is lost, and its client
+/// only sees a timeout.
 fn wait_writable(ctl: &Etcdctl) {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
@@ -267,23 +268,23 @@ fn wait_writable(ctl: &Etcdctl) {
         if outcome.code == 0 {
             return;
         }
-        assert!(Instant::now() < deadline, "no write is answered: {outcome:?}");
+        assert!(Instant::now() < deadline, "no write succeeds: {outcome:?}");
     }
 }
 
-/// Makes one of the members, which are all up, the leader.
+/// Transfers leadership to `to`. All members must be running.
 fn move_leader(members: &[Member], to: usize) {
     let urls: Vec<String> = members.iter().map(|member| member.client_url.clone()).collect();
     block_on(make_leader(&urls, to));
 }
 
-/// One member of a cluster of etcd is moved. It lags and is sent the state by an etcd; then it
-/// leads, and sends the state to an etcd that lags.
+/// One member of an etcd cluster migrates to quoin. It falls behind and receives a snapshot from
+/// etcd; then it leads and sends a snapshot to a lagging etcd.
 #[test]
-fn members_of_both_catch_up_from_each_other() {
+fn quoin_and_etcd_catch_up_from_each_others_snapshots() {
     let (reference, subject) = (programs::reference_etcd(), programs::subject_etcd());
     let version = programs::etcd_version(&reference);
-    // Before this version the entries that an etcd keeps at the least are no setting.
+    // Before 3.6, the number of entries that etcd retains is not configurable.
     let kept = if version < (Version { major: 3, minor: 6 }) { KEPT_BY_OLD_ETCD } else { 0 };
     let dir = TempDir::new("mixed");
     let members = three(&dir);
@@ -321,22 +322,22 @@ fn members_of_both_catch_up_from_each_other() {
         .unwrap_or_else(|error| panic!("{error}"));
     ready(&mut servers[1]);
     check_same_hash(&members);
-    // What was sent must also carry a restart.
+    // The received snapshot must also survive a restart.
     servers[1].kill();
     servers[1] = forgetful(&reference, &members[1], &dir);
     ready(&mut servers[1]);
     check_same_hash(&members);
 }
 
-/// A member that was away while others joined must listen to one of those that leads now, although
-/// its own log does not tell of it: it asks a member that it knows. Messages of whom no member
-/// lists are refused.
+/// A member that was down while a new member joined must accept that member as leader, although its
+/// own log does not list it. It confirms the sender with a known peer, and rejects messages from
+/// senders that no peer lists.
 #[test]
-fn a_member_follows_a_leader_that_joined_while_it_was_away() {
+fn member_follows_a_leader_that_joined_while_it_was_down() {
     let (reference, subject) = (programs::reference_etcd(), programs::subject_etcd());
     let dir = TempDir::new("joined");
     let mut members = three(&dir);
-    // One member is down while another one is added, which etcd refuses otherwise.
+    // Without this, etcd refuses to add a member while another one is down.
     for member in &mut members[..2] {
         member.settings.push(("strict-reconfig-check", "false".to_owned()));
     }
@@ -356,7 +357,7 @@ fn a_member_follows_a_leader_that_joined_while_it_was_away() {
     let launch = joined.launch(&reference, dir.path());
     let (new, existing) = ("initial-cluster-state: new", "initial-cluster-state: existing");
     let text = joined.yaml().replace(new, existing);
-    std::fs::write(&launch.args[1], text).expect("the file is ours");
+    std::fs::write(&launch.args[1], text).expect("the file is writable");
     let mut fourth = Server::spawn(&launch);
     ready(&mut fourth);
     let of_now = [members[0].clone(), members[1].clone(), joined.clone()];
@@ -374,9 +375,9 @@ fn a_member_follows_a_leader_that_joined_while_it_was_away() {
     check_same_hash(&everyone);
 }
 
-/// Users, roles and passwords of etcd count here, and go back with a backup.
+/// etcd's users, roles and passwords work in quoin, and carry back to etcd in a snapshot.
 #[test]
-fn users_move_with_the_data() {
+fn users_migrate_with_the_data() {
     let dir = TempDir::new("users");
     let member = Member::alone(dir.path(), "m1");
     let ctl = |member: &Member, user: &str| {

@@ -1,5 +1,5 @@
-//! The tools on a pseudo-terminal: a program that drives them there gets etcd's bytes, and only a
-//! person gets progress and hints.
+//! Runs the tools on a pseudo-terminal. A program that drives them there gets the same bytes as
+//! with etcd, and only an interactive user gets progress and hints.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -15,19 +15,19 @@ const PERSON: Environment = &[("TERM", "xterm")];
 const PROGRAMS: [Environment; 3] =
     [&[], &[("TERM", "dumb")], &[("TERM", "xterm"), ("NO_COLOR", "1")]];
 
-/// What a command line shows on a terminal, without log lines.
+/// Runs a command line on a pseudo-terminal, and returns its output without log lines.
 fn screen(tool: &Path, endpoint: &str, line: &str, environment: Environment) -> String {
     let line = format!("'{}' --endpoints={endpoint} {line}; echo code $?", tool.display());
     let mut script = Command::new("/usr/bin/script");
     script.args(["--quiet", "--command", &line, "/dev/null"]).stdin(Stdio::null());
     let output = script.env_clear().envs(environment.iter().copied()).output();
-    let text = String::from_utf8(output.expect("there is `script`").stdout).expect("text");
+    let text = String::from_utf8(output.expect("`script` is installed").stdout).expect("text");
     assert!(text.contains("code "), "{text}");
     text.split_inclusive('\n').filter(|line| !line.starts_with("{\"level\"")).collect()
 }
 
 #[test]
-fn a_terminal_shows_what_it_shows_with_etcd() {
+fn terminal_output_matches_etcd() {
     let cluster = Cluster::start(&subject_etcd(), 1, "terminal");
     let url = &cluster.endpoints()[0];
     let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
@@ -49,7 +49,7 @@ fn a_terminal_shows_what_it_shows_with_etcd() {
 }
 
 #[test]
-fn long_work_shows_progress_only_to_a_person() {
+fn progress_is_shown_only_on_an_interactive_terminal() {
     let nowhere = format!("127.0.0.1:{}", free_port());
     let run = |redirection: &str, environment| {
         let line = format!("compaction 1 --command-timeout=5s {redirection}");

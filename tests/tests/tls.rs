@@ -1,4 +1,4 @@
-//! TLS on the client port, as etcdctl, curl and openssl see it.
+//! Tests TLS on the client port with `etcdctl`, curl and openssl.
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const HOSTS: &str = "DNS:localhost,IP:127.0.0.1";
 const REJECTED: &str = "rejected connection on client endpoint";
 
-/// A member that is to serve over TLS, and the authority of its certificate.
+/// An unstarted member with an HTTPS client URL, and the CA that signs its certificate.
 struct Fixture {
     authority: Authority,
     member: Member,
@@ -33,7 +33,8 @@ impl Fixture {
         Self { authority, member, dir }
     }
 
-    /// Adds a setting. Where its value is the name of a file of the authority, its path is taken.
+    /// Adds a setting. A value that names a certificate, key or CRL file is resolved in the CA's
+    /// directory.
     fn set(&mut self, setting: &'static str, value: &str) -> &mut Self {
         let is_file = [".pem", ".key", ".der"].iter().any(|ending| value.ends_with(ending));
         let value = if is_file { self.authority.path(value) } else { value.to_owned() };
@@ -55,15 +56,15 @@ impl Fixture {
         Server::start(&self.launch()).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Starts a server that must refuse, and returns its log.
+    /// Starts a server that must exit with code 1, and returns its log.
     fn refused(&self) -> String {
         let mut server = Server::spawn(&self.launch());
-        let status = server.wait_exit(PATIENCE).expect("it does not start");
+        let status = server.wait_exit(PATIENCE).expect("the server exits");
         assert_eq!(status.code(), Some(1));
         server.log_text()
     }
 
-    /// Runs the official tool with the certificate of a client.
+    /// Runs the official `etcdctl`, with the named client certificate if there is one.
     fn ctl(&self, client: Option<&str>, args: &[&str]) -> Outcome {
         let mut all = vec![format!("--cacert={}", self.authority.path("ca.pem"))];
         all.extend(self.shown(client, "--cert=", "--key="));
@@ -72,8 +73,8 @@ impl Fixture {
         Etcdctl::new(&reference_etcdctl(), &endpoints).run(&all)
     }
 
-    /// Asks for a page with these options and returns its status, the version of HTTP and its body;
-    /// the status is 000 for a client that does not come so far.
+    /// Fetches `url` with curl. Returns the body, followed by the status and the HTTP version. The
+    /// status is `000` if the connection fails.
     fn curl(&self, url: &str, client: Option<&str>, options: &[&str]) -> String {
         let mut command = Command::new("curl");
         command.args(["-s", "-m", "20", "-w", " %{http_code} %{http_version}"]);
@@ -81,7 +82,7 @@ impl Fixture {
         for option in self.shown(client, "--cert ", "--key ") {
             command.args(option.split(' '));
         }
-        let output = command.args(options).arg(url).output().expect("this machine has curl");
+        let output = command.args(options).arg(url).output().expect("curl is installed");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
@@ -91,7 +92,7 @@ impl Fixture {
         vec![format!("{cert}{}", path("pem")), format!("{key}{}", path("key"))]
     }
 
-    /// Whether a client with this certificate, or with none, is served.
+    /// Returns true if a client with the named certificate, or without one, is served.
     fn is_served(&self, client: Option<&str>) -> bool {
         let answer = self.curl(&format!("{}/health", self.member.client_url), client, &[]);
         assert!(answer.ends_with("200 2") || answer.ends_with("000 0"), "{answer}");
@@ -100,7 +101,7 @@ impl Fixture {
 }
 
 #[test]
-fn clients_of_every_kind_are_served() {
+fn grpc_http1_and_http2_clients_are_served() {
     let mut fixture = Fixture::with_certificate("tls");
     let plain = format!("http://127.0.0.1:{}", free_port());
     let metrics = format!("https://127.0.0.1:{}", free_port());
@@ -114,25 +115,25 @@ fn clients_of_every_kind_are_served() {
         assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
         outcome.stdout
     };
-    // More than a socket takes at once.
+    // Use a value that does not fit in a single socket write.
     let value = "v".repeat(1 << 20);
     assert_eq!(fixture.ctl(None, &["put", "large", &value[..100_000]]).code, 0);
     assert_eq!(ok(&["get", "large", "--print-value-only"]), value[..100_000].to_owned() + "\n");
     assert_eq!(ok(&["put", "key", "value"]), "OK\n");
-    // The program that an event starts ends the tool.
+    // The command that `watch` runs for the event kills `etcdctl`.
     let watch = ["watch", "--rev=1", "key", "--", "sh", "-c", "kill $PPID"];
     assert!(fixture.ctl(None, &watch).stdout.starts_with("PUT\nkey\nvalue\n"));
     let reader = Etcdctl::new(&reference_etcdctl(), std::slice::from_ref(&plain));
     assert_eq!(reader.ok(&["get", "key", "--print-value-only"]), "value\n");
 
-    // A client speaks what it has agreed on, HTTP/1.1 if it has agreed on nothing.
+    // The protocol is the one negotiated with ALPN, or HTTP/1.1 without ALPN.
     for path in ["/health", "/version", "/metrics"] {
         let url = format!("{secure}{path}");
         assert!(fixture.curl(&url, None, &[]).ends_with(" 200 2"), "{path}");
         assert!(fixture.curl(&url, None, &["--http1.1"]).ends_with(" 200 1.1"), "{path}");
         assert!(fixture.curl(&url, None, &["--no-alpn"]).ends_with(" 200 1.1"), "{path}");
     }
-    // A host that is not on the list is refused where no certificate proves it.
+    // The host whitelist applies only to plaintext listeners, where no certificate proves the host.
     assert!(fixture.curl(&format!("{plain}/health"), None, &[]).ends_with(" 421 1.1"));
     assert!(fixture.curl(&format!("{metrics}/metrics"), None, &[]).ends_with(" 200 1.1"));
     let log = server.log_text();
@@ -140,7 +141,7 @@ fn clients_of_every_kind_are_served() {
         assert!(log.contains(line), "{line}");
     }
 
-    // A client that does not trust the certificate, or looks for another host, does not come in.
+    // A client that does not trust the certificate, or expects another host, fails the handshake.
     let foreign = Authority::new(&fixture.dir.join("foreign"));
     let health = format!("{secure}/health");
     let distrusts = fixture.curl(&health, None, &["--cacert", &foreign.path("ca.pem")]);
@@ -152,7 +153,7 @@ fn clients_of_every_kind_are_served() {
 }
 
 #[test]
-fn clients_without_a_good_certificate_are_rejected() {
+fn clients_without_a_valid_certificate_are_rejected() {
     let mut fixture = Fixture::with_certificate("clients");
     fixture.set("client-cert-auth", "true").set("trusted-ca-file", "ca.pem");
     fixture.set("client-crl-file", "crl.der");
@@ -162,12 +163,13 @@ fn clients_without_a_good_certificate_are_rejected() {
     }
     authority.sign_expired("expired", "DNS:client.test");
     authority.revoke("revoked");
-    // One of the same name that another authority signed.
+    // A certificate with the same name, signed by another CA.
     let foreign = Authority::new(&fixture.dir.join("foreign"));
     foreign.sign("alice", "DNS:client.test");
     for ending in ["pem", "key"] {
         let from = foreign.path(&format!("alice.{ending}"));
-        std::fs::copy(from, authority.path(&format!("foreign.{ending}"))).expect("two files");
+        std::fs::copy(from, authority.path(&format!("foreign.{ending}")))
+            .expect("the file is copied");
     }
     let mut server = fixture.start();
     assert!(fixture.is_served(Some("alice")));
@@ -179,27 +181,28 @@ fn clients_without_a_good_certificate_are_rejected() {
         (Some("revoked"), "transport: certificate serial "),
     ] {
         assert!(!fixture.is_served(client), "{client:?}");
-        // The client may hear of it before the log does.
+        // The client may see the rejection before it is logged.
         server.wait_log(reason, PATIENCE).unwrap_or_else(|error| panic!("{client:?}: {error}"));
         let log = server.log_text();
-        let line = log.lines().rfind(|line| line.contains(reason)).expect("it was there");
+        let line =
+            log.lines().rfind(|line| line.contains(reason)).expect("the line was just found");
         assert!(line.contains(REJECTED), "{client:?}: {line}");
         let put = ["--dial-timeout=1s", "--command-timeout=1s", "put", "key", "other"];
         assert_ne!(fixture.ctl(client, &put).code, 0, "{client:?}");
     }
-    // Some that say nothing do not keep others waiting.
+    // Connections that never start a handshake must not block other clients.
     let address = fixture.member.client_url.trim_start_matches("https://");
     let silent: Vec<_> = (0..100).map(|_| TcpStream::connect(address).expect("a port")).collect();
     assert_eq!(fixture.ctl(Some("alice"), &["get", "key", "--print-value-only"]).stdout, "value\n");
     drop(silent);
-    // A certificate that is revoked while the member runs is rejected from then on.
+    // Revoking a certificate takes effect without a restart.
     fixture.authority.revoke("alice");
     assert!(!fixture.is_served(Some("alice")));
     server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[test]
-fn only_allowed_names_connect() {
+fn only_allowed_names_can_connect() {
     for (key, value) in [("allowed-cn", "alice"), ("allowed-hostname", "alice.test")] {
         let mut fixture = Fixture::new("names");
         for client in ["alice", "bob"] {

@@ -1,4 +1,5 @@
-//! The audit log shows who made a request and what it did, even if the client never found out.
+//! The audit log records who made a request and its outcome, even if the client never got the
+//! response.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -28,7 +29,7 @@ impl AuditFile {
         self.0.join("audit.log").display().to_string()
     }
 
-    /// Waits for a record that has these fields.
+    /// Waits for a record that contains all of `fields`, and returns it.
     #[track_caller]
     fn find(&self, fields: &Value) -> Value {
         let has_fields = |record: &Value| {
@@ -40,7 +41,7 @@ impl AuditFile {
             found = text.lines().filter_map(|line| line.parse().ok()).find(has_fields);
             found.is_some()
         });
-        found.expect("it was found")
+        found.expect("the record was found")
     }
 }
 
@@ -48,12 +49,12 @@ impl AuditFile {
 fn send(url: &str, method_and_path: &str, body: &str) -> TcpStream {
     let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("a connection");
     let head = format!("{method_and_path} HTTP/1.1\r\nHost: x\r\nContent-Length: {}", body.len());
-    write!(stream, "{head}\r\n\r\n{body}").expect("the member reads");
+    write!(stream, "{head}\r\n\r\n{body}").expect("the request is sent");
     stream
 }
 
 #[test]
-fn a_write_that_timed_out_is_recorded_again_when_it_commits() {
+fn timed_out_write_is_recorded_again_when_it_commits() {
     let file = AuditFile::new();
     let settings = [("audit-log", &file.path()[..]), ("enable-grpc-gateway", "true")];
     let (mut cluster, url, _) = start(&settings);
@@ -71,9 +72,10 @@ fn a_write_that_timed_out_is_recorded_again_when_it_commits() {
     file.find(&json!({"op": "Outcome", "proposal": v2, "succeeded": true}));
 }
 
-/// A role was added after its client had left, and the record said only `Abandoned`.
+/// A request can be applied after its client disconnects, so the record must show the outcome as
+/// well as the abandonment.
 #[test]
-fn an_abandoned_call_is_recorded_with_the_outcome_of_its_entry() {
+fn abandoned_call_is_recorded_with_its_outcome() {
     let file = AuditFile::new();
     // A long election timeout makes the request timeout long, too.
     let settings = [("audit-log", &file.path()[..]), ("election-timeout", "10000")];
@@ -101,9 +103,10 @@ fn an_abandoned_call_is_recorded_with_the_outcome_of_its_entry() {
     file.find(&json!({"op": "Put", "revision": 2, "result": "OK"}));
 }
 
-/// A follower learned the token after the record was begun, and recorded the call without a user.
+/// A lagging follower may learn a token only after it starts the audit record. The record must
+/// still name the user.
 #[test]
-fn calls_on_a_lagging_follower_name_their_user() {
+fn calls_on_a_lagging_follower_record_their_user() {
     let files = [(); 3].map(|()| AuditFile::new());
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "side-effects");
     for (member, file) in cluster.members.iter_mut().zip(&files) {
@@ -119,14 +122,14 @@ fn calls_on_a_lagging_follower_name_their_user() {
         for line in ["- user-add root x", "- grant-role root root", "- enable"] {
             assert!(reader.run(line).await.contains("header"), "{line}");
         }
-        // A member applies only what it has synced.
+        // A member applies only entries that it has synced, so a hung disk makes it lag.
         let disk = HungDisk::under(cluster.server(follower).pid(), PATIENCE);
         at_leader.run("- login root x").await;
         for script in [&mut reader, &mut admin] {
             script.set_token("root", at_leader.token("root").expect("a token"));
         }
         let catch_up = async {
-            // Longer than one wait for a token.
+            // Sleep longer than a single wait for an unknown token.
             tokio::time::sleep(Duration::from_millis(1500)).await;
             drop(disk);
         };
@@ -139,7 +142,7 @@ fn calls_on_a_lagging_follower_name_their_user() {
 }
 
 #[test]
-fn a_large_transaction_has_a_short_record_that_shows_which_writes_ran() {
+fn large_txn_record_is_short_and_lists_executed_writes() {
     let file = AuditFile::new();
     let (_cluster, url, _) = start(&[("audit-log", &file.path())]);
     let operation = |request| RequestOp { request: Some(request) };

@@ -1,4 +1,4 @@
-//! The quota and rate limits under concurrent requests and through `grpc-proxy`.
+//! Tests the quota and rate limits under concurrent requests and through `grpc-proxy`.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use tokio::task::JoinSet;
 
 use super::{PATIENCE, run, start};
 
-/// A sync time that keeps the requests of a burst in flight together.
+/// A sync latency long enough to keep all requests of a burst in flight together.
 const SLOW_SYNC: Duration = Duration::from_millis(200);
 
-/// Compare-and-swaps that stored nothing raised NOSPACE on an empty store.
+/// Failed compare-and-swaps store nothing, so they must not raise NOSPACE on an empty store.
 #[test]
 fn only_stored_bytes_raise_nospace_and_a_burst_stays_within_the_quota() {
     let (mut cluster, url, ctl) = start(&[("quota-backend-bytes", "1000000")]);
@@ -41,7 +41,8 @@ fn only_stored_bytes_raise_nospace_and_a_burst_stays_within_the_quota() {
     assert!(run(&ctl, "alarm list").0.contains("NOSPACE"));
 }
 
-/// Starts authentication. `bob` may read `a/` and has used up his bandwidth for minutes.
+/// Enables authentication. `bob` may access `a/`, and has overdrawn his bandwidth limit for
+/// minutes.
 async fn throttle_bob(script: &mut Script) {
     for line in [
         "- user-add root x",
@@ -62,7 +63,8 @@ async fn throttle_bob(script: &mut Script) {
     }
 }
 
-/// Every revoke was exempt from the rate until the first one had been applied.
+/// Revoking a live lease is exempt from the rate limit, but concurrent revokes of the same lease
+/// must not all get that exemption.
 #[test]
 fn only_one_of_concurrent_revokes_is_exempt_from_limits() {
     let (mut cluster, url, _) = start(&[]);
@@ -84,9 +86,10 @@ fn only_one_of_concurrent_revokes_is_exempt_from_limits() {
     });
 }
 
-/// The proxy checks each new watcher with a read, and canceled the watcher if a limit rejected it.
+/// The proxy authorizes each new watcher with a read. If a rate limit rejects that read, the proxy
+/// must not cancel the watcher.
 #[test]
-fn the_proxy_creates_watchers_over_a_limit_but_only_permitted_ones() {
+fn proxy_creates_rate_limited_watchers_only_if_permitted() {
     let (cluster, url, _) = start(&[]);
     let dir = TempDir::new("side-effects-proxy");
     let proxy = Proxy::start(&programs::subject_etcd(), &dir, &cluster.endpoints(), &[]);

@@ -1,13 +1,14 @@
-//! `etcdctl` commands that write many keys, and what they do to limits and leases.
+//! Tests how `etcdctl` commands that write many keys affect limits and leases.
 
 use quoin_tests::programs::subject_etcdctl;
 use quoin_tests::server::{Launch, Server};
 
 use super::{PATIENCE, run, start, wait_until};
 
-/// The mirror copied a rate limit, was throttled by it and exited with most keys missing.
+/// A mirror that copied a rate limit would throttle itself, and one that exited when throttled
+/// would leave most keys missing.
 #[test]
-fn a_mirror_leaves_limits_alone_and_waits_out_those_of_the_destination() {
+fn mirror_skips_limits_and_retries_when_throttled() {
     let [(cluster, from, source), (_target, to, target)] = [(), ()].map(|()| start(&[]));
     let puts: String = (0..60).map(|number| format!("put a/{number} v\n")).collect();
     assert_eq!(source.run_with_input(&["txn"], &format!("\n{puts}\n\n")).code, 0);
@@ -27,7 +28,7 @@ fn a_mirror_leaves_limits_alone_and_waits_out_those_of_the_destination() {
 }
 
 #[test]
-fn deleting_all_keys_warns_of_the_limits_and_says_how_to_restore_them() {
+fn deleting_all_keys_warns_about_limits_and_how_to_restore_them() {
     let (mut cluster, _, ctl) = start(&[]);
     run(&ctl, "put a v");
     assert_eq!(run(&ctl, "del --from-key 0"), ("1\n".to_owned(), String::new()));
