@@ -222,7 +222,7 @@ fn only_allowed_names_can_connect() {
 }
 
 #[test]
-fn certificates_change_while_clients_are_served() {
+fn server_certificate_is_reloaded_without_a_restart() {
     let mut fixture = Fixture::with_certificate("rotate");
     fixture.set("trusted-ca-file", "ca.pem");
     fixture.authority.sign("alice", "DNS:alice.test");
@@ -240,7 +240,7 @@ fn certificates_change_while_clients_are_served() {
 }
 
 #[test]
-fn old_versions_and_unsafe_suites_are_refused() {
+fn tls_versions_and_cipher_suites_are_enforced() {
     let mut fixture = Fixture::with_certificate("versions");
     let health = format!("{}/health", fixture.member.client_url);
     let is_served = |fixture: &Fixture, options: &[&str]| {
@@ -273,7 +273,7 @@ fn old_versions_and_unsafe_suites_are_refused() {
 }
 
 #[test]
-fn a_certificate_is_made_where_there_is_none() {
+fn auto_tls_generates_a_certificate_once() {
     let mut fixture = Fixture::new("auto");
     let log = fixture.refused();
     assert!(log.contains("TLS key/cert (--cert-file, --key-file) must be provided"), "{log}");
@@ -290,16 +290,20 @@ fn a_certificate_is_made_where_there_is_none() {
     assert_eq!(ctl(&["--cacert", &made, "put", "key", "value"]).stdout, "OK\n");
     let trusting = ["--insecure-transport=false", "--insecure-skip-tls-verify"];
     assert_eq!(ctl(&[&trusting[..], &["put", "key", "value"]].concat()).stdout, "OK\n");
-    // More than two years of 365 days, and not four.
+    // `--self-signed-cert-validity=3` means three years of 365 days.
     let ends_within = |days: u64| {
         let seconds = (days * 24 * 3600).to_string();
         let arguments = ["x509", "-noout", "-in", &made, "-checkend", &seconds];
         let output = Command::new("openssl").args(arguments).output();
-        !output.expect("this machine has openssl").status.success()
+        !output.expect("openssl is installed").status.success()
     };
     assert!(!ends_within(3 * 365 - 1) && ends_within(3 * 365 + 1));
     let first = std::fs::read(&made).expect("the certificate");
     server.terminate(PATIENCE).unwrap_or_else(|error| panic!("{error}"));
     let _server = fixture.start();
-    assert_eq!(std::fs::read(&made).expect("the certificate"), first, "it is made once");
+    assert_eq!(
+        std::fs::read(&made).expect("the certificate"),
+        first,
+        "the certificate is not regenerated"
+    );
 }

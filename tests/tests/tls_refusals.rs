@@ -1,5 +1,6 @@
-//! Every bad certificate on every listener that speaks TLS: nobody is let in, and the log says why.
-//! Files that change count from the next connection on.
+//! Presents every kind of invalid client certificate to every TLS listener. Each must be rejected,
+//! with the reason in the log. Changed certificate, CA and CRL files take effect on the next
+//! connection.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -17,10 +18,10 @@ use quoin_tests::temp_dir::TempDir;
 use quoin_tests::tunnel::Tunnel;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Whom a client must be, and where it is.
+/// The SANs of a valid client certificate: the allowed hostname and the source address.
 const HOSTS: &str = "DNS:good.test,IP:127.0.0.1";
 
-/// Certificates that are refused, and the reason in the log.
+/// Certificates that must be rejected, each with the expected reason in the log.
 const REFUSED: [(&str, &str); 9] = [
     ("missing", "tls: client didn't provide a certificate"),
     ("expired", "x509: certificate has expired or is not yet valid: current time"),
@@ -33,14 +34,14 @@ const REFUSED: [(&str, &str); 9] = [
     ("revoked", "transport: certificate serial "),
 ];
 
-/// A message of gRPC without a field.
+/// A framed gRPC message with no fields.
 const EMPTY_MESSAGE: [u8; 5] = [0; 5];
 const GRPC_PATH: &str = "/etcdserverpb.Cluster/MemberList";
 const JSON_PATH: &str = "/v3/maintenance/status";
 const PEER_PATH: &str = "/members";
 
 #[test]
-fn no_bad_certificate_is_accepted_on_a_port() {
+fn tcp_listeners_reject_invalid_certificates() {
     let mut fixture = Fixture::new();
     let addresses = [(); 4].map(|()| format!("127.0.0.1:{}", free_port()));
     let server = fixture.start_member("https", addresses);
@@ -50,7 +51,7 @@ fn no_bad_certificate_is_accepted_on_a_port() {
 }
 
 #[test]
-fn no_bad_certificate_is_accepted_on_a_socket_in_the_file_system() {
+fn unix_listeners_reject_invalid_certificates() {
     let mut fixture = Fixture::new();
     let sockets = ["grpc", "http", "metrics", "peer"].map(|name| fixture.dir.join(name));
     let server = fixture.start_member("unixs", sockets.map(|path| path.display().to_string()));
@@ -60,11 +61,11 @@ fn no_bad_certificate_is_accepted_on_a_socket_in_the_file_system() {
 }
 
 #[test]
-fn no_bad_certificate_is_accepted_by_the_grpc_proxy() {
+fn grpc_proxy_rejects_invalid_certificates() {
     let cluster = Cluster::start(&subject_etcd(), 1, "tls-refusals");
     let mut fixture = Fixture::new();
     let proxy = fixture.start_proxy(&cluster);
-    // As in etcd, it has no flag for allowed names.
+    // As in etcd, the proxy has no flag for allowed names.
     let refused: Vec<_> = REFUSED.into_iter().filter(|(name, _)| *name != "other-name").collect();
     fixture.check_refusals(&proxy, &refused);
     fixture.check_revocation();
@@ -78,10 +79,10 @@ struct Fixture {
     requests: Vec<Request>,
 }
 
-/// What is asked, and where.
+/// A listener's address and a path to request from it.
 #[derive(Debug)]
 struct Request {
-    /// A host and a port, or the path of a socket.
+    /// `host:port`, or the path of a Unix socket.
     address: String,
     path: &'static str,
 }
@@ -108,7 +109,7 @@ impl Fixture {
                 std::fs::copy(from, authority.path(&format!("{to}.{ending}"))).expect("files");
             }
         }
-        std::fs::write(dir.join("message"), EMPTY_MESSAGE).expect("our own directory");
+        std::fs::write(dir.join("message"), EMPTY_MESSAGE).expect("the directory is writable");
         Self { authority, foreign, dir, requests: Vec::new() }
     }
 
@@ -171,7 +172,7 @@ impl Fixture {
                 let port = if request.path == PEER_PATH { "peer" } else { "client" };
                 let rejected = format!("rejected connection on {port} endpoint");
                 let says_why = |line: &str| line.contains(&rejected) && line.contains(reason);
-                // The client may hear of it before the log does.
+                // The client may see the rejection before it is logged.
                 let deadline = Instant::now() + PATIENCE;
                 while !server.log_text()[seen..].lines().any(says_why) {
                     assert!(Instant::now() < deadline, "no {reason:?} for {request:?}");
@@ -181,8 +182,8 @@ impl Fixture {
         }
     }
 
-    /// What was good is refused as soon as it is revoked. As in etcd, only a handshake looks at the
-    /// list (`checkCRL`), so a connection that is open is still served.
+    /// Checks that new connections are rejected as soon as their certificate is revoked. As in etcd
+    /// (`checkCRL`), only the handshake checks the CRL, so open connections are still served.
     fn check_revocation(&self) {
         let mut open: Vec<Connection> =
             self.requests.iter().map(|request| self.connect(request, "revoked-later")).collect();
@@ -194,10 +195,12 @@ impl Fixture {
         self.check_all("good", &[], true);
     }
 
-    /// The server gets a certificate of another authority, and then trusts only that authority.
+    /// Replaces the server's certificate with one from another CA, then replaces its trusted CA
+    /// too.
     fn check_rotation(&self) {
         let replace = |file: &str, by: &str| {
-            std::fs::copy(self.foreign.path(by), self.authority.path(file)).expect("two files");
+            std::fs::copy(self.foreign.path(by), self.authority.path(file))
+                .expect("the file is copied");
         };
         let trusts_foreign = ["--no-insecure", "--cacert", &self.foreign.path("ca.pem")];
         self.check_all("good", &trusts_foreign, false);
@@ -216,7 +219,7 @@ impl Fixture {
         }
     }
 
-    /// Whether curl, with this certificate and these options, gets a response.
+    /// Returns true if curl gets a response with this certificate and these options.
     fn is_answered(&self, request: &Request, certificate: &str, options: &[&str]) -> bool {
         let Request { address, path } = request;
         let mut command = Command::new("curl");
@@ -228,7 +231,7 @@ impl Fixture {
         let protocol: &[&str] = match *path {
             GRPC_PATH => &["-H", "content-type: application/grpc", "--data-binary", "@message"],
             JSON_PATH => &["-d", "{}"],
-            // etcd agrees on HTTP/2 there, and does not speak it.
+            // On the peer port, etcd negotiates HTTP/2 but does not speak it.
             PEER_PATH => &["--http1.1"],
             _ => &[],
         };
@@ -238,10 +241,10 @@ impl Fixture {
             command.arg(format!("https://{address}{path}"));
         }
         let output = command.args(protocol).current_dir(self.dir.path()).output();
-        output.expect("this machine has curl").stdout != b"000"
+        output.expect("curl is installed").stdout != b"000"
     }
 
-    /// Returns a connection that has had a response, so that its handshake is over.
+    /// Opens a connection and makes one request on it, so that the handshake is complete.
     fn connect(&self, request: &Request, certificate: &str) -> Connection {
         let tunnel = |protocol| Tunnel {
             server: request.address.clone(),
@@ -253,8 +256,9 @@ impl Fixture {
             Connection::Grpc { frames: RawConnection::open(&tunnel("h2").open()), calls: 0 }
         } else {
             let url = tunnel("http/1.1").open();
-            let stream = TcpStream::connect(url.trim_start_matches("http://")).expect("it listens");
-            stream.set_read_timeout(Some(PATIENCE)).expect("a timeout above zero");
+            let stream = TcpStream::connect(url.trim_start_matches("http://"))
+                .expect("the tunnel accepts connections");
+            stream.set_read_timeout(Some(PATIENCE)).expect("a nonzero timeout");
             Connection::Http(BufReader::new(stream))
         };
         assert!(connection.is_answered(request.path), "{request:?}");
@@ -266,14 +270,14 @@ impl Fixture {
     }
 }
 
-/// A client that never connects again.
+/// A single client connection that never reconnects.
 enum Connection {
     Grpc { frames: RawConnection, calls: u32 },
     Http(BufReader<TcpStream>),
 }
 
 impl Connection {
-    /// Whether one more request gets a response. What is left of earlier ones is passed over.
+    /// Returns true if one more request gets a response. Skips the remains of earlier responses.
     fn is_answered(&mut self, path: &str) -> bool {
         match self {
             Self::Grpc { frames, calls } => {

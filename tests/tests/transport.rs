@@ -1,5 +1,5 @@
-//! What clients may do on the way to a service: compress their messages, ask for the health of a
-//! server. The same is asked of a real etcd.
+//! Tests gRPC features below the etcd services, against both quoin and etcd: message compression
+//! and the health service.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use tonic::codec::CompressionEncoding::Gzip;
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// The server under test, and upstream etcd.
+/// Starts quoin and etcd, and returns each server with its client URL and directory.
 fn servers(label: &str) -> Vec<(Server, String, TempDir)> {
     let programs = [subject_etcd(), reference_etcd()];
     let start = |program: &std::path::PathBuf| {
@@ -34,10 +34,10 @@ fn servers(label: &str) -> Vec<(Server, String, TempDir)> {
     programs.iter().map(start).collect()
 }
 
-/// A client whose library compresses (`grpc.use_compressor("gzip")` in Go, an option of the channel
-/// in Python) was refused with `Unimplemented` at its first call, and its watch with `Internal`.
+/// Clients can enable gzip on their channel, in Go and Python for example. Both unary RPCs and
+/// watch streams must then work.
 #[tokio::test]
-async fn a_client_that_compresses_is_served_and_gets_compressed_answers() {
+async fn gzip_requests_get_gzip_responses() {
     for (_server, url, _dir) in servers("gzip") {
         let channel = rpc::streams(&url);
         let mut kv = KvClient::new(channel.clone()).send_compressed(Gzip).accept_compressed(Gzip);
@@ -51,9 +51,9 @@ async fn a_client_that_compresses_is_served_and_gets_compressed_answers() {
         let mut plain = KvClient::new(channel.clone()).accept_compressed(Gzip);
         let answer = plain.range(range()).await.unwrap_or_else(|error| panic!("{url}: {error}"));
         assert_eq!(answer.metadata().get("grpc-encoding"), None, "{url}");
-        // Zeros of 20 MB are 20 kB of gzip.
+        // A decompression bomb: 20 MB of zeros compress to 20 kB.
         let bomb = PutRequest { value: vec![0; 20 << 20].into(), ..Default::default() };
-        let refused = kv.put(bomb).await.expect_err("it is too large");
+        let refused = kv.put(bomb).await.expect_err("the message is too large");
         let text = "grpc: received message after decompression larger than max 2097152";
         let found = (refused.code(), refused.message());
         assert_eq!(found, (Code::ResourceExhausted, text), "{url}");
@@ -77,17 +77,18 @@ async fn a_client_that_compresses_is_served_and_gets_compressed_answers() {
     }
 }
 
-/// The health service was half of what etcd registers: no `List`, other words for a service that is
-/// not known, and `Watch` of one ended instead of saying so.
+/// Covers `Check`, `List` and `Watch`. For an unknown service, `Check` fails with etcd's message,
+/// and `Watch` reports `ServiceUnknown` and stays open.
 #[tokio::test]
-async fn the_health_service_answers_as_etcd() {
+async fn health_service_matches_etcd() {
     for (mut server, url, _dir) in servers("health") {
         let mut health = HealthClient::new(rpc::streams(&url));
         let of = |service: &str| HealthCheckRequest { service: service.to_owned() };
         let answer = health.check(of("")).await.unwrap().into_inner();
         assert_eq!(answer.status(), ServingStatus::Serving, "{url}");
         for unknown in ["x", "etcdserverpb.KV"] {
-            let refused = health.check(of(unknown)).await.expect_err("it is not registered");
+            let refused =
+                health.check(of(unknown)).await.expect_err("the service is not registered");
             let found = (refused.code(), refused.message());
             assert_eq!(found, (Code::NotFound, "unknown service"), "{url}");
         }
@@ -103,7 +104,7 @@ async fn the_health_service_answers_as_etcd() {
         assert_eq!(first.status(), ServingStatus::ServiceUnknown, "{url}");
         let more = tokio::time::timeout(Duration::from_millis(300), unknown.message()).await;
         assert!(more.is_err(), "{url}: the stream stays open: {more:?}");
-        // Streams do not hold up a member that stops.
+        // Open health streams must not delay shutdown.
         server.terminate(SOON).unwrap_or_else(|error| panic!("{url}: {error}"));
         let end = tokio::time::timeout(SOON, known.message()).await.expect("an end");
         assert!(end.is_err(), "{url}: {end:?}");

@@ -1,7 +1,8 @@
-//! Which certificates are trusted: those that a real etcd and its etcdctl trust, and no others.
+//! Checks that quoin trusts exactly the certificates that etcd and its `etcdctl` trust.
 //!
-//! Each line of a table is a certificate as operators make them, on purpose or by accident. It is
-//! shown by a client to a real server and to ours, and by a server to the real tool and to ours.
+//! Each table row is a certificate that operators create, on purpose or by accident. It is
+//! presented as a client certificate to both servers, and as a server certificate to both `etcdctl`
+//! binaries.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,11 +17,11 @@ use quoin_tests::temp_dir::TempDir;
 type Texts = &'static [&'static str];
 
 const AUTHORITY: &str = "basicConstraints=critical,CA:TRUE";
-/// An extension that says nothing, so that the certificate is of version 3.
+/// An extension that does not affect validation, but makes the certificate X.509 version 3.
 const NOTHING: &str = "subjectKeyIdentifier=hash";
 
-/// Authorities: the name, who signed it (nobody else: itself), and its extensions. Without any, it
-/// is of version 1.
+/// CAs as (name, issuer, extensions). An empty issuer means self-signed, and no extensions means
+/// X.509 version 1.
 const AUTHORITIES: &[(&str, &str, Texts)] = &[
     ("root", "", &[AUTHORITY]),
     ("root-of-version-1", "", &[]),
@@ -46,8 +47,7 @@ const CLIENT: Texts = &["client"];
 const HOST: Texts = &["host"];
 const NOBODY: Texts = &[];
 
-/// Certificates: who signed it, its extensions, options of `openssl x509`, and as what it is
-/// trusted.
+/// Leaf certificates as (issuer, extensions, `openssl x509` options, roles in which it is trusted).
 const CERTIFICATES: &[(&str, Texts, Texts, Texts)] = &[
     ("root", &[LOCALHOST], &[], BOTH),
     ("root", &[LOCALHOST, AUTHORITY], &[], BOTH),
@@ -86,12 +86,12 @@ const CERTIFICATES: &[(&str, Texts, Texts, Texts)] = &[
     ("between-that-signs-data", &[LOCALHOST], &[], NOBODY),
     ("between-for-clients", &[LOCALHOST], &[], CLIENT),
     ("between-too-much", &[LOCALHOST], &[], NOBODY),
-    // Those that sign themselves, which nobody knows.
+    // Self-signed, and not in the trusted CA file.
     ("", &[LOCALHOST], &[], NOBODY),
     ("", &[LOCALHOST, AUTHORITY], &[], NOBODY),
 ];
 
-/// The same for certificates that are trusted themselves.
+/// Like `CERTIFICATES`, for certificates that are themselves in the trusted CA file.
 const TRUSTED: &[(&str, Texts, Texts, Texts)] = &[
     ("", &[LOCALHOST, AUTHORITY], &[], BOTH),
     ("", &[LOCALHOST], &[], BOTH),
@@ -109,8 +109,8 @@ struct Workshop {
 }
 
 impl Workshop {
-    /// Makes all of them and the file of those that are trusted, and returns the names of the
-    /// certificates with what is expected of them.
+    /// Generates all certificates and the trusted CA file. Returns each leaf certificate's name and
+    /// its expected roles.
     fn open(label: &str) -> (Self, Vec<(String, Texts)>) {
         let workshop = Self { dir: TempDir::new(label) };
         let mut trusted = Vec::new();
@@ -163,7 +163,7 @@ impl Workshop {
 
     fn openssl(&self, args: &[&str]) {
         let output = Command::new("openssl").args(args).current_dir(self.dir.path()).output();
-        let output = output.expect("this machine has openssl");
+        let output = output.expect("openssl is installed");
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{args:?}: {said}");
     }
@@ -173,14 +173,15 @@ impl Workshop {
     }
 
     fn read(&self, name: &str) -> String {
-        std::fs::read_to_string(self.dir.join(format!("{name}.pem"))).expect("it was written")
+        std::fs::read_to_string(self.dir.join(format!("{name}.pem")))
+            .expect("the certificate exists")
     }
 
     fn write(&self, file: &str, text: &str) {
-        std::fs::write(self.dir.join(file), text).expect("our own directory");
+        std::fs::write(self.dir.join(file), text).expect("the directory is writable");
     }
 
-    /// Starts a server that shows `server.pem`, and returns its URL.
+    /// Starts a server that presents `server.pem`, and returns it with its client URL.
     fn start(&self, program: &Path, name: &str, asks_clients: bool) -> (Server, String) {
         let mut member = Member::alone(self.dir.path(), name);
         member.client_url = format!("https://127.0.0.1:{}", free_port());
@@ -196,7 +197,7 @@ impl Workshop {
 }
 
 #[test]
-fn clients_are_trusted_as_by_etcd() {
+fn client_certificate_trust_matches_etcd() {
     let (workshop, made) = Workshop::open("trust-clients");
     workshop.sign("server", "root", &[LOCALHOST], &[]);
     let servers = [programs::reference_etcd(), programs::subject_etcd()];
@@ -207,12 +208,12 @@ fn clients_are_trusted_as_by_etcd() {
         for (server, (_, url)) in &servers {
             let [pem, key] =
                 ["pem", "key"].map(|ending| workshop.path(&format!("{name}.{ending}")));
-            // curl itself is not to judge certificates here.
+            // Disable curl's own certificate checks, so that only the server decides.
             let output = Command::new("curl")
                 .args(["-sk", "-m", "20", "--ciphers", "DEFAULT@SECLEVEL=0"])
                 .args(["--cert", &pem, "--key", &key, &format!("{url}/version")])
                 .output();
-            let is_served = !output.expect("this machine has curl").stdout.is_empty();
+            let is_served = !output.expect("curl is installed").stdout.is_empty();
             if is_served != expected.contains(&"client") {
                 wrong.push(format!("{server}: {name}: {is_served}"));
             }
@@ -222,7 +223,7 @@ fn clients_are_trusted_as_by_etcd() {
 }
 
 #[test]
-fn hosts_are_trusted_as_by_etcdctl() {
+fn server_certificate_trust_matches_etcdctl() {
     let (workshop, made) = Workshop::open("trust-hosts");
     workshop.sign("server", "root", &[LOCALHOST], &[]);
     let (_server, url) = workshop.start(&programs::reference_etcd(), "host", false);
@@ -230,10 +231,11 @@ fn hosts_are_trusted_as_by_etcdctl() {
     let trusted = format!("--cacert={}", workshop.path("trusted"));
     let mut wrong = Vec::new();
     for (name, expected) in &made {
-        // The server reads them again for each handshake.
+        // The server reloads these files for each handshake.
         for ending in ["pem", "key"] {
             let from = workshop.dir.join(format!("{name}.{ending}"));
-            std::fs::copy(from, workshop.dir.join(format!("server.{ending}"))).expect("two files");
+            std::fs::copy(from, workshop.dir.join(format!("server.{ending}")))
+                .expect("the file is copied");
         }
         let args = [&trusted, "--dial-timeout=1s", "--command-timeout=1s", "get", "key"];
         let outcomes = std::thread::scope(|scope| {
@@ -242,7 +244,7 @@ fn hosts_are_trusted_as_by_etcdctl() {
             runs.map(|run| run.join().expect("no panic"))
         });
         for ((tool, _), outcome) in tools.iter().zip(outcomes) {
-            // The tool of 3.4 does not say why.
+            // etcd 3.4's `etcdctl` does not report the reason.
             let reasons = ["failed to verify certificate", "SubConns are in TransientFailure"];
             let is_refused = reasons.iter().any(|reason| outcome.stderr.contains(reason));
             assert!(outcome.code == 0 || is_refused, "{tool}: {name}: {outcome:?}");
@@ -254,9 +256,10 @@ fn hosts_are_trusted_as_by_etcdctl() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// `openssl x509 -req` makes them, and the library refused to show them.
+/// `openssl x509 -req` creates version 1 certificates, so both the client and the server must be
+/// able to present them.
 #[test]
-fn certificates_of_version_1_are_shown() {
+fn version_1_certificates_can_be_presented() {
     let workshop = Workshop { dir: TempDir::new("trust-shown") };
     workshop.sign("root", "", &[AUTHORITY], &[]);
     workshop.sign("server", "root", &[LOCALHOST], &[]);
@@ -270,10 +273,11 @@ fn certificates_of_version_1_are_shown() {
     };
     let (_server, url) = workshop.start(&programs::reference_etcd(), "etcd", true);
     assert_eq!(key(&["--cacert", &workshop.path("trusted")], &url), "");
-    // A server that has no better one is reached by those who do not look at it.
+    // A server with such a certificate still serves clients that skip verification.
     for ending in ["pem", "key"] {
         let from = workshop.dir.join(format!("old.{ending}"));
-        std::fs::copy(from, workshop.dir.join(format!("server.{ending}"))).expect("two files");
+        std::fs::copy(from, workshop.dir.join(format!("server.{ending}")))
+            .expect("the file is copied");
     }
     let (_server, url) = workshop.start(&programs::subject_etcd(), "quoin", true);
     assert_eq!(key(&["--insecure-skip-tls-verify"], &url), "");

@@ -1,5 +1,5 @@
-//! `etcdctl undo` of 10,000 keys while others write them: what they have written since the
-//! difference was shown stays, and calls that follow restore the rest.
+//! Runs `etcdctl undo` on 10,000 keys while another client writes them. Writes made after the
+//! displayed diff must survive, and a later run restores the remaining keys.
 
 use std::collections::BTreeMap;
 use std::panic::{catch_unwind, resume_unwind};
@@ -18,14 +18,14 @@ use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
 const KEYS: u64 = 10_000;
-/// Keys that are written at once.
+/// Keys written per transaction.
 const BATCH: u64 = 100;
-/// Calls while others write.
+/// The number of `undo` runs with a concurrent writer.
 const ROUNDS: usize = 2;
-/// How long the others rest between two writes, so that some transactions succeed.
+/// Pause between concurrent writes, so that some of `undo`'s transactions succeed.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What others wrote last: by key, the revision and the value.
+/// The concurrent writer's last (revision, value) for each key.
 type Written = BTreeMap<String, (i64, String)>;
 
 fn key(number: u64) -> String {
@@ -43,7 +43,7 @@ async fn put_all(kv: &mut Kv, value: &str) -> i64 {
             request: Some(Request::RequestPut(put(key(number), value.to_owned()))),
         });
         let txn = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
-        let response = kv.txn(txn).await.expect("the server takes it").into_inner();
+        let response = kv.txn(txn).await.expect("the transaction succeeds").into_inner();
         revision = response.header.expect("every response has a header").revision;
     }
     revision
@@ -57,7 +57,7 @@ async fn values(kv: &mut Kv) -> BTreeMap<String, String> {
     pairs.iter().map(|pair| (text(&pair.key), text(&pair.value))).collect()
 }
 
-/// Writes keys here and there until it is told to stop.
+/// Writes random keys until `stop` is set.
 async fn write(kv: &mut Kv, rng: &mut Rng, stop: &AtomicBool) -> Written {
     let mut written = Written::new();
     while !stop.load(Ordering::Relaxed) {
@@ -71,7 +71,7 @@ async fn write(kv: &mut Kv, rng: &mut Rng, stop: &AtomicBool) -> Written {
 }
 
 #[test]
-fn a_newer_change_is_never_overwritten() {
+fn undo_never_overwrites_a_newer_change() {
     let seed = Rng::seed_of_run("undo");
     let mut rng = Rng::new(seed);
     let dir = TempDir::new("undo");
@@ -96,10 +96,10 @@ fn a_newer_change_is_never_overwritten() {
         let stop = AtomicBool::new(false);
         let (outcome, written) = std::thread::scope(|scope| {
             let rivals = scope.spawn(|| runtime.block_on(write(&mut kv, &mut rng, &stop)));
-            // The others must end before a failure can be reported.
+            // Catch a panic so that the writer is stopped first, or the scope would never exit.
             let outcome = catch_unwind(undo);
             stop.store(true, Ordering::Relaxed);
-            let written = rivals.join().expect("others can write");
+            let written = rivals.join().expect("the writer does not panic");
             (outcome.unwrap_or_else(|panic| resume_unwind(panic)), written)
         });
         let seen = revision_seen(&outcome);
@@ -110,7 +110,7 @@ fn a_newer_change_is_never_overwritten() {
             kept += 1;
         }
     }
-    assert!(kept > 0, "nobody else has written anything");
+    assert!(kept > 0, "no concurrent write overlapped with undo");
     let restored = undo();
     assert_eq!(restored.code, 0, "QUOIN_SEED={seed} {}", restored.stderr);
     let now = runtime.block_on(values(&mut kv));
@@ -119,8 +119,8 @@ fn a_newer_change_is_never_overwritten() {
     println!("{kept} newer changes kept");
 }
 
-/// The revision whose difference was shown; the output begins with it, also when the command ends
-/// before it is complete.
+/// Returns the revision at which `undo` computed its diff. The output starts with it, even if the
+/// command fails partway.
 fn revision_seen(outcome: &Outcome) -> i64 {
     let rest = outcome.stdout.strip_prefix("{\"revision\":");
     let digits = rest.and_then(|rest| rest.split(',').next());

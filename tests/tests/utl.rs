@@ -1,4 +1,4 @@
-//! The offline tool against snapshots of a real etcd, and a member that starts on what it makes.
+//! Tests `etcdutl` on snapshots from etcd, and starts members on the directories that it produces.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,7 +11,7 @@ use quoin_tests::server::{Server, shell_code};
 use quoin_tests::sides::hide_patch_release;
 use quoin_tests::temp_dir::TempDir;
 
-/// A snapshot of an etcd that has written, deleted and compacted.
+/// A snapshot of an etcd after writes, a delete and a compaction.
 struct Saved {
     dir: TempDir,
     file: PathBuf,
@@ -45,10 +45,10 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("a path in ASCII")
 }
 
-/// Keys and hash of the history of a server.
+/// Returns a server's keys as JSON, and its `HashKV` hash.
 fn content(ctl: &Etcdctl) -> (String, u64) {
     let json = |args: &[&str]| -> serde_json::Value {
-        serde_json::from_str(&ctl.ok(args)).expect("JSON was asked for")
+        serde_json::from_str(&ctl.ok(args)).expect("JSON output")
     };
     let keys = json(&["get", "", "--from-key", "-w", "json"])["kvs"].to_string();
     let hash = json(&["endpoint", "hashkv", "-w", "json"])[0]["HashKV"]["hash"].as_u64();
@@ -61,14 +61,14 @@ fn run(program: &Path, dir: &Path, line: &str) -> Outcome {
     let output = output.unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let errors = text(&output.stderr);
-    // Log lines have tabs; what follows an error is how to use the command.
+    // Drop log lines, which contain tabs, and the usage text that follows an error.
     let errors: Vec<&str> = errors.lines().filter(|line| !line.contains('\t')).collect();
     let errors = errors.join("\n");
     let errors = errors.split("\nUsage:").next().unwrap_or_default().to_owned();
     Outcome { stdout: text(&output.stdout), stderr: errors, code: shell_code(output.status) }
 }
 
-/// Starts a member of ours on a directory and compares what it has with the source.
+/// Starts `program` on the member's directory, and checks its data against the snapshot's source.
 #[track_caller]
 fn check_started(program: &Path, member: &Member, saved: &Saved) {
     let server = Server::start(&member.launch(program, saved.dir.path()));
@@ -83,9 +83,9 @@ fn check_started(program: &Path, member: &Member, saved: &Saved) {
     drop(server);
 }
 
-/// An etcd goes on where its database was written again, whether it had ended well or not.
+/// etcd must start on a database that quoin's `etcdutl defrag` rewrote, even after a kill.
 #[test]
-fn a_defragmented_directory_has_what_it_had() {
+fn defrag_preserves_the_data() {
     let dir = TempDir::new("utl-defrag");
     let member = Member::alone(dir.path(), "m1");
     let tool = Etcdctl::new(&programs::subject_etcdctl(), std::slice::from_ref(&member.client_url));
@@ -178,7 +178,7 @@ const LINES: &[&str] = &[
 ];
 
 #[test]
-fn the_same_commands_print_the_same() {
+fn output_matches_official_etcdutl() {
     let reference = programs::reference_etcdutl();
     let saved = saved("utl-compare");
     let mut differences = Vec::new();
@@ -186,7 +186,7 @@ fn the_same_commands_print_the_same() {
         let [expected, found] =
             [("reference", &reference), ("subject", &programs::subject_etcdutl())].map(
                 |(role, program)| {
-                    // The official tool changes the file that it hashes.
+                    // Use a fresh copy, because the official tool modifies the file that it hashes.
                     let file = saved.dir.join("copy.db");
                     std::fs::copy(&saved.file, &file).expect("a copy of the snapshot");
                     let dir = saved.dir.join(role);
@@ -208,7 +208,7 @@ fn the_same_commands_print_the_same() {
 }
 
 #[test]
-fn a_restored_member_has_what_the_snapshot_has() {
+fn restored_member_has_the_snapshot_data() {
     let saved = saved("utl-restore");
     let member = Member::alone(saved.dir.path(), "restored");
     let line = restore_line(&member, &saved.file);
@@ -216,15 +216,16 @@ fn a_restored_member_has_what_the_snapshot_has() {
     assert_eq!((outcome.code, outcome.stderr.as_str()), (0, ""), "{outcome:?}");
     check_started(&programs::subject_etcd(), &member, &saved);
 
-    // What is there is not overwritten.
+    // A restore does not overwrite an existing directory.
     let outcome = run(&programs::subject_etcdutl(), saved.dir.path(), &line);
     assert_eq!(outcome.code, 1, "{outcome:?}");
     assert!(outcome.stderr.contains("not empty"), "{outcome:?}");
 }
 
-/// `etcdctl snapshot restore`, which most runbooks have, was unknown.
+/// Most runbooks use `etcdctl snapshot restore`, so `etcdctl` keeps the commands that etcd moved to
+/// `etcdutl`.
 #[test]
-fn etcdctl_passes_its_old_commands_on() {
+fn etcdctl_forwards_legacy_commands_to_etcdutl() {
     let saved = saved("utl-by-ctl");
     let (ctl, dir) = (programs::subject_etcdctl(), saved.dir.path());
     for (line, code) in [
@@ -243,7 +244,7 @@ fn etcdctl_passes_its_old_commands_on() {
 }
 
 #[test]
-fn an_exported_member_goes_on_as_etcd() {
+fn exported_member_starts_in_etcd() {
     let saved = saved("utl-export");
     let member = Member::alone(saved.dir.path(), "exported");
     let utl = programs::subject_etcdutl();
@@ -265,7 +266,7 @@ fn an_exported_member_goes_on_as_etcd() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_refused_by_name() {
+fn corrupt_snapshot_is_rejected_with_its_file_name() {
     let saved = saved("utl-damage");
     let utl = programs::subject_etcdutl();
     let whole = std::fs::read(&saved.file).expect("the snapshot");

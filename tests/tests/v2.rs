@@ -1,7 +1,7 @@
-//! The same random requests of the v2 API to a real etcd 3.4 and to the subject: equal status,
-//! headers, bodies, events for those who wait, and counts.
+//! Sends the same random v2 API requests to etcd 3.4 and quoin, and compares statuses, headers,
+//! bodies, watch events and statistics.
 //!
-//! `V2_REQUESTS` sets how many requests are sent.
+//! `V2_REQUESTS` sets the number of requests.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -14,19 +14,19 @@ use quoin_tests::v2::generate::{Generator, Step};
 use quoin_tests::v2::http::Response;
 use quoin_tests::v2::twins::Twins;
 
-/// Requests to one pair of servers; then a new pair is started.
+/// Requests sent to one pair of servers before a new pair is started.
 const SEGMENT: u64 = 10_000;
-/// Requests between two comparisons of everything.
+/// Requests between full state comparisons.
 const SETTLE_INTERVAL: u64 = 40;
-/// Comparisons after which those who still wait are cut off.
+/// Full comparisons after which pending watches are closed.
 const CLEAR_INTERVAL: u64 = 7;
-/// Requests between two episodes in which keys end.
+/// Requests between key expiry episodes.
 const EXPIRY_INTERVAL: u64 = 1_000;
-/// The longest text of a failure.
+/// Maximum length of a failure message.
 const SHOWN_CHARS: usize = 20_000;
 
 #[test]
-fn random_requests_get_equal_answers() {
+fn random_requests_get_equal_responses() {
     let requests = number_of_requests();
     let seed = Rng::seed_of_run("v2");
     let mut rng = Rng::new(seed);
@@ -41,12 +41,12 @@ fn random_requests_get_equal_answers() {
         }
     }
     println!("{requests} requests in {:.1} s", started.elapsed().as_secs_f64());
-    println!("{} events told to those who wait, {} episodes of expiry", run.events, run.episodes);
+    println!("{} events delivered to watchers, {} expiry episodes", run.events, run.episodes);
     println!("status codes: {:?}", run.status);
     let good = run.status.get(&200).copied().unwrap_or_default()
         + run.status.get(&201).copied().unwrap_or_default();
-    assert!(good > requests / 3, "mostly bad requests say little");
-    assert!(run.events > 0, "nobody was told anything");
+    assert!(good > requests / 3, "too few requests succeeded for a meaningful comparison");
+    assert!(run.events > 0, "no watcher received an event");
 }
 
 fn number_of_requests() -> u64 {
@@ -66,7 +66,7 @@ struct Run {
 }
 
 impl Run {
-    /// Sends requests to two new servers.
+    /// Starts a new pair of servers, and sends up to `count` requests to both.
     fn segment(&mut self, count: u64, rng: &mut Rng) -> Result<(), String> {
         let (reference, subject) = (programs::reference_v2_etcd(), programs::subject_etcd());
         let mut twins = Twins::start(&reference, &subject, "v2");
@@ -84,7 +84,7 @@ impl Run {
                 twins.settle()?;
                 let episode = expiry::episode(&mut twins, rng)?;
                 if episode == Episode::Stalled {
-                    println!("too slow after {number} requests; other servers go on");
+                    println!("stalled after {number} requests; continuing with new servers");
                     break;
                 }
                 self.episodes += 1;
@@ -106,11 +106,11 @@ impl Run {
     }
 }
 
-/// Requests about users, roles and permissions to one pair of servers.
+/// The number of user, role and permission requests per pair of servers.
 const AUTH_REQUESTS: u64 = 150;
 
 #[test]
-fn users_and_roles_are_as_etcds() {
+fn users_and_roles_match_etcd() {
     let pairs = if programs::slow_tests() { 20 } else { 1 };
     let seed = Rng::seed_of_run("v2 auth");
     let mut rng = Rng::new(seed);

@@ -1,8 +1,8 @@
-//! Random writes of the v2 API to three members, while members are killed and started again. No
-//! acknowledged change is lost, no change has been overlooked by one that came after it, and in the
-//! end all members have the same tree.
+//! Sends random v2 writes to three members while members are killed and restarted. Checks that no
+//! acknowledged write is lost, that each write saw its predecessor, and that all members converge
+//! on the same tree.
 //!
-//! `V2_WRITES` sets how many writes are sent.
+//! `V2_WRITES` sets the number of writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,32 +17,32 @@ use quoin_tests::v2::json::Json;
 
 const MEMBERS: usize = 3;
 const CLIENTS: usize = 6;
-/// Files that all clients change.
+/// The number of v2 keys that all clients write.
 const FILES: u64 = 8;
-/// A directory in which nothing is ever removed.
+/// An append-only directory of in-order keys.
 const QUEUE: &str = "/queue";
-/// A client gives up on an answer after this long.
+/// Client-side timeout for each request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause of a client between writes, and after one that failed.
+/// A client's pause between writes. `PACE_AFTER_ERROR` applies after an unknown outcome.
 const PACE: Duration = Duration::from_millis(5);
 const PACE_AFTER_ERROR: Duration = Duration::from_millis(60);
-/// A member that was killed must serve again within this time, and all must agree.
+/// Timeout for a killed member to serve again, and for all members to converge.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A change that a client asked for.
+/// A write that a client sent, and its outcome.
 #[derive(Clone, Debug)]
 struct Change {
     key: String,
-    /// What is written; none for a removal.
+    /// The value written, or `None` for a delete.
     value: Option<String>,
     outcome: Outcome,
 }
 
 #[derive(Clone, Debug)]
 enum Outcome {
-    /// It was made at this index; before, the file had been changed at the other one.
+    /// Applied at `index`. `before` is the key's previous modified index, if it existed.
     Made { index: u64, before: Option<u64> },
-    /// Nobody knows.
+    /// The request failed or timed out, so it may or may not have been applied.
     Unknown,
 }
 
@@ -85,7 +85,7 @@ fn number_of_writes() -> u64 {
     }
 }
 
-/// Kills one member, sometimes two or all, and brings them back.
+/// Kills one member, sometimes two or all, and restarts them.
 fn kill_and_restart(cluster: &mut Cluster, rng: &mut Rng) {
     let pause = |rng: &mut Rng, high: u64| {
         std::thread::sleep(Duration::from_millis(100 + rng.below(high)));
@@ -111,10 +111,10 @@ struct Client {
     number: usize,
     rng: Rng,
     members: Vec<Connection>,
-    /// The member it talks to.
+    /// The index of the member that this client currently uses.
     member: usize,
     written: u64,
-    /// The newest change that it has seen of each file.
+    /// The (index, value) of this client's last acknowledged put to each key.
     seen: BTreeMap<String, (u64, String)>,
 }
 
@@ -143,7 +143,7 @@ impl Client {
         changes
     }
 
-    /// A write, with its file and what is written.
+    /// Generates a random write. Returns its key, its value and the request.
     fn request(&mut self) -> (String, Option<String>, Request) {
         self.written += 1;
         let value = format!("{}-{}", self.number, self.written);
@@ -175,7 +175,7 @@ impl Client {
         (key, Some(value), Request::new("PUT", &target).form(&form))
     }
 
-    /// What became of a write; none if it was refused.
+    /// Classifies the response to a write. Returns `None` if the write was rejected.
     fn outcome(
         &mut self,
         key: String,
@@ -203,10 +203,10 @@ impl Client {
     }
 }
 
-/// The files of the tree: value and index of the last change.
+/// The (value, modified index) of each key in the v2 tree.
 type Tree = BTreeMap<String, (String, u64)>;
 
-/// Reads the tree from every member until all have the same at the same index.
+/// Reads the tree from every member, until all return the same tree at the same index.
 fn read_everywhere(endpoints: &[String]) -> Result<Tree, String> {
     let request = Request::new("GET", "/v2/keys/?recursive=true&sorted=true");
     let deadline = Instant::now() + RESTART_TIMEOUT;
@@ -243,7 +243,7 @@ fn collect(json: &Json, tree: &mut Tree) {
     }
 }
 
-/// Holds the acknowledged changes against each other and against the tree.
+/// Checks the acknowledged changes against each other and against the final tree.
 fn check(changes: &[Change], tree: &Tree) -> Result<(), String> {
     let mut by_index: BTreeMap<u64, &Change> = BTreeMap::new();
     let mut by_key: BTreeMap<&str, BTreeMap<u64, &Change>> = BTreeMap::new();
@@ -255,7 +255,7 @@ fn check(changes: &[Change], tree: &Tree) -> Result<(), String> {
         by_key.entry(&change.key).or_default().insert(index, change);
     }
     for (key, made) in &by_key {
-        // Between a change and what it says was there before nothing may have been acknowledged.
+        // No acknowledged change may lie between a change and the previous index that it reports.
         for (&index, change) in made {
             let Outcome::Made { before: Some(before), .. } = change.outcome else { continue };
             if let Some((_, lost)) = made.range(before + 1..index).next() {
@@ -268,7 +268,7 @@ fn check(changes: &[Change], tree: &Tree) -> Result<(), String> {
         if found.cloned() == expected {
             continue;
         }
-        // Only a change that nobody heard of may have come after the last acknowledged one.
+        // Only a change with an unknown outcome may follow the last acknowledged one.
         let mut unknown = changes
             .iter()
             .filter(|change| change.key == *key && matches!(change.outcome, Outcome::Unknown));

@@ -1,5 +1,5 @@
-//! `/v2/members` and `/v2/stats` of three members, through each of them, against a real etcd 3.4:
-//! members are added, changed and removed. IDs and URLs differ, so names stand for them.
+//! Compares `/v2/members` and `/v2/stats` on each of three members with etcd 3.4, while members are
+//! added, updated and removed. IDs and URLs differ between clusters, so placeholders replace them.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,14 +12,14 @@ use quoin_tests::v2::json::Json;
 const MEMBERS: usize = 3;
 /// How long a follower may take to apply what the leader has applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a new cluster may take to call itself healthy, which is five seconds and some more.
+/// Timeout for a new cluster to consider itself healthy, which takes a little over five seconds.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Peer URLs of members that are never started.
 const NEW_URL: &str = "http://127.0.0.1:1";
 const CHANGED_URL: &str = "http://127.0.0.1:2";
 
 #[test]
-fn members_come_change_and_go_as_in_etcd() {
+fn v2_membership_changes_match_etcd() {
     let expected = story(&programs::reference_v2_etcd());
     let found = story(&programs::subject_etcd());
     for (number, (expected, found)) in expected.iter().zip(&found).enumerate() {
@@ -28,7 +28,7 @@ fn members_come_change_and_go_as_in_etcd() {
     assert_eq!(expected.len(), found.len());
 }
 
-/// What the cluster answers, with names instead of IDs and URLs.
+/// Runs the scenario, and returns the responses with placeholders for IDs and URLs.
 fn story(program: &Path) -> Vec<String> {
     let cluster = Cluster::start_with(program, MEMBERS, "v2-members", &[("enable-v2", "true")]);
     let mut story = Story::new(&cluster);
@@ -48,8 +48,8 @@ fn story(program: &Path) -> Vec<String> {
     story.send(1, "DELETE", &new, "");
     story.send(0, "DELETE", &new, "");
     story.send(2, "PUT", &new, &json(NEW_URL));
-    // A URL that is taken. While a member is down, etcd 3.4 takes no other one, whatever its URL;
-    // later releases and ours only need a majority.
+    // A duplicate peer URL, tested only after the unstarted member is removed: while a member is
+    // down, etcd 3.4 rejects every addition. Later releases and quoin need only a majority.
     story.send(1, "POST", "/v2/members", &json(&cluster.members[2].peer_url));
     story.everywhere("GET", "/v2/members");
     story.told
@@ -57,7 +57,7 @@ fn story(program: &Path) -> Vec<String> {
 
 struct Story {
     connections: Vec<Connection>,
-    /// What is replaced in answers, and by what.
+    /// The (text, placeholder) substitutions applied to responses.
     names: Vec<(String, String)>,
     told: Vec<String>,
 }
@@ -84,7 +84,7 @@ impl Story {
         response.unwrap_or_else(|text| panic!("{request:?}: {text}"))
     }
 
-    /// The members in the order of their names and peer URLs; that of an answer is that of the IDs.
+    /// Returns the member list that `member` serves, in the response's order (by ID).
     fn members(&mut self, member: usize) -> Vec<Json> {
         let text = self.ask(member, &Request::new("GET", "/v2/members")).text();
         let json = Json::parse(&text).unwrap_or_else(|error| panic!("{text}: {error}"));
@@ -95,7 +95,7 @@ impl Story {
     /// Adds a member and returns its ID.
     fn add(&mut self, body: &str) -> String {
         let request = Request::new("POST", "/v2/members").body("application/json", body);
-        // A cluster takes no member while its own have not been connected for some seconds.
+        // The cluster rejects additions until its members have been connected for a few seconds.
         let deadline = Instant::now() + HEALTHY_TIMEOUT;
         let mut response = self.ask(0, &request);
         while response.head.status != 201 && Instant::now() < deadline {
@@ -121,7 +121,7 @@ impl Story {
         self.told.push(told);
     }
 
-    /// Asks every member until all say the same.
+    /// Sends the request to every member until all responses agree, and records that response.
     fn everywhere(&mut self, method: &str, target: &str) {
         let request = Request::new(method, target);
         let deadline = Instant::now() + APPLY_TIMEOUT;
@@ -140,7 +140,8 @@ impl Story {
         }
     }
 
-    /// One is leader and has two followers; the others say that they are not.
+    /// Records the shape of each member's statistics: the leader lists two followers, and the
+    /// others report that they are not the leader.
     fn stats(&mut self) {
         for target in ["/v2/stats/self", "/v2/stats/leader"] {
             let mut shapes = Vec::new();
@@ -156,7 +157,7 @@ impl Story {
                     Json::Object(members) => members.iter().map(|(name, _)| name.as_str()),
                     _ => panic!("{target}: {json}"),
                 };
-                // Rates are there only when there is traffic.
+                // Rate fields appear only when there is traffic.
                 let names = first.filter(|name| !name.ends_with("Rate")).collect::<Vec<_>>();
                 shapes.push(format!("{} {names:?} {followers}", response.head.status));
             }
@@ -165,7 +166,8 @@ impl Story {
         }
     }
 
-    /// Status, headers that do not depend on IDs and times, and the body.
+    /// Formats a response for comparison: status, body, and the headers that do not depend on IDs
+    /// or time.
     fn show(&self, request: &Request, response: &Response) -> String {
         let apart = ["Date", "X-Etcd-Cluster-Id", "Content-Length"];
         let headers =
@@ -177,7 +179,7 @@ impl Story {
         for (text, name) in &self.names {
             body = body.replace(text, name);
         }
-        // Lists are in the order of the IDs.
+        // Lists are ordered by member ID, which differs between clusters, so sort them.
         let mut body = Json::parse(&body).map_or(body, |mut json| {
             if let Json::Object(members) = &mut json {
                 for (_, value) in members {
@@ -194,7 +196,7 @@ impl Story {
             body = urls.join(", ");
         }
         if request.target.ends_with("/leader") {
-            // Who leads is chance.
+            // Any member may be the leader, so compare only the shape.
             body = Json::parse(&body).map_or(body, |json| json.shape().to_string());
         }
         let mut target = request.target.clone();

@@ -1,5 +1,5 @@
-//! Watching: the same script to a real etcd and to the subject, and clients that do not read.
-//! Most tests run a second time with our gRPC proxy in front of the member.
+//! Tests watches: runs the same script against etcd and quoin, and checks clients that do not read.
+//! Most tests run a second time through quoin's gRPC proxy.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,17 +20,17 @@ use quoin_tests::watch::WatchStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// How long a response that must come may take.
+/// Timeout for an expected response.
 const SOON: Duration = Duration::from_secs(20);
-/// How long to wait for a response that must not come.
+/// How long to wait to confirm that no response arrives.
 const SILENCE: Duration = Duration::from_millis(200);
 
 fn runtime() -> tokio::runtime::Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread")
+    runtime.expect("a single-threaded runtime")
 }
 
-/// A server, and where it is.
+/// Starts a server, and returns it with its client URL.
 fn start(program: &Path, twin: &Member, dir: &TempDir, role: &str) -> (Server, String) {
     let home = dir.join(role);
     let member = twin.twin(&home);
@@ -39,7 +39,7 @@ fn start(program: &Path, twin: &Member, dir: &TempDir, role: &str) -> (Server, S
     (server, member.client_url)
 }
 
-/// How clients reach the member.
+/// Whether clients connect directly or through the gRPC proxy.
 #[derive(Clone, Copy)]
 enum Way {
     Direct,
@@ -47,7 +47,7 @@ enum Way {
 }
 
 impl Way {
-    /// The proxy, if there is one, and where clients connect.
+    /// Starts the proxy if needed. Returns it and the URL that clients connect to.
     fn open(self, dir: &TempDir, member_url: String) -> (Option<Proxy>, String) {
         match self {
             Self::Direct => (None, member_url),
@@ -73,12 +73,12 @@ fn put_request(key: &str, value: impl Into<String>) -> PutRequest {
     PutRequest { key, value, ..PutRequest::default() }
 }
 
-/// One server: writes, and what its watchers get.
+/// A client of one server, which sends writes and records its watch responses.
 struct Side {
     kv: Kv,
     url: String,
     streams: Vec<WatchStream>,
-    /// What came, by step.
+    /// The responses received in each step.
     seen: Vec<(&'static str, Vec<WatchResponse>)>,
 }
 
@@ -88,7 +88,8 @@ impl Side {
         Self { kv, url: url.to_owned(), streams: Vec::new(), seen: Vec::new() }
     }
 
-    /// Each stream has a connection, because streams that nobody reads use up its window.
+    /// Opens a watch stream on its own connection, because an unread stream would exhaust a shared
+    /// flow-control window.
     async fn open(&mut self, first: WatchCreateRequest) {
         let stream = WatchStream::open(channel(&self.url), first).await;
         self.streams.push(stream.expect("a stream"));
@@ -119,16 +120,16 @@ impl Side {
         self.kv.compact(request).await.expect("a compaction");
     }
 
-    /// Takes so many responses of a stream, and then silence. The order of different watchers is
-    /// not defined, that of one is.
+    /// Reads exactly `count` responses from a stream, and records them sorted by watch ID, because
+    /// ordering is defined only within one watcher.
     async fn expect(&mut self, step: &'static str, stream: usize, count: usize) {
         let mut responses = Vec::new();
         while responses.len() < count {
-            let next = self.streams[stream].next(SOON).await.expect("the stream goes on");
+            let next = self.streams[stream].next(SOON).await.expect("the stream stays open");
             let next = next.unwrap_or_else(|| panic!("{step}: only {responses:#?}"));
             responses.push(next);
         }
-        let more = self.streams[stream].next(SILENCE).await.expect("the stream goes on");
+        let more = self.streams[stream].next(SILENCE).await.expect("the stream stays open");
         assert_eq!(more, None, "{step}: after {responses:#?}");
         responses.sort_by_key(|response| response.watch_id);
         self.seen.push((step, responses));
@@ -232,7 +233,7 @@ impl Side {
         self.streams[4].cancel(0).await;
         self.streams[4].ask_progress().await;
         self.expect("no watcher, no progress", 4, 1).await;
-        // A client that has closed its side still listens.
+        // A client that has half-closed the stream still receives events.
         self.streams[4].create(watch("p")).await;
         self.expect("created again", 4, 1).await;
         self.streams[4].close_requests();
@@ -255,9 +256,10 @@ impl Side {
     }
 }
 
-/// What etcd 3.7.1 answers to the script. `UPDATE_GOLDEN=1` asks the reference again.
+/// The golden file records etcd 3.7.1's responses to the script. `UPDATE_GOLDEN=1` regenerates it
+/// from the reference etcd.
 #[test]
-fn responses_equal_those_of_etcd() {
+fn responses_match_etcd() {
     let dir = TempDir::new("watch");
     let twin = Member::alone(dir.path(), "twin");
     let golden = golden();
@@ -267,16 +269,16 @@ fn responses_equal_those_of_etcd() {
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&golden, &expected).expect("the golden file can be written");
     }
-    assert_eq!(expected, read(&golden), "the golden file is not what etcd answers");
+    assert_eq!(expected, read(&golden), "the golden file does not match etcd's responses");
     let (_server, url) = start(&programs::subject_etcd(), &twin, &dir, "subject");
     let answers = runtime().block_on(answers(&url));
     assert_eq!(answers, read(&golden));
 }
 
-/// The proxy sent empty headers, no fragments, progress to watchers that had not asked for it, and
-/// no response when a compacted watcher was canceled.
+/// The proxy must preserve headers and fragments, send progress only to watchers that requested it,
+/// and respond when a compacted watcher is canceled.
 #[test]
-fn responses_equal_those_of_etcd_through_the_proxy() {
+fn responses_match_etcd_through_the_proxy() {
     let (dir, _server, url) = subject("watch-proxy", &[]);
     let (_proxy, url) = Way::Proxy.open(&dir, url);
     assert_eq!(runtime().block_on(answers(&url)), read(&golden()));
@@ -290,7 +292,7 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{path:?}: {error}"))
 }
 
-/// What a server answers to the script, as text.
+/// Runs the script against a server, and returns its responses as text.
 async fn answers(url: &str) -> String {
     let mut side = Side::new(url);
     side.script().await;
@@ -349,7 +351,7 @@ fn subject(label: &str, settings: &[(&'static str, String)]) -> (TempDir, Server
     (dir, server, url)
 }
 
-/// Progress is due at an interval, but not for a watcher that was sent an event in it.
+/// Progress notifications are periodic, and skip a watcher that received an event in the interval.
 #[test]
 fn idle_watchers_are_notified_of_progress() {
     check_idle_watchers(Way::Direct);
@@ -379,19 +381,19 @@ fn check_idle_watchers(way: Way) {
             assert_eq!((notice.watch_id, notice.events.len()), (0, 0));
             assert_eq!(notice.header.map(|header| header.revision), Some(2));
         }
-        assert_eq!(silent.next(SILENCE).await.expect("the stream goes on"), None);
+        assert_eq!(silent.next(SILENCE).await.expect("the stream stays open"), None);
     });
 }
 
-/// A client that never reads costs a bounded amount of memory, slows nobody, and goes on without
-/// a gap when it reads again; or it is told that compaction was faster.
+/// A client that stops reading uses bounded memory and does not slow others. When it reads again,
+/// it resumes without a gap, or learns that its revision was compacted.
 #[test]
-fn a_client_that_does_not_read_harms_nobody() {
+fn stalled_client_does_not_affect_others() {
     check_stalled_clients(Way::Direct);
 }
 
 #[test]
-fn a_client_that_does_not_read_harms_nobody_through_the_proxy() {
+fn stalled_client_does_not_affect_others_through_the_proxy() {
     check_stalled_clients(Way::Proxy);
 }
 
@@ -417,19 +419,24 @@ fn check_stalled_clients(way: Way) {
             side.put("a", "v".repeat(VALUE_BYTES)).await;
             let response = healthy.next(SOON).await.expect("a response").expect("in time");
             let revisions: Vec<i64> = revisions(&response);
-            assert_eq!(revisions, [number as i64 + 2], "the healthy watcher gets it at once");
+            assert_eq!(
+                revisions,
+                [number as i64 + 2],
+                "the healthy watcher gets the event immediately"
+            );
         }
-        // The history itself is kept; each stream may have 512 KiB here and the client's window.
+        // Allow for the history itself, and per stream for a 512 KiB queue plus the client's
+        // window.
         let grown = resident_bytes(&server) - before;
         let bound = PUTS * VALUE_BYTES * 2 + STALLED * (4 << 20) + (32 << 20);
-        assert!(grown < bound, "{grown} bytes more");
-        let mut last = stalled.pop().expect("there are many");
+        assert!(grown < bound, "memory grew by {grown} bytes");
+        let mut last = stalled.pop().expect("there is a stalled stream");
         for stream in &mut stalled {
             let mut next = 2;
             while next < PUTS as i64 + 2 {
                 let response = stream.next(SOON).await.expect("a response").expect("in time");
                 for revision in revisions(&response) {
-                    assert_eq!(revision, next, "neither a gap nor a repetition");
+                    assert_eq!(revision, next, "no gap or duplicate");
                     next += 1;
                 }
             }
@@ -439,7 +446,7 @@ fn check_stalled_clients(way: Way) {
         while compacted == 0 {
             let response = last.next(SOON).await.expect("a response").expect("in time");
             for revision in revisions(&response) {
-                assert_eq!(revision, next, "neither a gap nor a repetition");
+                assert_eq!(revision, next, "no gap or duplicate");
                 next += 1;
             }
             compacted = response.compact_revision;
@@ -456,20 +463,20 @@ fn revisions(response: &WatchResponse) -> Vec<i64> {
 
 fn resident_bytes(server: &Server) -> usize {
     let path = format!("/proc/{}/statm", server.pid().as_raw_nonzero());
-    let text = std::fs::read_to_string(path).expect("the server runs");
+    let text = std::fs::read_to_string(path).expect("the server is running");
     let pages: usize = text.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("pages");
     pages * 4096
 }
 
-/// Somebody deleted 200,000 keys with one request while 60 clients watched them. The event loop of
-/// their thread stood still for 1.35 s, and each stream got its own copy of all events.
+/// One request deletes up to 200,000 keys that up to 60 clients watch. This must not stall their
+/// thread's event loop, or copy all events for each stream.
 #[test]
-fn a_large_revision_stops_nobody() {
+fn large_revision_does_not_stall_other_clients() {
     check_large_revision(Way::Direct);
 }
 
 #[test]
-fn a_large_revision_stops_nobody_through_the_proxy() {
+fn large_revision_does_not_stall_other_clients_through_the_proxy() {
     check_large_revision(Way::Proxy);
 }
 
@@ -493,7 +500,8 @@ fn check_large_revision(way: Way) {
             watching.push(stream);
         }
         let before = resident_bytes(&server);
-        // On a thread of its own: what the clients below take must not look like the server's time.
+        // Measure on a separate thread, so that the watch clients' work does not count as server
+        // latency.
         let url = url.clone();
         let putting = std::thread::spawn(move || {
             runtime().block_on(async {
@@ -513,20 +521,20 @@ fn check_large_revision(way: Way) {
         println!("{keys} keys, {streams} streams: longest put {longest:?}, {grown} MiB more");
         for stream in &mut watching {
             let response = stream.next(SOON).await.expect("a response").expect("in time");
-            assert_eq!(response.events.len(), keys, "a revision comes in one response");
+            assert_eq!(response.events.len(), keys, "a revision arrives in one response");
         }
     });
 }
 
-/// A stream that requires a leader ends when there is none for three election timeouts; another
-/// one goes on.
+/// A require-leader stream fails after three election timeouts without a leader. Other streams stay
+/// open.
 #[test]
-fn streams_that_require_a_leader_end_without_one() {
+fn require_leader_streams_fail_without_a_leader() {
     check_lost_leader(Way::Direct);
 }
 
 #[test]
-fn streams_that_require_a_leader_end_without_one_through_the_proxy() {
+fn require_leader_streams_fail_without_a_leader_through_the_proxy() {
     check_lost_leader(Way::Proxy);
 }
 
@@ -548,11 +556,11 @@ fn check_lost_leader(way: Way) {
         cluster.kill(2);
         let end = strict.next(SOON).await.expect_err("the leader is lost");
         assert_eq!((end.code(), end.message()), (Code::Unavailable, "etcdserver: no leader"));
-        assert_eq!(patient.next(SILENCE).await.expect("the stream goes on"), None);
+        assert_eq!(patient.next(SILENCE).await.expect("the stream stays open"), None);
         let refused = WatchStream::open_with(channel(&url), watch("a"), &headers).await;
         let refused = match way {
             Way::Direct => refused.err(),
-            // It asks the cluster when the first watch is created.
+            // The proxy contacts the cluster only when the first watch is created.
             Way::Proxy => match refused {
                 Ok(mut stream) => stream.next(SOON).await.err(),
                 Err(status) => Some(status),
@@ -566,9 +574,9 @@ fn check_lost_leader(way: Way) {
     });
 }
 
-/// A member that stops says so to its watchers, and does not wait for them.
+/// A stopping member closes its watch streams with an error, and does not wait for the clients.
 #[test]
-fn streams_end_when_the_member_stops() {
+fn streams_close_when_the_member_stops() {
     let (_dir, mut server, url) = subject("watch-stop", &[]);
     runtime().block_on(async {
         let mut stream = WatchStream::open(channel(&url), watch("a")).await.expect("a stream");
@@ -576,6 +584,6 @@ fn streams_end_when_the_member_stops() {
         let stopped = tokio::task::spawn_blocking(move || server.terminate(SOON));
         let end = stream.next(SOON).await.expect_err("the member stops");
         assert_eq!((end.code(), end.message()), (Code::Unavailable, "etcdserver: server stopped"));
-        stopped.await.expect("no panic").expect("the member ends in time");
+        stopped.await.expect("no panic").expect("the member exits in time");
     });
 }
