@@ -1,4 +1,4 @@
-//! One watch stream, as a client has it: requests out, responses in, nothing in between.
+//! A thin client for one gRPC watch stream, without retries or reassembly.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-/// Largest response that these tests take.
+/// Maximum size of a watch response.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
-/// Requests that may wait to be sent.
+/// Capacity of the outgoing request queue.
 const REQUESTS_MAX: usize = 1024;
 
-/// An open stream.
+/// An open watch stream.
 #[derive(Debug)]
 pub struct WatchStream {
     requests: Option<mpsc::Sender<WatchRequest>>,
@@ -25,21 +25,21 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Opens a stream with its first request; a server may be silent until it has one.
+    /// Opens a stream and sends its first request. A server may send nothing until it receives one.
     ///
     /// # Errors
-    /// If the server refuses the stream.
+    /// If the server rejects the stream.
     pub async fn open(channel: Channel, first: WatchCreateRequest) -> Result<Self, Status> {
         Self::open_with(channel, first, &[]).await
     }
 
-    /// The same with headers.
+    /// Like `open`, but with additional request metadata.
     ///
     /// # Errors
-    /// If the server refuses the stream.
+    /// If the server rejects the stream.
     ///
     /// # Panics
-    /// If a value cannot be one of a header.
+    /// If a header value is invalid.
     pub async fn open_with(
         channel: Channel,
         first: WatchCreateRequest,
@@ -47,7 +47,7 @@ impl WatchStream {
     ) -> Result<Self, Status> {
         let (sender, receiver) = mpsc::channel(REQUESTS_MAX);
         let first = WatchRequest { request_union: Some(RequestUnion::CreateRequest(first)) };
-        sender.try_send(first).expect("an empty channel has room");
+        sender.try_send(first).expect("an empty channel has capacity");
         let mut request = Request::new(ReceiverStream::new(receiver));
         for (name, value) in headers {
             request.metadata_mut().insert(*name, value.parse().expect("a header value"));
@@ -57,22 +57,22 @@ impl WatchStream {
         Ok(Self { requests: Some(sender), responses })
     }
 
-    /// Asks for a watcher.
+    /// Sends a create request.
     pub async fn create(&self, request: WatchCreateRequest) {
         self.send(RequestUnion::CreateRequest(request)).await;
     }
 
-    /// Cancels a watcher.
+    /// Sends a cancel request.
     pub async fn cancel(&self, watch_id: i64) {
         self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })).await;
     }
 
-    /// Asks for the progress.
+    /// Sends a progress request.
     pub async fn ask_progress(&self) {
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
     }
 
-    /// Says that no more requests come.
+    /// Half-closes the stream: no more requests will be sent.
     pub fn close_requests(&mut self) {
         self.requests = None;
     }
@@ -80,14 +80,14 @@ impl WatchStream {
     async fn send(&self, union: RequestUnion) {
         let requests = self.requests.as_ref().expect("the requests are not closed");
         let request = WatchRequest { request_union: Some(union) };
-        // If the stream has ended, the next response says how.
+        // If the stream is closed, `next` reports the reason.
         drop(requests.send(request).await);
     }
 
-    /// Returns the next response, if one comes in time.
+    /// Returns the next response, or `None` on timeout.
     ///
     /// # Errors
-    /// The status that ends the stream; code `Ok` for an end without one.
+    /// Returns the stream's final status, with the code `Ok` if it closed cleanly.
     pub async fn next(&mut self, within: Duration) -> Result<Option<WatchResponse>, Status> {
         match tokio::time::timeout(within, self.responses.message()).await {
             Ok(Ok(Some(response))) => Ok(Some(response)),

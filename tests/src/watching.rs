@@ -1,7 +1,7 @@
-//! Watchers on one stream of one server, and what they were told.
+//! Records the events delivered to the watchers of one stream, for comparison between two servers.
 //!
-//! How events are cut into responses is the server's choice, so only their order is compared; but
-//! a revision must come in one piece unless the watcher lets it be cut.
+//! A server may batch events into responses as it likes, so only their order is compared. However,
+//! a revision must not be split across responses unless the watcher enabled fragmentation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,43 +12,43 @@ use tonic::transport::Channel;
 
 use crate::watch::WatchStream;
 
-/// How long a response may take.
+/// Timeout for one response.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How often a server is asked whether all watchers know everything.
+/// Interval between progress requests while catching up.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
-/// How often in vain.
+/// Number of consecutive progress requests without a reply after which `catch_up` stops.
 const QUIET_ASKS: usize = 8;
-/// How long a server that said so too early may take for the rest.
+/// Timeout for events that arrive after a premature progress notification.
 const LATE: Duration = Duration::from_secs(10);
 
-/// What one watcher was told.
+/// Everything that one watcher received.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Told {
-    /// The ID that it got; negative if it was refused.
+    /// The assigned watch ID; negative if the server rejected the watcher.
     pub watch_id: i64,
-    /// Why and at which compacted revision it was canceled, if it was.
+    /// The cancel reason and compact revision, if the watcher was canceled.
     pub canceled: Option<(String, i64)>,
-    /// The events in their order.
+    /// The events, in the order received.
     pub events: Vec<Event>,
 }
 
-/// A stream with watchers.
+/// A watch stream and the responses recorded for its watchers.
 #[derive(Debug)]
 pub struct Watching {
     stream: WatchStream,
-    /// The watchers in the order of their creation.
+    /// One record per watcher, in creation order.
     told: Vec<Told>,
-    /// The position of a watcher in `told`, by its ID.
+    /// Maps a watch ID to its index in `told`.
     positions: BTreeMap<i64, usize>,
     fragments: Vec<bool>,
 }
 
 impl Watching {
-    /// Opens a stream with its first watcher: etcd answers a stream only when it has something to
-    /// say.
+    /// Opens a stream and creates its first watcher, because etcd sends no response headers until
+    /// it has a message to send.
     ///
     /// # Errors
-    /// If the server does not answer.
+    /// If the server does not respond.
     pub async fn open(channel: Channel, first: WatchCreateRequest) -> Result<Self, String> {
         let (told, positions, fragments) = (Vec::new(), BTreeMap::new(), vec![first.fragment]);
         let opened = tokio::time::timeout(PATIENCE, WatchStream::open(channel, first));
@@ -59,17 +59,17 @@ impl Watching {
         Ok(watching)
     }
 
-    /// Creates a watcher and waits until the server has answered.
+    /// Creates a watcher and waits for the server's confirmation.
     ///
     /// # Errors
-    /// If it does not, or if what it sends is not in order.
+    /// If the server does not respond or violates the watch protocol.
     pub async fn create(&mut self, request: WatchCreateRequest) -> Result<(), String> {
         self.fragments.push(request.fragment);
         self.stream.create(request).await;
         self.answered().await
     }
 
-    /// Waits until the server has answered to the last watcher.
+    /// Waits until the server has responded to every create request.
     async fn answered(&mut self) -> Result<(), String> {
         while self.told.len() < self.fragments.len() {
             let response = self.next(PATIENCE).await?.ok_or("no response")?;
@@ -78,11 +78,12 @@ impl Watching {
         Ok(())
     }
 
-    /// Waits until the server says that all watchers know everything, or says nothing for a while:
-    /// etcd never says it on a stream that has a watcher which was canceled by a compaction.
+    /// Waits for a progress notification, which means that all watchers are synced, or until the
+    /// stream is quiet for a while. etcd never sends one on a stream where a compaction canceled a
+    /// watcher.
     ///
     /// # Errors
-    /// If what it sends is not in order.
+    /// If the server violates the watch protocol.
     pub async fn catch_up(&mut self) -> Result<(), String> {
         for _ in 0..QUIET_ASKS {
             self.stream.ask_progress().await;
@@ -96,11 +97,12 @@ impl Watching {
         Ok(())
     }
 
-    /// Waits until this much was told, because an old server speaks of progress too early: before
-    /// the events of the past, and before it ends a watcher whose past was compacted.
+    /// Waits until `said` events and cancellations have arrived, or the stream goes quiet. Older
+    /// etcd versions report progress too early: before sending historical events, and before
+    /// canceling a watcher whose start revision is compacted.
     ///
     /// # Errors
-    /// If what the server sends is not in order.
+    /// If the server violates the watch protocol.
     pub async fn wait_for(&mut self, said: usize) -> Result<(), String> {
         while self.said() < said {
             let Some(response) = self.next(LATE).await? else { return Ok(()) };
@@ -109,22 +111,22 @@ impl Watching {
         Ok(())
     }
 
-    /// How many events and cancellations there were.
+    /// Returns the number of events and cancellations received.
     pub fn said(&self) -> usize {
         self.count() + self.told.iter().filter(|told| told.canceled.is_some()).count()
     }
 
-    /// How many events there were.
+    /// Returns the number of events received.
     pub fn count(&self) -> usize {
         self.told.iter().map(|told| told.events.len()).sum()
     }
 
-    /// What the watchers were told so far.
+    /// Returns the record of each watcher, in creation order.
     pub fn told(&self) -> &[Told] {
         &self.told
     }
 
-    /// The next response, if one comes in time. The end of the stream is an error.
+    /// Returns the next response, or `None` on timeout. A closed stream is an error.
     async fn next(&mut self, within: Duration) -> Result<Option<WatchResponse>, String> {
         self.stream.next(within).await.map_err(|status| status.to_string())
     }
@@ -133,7 +135,7 @@ impl Watching {
         if response.created {
             let watch_id = response.watch_id;
             if watch_id >= 0 && self.positions.insert(watch_id, self.told.len()).is_some() {
-                return Err(format!("watch ID {watch_id} is given twice"));
+                return Err(format!("watch ID {watch_id} was assigned twice"));
             }
             let canceled = cancellation(&response);
             self.told.push(Told { watch_id, canceled, events: response.events });
@@ -143,7 +145,8 @@ impl Watching {
             return Ok(());
         }
         let position = self.positions.get(&response.watch_id).copied();
-        let position = position.ok_or_else(|| format!("nobody watches: {response:?}"))?;
+        let position =
+            position.ok_or_else(|| format!("response for an unknown watcher: {response:?}"))?;
         let told = &mut self.told[position];
         if let Some(canceled) = cancellation(&response)
             && told.canceled.replace(canceled).is_some()
@@ -168,11 +171,11 @@ fn cancellation(response: &WatchResponse) -> Option<(String, i64)> {
     response.canceled.then(|| (response.cancel_reason.clone(), response.compact_revision))
 }
 
-/// Whether two servers told their watchers the same. What a key was before may have been compacted
-/// before one of them could say it, if something was compacted meanwhile.
+/// Checks that two servers sent the same events to their watchers. If `compacted` is set, `prev_kv`
+/// may be missing on one side, because a compaction may have removed it before the event was sent.
 ///
 /// # Errors
-/// The first watcher that was told something else.
+/// Describes the first watcher that differs.
 pub fn compare(reference: &[Told], subject: &[Told], compacted: bool) -> Result<(), String> {
     if reference.len() != subject.len() {
         return Err(format!("{} watchers and {}", reference.len(), subject.len()));

@@ -1,5 +1,5 @@
-//! Watchers that go on whatever happens to the members: each must be told every change, once and
-//! in order.
+//! A watch workload that resumes on another member after any failure. Each watcher must receive
+//! every change exactly once and in order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -15,25 +15,25 @@ use crate::rpc;
 use crate::watch::WatchStream;
 
 const WITNESSES: usize = 8;
-/// A stream that says nothing for so long is given up, and another member is asked.
+/// A watcher switches to the next member when its stream is silent for this long.
 const SILENCE: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a watcher may take to hear of the last change.
+/// Timeout for a watcher to receive the last change.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// One change of a key: the revision, the key and its value, or none if it was deleted.
+/// A key change as (revision, key, value); a `None` value is a deletion.
 type Event = (i64, String, Option<String>);
 
-/// The watchers, on a thread of their own.
+/// Handle to the watchers, which run on their own thread.
 #[derive(Debug)]
 pub struct Witnesses {
-    /// The revision after which they may go, or 0.
+    /// The revision after which the watchers stop; 0 while it is unknown.
     last: Arc<AtomicI64>,
     thread: JoinHandle<Vec<Result<Vec<Event>, String>>>,
 }
 
 impl Witnesses {
-    /// Starts them.
+    /// Starts the watchers.
     pub fn start(endpoints: &[String]) -> Self {
         let (last, endpoints) = (Arc::new(AtomicI64::new(0)), endpoints.to_vec());
         let until = Arc::clone(&last);
@@ -51,14 +51,14 @@ impl Witnesses {
         Self { last, thread }
     }
 
-    /// Waits until all have heard of the last change, and holds what they were told against
-    /// what happened. Returns how many events that were.
+    /// Waits until all watchers have received the last change, and checks their events against
+    /// `history`. Returns the total number of events checked.
     ///
     /// # Errors
-    /// What one of them missed, or was told wrongly.
+    /// If a watcher missed an event or received a wrong one.
     ///
     /// # Panics
-    /// If one of them did.
+    /// If a watcher panicked.
     pub fn judge(self, history: &History) -> Result<usize, String> {
         let expected = events(history);
         let last = expected.last().map_or(1, |(revision, ..)| *revision);
@@ -66,20 +66,20 @@ impl Witnesses {
         let all = self.thread.join().expect("the watchers do not panic");
         for (number, told) in all.into_iter().enumerate() {
             let mut told = told.map_err(|text| format!("watcher {number}: {text}"))?;
-            // The events of one revision have no order.
+            // Sort, because the order of events within a revision is unspecified.
             told.sort_unstable();
             let length = told.len().max(expected.len());
             let differ = (0..length).find(|&at| told.get(at) != expected.get(at));
             if let Some(at) = differ {
                 let (heard, happened) = (told.get(at), expected.get(at));
-                return Err(format!("watcher {number} was told {heard:?}, not {happened:?}"));
+                return Err(format!("watcher {number} received {heard:?}, expected {happened:?}"));
             }
         }
         Ok(expected.len() * WITNESSES)
     }
 }
 
-/// What a watcher must be told.
+/// Returns the events that every watcher must receive.
 fn events(history: &History) -> Vec<Event> {
     let mut events = Vec::new();
     for (revision, change) in history.changes() {
@@ -90,7 +90,7 @@ fn events(history: &History) -> Vec<Event> {
     events
 }
 
-/// Follows all changes until the last one, from one member after the other.
+/// Collects all events up to revision `last`, moving to the next member whenever a stream fails.
 async fn watch(
     number: usize,
     endpoints: Vec<String>,
@@ -109,15 +109,16 @@ async fn watch(
             }
             let since = late.get_or_insert_with(Instant::now);
             if since.elapsed() > PATIENCE {
-                return Err(format!("it is at revision {next} of {until}"));
+                return Err(format!("stuck at revision {next} of {until}"));
             }
         }
         tokio::time::sleep(PAUSE).await;
     }
-    unreachable!("there is always another member")
+    unreachable!("the loop is infinite")
 }
 
-/// Takes what one stream has to say. Its end is no error; what it says wrongly is one.
+/// Appends the events of one stream to `told`. A closed or silent stream is not an error, but an
+/// out-of-order event is.
 async fn follow(
     url: &str,
     next: &mut i64,
@@ -148,13 +149,13 @@ async fn follow(
             let kv = event.kv.ok_or("an event without a key")?;
             let (revision, key) = (kv.mod_revision, String::from_utf8_lossy(&kv.key).into_owned());
             if revision < *next {
-                return Err(format!("revision {revision} comes after {next} was asked for"));
+                return Err(format!("received revision {revision}, expected at least {next}"));
             }
             let value = String::from_utf8_lossy(&kv.value).into_owned();
             let value = (!is_deletion).then_some(value);
             told.push((revision, key, value));
         }
-        // All events of a revision are in one response.
+        // A revision's events are never split across responses, so resume at the next revision.
         *next = told.last().map_or(*next, |(revision, ..)| revision + 1).max(*next);
     }
 }

@@ -1,4 +1,5 @@
-//! The security advisories of etcd that no other test covers. CONTRIBUTING.md lists them all.
+//! Regression tests for the etcd security advisories that no other test covers. CONTRIBUTING.md
+//! lists all advisories.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -16,7 +17,7 @@ use quoin_tests::users::Script;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// `alice` may read the key `k`, and nothing else.
+/// Setup script in which `alice` may read only the key `k`.
 const USERS: [&str; 9] = [
     "- user-add root hush-root",
     "- grant-role root root",
@@ -29,18 +30,19 @@ const USERS: [&str; 9] = [
     "- login alice hush-alice",
 ];
 
-/// CVE-2026-73499: a watch of all keys from `k` on was checked as a watch of `k` alone.
+/// CVE-2026-73499: a watch on all keys from `k` onward must not be authorized as a watch on `k`
+/// alone.
 #[tokio::test]
-async fn the_right_to_one_key_allows_no_watch_from_that_key_on() {
+async fn single_key_permission_does_not_allow_from_key_watch() {
     let dir = TempDir::new("advisory-watch");
     let (_server, mut script) = start_with_users(&dir).await;
     check(&mut script, "alice watch k", "canceled: false").await;
     check(&mut script, "alice watch k *", "permission denied").await;
 }
 
-/// GHSA-528j and CVE-2021-28235: passwords stood in the Raft log, and on a page for debugging.
+/// GHSA-528j and CVE-2021-28235: passwords must not appear in the Raft log or on a debug page.
 #[tokio::test]
-async fn passwords_are_in_no_file_and_on_no_page() {
+async fn passwords_do_not_leak_to_files_or_debug_pages() {
     let dir = TempDir::new("advisory-passwords");
     let (mut server, mut script) = start_with_users(&dir).await;
     check(&mut script, "root passwd alice hush-new", "header").await;
@@ -54,23 +56,23 @@ async fn passwords_are_in_no_file_and_on_no_page() {
     assert_eq!(files_with(dir.path(), "hush-"), "");
 }
 
-/// GHSA-pm3m: with a negative retention, a member compacted without a pause.
+/// GHSA-pm3m: a negative retention would make a member compact continuously.
 #[test]
-fn a_negative_retention_is_refused() {
+fn negative_compaction_retention_is_rejected() {
     for mode in ["periodic", "revision"] {
         let dir = TempDir::new("advisory-retention");
         let mut member = Member::alone(dir.path(), "m");
         member.settings.push(("auto-compaction-mode", mode.to_owned()));
         member.settings.push(("auto-compaction-retention", "-1".to_owned()));
         let started = Server::start(&member.launch_by_flags(&subject_etcd(), dir.path()));
-        let log = started.err().unwrap_or_else(|| panic!("it serves: {mode}"));
+        let log = started.err().unwrap_or_else(|| panic!("the member started: {mode}"));
         assert!(log.contains("CompactionRetention"), "{mode}: {log}");
     }
 }
 
-/// CVE-2020-15112: an entry with an index far beyond the end of the log caused a panic.
+/// CVE-2020-15112: a WAL entry with an index far past the end of the log must not cause a panic.
 #[test]
-fn an_entry_beyond_the_end_of_the_log_is_refused() {
+fn wal_entry_past_the_end_of_the_log_is_rejected() {
     let dir = TempDir::new("advisory-index");
     let member = Member::alone(dir.path(), "m");
     let launch = member.launch_by_flags(&subject_etcd(), dir.path());
@@ -78,7 +80,7 @@ fn an_entry_beyond_the_end_of_the_log_is_refused() {
     let segment = member.data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
     append(&segment, &Entry { term: 2, index: 987_654_321_000 });
     let mut server = Server::spawn(&launch);
-    let status = server.wait_exit(PATIENCE).expect("it does not start");
+    let status = server.wait_exit(PATIENCE).expect("the member exits");
     let log = server.log_text();
     assert!(
         !status.success() && log.contains("987654321000") && !log.contains("panicked"),
@@ -86,12 +88,12 @@ fn an_entry_beyond_the_end_of_the_log_is_refused() {
     );
 }
 
-/// A record of the Raft log.
+/// A WAL record.
 #[derive(Message)]
 struct Record {
     #[prost(int64, tag = "1")]
     kind: i64,
-    /// CRC-32C of the data of all records up to this one.
+    /// Running CRC-32C over the data of all records up to and including this one.
     #[prost(uint32, tag = "2")]
     checksum: u32,
     #[prost(bytes = "vec", tag = "3")]
@@ -106,7 +108,8 @@ struct Entry {
     index: u64,
 }
 
-/// Writes an entry with a valid checksum after the last record of a segment (docs/internals/formats.md).
+/// Appends an entry with a valid checksum after the last record of a WAL segment. See
+/// `docs/internals/formats.md` for the format.
 fn append(segment: &Path, entry: &Entry) {
     const ENTRY_KIND: i64 = 2;
     let bytes = std::fs::read(segment).expect("the first segment");
@@ -126,7 +129,7 @@ fn append(segment: &Path, entry: &Entry) {
     file.write_all_at(&[&word[..], &record, &padding].concat(), end as u64).expect("free space");
 }
 
-/// Starts a member that has [`USERS`] and logs all that it can.
+/// Starts a member with the most verbose logging and runs the [`USERS`] script.
 async fn start_with_users(dir: &TempDir) -> (Server, Script) {
     let mut member = Member::alone(dir.path(), "m");
     let settings = [
@@ -151,8 +154,8 @@ async fn check(script: &mut Script, line: &str, expected: &str) {
     assert!(response.contains(expected), "{line}: {response}");
 }
 
-/// The names of the files below `dir` that contain the text, one a line.
+/// Returns the paths of the files under `dir` that contain `text`, one per line.
 fn files_with(dir: &Path, text: &str) -> String {
     let output = Command::new("grep").args(["-rlF", text]).arg(dir).output();
-    String::from_utf8_lossy(&output.expect("this machine has grep").stdout).into_owned()
+    String::from_utf8_lossy(&output.expect("grep is installed").stdout).into_owned()
 }

@@ -1,9 +1,9 @@
-//! The alerts and panels that operators of etcd have, read by a real Prometheus from a cluster in
-//! trouble: each alert fires when it should.
+//! Checks etcd's standard alerts and dashboard panels with a real Prometheus: injects faults into a
+//! cluster and expects the matching alert to fire.
 //!
-//! The expressions say what those of etcd's mixin say, with its thresholds. How long a state must
-//! last before somebody is woken is left out. `etcdDatabaseHighFragmentationRatio` is not here: it
-//! asks for a defragmentation, which nothing needs (docs/reference/metrics.md).
+//! The expressions and thresholds follow etcd's monitoring mixin, without the `for` durations.
+//! `etcdDatabaseHighFragmentationRatio` is omitted, because it calls for a defragmentation, which
+//! quoin never needs (see `docs/reference/metrics.md`).
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use quoin_tests::prometheus::Prometheus;
 use quoin_tests::{load, programs, rpc};
 use rustix::process::Signal;
 
-/// How long an alert may take to see what is there.
+/// Timeout for an alert to fire.
 const PATIENCE: Duration = Duration::from_secs(90);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const QUOTA_BYTES: f64 = 20e6;
@@ -28,7 +28,7 @@ const MEMBERS_DOWN: &str = "max without (endpoint) (sum without (instance) (up =
 const INSUFFICIENT: &str = "sum without (instance) (up == bool 1) < \
     (count without (instance) (up) + 1) / 2";
 const NO_LEADER: &str = "etcd_server_has_leader == 0";
-/// Seconds stand for the minutes between two looks.
+/// The subquery step is in seconds here, instead of the mixin's minutes.
 const LEADER_CHANGES: &str = "increase((max without (instance) \
     (etcd_server_leader_changes_seen_total) or \
     0 * absent(etcd_server_leader_changes_seen_total))[15m:1s]) >= 4";
@@ -51,7 +51,7 @@ const LOW_SPACE: &str = "100 * last_over_time(etcd_mvcc_db_total_size_in_bytes[5
 const GROWTH: &str = "predict_linear(etcd_mvcc_db_total_size_in_bytes[4h], 4 * 60 * 60) > \
     etcd_server_quota_backend_bytes";
 
-/// Alerts that a cluster without trouble never sees, however busy its machine is.
+/// Alerts that must never fire for a healthy cluster, even on a busy machine.
 const QUIET: [&str; 7] = [
     MEMBERS_DOWN,
     INSUFFICIENT,
@@ -62,7 +62,7 @@ const QUIET: [&str; 7] = [
     LOW_SPACE,
 ];
 
-/// What the panels of the dashboard show.
+/// The queries of the dashboard panels.
 const PANELS: [&str; 19] = [
     "sum(etcd_server_has_leader)",
     "sum(rate(grpc_server_started_total{grpc_type=\"unary\"}[1m]))",
@@ -109,17 +109,17 @@ async fn leader_of(urls: &[String]) -> usize {
     }
 }
 
-/// The leadership goes from one member to the next.
+/// Transfers leadership to the next member five times.
 async fn change_leaders(urls: &[String]) {
     for _ in 0..5 {
         let leader = leader_of(urls).await;
         make_leader(urls, (leader + 1) % urls.len()).await;
-        // Prometheus has seen it before the next one.
+        // Let Prometheus scrape each change before the next one.
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
 }
 
-/// Requests that fail, and writes until little of the quota is left.
+/// Sends failing requests, then writes until the quota is nearly exhausted.
 async fn misuse(urls: &[String]) {
     let mut auth = AuthClient::new(rpc::channel(&urls[0], CALL_TIMEOUT));
     let mut kv = rpc::kv(rpc::channel(&urls[0], CALL_TIMEOUT));
@@ -130,13 +130,13 @@ async fn misuse(urls: &[String]) {
     }
     const VALUE_BYTES: usize = 400_000;
     for _ in 0..(0.97 * QUOTA_BYTES) as usize / VALUE_BYTES {
-        kv.put(put(VALUE_BYTES)).await.expect("there is room");
+        kv.put(put(VALUE_BYTES)).await.expect("the put is within the quota");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Pauses a member again and again until that is noticed. Peers probe every four seconds: with a
-/// period that divides these, all probes can fall between the pauses.
+/// Repeatedly suspends a member until `is_noticed` returns true. Peers probe every four seconds, so
+/// the cycle length must not divide that interval, or every probe could miss the pauses.
 fn stutter(cluster: &mut Cluster, member: usize, is_noticed: impl Fn() -> bool) {
     let began = Instant::now();
     while !is_noticed() && began.elapsed() < PATIENCE {
@@ -148,12 +148,12 @@ fn stutter(cluster: &mut Cluster, member: usize, is_noticed: impl Fn() -> bool) 
 }
 
 #[test]
-fn each_alert_fires_when_it_should() {
+fn each_alert_fires_on_its_fault() {
     let quota = QUOTA_BYTES.to_string();
     let settings = [
         ("quota-backend-bytes", quota.as_str()),
         ("snapshot-count", "20"),
-        // Without this a member measures no calls, as in etcd.
+        // Enables the RPC latency histograms, which are off by default as in etcd.
         ("metrics", "extensive"),
     ];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "alerts", &settings);
@@ -180,7 +180,7 @@ fn each_alert_fires_when_it_should() {
     let disk = HungDisk::under(cluster.server(leader).pid(), Duration::from_millis(1_500));
     let mut kv = runtime.block_on(async { rpc::kv(rpc::channel(&urls[leader], CALL_TIMEOUT)) });
     for _ in 0..6 {
-        // The leadership may change meanwhile.
+        // Ignore errors: the leader may change during the stall.
         drop(runtime.block_on(kv.put(put(1))));
     }
     drop(disk);
@@ -188,7 +188,7 @@ fn each_alert_fires_when_it_should() {
     fires("etcdGRPCRequestsSlow", SLOW_REQUESTS);
     let disk = HungDisk::slow_under(cluster.server(leader).pid(), Duration::from_millis(400));
     for _ in 0..40 {
-        // Every 20 of them are written to a checkpoint.
+        // Every 20 puts trigger a checkpoint.
         drop(runtime.block_on(kv.put(put(1))));
     }
     fires("etcdHighCommitDurations", SLOW_COMMITS);

@@ -1,7 +1,7 @@
-//! No write is applied twice, whatever clientv3 retries.
+//! Checks that clientv3's retries never apply a write twice. The client is `tests/go/once`.
 //!
-//! Members used to report `DeadlineExceeded` slightly before the client's deadline. clientv3 then
-//! sent the write to another endpoint, and both copies committed. `tests/go/once` is the client.
+//! If a member returns `DeadlineExceeded` slightly before the client's deadline, clientv3 resends
+//! the write to another endpoint, and both copies can commit.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -43,13 +43,13 @@ impl Writer {
         let mut command = Command::new(program);
         command.env_clear().args(clients).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().expect("the program was built");
-        let responses = BufReader::new(process.stdout.take().expect("it is piped"));
+        let responses = BufReader::new(process.stdout.take().expect("stdout is piped"));
         Self { process, responses }
     }
 
     /// Runs a command, and `fault` while it is in progress.
     fn run_with(&mut self, command: &str, fault: impl FnOnce()) -> String {
-        let input = self.process.stdin.as_mut().expect("it is piped");
+        let input = self.process.stdin.as_mut().expect("stdin is piped");
         writeln!(input, "{command}").expect("the writer is running");
         fault();
         let mut response = String::new();
@@ -92,7 +92,7 @@ fn tcp_gateway(dir: &TempDir, endpoints: &[String]) -> (Server, String) {
 }
 
 #[tokio::test]
-async fn clientv3_applies_no_write_twice_while_leaders_stall_crash_and_stop() {
+async fn clientv3_never_duplicates_writes_during_leader_faults() {
     let program = Writer::build();
     let mut cluster = Cluster::start(&subject_etcd(), 3, "at-most-once");
     let (dir, endpoints) = (TempDir::new("at-most-once-proxies"), cluster.endpoints());
@@ -168,7 +168,7 @@ fn expire(url: &str, method: &str, message: &[u8]) -> String {
 }
 
 #[test]
-fn a_write_that_may_commit_never_expires_with_a_retryable_code() {
+fn timed_out_write_returns_a_non_retryable_code() {
     let mut cluster = Cluster::start(&subject_etcd(), 2, "expiry");
     let url = cluster.endpoints().remove(0);
     cluster.server(1).signal(Signal::STOP);

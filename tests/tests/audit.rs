@@ -1,4 +1,4 @@
-//! The audit log: what it says, what it never says, what a kill loses, and what it costs.
+//! Tests the audit log: its records, the absence of secrets, data loss on a kill, and its overhead.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,7 +29,7 @@ fn start(dir: &TempDir, more: &[(&'static str, &str)]) -> (Cluster, String) {
     (cluster, url)
 }
 
-/// All files, the oldest first. One that is renamed meanwhile is left out.
+/// Concatenates all audit log files, oldest first. Skips a file that is rotated during the read.
 fn read(dir: &TempDir) -> String {
     let entries = fs::read_dir(dir.path()).expect("a directory");
     let mut paths: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
@@ -37,7 +37,8 @@ fn read(dir: &TempDir) -> String {
     paths.iter().filter_map(|path| fs::read_to_string(path).ok()).collect()
 }
 
-/// Requests over HTTP, and fields of their records. `c2VjcmV0` is "secret".
+/// Returns HTTP requests with the expected fields of their audit records. `c2VjcmV0` is "secret" in
+/// base64.
 fn over_http() -> Vec<(Request, Value)> {
     let json = |method, path, body| Request::new(method, path).body("application/json", body);
     let delete =
@@ -68,7 +69,7 @@ fn over_http() -> Vec<(Request, Value)> {
     ]
 }
 
-/// The same over gRPC.
+/// Returns gRPC script lines with the expected fields of their audit records.
 fn over_grpc() -> Vec<(&'static str, Value)> {
     let denied = |op| json!({"op": op, "user": "bob", "result": "PermissionDenied"});
     vec![
@@ -104,7 +105,7 @@ fn over_grpc() -> Vec<(&'static str, Value)> {
 }
 
 #[test]
-fn every_way_in_is_recorded_without_secrets() {
+fn every_entry_point_is_audited_without_secrets() {
     let dir = TempDir::new("audit-files");
     let (mut cluster, url) = start(&dir, &[("enable-grpc-gateway", "true")]);
     let mut expected = Vec::new();
@@ -120,24 +121,27 @@ fn every_way_in_is_recorded_without_secrets() {
         }
         script.token("root").expect("root has logged in").to_owned()
     });
-    cluster.server(0).terminate(PATIENCE).expect("it stops");
+    cluster.server(0).terminate(PATIENCE).expect("the member exits");
     let text = read(&dir);
     for secret in ["secret", "c2VjcmV0", "cm9vdDp", &token] {
         assert!(!text.contains(secret), "{secret} is in {text}");
     }
     let mut records = text.lines().map(|line| line.parse::<Value>().expect("JSON"));
-    // Also start, stop, and the leases and transactions of the lock and the election.
+    // The six extra records are start, stop, and the lease and transaction of both the lock and the
+    // election.
     assert_eq!(records.clone().count(), expected.len() + 6, "{text}");
     for fields in expected {
         let fields = fields.as_object().expect("an object");
         let found = records.find(|record| fields.iter().all(|(name, it)| record[name] == *it));
-        let found = found.unwrap_or_else(|| panic!("{fields:?} is not in its place in {text}"));
+        let found =
+            found.unwrap_or_else(|| panic!("{fields:?} is missing or out of order in {text}"));
         assert!(found["remote"].as_str().is_some_and(|it| it.starts_with("127.")), "{found}");
     }
     assert_eq!(records.next().expect("a last line")["op"], "AuditStop");
 }
 
-/// Puts one key until the member is gone. Returns the revisions, and when each was acknowledged.
+/// Puts one key repeatedly until the member is killed. Returns the key, and each revision with the
+/// time it was acknowledged.
 async fn put_until_killed(url: String, key: String) -> (String, Vec<(i64, Instant)>) {
     let mut kv = rpc::kv(rpc::channel(&url, PATIENCE));
     let put = PutRequest { key: key.clone().into(), ..PutRequest::default() };
@@ -150,7 +154,7 @@ async fn put_until_killed(url: String, key: String) -> (String, Vec<(i64, Instan
 }
 
 #[test]
-fn a_kill_loses_only_the_end() {
+fn kill_loses_only_the_latest_records() {
     let dir = TempDir::new("audit-files");
     let (mut cluster, url) =
         start(&dir, &[("audit-log-rotation-config-json", r#"'{"maxsize": 1}'"#)]);
@@ -163,7 +167,7 @@ fn a_kill_loses_only_the_end() {
         assert!(Instant::now() < deadline, "the file is not rotated");
         std::thread::sleep(PAUSE);
     }
-    // Not right after a write of the file.
+    // Avoid killing the member right after it flushed the file.
     std::thread::sleep(4 * PAUSE);
     cluster.kill(0);
     let killed_at = Instant::now();
@@ -179,17 +183,18 @@ fn a_kill_loses_only_the_end() {
         let recorded = &recorded[&key];
         assert!(recorded.len() <= acknowledged.len() + 1);
         let agrees = recorded.iter().zip(&acknowledged).all(|(one, (other, _))| one == other);
-        assert!(agrees, "a gap, or another order: {recorded:?}");
+        assert!(agrees, "missing or reordered records: {recorded:?}");
         if let Some((_, at)) = acknowledged.get(recorded.len()) {
             lost = lost.max(killed_at - *at);
         }
     }
     println!("the oldest write without a record was acknowledged {lost:?} before the kill");
 
-    // As if the kill had cut a line off. The next one is written although no batch fills up.
+    // Simulate a line torn by the kill. The next record must be flushed even though no batch fills
+    // up.
     let file = fs::OpenOptions::new().append(true).create(true).open(dir.join("audit.log"));
     file.expect("a file").write_all(b"{\"ts").expect("room");
-    cluster.start_all().expect("it starts again");
+    cluster.start_all().expect("the member restarts");
     let deadline = Instant::now() + PATIENCE;
     let last = || read(&dir).lines().last()?.parse::<Value>().ok();
     while last().is_none_or(|record| record["op"] != "AuditStart") {
@@ -199,7 +204,7 @@ fn a_kill_loses_only_the_end() {
 }
 
 #[test]
-fn a_full_disk_loses_records_and_no_requests() {
+fn full_disk_drops_records_but_not_requests() {
     let dir = TempDir::new("audit-files");
     std::os::unix::fs::symlink("/dev/full", dir.join("audit.log")).expect("a link");
     let (mut cluster, url) = start(&dir, &[]);
@@ -210,7 +215,7 @@ fn a_full_disk_loses_records_and_no_requests() {
 }
 
 #[test]
-fn a_member_does_not_start_without_its_audit_log() {
+fn startup_fails_if_audit_log_cannot_be_opened() {
     let dir = TempDir::new("audit-start");
     let mut member = Member::alone(dir.path(), "one");
     member.settings.push(("audit-log", dir.path().display().to_string()));
@@ -219,9 +224,10 @@ fn a_member_does_not_start_without_its_audit_log() {
     assert!(server.log_text().contains("cannot open --audit-log"), "{}", server.log_tail());
 }
 
-/// Prints what the audit log costs; with `SLOW_TESTS=1`, in five alternating rounds.
+/// Also prints the audit log's overhead. `SLOW_TESTS=1` runs five rounds, alternating between off
+/// and on.
 #[test]
-fn a_flood_is_recorded_whole() {
+fn no_records_are_lost_under_load() {
     let (rounds, seconds) = if programs::slow_tests() { (5, 4) } else { (1, 1) };
     let (key, value) = ("/registry/pods/default/web-0".into(), vec![7; 256].into());
     let put = PutRequest { key, value, ..PutRequest::default() }.encode_to_vec();

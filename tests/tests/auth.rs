@@ -1,5 +1,5 @@
-//! Users, roles and tokens: the same requests to a real etcd and to the subject get the same
-//! answers and the same errors.
+//! Tests users, roles and tokens. The same requests must get the same responses and errors from
+//! upstream etcd and from quoin.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,11 +14,10 @@ use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::users::Script;
 
-/// The least work for a hash, so that a debug build has its answers in time.
+/// The minimum bcrypt cost, so that a debug build responds in time.
 const CHEAP: &str = "--bcrypt-cost=4";
 
-/// Users, roles, and what they may do. A number before a line is the minor version of etcd 3 from
-/// which on it has this answer.
+/// The comparison script. A leading number N restricts a line to reference versions 3.N and later.
 const SCRIPT: &str = "
 7 - status
 - login root secret
@@ -213,10 +212,10 @@ root disable
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime of one thread").block_on(future)
+    runtime.expect("a current-thread runtime can be built").block_on(future)
 }
 
-/// A member with its files in a directory of its own.
+/// Starts a single member in the subdirectory `name` of `dir`.
 fn start(program: &Path, dir: &TempDir, name: &str, args: &[&str]) -> (Server, Member) {
     let home = dir.join(name);
     std::fs::create_dir(&home).expect("a new directory");
@@ -225,7 +224,7 @@ fn start(program: &Path, dir: &TempDir, name: &str, args: &[&str]) -> (Server, M
     (server.unwrap_or_else(|error| panic!("{name}: {error}")), member)
 }
 
-/// The users `root` and `alice`, who may use the key `a`, with authentication on.
+/// Creates `root` and `alice`, who may read and write the key `a`, and enables authentication.
 async fn prepare(script: &mut Script) {
     for line in [
         "- user-add root secret",
@@ -242,7 +241,7 @@ async fn prepare(script: &mut Script) {
 }
 
 #[test]
-fn users_and_roles_are_those_of_etcd() {
+fn users_and_roles_match_etcd() {
     let dir = TempDir::new("auth");
     let reference = programs::reference_etcd();
     let version = programs::etcd_version(&reference);
@@ -272,9 +271,9 @@ fn users_and_roles_are_those_of_etcd() {
     });
 }
 
-/// Whoever has the password has a token, on every member, until the user is another one.
+/// A token issued by one member is valid on all members, until the user's password changes.
 #[test]
-fn a_token_counts_on_every_member() {
+fn token_is_valid_on_every_member() {
     let cluster =
         Cluster::start_with(&programs::subject_etcd(), 3, "tokens", &[("bcrypt-cost", "4")]);
     let urls = cluster.endpoints();
@@ -299,16 +298,16 @@ fn a_token_counts_on_every_member() {
         first.run("root passwd alice other").await;
         for url in &urls {
             let mut other = Script::new(url);
-            other.set_token("alice", first.token("alice").expect("there was one"));
+            other.set_token("alice", first.token("alice").expect("alice has logged in"));
             let refused = "Unauthenticated: etcdserver: invalid auth token";
-            // The linearizable read makes sure that the member knows of the change.
+            // A linearizable read ensures that the member has applied the password change.
             other.run("alice get a").await;
             assert_eq!(other.run("alice get a").await, refused);
         }
     });
 }
 
-/// A restart forgets tokens, and nothing else.
+/// A restart invalidates tokens but keeps users, roles and permissions.
 #[test]
 fn users_survive_a_restart() {
     let dir = TempDir::new("auth-restart");
@@ -322,7 +321,7 @@ fn users_survive_a_restart() {
         script.run("alice put a 1").await;
         server.kill();
         let launch = member.launch_by_flags(&program, dir.path()).args(&args);
-        let _server = Server::start(&launch).expect("the same files");
+        let _server = Server::start(&launch).expect("the member restarts");
         let token = script.token("alice").expect("the password is right").to_owned();
         let mut script = Script::new(&member.client_url);
         script.set_token("alice", &token);
@@ -334,9 +333,9 @@ fn users_survive_a_restart() {
     });
 }
 
-/// The leader ends leases on its own account, whoever may write their keys.
+/// The leader revokes an expired lease regardless of the permissions on its keys.
 #[test]
-fn leases_end_while_authentication_is_on() {
+fn leases_expire_with_auth_enabled() {
     let dir = TempDir::new("auth-lease");
     let (_server, member) = start(&programs::subject_etcd(), &dir, "m", &[CHEAP]);
     block_on(async {
@@ -351,12 +350,12 @@ fn leases_end_while_authentication_is_on() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), ended).await.expect("the lease ends");
+        tokio::time::timeout(Duration::from_secs(20), ended).await.expect("the lease expires");
     });
 }
 
 #[test]
-fn a_token_ends_when_nobody_uses_it() {
+fn unused_token_expires() {
     let dir = TempDir::new("auth-ttl");
     let program = programs::subject_etcd();
     let (_server, member) = start(&program, &dir, "m", &[CHEAP, "--auth-token-ttl=2"]);
@@ -374,13 +373,13 @@ fn a_token_ends_when_nobody_uses_it() {
 }
 
 #[test]
-fn a_hash_has_the_cost_that_is_set() {
+fn password_hash_uses_the_configured_cost() {
     let dir = TempDir::new("auth-cost");
     let (_server, member) = start(&programs::subject_etcd(), &dir, "m", &["--bcrypt-cost=5"]);
     block_on(async { Script::new(&member.client_url).run("- user-add alice wonder").await });
     let wal = member.data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
     let wal = std::fs::read(wal).expect("the log of a new member");
-    // The beginning of a hash, `$2a$05$`, as the entry has it.
+    // The hash prefix `$2a$05$`, base64-encoded as in the log entry.
     assert!(wal.windows(9).any(|bytes| bytes == b"JDJhJDA1J"));
     assert!(!wal.windows(6).any(|bytes| bytes == b"wonder"), "a password is in the log");
 }
@@ -391,9 +390,9 @@ fn openssl(dir: &Path, args: &str) {
     assert!(output.status.success(), "{args}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Tokens of etcd count here and ours there, with every method that both have.
+/// Each server accepts the other's JWTs, for every signing method that both support.
 #[test]
-fn signed_tokens_are_those_of_etcd() {
+fn jwt_tokens_interoperate_with_etcd() {
     let dir = TempDir::new("auth-jwt");
     let ec = |curve: &str, name: &str| {
         openssl(dir.path(), &format!("ecparam -name {curve} -genkey -noout -out {name}"));
@@ -420,7 +419,7 @@ fn signed_tokens_are_those_of_etcd() {
         ("EdDSA", "ed"),
     ];
     for (method, key) in methods {
-        // An older etcd does not know the last one.
+        // etcd before 3.6 does not support EdDSA.
         if method == "EdDSA" && version < (Version { major: 3, minor: 6 }) {
             continue;
         }
@@ -453,9 +452,8 @@ fn signed_tokens_are_those_of_etcd() {
     }
 }
 
-/// A member that has only the public key knows tokens, and gives none.
 #[test]
-fn a_public_key_knows_tokens_and_gives_none() {
+fn public_key_verifies_tokens_but_cannot_issue_them() {
     let dir = TempDir::new("auth-public");
     openssl(dir.path(), "genrsa -out rsa.key 2048");
     openssl(dir.path(), "rsa -in rsa.key -pubout -out rsa.pub");
@@ -473,14 +471,17 @@ fn a_public_key_knows_tokens_and_gives_none() {
         signs.run("- login alice wonder").await;
         let refused = "Unknown: auth: token signing attempted with verify-only key";
         assert_eq!(knows.run("- login alice wonder").await, refused);
-        knows.set_token("alice", signs.token("alice").expect("this one signs"));
+        knows.set_token(
+            "alice",
+            signs.token("alice").expect("the member with the private key issues tokens"),
+        );
         assert!(knows.run("alice get a").await.contains("header"));
     });
 }
 
-/// With `--client-cert-auth` the name in a certificate is that of a user.
+/// With `--client-cert-auth`, the certificate's common name is the user name.
 #[test]
-fn a_certificate_names_its_user() {
+fn client_certificate_identifies_the_user() {
     let dir = TempDir::new("auth-name");
     let authority = Authority::new(&dir.join("ca"));
     authority.sign("server", "IP:127.0.0.1");
@@ -529,9 +530,8 @@ fn a_certificate_names_its_user() {
     assert_eq!(ctl("root", &["put", "b", "1"]), (0, "OK\n".to_owned()));
 }
 
-/// The official tool as an administrator uses it.
 #[test]
-fn the_official_tool_manages_users() {
+fn upstream_etcdctl_manages_users() {
     let dir = TempDir::new("auth-ctl");
     let (_server, member) = start(&programs::subject_etcd(), &dir, "m", &[CHEAP]);
     let tool = Etcdctl::new(&programs::reference_etcdctl(), from_ref(&member.client_url));

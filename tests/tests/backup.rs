@@ -1,5 +1,5 @@
-//! `etcdutl backup` of what a real etcd left, of what a member of ours left, and a real etcd that
-//! begins a new cluster on the copy. Keys of both APIs must be there again.
+//! Tests `etcdutl backup` on data directories written by etcd and by quoin. A new cluster started
+//! from the copy must have all v2 and v3 keys.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +13,7 @@ use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 use serde_json::Value;
 
-/// The reference's tool for the v2 API.
+/// Runs a v2 command with the reference `etcdctl`.
 fn v2(member: &Member, args: &[&str]) {
     let mut command = Command::new(programs::reference_v2_etcdctl());
     command.env("ETCDCTL_API", "2").arg("--endpoints").arg(&member.client_url).args(args);
@@ -21,7 +21,7 @@ fn v2(member: &Member, args: &[&str]) {
     assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
-/// Keys of both APIs, on both sides of a snapshot if the member makes one every ten entries.
+/// Writes and compacts v3 keys: enough entries to span a snapshot when `snapshot-count` is 10.
 fn fill_v3(member: &Member, compacted: &str) {
     let ctl = Etcdctl::new(&programs::reference_v2_etcdctl(), from_ref(&member.client_url));
     for number in 0..14 {
@@ -40,7 +40,7 @@ fn fill_v2(member: &Member) {
     v2(member, &["set", "/_hidden/members/1/attributes", "is a key like others"]);
 }
 
-/// All keys of the v2 API with their values.
+/// Returns all v2 keys with their values.
 fn v2_tree(member: &Member) -> Vec<(String, Option<String>)> {
     let mut found = Vec::new();
     for path in ["/v2/keys/?recursive=true", "/v2/keys/_hidden?recursive=true"] {
@@ -59,17 +59,17 @@ fn collect(node: &Value, found: &mut Vec<(String, Option<String>)>) {
     node["nodes"].as_array().into_iter().flatten().for_each(|node| collect(node, found));
 }
 
-/// Hash of the history and revision.
+/// Returns the member's KV hash and revision.
 fn v3_hash(member: &Member) -> (u64, i64) {
     let ctl = Etcdctl::new(&programs::reference_v2_etcdctl(), from_ref(&member.client_url));
     let answer = ctl.ok(&["endpoint", "hashkv", "-w", "json"]);
-    let answer: Value = serde_json::from_str(&answer).expect("JSON was asked for");
+    let answer: Value = serde_json::from_str(&answer).expect("the output is JSON");
     let hash = &answer[0]["HashKV"];
     let revision = hash["header"]["revision"].as_i64();
     (hash["hash"].as_u64().expect("a hash"), revision.expect("a revision"))
 }
 
-/// What a cluster has.
+/// The v2 keys and the v3 hash and revision of a cluster.
 #[derive(Debug, PartialEq)]
 struct Content {
     v2: Vec<(String, Option<String>)>,
@@ -90,7 +90,7 @@ fn backup(source: &Path, target: &Path, with_v3: bool) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Starts an etcd on a copy, as a new cluster.
+/// Starts `program` on a backup copy with the given settings.
 fn start_on_copy(program: &Path, member: &Member, settings: &[(&'static str, &str)]) -> Server {
     let mut member = member.clone();
     member.settings = settings.iter().map(|&(key, value)| (key, value.to_owned())).collect();
@@ -100,7 +100,8 @@ fn start_on_copy(program: &Path, member: &Member, settings: &[(&'static str, &st
 const FORCED: &[(&str, &str)] = &[("enable-v2", "true"), ("force-new-cluster", "true")];
 const RESTARTED: &[(&str, &str)] = &[("enable-v2", "true")];
 
-/// Starts the reference on a copy and compares. Then the new cluster is used, and started again.
+/// Starts the reference on a backup copy and checks its contents, then checks that new writes
+/// survive a restart.
 #[track_caller]
 fn check_copy(reference: &Path, member: &Member, expected: &Content) {
     let mut server = start_on_copy(reference, member, FORCED);
@@ -109,7 +110,7 @@ fn check_copy(reference: &Path, member: &Member, expected: &Content) {
     let list = ctl.ok(&["member", "list"]);
     assert_eq!(list.lines().count(), 1, "{list}");
     assert!(list.contains(&format!(", {}, http://localhost:2380, ", member.name)), "{list}");
-    // Writes must not be taken for ones that the database has already.
+    // New entries must not be skipped as already applied to the database.
     ctl.ok(&["put", "after", "1"]);
     v2(member, &["set", "/after", "1"]);
     let later = content(member);
@@ -120,7 +121,7 @@ fn check_copy(reference: &Path, member: &Member, expected: &Content) {
     assert_eq!(content(member), later);
 }
 
-/// Lines of the log without their times.
+/// Returns the info-level log messages without their timestamps.
 fn messages(log: &str) -> Vec<String> {
     log.lines()
         .filter_map(|line| line.split_once(" I | "))
@@ -128,10 +129,10 @@ fn messages(log: &str) -> Vec<String> {
         .collect()
 }
 
-/// One of three members is stopped; with few entries for a snapshot and with many, so that the log
-/// is all there is.
+/// Backs up one stopped member of a three-member etcd cluster, both with a snapshot and with only a
+/// WAL.
 #[test]
-fn a_cluster_of_etcd_begins_anew() {
+fn backup_of_etcd_bootstraps_a_new_cluster() {
     let reference = programs::reference_v2_etcd();
     for snapshot_count in ["10", "100000"] {
         let settings = [("enable-v2", "true"), ("snapshot-count", snapshot_count)];
@@ -140,7 +141,7 @@ fn a_cluster_of_etcd_begins_anew() {
         fill_v3(&member, "8");
         fill_v2(&member);
         let expected = content(&member);
-        // An etcd that is killed may not have written yet that its last entry was committed.
+        // Stop gracefully: a killed etcd may not have persisted the commit index of its last entry.
         let stopped = cluster.server(1).terminate(START_TIMEOUT);
         stopped.unwrap_or_else(|error| panic!("{error}"));
         let dir = TempDir::new("backup-copies");
@@ -154,32 +155,32 @@ fn a_cluster_of_etcd_begins_anew() {
     }
 }
 
-/// Hash and revision of a store without keys.
+/// Returns the hash and revision of an empty store.
 fn empty_v3() -> (u64, i64) {
     (1_084_519_789, 1)
 }
 
-/// The official tool says the same of the same directory.
+/// Asserts that upstream `etcdctl backup` logs the same messages for the same directory.
 fn compare_log(source: &Path, target: &Path, with_v3: bool, log: &str) {
     let mut command = Command::new(programs::reference_v2_etcdctl());
     command.env("ETCDCTL_API", "2").arg("backup").arg("--data-dir").arg(source);
     command.arg("--backup-dir").arg(target).args(with_v3.then_some("--with-v3"));
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    std::fs::remove_dir_all(target).expect("the directory is ours");
+    std::fs::remove_dir_all(target).expect("the backup directory can be removed");
     let expected = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(messages(log), messages(&expected));
 }
 
-/// Starts a member on what is there.
+/// Starts a member on its existing data directory, if any.
 fn start(program: &Path, member: &Member) -> Server {
     let dir = member.data_dir.parent().expect("a directory of the test");
     let server = Server::start(&member.launch(program, dir));
     server.unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Both APIs come from an etcd into a member of ours, and from there into a directory of etcd.
+/// v2 and v3 data moves from etcd to quoin, and through a backup back to etcd.
 #[test]
-fn a_member_of_ours_moves_to_an_etcd() {
+fn backup_of_quoin_starts_in_etcd() {
     let reference = programs::reference_v2_etcd();
     let dir = TempDir::new("backup-ours");
     let mut member = Member::alone(dir.path(), "m1");
@@ -189,7 +190,7 @@ fn a_member_of_ours_moves_to_an_etcd() {
     fill_v3(&member, "8");
     let v2 = v2_tree(&member);
     server.kill();
-    // It writes a checkpoint now and then, and has a log behind it.
+    // Leaves quoin with a checkpoint and further log entries after it.
     member.settings = vec![("snapshot-count", "10".to_owned())];
     let mut server = start(&programs::subject_etcd(), &member);
     fill_v3(&member, "20");
@@ -203,9 +204,10 @@ fn a_member_of_ours_moves_to_an_etcd() {
     }
 }
 
-/// The copy is of one member, so it needs no force to start here; and it can be copied again.
+/// The copy has a single member, so quoin starts on it without `--force-new-cluster`. It can then
+/// be backed up again.
 #[test]
-fn a_copy_starts_here() {
+fn backup_starts_in_quoin_without_force() {
     let reference = programs::reference_v2_etcd();
     let dir = TempDir::new("backup-here");
     for snapshot_count in ["10", "100000"] {

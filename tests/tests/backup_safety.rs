@@ -49,7 +49,7 @@ fn a_wiped_member_does_not_hide_its_backup() {
 }
 
 #[test]
-fn a_snapshot_file_keeps_v2_keys_and_etcd_accepts_it() {
+fn snapshot_file_keeps_v2_keys_and_etcd_accepts_it() {
     let dir = TempDir::new("v2-snapshot");
     let member = Member::alone(dir.path(), "m1");
     let (urls, file) = ([member.client_url.clone()], dir.join("saved.db").display().to_string());
@@ -86,7 +86,7 @@ fn a_snapshot_file_keeps_v2_keys_and_etcd_accepts_it() {
         Etcdctl::bare(&tool).ok(&["snapshot", "status", "-wjson", &file]).contains("\"revision\":3")
     });
     drop(server);
-    // etcd carries the v2 row along without updating it, so it must not come back.
+    // etcd carries the v2 row along without updating it, so a restore must discard that stale data.
     restore(&tool);
     let _server = start(&quoin);
     assert_eq!(ctl.ok(&["get", "new"]), "new\nlater\n");

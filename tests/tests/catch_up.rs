@@ -1,4 +1,4 @@
-//! How a follower that was away gets what it has missed: from the leader's log, or as a snapshot.
+//! Tests how a restarted follower catches up: from the leader's log, or from a snapshot.
 
 use std::time::{Duration, Instant};
 
@@ -23,13 +23,13 @@ fn write(url: &str, keys: std::ops::Range<usize>) {
     });
 }
 
-/// Lets a follower miss more entries than memory keeps. Returns the log of the leader once the
-/// follower has all keys, and how long that took.
+/// Makes a follower miss more entries than the leader keeps in memory, then restarts it. Returns
+/// the leader's log output and the time that the follower took to catch up.
 fn catch_up(setting: &'static str, value: &str) -> (String, Duration) {
     let settings = [("snapshot-catchup-entries", "10"), (setting, value)];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "catch-up", &settings);
     let urls = cluster.endpoints();
-    let leader = runtime().block_on(leader_known_to(&urls, 0)).expect("a cluster that serves");
+    let leader = runtime().block_on(leader_known_to(&urls, 0)).expect("the cluster has a leader");
     let follower = (leader + 1) % 3;
     let count = || {
         let ctl = Etcdctl::new(&programs::subject_etcdctl(), &urls[follower..=follower]);
@@ -37,28 +37,29 @@ fn catch_up(setting: &'static str, value: &str) -> (String, Duration) {
     };
     write(&urls[leader], 0..KEYS - 50);
     assert_eq!(count(), KEYS - 50);
-    // The leader may read the entries as soon as it misses the follower.
+    // Record the log position first: the leader may read the entries as soon as the follower
+    // disconnects.
     let logged = cluster.server(leader).log_text().len();
     cluster.kill(follower);
     write(&urls[leader], KEYS - 50..KEYS);
     let began = Instant::now();
     cluster.spawn(follower);
-    cluster.wait_ready(follower, PATIENCE).expect("it catches up");
+    cluster.wait_ready(follower, PATIENCE).expect("the follower catches up");
     assert_eq!(count(), KEYS);
     (cluster.server(leader).log_text().split_off(logged), began.elapsed())
 }
 
 #[test]
-fn a_large_state_is_not_sent_for_a_few_entries() {
+fn few_missed_entries_do_not_trigger_a_large_snapshot() {
     let (log, _) = catch_up("memory-budget-bytes", "100000");
     assert!(log.contains("read entries from the log for a follower"), "{log}");
     assert!(!log.contains("sending database snapshot"), "{log}");
 }
 
 #[test]
-fn a_snapshot_keeps_to_its_rate() {
+fn snapshot_respects_the_send_rate_limit() {
     let (log, took) = catch_up("snapshot-send-rate-bytes", &(KEYS * VALUE_BYTES / 3).to_string());
     assert!(log.contains("sent database snapshot"), "{log}");
-    // A busy machine can only make it longer.
+    // Only a lower bound, because a busy machine can make the transfer slower.
     assert!(took > Duration::from_millis(2500), "{took:?}");
 }

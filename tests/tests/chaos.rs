@@ -1,9 +1,11 @@
-//! Everything that can happen to three members while clients write, read, watch and keep leases:
-//! they are killed and stand still, links between them lose packets or are cut, in one direction or
-//! both, disks fill up and files are damaged. No acknowledged write is lost, no read is wrong, no
-//! watcher misses a change, no lease ends early or never, and every member comes back.
+//! Injects faults into a three-member cluster while clients write, read, watch and renew leases.
 //!
-//! 14 misfortunes, 360 with `SLOW_TESTS=1`; `CHAOS_CYCLES` sets any other number.
+//! The faults are kills, pauses, packet loss, one-way and two-way partitions, full disks and file
+//! corruption. The test checks that no acknowledged write is lost, no read is stale or wrong, no
+//! watcher misses an event, no lease expires early or never, and every member recovers.
+//!
+//! It injects 14 faults by default and 360 with `SLOW_TESTS=1`; `CHAOS_CYCLES` overrides the
+//! number.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
@@ -22,39 +24,40 @@ use quoin_tests::{links, programs};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, prlimit};
 
 const MEMBERS: usize = 3;
-/// A member must serve again within this time, on a busy machine and after its files were damaged.
+/// Timeout for a member to serve again, allowing for a busy machine and a rebuild after corruption.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(90);
-/// The files of a checkpoint appear after so many entries.
+/// Number of entries between checkpoints.
 const SNAPSHOT_COUNT: &str = "300";
-/// All stored data are read this often.
+/// Interval between scrubs of all stored data, in nanoseconds.
 const SCRUB_INTERVAL: &str = "2000000000";
-/// What a member says when it has found no damage, or got everything again.
+/// Log messages that show a member is intact: a scrub found no corruption, or the member was
+/// rebuilt.
 const IS_WHOLE: [&str; 2] =
     ["read all stored data; no damage", "this member was rebuilt from the others"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Misfortune {
-    /// One member is killed, sometimes two or all.
+    /// One member is killed, or occasionally two or all three.
     Killed,
     Paused,
-    /// One member and the others do not hear each other.
+    /// One member is partitioned from the others in both directions.
     Split,
-    /// The others do not hear one member.
+    /// All packets from one member are dropped.
     Mute,
-    /// One member does not hear the others.
+    /// All packets to one member are dropped.
     Deaf,
-    /// Two members hear each other only through the third.
+    /// Two members are partitioned from each other, but both can reach the third.
     Bridge,
-    /// A byte in a file of one member is another one.
+    /// One byte is corrupted in one member's files.
     Damaged,
-    /// A third of the packets for one member are lost.
+    /// A third of the packets to one member are dropped.
     Lossy,
-    /// The disk of one member takes no more, until the member has ended.
+    /// One member's file writes fail until it exits.
     Full,
 }
 
-/// What happens, again and again: each of it early, and mostly what happens mostly. Of 36 there are
-/// 20 kills, 6 cuts, 6 pauses and 2 damages.
+/// The repeating fault schedule. Every kind occurs early, and common faults dominate: 20 kills, 6
+/// partitions, 6 pauses, 2 corruptions, 1 period of packet loss and 1 full disk.
 const MISFORTUNES: [Misfortune; 36] = {
     use Misfortune::{Bridge, Damaged, Deaf, Full, Killed, Lossy, Mute, Paused, Split};
     [
@@ -66,7 +69,7 @@ const MISFORTUNES: [Misfortune; 36] = {
 };
 
 impl Misfortune {
-    /// Returns the links that it cuts.
+    /// Returns the directed links, as (from, to), that this fault cuts.
     fn links(self, victim: usize) -> Vec<(usize, usize)> {
         let others = [(victim + 1) % MEMBERS, (victim + 2) % MEMBERS];
         match self {
@@ -82,8 +85,8 @@ impl Misfortune {
 }
 
 #[test]
-fn no_misfortune_breaks_a_promise() {
-    if !links::is_inside() && links::run_inside("no_misfortune_breaks_a_promise") {
+fn guarantees_hold_under_faults() {
+    if !links::is_inside() && links::run_inside("guarantees_hold_under_faults") {
         return;
     }
     let cycles = number_of_cycles();
@@ -114,7 +117,7 @@ fn no_misfortune_breaks_a_promise() {
         *met.entry(misfortune).or_default() += 1;
         pause(&mut rng, 0, 600);
         if (cycle + 1) % MISFORTUNES.len() == 0 {
-            println!("{} of {cycles} misfortunes", cycle + 1);
+            println!("{} of {cycles} faults", cycle + 1);
         }
     }
     let operations = load.stop();
@@ -126,7 +129,7 @@ fn no_misfortune_breaks_a_promise() {
     match check(&operations, &history) {
         Ok(summary) => {
             println!("{met:?}, {summary:?}, {events} events, leases: {leases:?}");
-            assert!(summary.answered > cycles * 20, "too little load to say anything");
+            assert!(summary.answered > cycles * 20, "too few operations for a meaningful check");
         }
         Err(violations) => panic!("QUOIN_SEED={seed}\n{}", violations.join("\n")),
     }
@@ -145,7 +148,7 @@ fn pause(rng: &mut Rng, low: i64, high: i64) {
     std::thread::sleep(Duration::from_millis(millis));
 }
 
-/// Has one thing happen to one member, and waits until that is over.
+/// Injects one fault at member `victim` and waits until the fault is over.
 fn strike(
     cluster: &mut Cluster,
     misfortune: Misfortune,
@@ -174,7 +177,7 @@ fn strike(
             cluster.spawn(victim);
             let back = cluster.wait_ready(victim, RETURN_TIMEOUT);
             let back = back.and_then(|()| wait_until_whole(cluster.server(victim)));
-            back.map_err(|text| format!("{} was damaged: {text}", file.display()))?;
+            back.map_err(|text| format!("{} was corrupted: {text}", file.display()))?;
         }
         Misfortune::Lossy => {
             links::lose_packets(victim, 33);
@@ -185,7 +188,7 @@ fn strike(
             let server = cluster.server(victim);
             let limit = Rlimit { current: Some(0), ..getrlimit(Resource::Fsize) };
             prlimit(Some(server.pid()), Resource::Fsize, limit).map_err(|it| it.to_string())?;
-            server.wait_exit(RETURN_TIMEOUT).ok_or("a member runs on a full disk")?;
+            server.wait_exit(RETURN_TIMEOUT).ok_or("the member did not exit on a full disk")?;
             cluster.spawn(victim);
             cluster.wait_ready(victim, RETURN_TIMEOUT)?;
         }
@@ -199,21 +202,24 @@ fn strike(
     Ok(())
 }
 
-/// Waits until nothing of a member is damaged any more: what two members have lost at once, nobody
-/// may have.
+/// Waits until the member is free of corruption. If the next fault corrupted a second member first,
+/// data could be lost for good.
 fn wait_until_whole(server: &mut Server) -> Result<(), String> {
     let began = Instant::now();
     while !IS_WHOLE.iter().any(|text| server.log_text().contains(text)) {
         if began.elapsed() > RETURN_TIMEOUT {
-            return Err(format!("neither damaged nor whole\n{}", server.log_tail()));
+            return Err(format!(
+                "the member logged neither a clean scrub nor a rebuild\n{}",
+                server.log_tail()
+            ));
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    // It may have found the damage only now, and be on its way back.
+    // The member may have detected the corruption only now and still be restarting.
     server.wait_ready(RETURN_TIMEOUT)
 }
 
-/// Changes one byte of a file of a member that is down.
+/// Flips one bit in a random WAL or store file of a stopped member. Returns the file's path.
 fn damage(data_dir: &Path, rng: &mut Rng) -> PathBuf {
     let mut files = Vec::new();
     for dir in ["member/wal", "member/store"] {
@@ -235,7 +241,8 @@ fn damage(data_dir: &Path, rng: &mut Rng) -> PathBuf {
     path.clone()
 }
 
-/// Reads everything from everybody. A member that finds damage only now is rebuilt meanwhile.
+/// Reads the history from all members, retrying while a member that detects corruption late is
+/// rebuilt.
 fn read_in_time(cluster: &mut Cluster) -> Result<History, String> {
     let began = Instant::now();
     loop {

@@ -1,10 +1,12 @@
-//! The full circle under load: a cluster of etcd takes in one of ours, which leads and brings up a
-//! fresh etcd from its snapshot; ours take the place of the founders, and new members of etcd take
-//! the place of ours. At every step all members have the same history, nobody finds a corruption,
-//! and no acknowledged write is lost.
+//! Migrates a live cluster from etcd to quoin and back, under load.
 //!
-//! Members talk over TLS; with `SLOW_TESTS=1` there is a second round without it.
-//! `QUOIN_REFERENCE_ETCD` names another etcd than the pinned one.
+//! A quoin member joins an etcd cluster, becomes the leader, and bootstraps a new etcd member with
+//! a snapshot. quoin members then replace the original members, and new etcd members replace the
+//! quoin members. At every step, all members have the same history and none reports corruption; no
+//! acknowledged write is lost.
+//!
+//! Peers use TLS; `SLOW_TESTS=1` adds a round without it. `QUOIN_REFERENCE_ETCD` overrides the
+//! pinned etcd.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,17 +25,17 @@ use quoin_tests::rpc;
 use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 
-/// How long something that happens by itself may take on a busy machine.
+/// Timeout for asynchronous cluster events, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
-/// Before this version an etcd has other names for the settings that make it look for corruptions.
+/// The first etcd version that configures corruption checks without `experimental-` flags.
 const WITH_GATES: Version = Version { major: 3, minor: 6 };
 const FOUNDERS: [&str; 3] = ["o1", "o2", "o3"];
 const OURS: [&str; 3] = ["u1", "u2", "u3"];
 const SUCCESSORS: [&str; 3] = ["n1", "n2", "n3"];
 
 #[test]
-fn a_cluster_moves_to_ours_and_on_to_new_members_of_etcd() {
+fn cluster_migrates_from_etcd_to_quoin_and_back() {
     full_circle(true);
     if programs::slow_tests() {
         full_circle(false);
@@ -70,7 +72,7 @@ fn full_circle(with_tls: bool) {
     join(&mut cluster, one, &etcd);
     let leader = &mut cluster.members[3].1;
     leader.wait_log("sent database snapshot", PATIENCE).unwrap_or_else(|error| panic!("{error}"));
-    // Always one more than three, so that no step depends on the slowest member.
+    // Add before removing, so that no step depends on the slowest member.
     remove(&mut cluster, "o1");
     join(&mut cluster, second, &ours);
     remove(&mut cluster, "o2");
@@ -91,7 +93,7 @@ fn full_circle(with_tls: bool) {
     }
 }
 
-/// Has a program write snapshots often and look for corruptions.
+/// Returns settings that make `program` take frequent snapshots and run corruption checks.
 fn settings(program: &Path) -> Vec<(&'static str, String)> {
     let mut settings = vec![("snapshot-count", "300")];
     if programs::etcd_version(program) < WITH_GATES {
@@ -102,7 +104,7 @@ fn settings(program: &Path) -> Vec<(&'static str, String)> {
         settings.push(("corrupt-check-time", "3000000000"));
     }
     if !programs::is_original(program) {
-        // So that who joins needs a snapshot.
+        // Forces a joining member to need a snapshot.
         settings.push(("snapshot-catchup-entries", "5"));
     }
     settings.into_iter().map(|(key, value)| (key, value.to_owned())).collect()
@@ -145,7 +147,7 @@ fn join(cluster: &mut Growing, member: Member, program: &Path) {
 
 fn position(cluster: &Growing, name: &str) -> usize {
     let position = cluster.members.iter().position(|(member, _)| member.name == name);
-    position.unwrap_or_else(|| panic!("{name} is no member"))
+    position.unwrap_or_else(|| panic!("{name} is not a member"))
 }
 
 fn lead(cluster: &Growing, name: &str) {
@@ -158,12 +160,13 @@ fn lead(cluster: &Growing, name: &str) {
 
 fn remove(cluster: &mut Growing, name: &str) {
     let position = position(cluster, name);
-    // The next one is asked, because who is removed may end before it answers.
+    // Send the request to the next member, because the removed one may exit before it responds.
     cluster.shrink(position, (position + 1) % cluster.members.len());
     check_same(cluster, &format!("{name} is gone"));
 }
 
-/// All members have the same history up to now, and none has found a corruption.
+/// Asserts that all members have the same hash at the current revision, and that no alarm is
+/// raised.
 fn check_same(cluster: &Growing, step: &str) {
     let urls = cluster.urls();
     let (revision, hashes) = runtime().block_on(async {
@@ -182,7 +185,7 @@ fn check_same(cluster: &Growing, step: &str) {
     assert_eq!(when_possible(&cluster.ctl(0), &["alarm", "list"]), "", "{step}");
 }
 
-/// Asks again while a member has no leader or lags.
+/// Retries `ask` until it succeeds, since a member may lag or have no leader.
 async fn patiently<T>(ask: impl AsyncFn() -> Result<T, String>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -194,7 +197,7 @@ async fn patiently<T>(ask: impl AsyncFn() -> Result<T, String>) -> T {
     }
 }
 
-/// The hash of a member's history up to a revision.
+/// Returns a member's KV hash at `revision`.
 async fn hash(url: &str, revision: i64) -> Result<u32, String> {
     let mut member = rpc::maintenance(rpc::channel(url, PATIENCE));
     let answer = member.hash_kv(HashKvRequest { revision }).await;

@@ -1,9 +1,10 @@
-//! The client libraries of etcd's users, unchanged, each in a script of its own language: keys,
-//! transactions, watches, leases, locks, elections, users and TLS, as far as the library has them.
+//! Runs unmodified third-party etcd client libraries, each from a script in its own language. The
+//! scripts cover keys, transactions, watches, leases, locks, elections, users and TLS, as far as
+//! the library supports them.
 //!
-//! Every script runs against a real etcd first, which shows that the script is right, and then
-//! against the server under test. Its arguments are the port with TLS, the port without, and the
-//! file of the authority.
+//! Each script runs first against upstream etcd, to validate the script, and then against the
+//! server under test. Its arguments are the TLS port, the plaintext port and the path of the CA
+//! certificate.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,13 +19,13 @@ use quoin_tests::python;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
-/// Seconds that a script may take.
+/// Timeout of one script, in seconds.
 const SECONDS_MAX: &str = "120";
 
-/// How a script is started.
+/// The command that runs a script.
 struct Script {
     program: PathBuf,
-    /// What stands before the arguments of the script.
+    /// Arguments that precede the ports and the CA path.
     args: Vec<String>,
     env: Option<(&'static str, String)>,
 }
@@ -37,7 +38,7 @@ fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Runs a script against both servers. Its last line must be `NAME: all done`.
+/// Runs a script against both servers. Its last output line must be `NAME: all done`.
 fn check(name: &str, script: &Script) {
     for program in [reference_etcd(), subject_etcd()] {
         let dir = TempDir::new("clients");
@@ -49,17 +50,17 @@ fn check(name: &str, script: &Script) {
         member.client_url = format!("https://127.0.0.1:{tls_port},{plain}");
         member.settings.push(("cert-file", authority.path("server.pem")));
         member.settings.push(("key-file", authority.path("server.key")));
-        // Each login costs a hash.
+        // Keep logins fast: each one computes a bcrypt hash.
         member.settings.push(("bcrypt-cost", "4".to_owned()));
         let server = Server::start(&member.launch_by_flags(&program, dir.path()));
         let _server = server.unwrap_or_else(|error| panic!("{error}"));
-        // tooz has no users, and the script in Rust adds its own.
+        // tooz does not support authentication, and the Rust script creates its own users.
         if !matches!(name, "tooz" | "etcd-client") {
             add_users(&plain);
         }
 
         let mut command = Command::new("timeout");
-        // Settings of this machine for other servers, such as their authorities, do not count.
+        // Clear the environment, so that this machine's settings, such as CA bundles, do not apply.
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.envs(script.env.clone()).arg(SECONDS_MAX).arg(&script.program);
         command.args(&script.args).args([tls_port.to_string(), port.to_string()]);
@@ -72,7 +73,8 @@ fn check(name: &str, script: &Script) {
     }
 }
 
-/// The root, and a user for libraries that cannot make one. Without a token nobody gets in.
+/// Creates `root` and an `app` user for libraries that cannot create users, and enables
+/// authentication.
 fn add_users(url: &str) {
     let etcdctl = Etcdctl::new(&reference_etcdctl(), &[url.to_owned()]);
     for command in [
@@ -91,7 +93,7 @@ fn add_users(url: &str) {
 }
 
 fn python_script(name: &str) -> Script {
-    // The generated code of etcd3 is older than what the library of protobuf in C takes.
+    // etcd3's generated code is too old for protobuf's C implementation.
     let protobuf = match name {
         "etcd3_client" => "python",
         _ => "upb",

@@ -1,4 +1,5 @@
-//! Three members from three configuration files: one store, whichever member is asked.
+//! Tests that a three-member cluster, started from configuration files, behaves as one store
+//! through any member and across failures.
 
 use std::time::{Duration, Instant};
 
@@ -10,15 +11,15 @@ use quoin_tests::rpc;
 use tokio::runtime::Runtime;
 use tonic::Status;
 
-/// A generous bound for a new leader. On a quiet machine it takes less than two election timeouts
-/// (two seconds); the test prints what it took.
+/// A generous limit for failover. On an idle machine it takes less than two election timeouts (two
+/// seconds); the test prints the actual time.
 const FAILOVER_BOUND: Duration = Duration::from_secs(10);
 const FIRST_ELECTION: Duration = Duration::from_secs(30);
 
 #[test]
-fn three_members_are_one_store() {
+fn cluster_stays_consistent_through_failover_and_quorum_loss() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime of one thread");
+    let runtime = runtime.expect("a current-thread runtime can be built");
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "cluster");
     let urls = cluster.endpoints();
     each_member_sees_what_another_wrote(&urls);
@@ -57,7 +58,7 @@ fn each_member_sees_what_another_wrote(urls: &[String]) {
     for round in 0..5 {
         let value = round.to_string();
         assert_eq!(ctl[0].ok(&["put", "shared", &value]), "OK\n");
-        // Linearizable reads: no waiting, whichever member is behind.
+        // Linearizable reads see the write immediately, even on a lagging member.
         for other in &ctl[1..] {
             assert_eq!(other.ok(&["get", "shared"]), format!("shared\n{value}\n"));
         }
@@ -66,12 +67,12 @@ fn each_member_sees_what_another_wrote(urls: &[String]) {
     assert_eq!(members.lines().count(), 3, "{members}");
     assert_eq!(members.matches(", started, ").count(), 3, "{members}");
     for reader in &ctl {
-        // The members answer in the same order, with the same names and URLs.
+        // Every member lists the same names and URLs in the same order.
         assert_eq!(reader.ok(&["member", "list"]), members);
     }
 }
 
-/// Kills the leader and returns the keys that were acknowledged afterwards.
+/// Kills the leader and returns the keys written successfully afterward.
 fn a_new_leader_takes_over(
     runtime: &Runtime,
     cluster: &mut Cluster,
@@ -118,7 +119,7 @@ fn one_member_of_three_only_reads_what_it_has(url: &str, acknowledged: &[String]
     }
     let outcome = ctl.run(&["--command-timeout=2s", "get", "shared"]);
     assert_ne!(outcome.code, 0, "a linearizable read without a quorum: {outcome:?}");
-    // A member that lags answered "no alarm" from its own view while the cluster had one.
+    // Listing alarms needs a quorum, or a lagging member could miss an active alarm.
     let outcome = ctl.run(&["--command-timeout=2s", "alarm", "list"]);
     assert_ne!(outcome.code, 0, "alarms without a quorum: {outcome:?}");
 }
@@ -137,7 +138,7 @@ async fn get(url: &str, key: &str) -> Result<Option<String>, Status> {
     Ok(value)
 }
 
-/// The position of the leader, as all members agree on it.
+/// Waits until all members agree on the leader and returns its index.
 fn leader(runtime: &Runtime, urls: &[String]) -> usize {
     let deadline = Instant::now() + FIRST_ELECTION;
     loop {

@@ -1,4 +1,5 @@
-//! Data directories, snapshots and backups that released builds wrote must open whole.
+//! Checks that the data directories, snapshots and backups written by earlier releases open without
+//! data loss.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +7,7 @@ use std::process::Command;
 use quoin_tests::{install, programs};
 
 #[test]
-fn data_of_every_release_opens_whole() {
+fn data_from_every_release_opens_intact() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/compat.py");
     let mut check = Command::new("python3");
     check.arg(script).env("ETCD", programs::subject_etcd());

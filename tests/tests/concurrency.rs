@@ -1,5 +1,5 @@
-//! Locks and elections of the server: the same calls to ours and to a real etcd, and what our own
-//! one promises beyond that about clients that go away.
+//! Tests the Lock and Election services: compares their responses with upstream etcd's, and checks
+//! quoin's stronger guarantees for clients that disconnect or lose their lease.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -15,20 +15,21 @@ use quoin_tests::cluster::Cluster;
 use quoin_tests::{programs, rpc};
 use tonic::{Response, Status};
 
-/// A call that does not wait for anybody ends within this time.
+/// Timeout for an RPC that is not expected to block.
 const SOON: Duration = Duration::from_secs(20);
-/// All calls of a test end within this time.
+/// Timeout for a whole test.
 const LONGEST: Duration = Duration::from_secs(90);
-/// Who has not been answered after this time waits.
+/// An RPC that has not returned after this long is considered blocked.
 const WHILE: Duration = Duration::from_millis(300);
 
 fn run<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let work = async { tokio::time::timeout(LONGEST, work).await.expect("all calls end") };
-    runtime.expect("a runtime of one thread").block_on(work)
+    let work =
+        async { tokio::time::timeout(LONGEST, work).await.expect("the test completes in time") };
+    runtime.expect("a current-thread runtime can be built").block_on(work)
 }
 
-/// One member and what its clients have done.
+/// Clients of one member, with a transcript of their responses.
 struct Session {
     url: String,
     lock: rpc::Lock,
@@ -52,7 +53,7 @@ impl Session {
         rpc::lease(rpc::channel(&self.url, SOON))
     }
 
-    /// The keys that begin with a name and a slash.
+    /// Returns the keys under the prefix `name/`.
     async fn keys(&self, name: &str) -> Vec<String> {
         let key = format!("{name}/").into_bytes().into();
         let range_end = format!("{name}0").into_bytes().into();
@@ -62,7 +63,7 @@ impl Session {
         keys.map(|pair| String::from_utf8_lossy(&pair.key).into_owned()).collect()
     }
 
-    /// Waits until there are as many keys below a name.
+    /// Waits until there are exactly `count` keys under `name/`.
     async fn keys_become(&self, name: &str, count: usize) {
         let started = Instant::now();
         while self.keys(name).await.len() != count {
@@ -71,7 +72,7 @@ impl Session {
         }
     }
 
-    /// Notes an answer without what differs between two servers.
+    /// Appends a response to the transcript, without server-specific IDs.
     fn say<T: std::fmt::Debug>(&mut self, what: &str, answer: Result<Response<T>, Status>) {
         let text = match answer {
             Ok(answer) => without_ids(&format!("{:?}", answer.into_inner())),
@@ -81,7 +82,7 @@ impl Session {
     }
 }
 
-/// Leaves out the numbers of the cluster, the member and the term.
+/// Removes the cluster ID, member ID and Raft term.
 fn without_ids(text: &str) -> String {
     let is_own =
         |part: &&str| ["cluster_id", "member_id", "raft_term"].iter().any(|own| part.contains(own));
@@ -136,7 +137,7 @@ async fn locks(session: &mut Session) {
     session.say("unlock", locks.unlock(UnlockRequest { key }).await);
     session.say("second", second.await);
     assert!(tokio::time::timeout(WHILE, &mut third).await.is_err(), "the lock is taken");
-    // The end of a lease is the end of its locks.
+    // Revoking a lease releases its locks.
     session.lease().lease_revoke(LeaseRevokeRequest { id: 2 }).await.expect("a lease");
     session.say("third", third.await);
     let keys = session.keys("a").await;
@@ -147,11 +148,12 @@ async fn elections(session: &mut Session) {
     let mut election = session.election.clone();
     let name = || LeaderRequest { name: b"e".to_vec().into() };
     session.say("first", election.campaign(campaign("e", 1, "one")).await);
-    // Without a leader there is nothing to answer with, not even a head.
+    // Observe only after a campaign: without a leader, the server does not even send response
+    // headers.
     let mut seen = election.observe(name()).await.expect("a stream").into_inner();
     session.say("leader", election.leader(name()).await);
     let mut next = async |what: &str, session: &mut Session| {
-        let seen = tokio::time::timeout(SOON, seen.message()).await.expect("an answer");
+        let seen = tokio::time::timeout(SOON, seen.message()).await.expect("a response");
         let seen: LeaderResponse = seen.expect("no error").expect("no end");
         session.say(what, Ok(Response::new(seen)));
     };
@@ -173,7 +175,7 @@ async fn elections(session: &mut Session) {
 }
 
 #[test]
-fn locks_and_elections_are_answered_as_by_etcd() {
+fn locks_and_elections_match_etcd() {
     let ours = Cluster::start(&programs::subject_etcd(), 1, "concurrency");
     let etcd = Cluster::start(&programs::reference_etcd(), 1, "concurrency-etcd");
     let said = [ours, etcd].map(|cluster| {
@@ -193,26 +195,27 @@ fn locks_and_elections_are_answered_as_by_etcd() {
 }
 
 #[test]
-fn a_client_that_goes_away_while_it_waits_leaves_no_key() {
+fn canceled_lock_request_leaves_no_key() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "gone");
     run(async {
         let session = Session::new(&cluster).await;
         let mut locks = session.lock.clone();
         locks.lock(lock("a", 1)).await.expect("a lock");
-        // With a lease of the client, and with one that the server has to make.
+        // Once with the client's lease, and once with a lease that the server creates.
         for lease in [2, 0] {
             let mut waiting = locks.clone();
             let waiting = tokio::time::timeout(WHILE, waiting.lock(lock("a", lease)));
             assert!(waiting.await.is_err(), "the lock is taken");
             session.keys_become("a", 1).await;
         }
-        // And at any moment before that: most of these calls end before their key is there.
+        // Also cancel at earlier points; most of these RPCs are canceled before their key is
+        // written.
         for delay in 0..40 {
             let mut waiting = locks.clone();
             let delay = Duration::from_micros(delay * 100);
             drop(tokio::time::timeout(delay, waiting.lock(lock("a", 2))).await);
         }
-        // The owner asks again, behind all of them in the log: no key appears after this.
+        // The holder's request follows all canceled ones in the log, so no key can appear after it.
         locks.lock(lock("a", 1)).await.expect("its own lock");
         session.keys_become("a", 1).await;
         let leases = session.lease().lease_leases(LeaseLeasesRequest {}).await.expect("a list");
@@ -221,9 +224,10 @@ fn a_client_that_goes_away_while_it_waits_leaves_no_key() {
     });
 }
 
-/// etcd tells such a client that it leads, and lets it wait for a lock that it cannot get.
+/// etcd differs here: it reports such a candidate as the leader, and keeps such a client waiting
+/// for a lock that it can never acquire.
 #[test]
-fn whoever_loses_its_lease_while_it_waits_is_told_at_once() {
+fn waiter_fails_immediately_when_its_lease_is_revoked() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "lost");
     run(async {
         let session = Session::new(&cluster).await;
@@ -246,10 +250,11 @@ fn whoever_loses_its_lease_while_it_waits_is_told_at_once() {
     });
 }
 
-/// Pairs of large ranges are not in the response that clients of the member itself got. So nobody
-/// saw a leader with a long value, and the next one led beside it.
+/// Large range responses take a separate path. The election service, as an in-process client, must
+/// still get their key-value pairs, or it would miss a leader with a large value and elect a second
+/// one.
 #[test]
-fn a_leader_with_a_long_value_is_seen() {
+fn leader_with_a_large_value_is_visible() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "long");
     run(async {
         let session = Session::new(&cluster).await;
@@ -266,6 +271,6 @@ fn a_leader_with_a_long_value_is_seen() {
         let mut second = session.election.clone();
         let second = second.campaign(campaign("e", 12, "short"));
         let waited = tokio::time::timeout(Duration::from_secs(1), second).await;
-        assert!(waited.is_err(), "two lead: {waited:?}");
+        assert!(waited.is_err(), "two leaders: {waited:?}");
     });
 }

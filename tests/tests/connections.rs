@@ -1,4 +1,4 @@
-//! Clients that open connections and calls and do not go on with them.
+//! Tests the resource limits against clients that open connections or RPCs and then stall.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -37,7 +37,7 @@ struct Running {
 impl Running {
     fn resident_bytes(&self) -> usize {
         let path = format!("/proc/{}/statm", self.server.pid().as_raw_nonzero());
-        let text = std::fs::read_to_string(path).expect("the server runs");
+        let text = std::fs::read_to_string(path).expect("the server is running");
         let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok());
         pages.expect("a number of pages") * 4096
     }
@@ -48,14 +48,14 @@ impl Running {
         line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name}"))
     }
 
-    /// Puts with another client, and returns how long that took.
+    /// Sends a put on a new connection and returns its latency.
     fn put(&self) -> Duration {
         self.put_value(b"v".to_vec())
     }
 
     fn put_value(&self, value: Vec<u8>) -> Duration {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime of one thread").block_on(async {
+        runtime.expect("a current-thread runtime can be built").block_on(async {
             let began = Instant::now();
             let mut kv = rpc::kv(rpc::channel(&self.url, SOON));
             let put = PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() };
@@ -65,7 +65,8 @@ impl Running {
     }
 }
 
-/// Pings without a call until the server ends the connection; returns what it says then.
+/// Sends pings with no RPC in flight until the server closes the connection. Returns the error code
+/// and debug data of its GOAWAY.
 fn ping_to_death(url: &str) -> (u32, String) {
     let mut connection = RawConnection::open(url);
     for number in 0..20 {
@@ -75,8 +76,8 @@ fn ping_to_death(url: &str) -> (u32, String) {
         std::thread::sleep(Duration::from_millis(20));
     }
     loop {
-        let frame = connection.next(SOON).expect("the server ends the connection in time");
-        let frame = frame.expect("the server says why it ends the connection");
+        let frame = connection.next(SOON).expect("the server closes the connection in time");
+        let frame = frame.expect("the server sends GOAWAY before closing");
         match frame.kind {
             GOAWAY => {
                 let code = frame.payload[4..8].first_chunk::<4>().expect("four bytes");
@@ -84,15 +85,15 @@ fn ping_to_death(url: &str) -> (u32, String) {
                 return (u32::from_be_bytes(*code), text);
             }
             SETTINGS | PING => {}
-            other => assert_ne!(other, DATA, "nothing was asked"),
+            other => assert_ne!(other, DATA, "no RPC was sent"),
         }
     }
 }
 
-/// `--grpc-keepalive-min-time` was taken and had no effect: a client that pinged without end was
-/// answered without end, where etcd tells it to be calm.
+/// A client that pings more often than `--grpc-keepalive-min-time` allows gets GOAWAY with
+/// `ENHANCE_YOUR_CALM`, as in etcd.
 #[test]
-fn clients_that_ping_too_often_are_told_what_etcd_tells_them() {
+fn excessive_pings_get_the_same_goaway_as_in_etcd() {
     let dir = TempDir::new("pings");
     let subject = start(&programs::subject_etcd(), &dir, "subject", &[]);
     let reference = start(&programs::reference_etcd(), &dir, "reference", &[]);
@@ -102,8 +103,8 @@ fn clients_that_ping_too_often_are_told_what_etcd_tells_them() {
     assert!(subject.metric("quoin_client_too_many_pings_total") >= 1.0);
 }
 
-/// One client began 300 puts on one connection, sent 2.4 MB of each and finished none. They held
-/// 720 MB for as long as it liked.
+/// A client starts 300 puts on one connection, sends 2.4 MB of each and completes none. Without a
+/// limit, they would hold 720 MB indefinitely.
 #[test]
 fn unfinished_requests_hold_a_bounded_amount_of_memory() {
     const CALLS: u32 = 300;
@@ -116,7 +117,8 @@ fn unfinished_requests_hold_a_bounded_amount_of_memory() {
     let before = subject.resident_bytes();
 
     let mut calls = UnfinishedCalls::open(&subject.url);
-    // The server may have ended the connection, or take no more of a call: go on with others.
+    // If the server rejects or stalls an RPC, continue with the next; stop only if it closes the
+    // connection.
     for _ in 0..CALLS {
         if calls.begin("/etcdserverpb.KV/Put", MESSAGE_BYTES + 1, &part) == Sent::Gone {
             break;
@@ -131,15 +133,15 @@ fn unfinished_requests_hold_a_bounded_amount_of_memory() {
     drop(calls);
     let begun = Instant::now();
     while subject.metric("quoin_unfinished_requests_bytes") > 0.0 {
-        assert!(begun.elapsed() < SOON, "what a client held is free when it has gone");
+        assert!(begun.elapsed() < SOON, "the memory is freed after the client disconnects");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// A client that kept its windows closed asked for one value again and again: 100 kB of requests
-/// took 900 MB, on each of its connections.
+/// A client keeps its flow-control windows closed and requests the same large value repeatedly.
+/// Without a limit, 100 kB of requests could pin 900 MB on each connection.
 #[test]
-fn answers_that_nobody_takes_hold_a_bounded_amount_of_memory() {
+fn unread_responses_hold_a_bounded_amount_of_memory() {
     const CONNECTIONS: usize = 4;
     const CALLS: u32 = 500;
     let dir = TempDir::new("untaken");
@@ -153,17 +155,21 @@ fn answers_that_nobody_takes_hold_a_bounded_amount_of_memory() {
 
     let ask = |_| {
         let mut connection = RawConnection::open(&subject.url);
-        connection.send(&Frame::new(SETTINGS, 0, &[0, 4, 0, 0, 0, 0])).expect("a few bytes fit");
+        connection
+            .send(&Frame::new(SETTINGS, 0, &[0, 4, 0, 0, 0, 0]))
+            .expect("the write fits in the socket buffer");
         for stream in (1..).step_by(2).take(CALLS as usize) {
             let message = Frame { flags: END_STREAM, ..Frame::new(DATA, stream, &message) };
-            connection.send(&Frame::call(stream, "/etcdserverpb.KV/Range")).expect("it is read");
-            connection.send(&message).expect("it is read");
+            connection
+                .send(&Frame::call(stream, "/etcdserverpb.KV/Range"))
+                .expect("the server reads");
+            connection.send(&message).expect("the server reads");
         }
-        // The heads of answers need no window.
+        // HEADERS frames are not subject to flow control, so they still arrive.
         let mut answered = 0;
         while answered < CALLS {
-            let frame = connection.next(SOON).expect("all calls are answered in time");
-            answered += u32::from(frame.expect("the connection goes on").kind == HEADERS);
+            let frame = connection.next(SOON).expect("every RPC gets response headers in time");
+            answered += u32::from(frame.expect("the connection stays open").kind == HEADERS);
         }
         connection
     };
@@ -175,19 +181,19 @@ fn answers_that_nobody_takes_hold_a_bounded_amount_of_memory() {
     drop(connections);
 }
 
-/// The calls of one connection had a bound, and those of all connections none: clients that opened
-/// streams and left them open took as many gigabytes as they liked.
+/// Open RPCs are limited across all connections, not just per connection. Otherwise, clients that
+/// leave streams open could use unbounded memory.
 #[test]
-fn open_calls_of_all_connections_are_bounded() {
+fn open_rpcs_are_bounded_across_connections() {
     const OPENED: u32 = 110_000;
-    /// Three quarters of the places; the others are for clients with few calls.
+    /// Three quarters of the RPC permits; the rest are reserved for clients with few RPCs.
     const TAKEN: u32 = 98_304;
     let dir = TempDir::new("open-calls");
     let subject = start(&programs::subject_etcd(), &dir, "subject", &[]);
     let before = subject.resident_bytes();
     let mut calls = UnfinishedCalls::open(&subject.url);
     for _ in 0..OPENED {
-        calls.begin_silent("/etcdserverpb.Watch/Watch").expect("the connection goes on");
+        calls.begin_silent("/etcdserverpb.Watch/Watch").expect("the connection stays open");
     }
     let begun = Instant::now();
     while subject.metric("quoin_client_calls_refused_total") < f64::from(OPENED - TAKEN) {
@@ -201,17 +207,16 @@ fn open_calls_of_all_connections_are_bounded() {
     drop(calls);
     let begun = Instant::now();
     while subject.metric("quoin_client_calls") > 0.0 {
-        assert!(begun.elapsed() < SOON, "a client that has gone has no calls");
+        assert!(begun.elapsed() < SOON, "the RPCs are released after the client disconnects");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Connections on which nothing was said, or half a preface, were there for ever.
-/// Most clients send the head of a call, its message and its end at once, and such calls are
-/// answered without a task. A call that was reset right behind its head waited for its message for
-/// two minutes, and kept its place among all calls.
+/// Most clients send an RPC's headers, message and END_STREAM together, which takes the fast path
+/// without a task; every other split must work too. An RPC that is reset right after its headers
+/// must release its permit immediately, instead of waiting for its message.
 #[test]
-fn a_put_is_answered_however_its_frames_come() {
+fn put_succeeds_however_its_frames_are_split() {
     let dir = TempDir::new("frames");
     let running = start(&programs::subject_etcd(), &dir, "subject", &[]);
     let mut connection = RawConnection::open(&running.url);
@@ -241,12 +246,13 @@ fn a_put_is_answered_however_its_frames_come() {
             begin.extend(frames);
             connection.stream.write_all(&begin).expect("the server reads");
             begin.clear();
-            // What is written later arrives on its own.
+            // Make the next write arrive separately.
             std::thread::sleep(Duration::from_millis(20));
         }
         let mut response = Vec::new();
         loop {
-            let frame = connection.next(SOON).expect("an answer").expect("the connection goes on");
+            let frame =
+                connection.next(SOON).expect("a response").expect("the connection stays open");
             if frame.stream == stream && frame.kind == DATA {
                 response.extend(frame.payload);
             } else if frame.stream == stream && frame.flags & END_STREAM != 0 {
@@ -257,23 +263,24 @@ fn a_put_is_answered_however_its_frames_come() {
         revision += 1;
         assert_eq!(response.header.map(|header| header.revision), Some(revision), "{number}");
     }
-    assert!(running.metric("quoin_client_calls") < 1.0, "no call holds a place");
+    assert!(running.metric("quoin_client_calls") < 1.0, "no RPC holds a permit");
 }
 
 #[test]
-fn connections_that_say_nothing_end() {
+fn connections_with_no_or_partial_preface_are_closed() {
     let dir = TempDir::new("silent");
     let subject = start(&programs::subject_etcd(), &dir, "subject", &[]);
     let openings: [&[u8]; 4] = [b"", b"PR", b"PRI * HTTP/2.0\r\n\r\n", b"GET / HT"];
     let mut connections: Vec<RawConnection> = Vec::new();
     for opening in openings {
         let mut connection = RawConnection::silent(&subject.url);
-        std::io::Write::write_all(&mut connection.stream, opening).expect("a few bytes fit");
+        std::io::Write::write_all(&mut connection.stream, opening)
+            .expect("the write fits in the socket buffer");
         connections.push(connection);
     }
     for (connection, opening) in connections.iter_mut().zip(openings) {
         connection.stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
-        // Whatever the server says before, it ends the connection.
+        // The server may send data first, but it must close the connection.
         let mut said = Vec::new();
         let ended = connection.stream.read_to_end(&mut said);
         let is_timeout = ended.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock);
@@ -287,13 +294,13 @@ fn connections_that_say_nothing_end() {
     }
 }
 
-/// Each page of metrics was made on a thread of its own, whoever asked for however many: 200
-/// clients that read nothing had 1,030 threads and 700 MB.
+/// `/metrics` is rendered on a bounded number of threads. With a thread per request, 200 clients
+/// that read nothing can cost 1,030 threads and 700 MB.
 #[test]
-fn pages_of_metrics_are_made_by_few_threads() {
+fn metrics_requests_use_a_bounded_number_of_threads() {
     let dir = TempDir::new("pages");
     let ours = start(&programs::subject_etcd(), &dir, "ours", &[]);
-    let address = ours.url.strip_prefix("http://").expect("a plain URL");
+    let address = ours.url.strip_prefix("http://").expect("an http:// URL");
     let requests = "GET /metrics HTTP/1.1\r\nHost: h\r\n\r\n".repeat(100);
     let clients: Vec<TcpStream> = (0..100)
         .map(|_| {

@@ -1,5 +1,5 @@
-//! Which calls a member answers that lags behind the others and has no quorum: the table of
-//! `docs/reference/consistency.md`, and the same calls to a real etcd.
+//! Checks which RPCs a lagging member without a quorum still serves, against the table in
+//! `docs/reference/consistency.md` and against upstream etcd.
 
 use std::path::Path;
 use std::pin::Pin;
@@ -24,12 +24,12 @@ use rustix::process::Signal;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// What a member must know of its cluster to answer.
+/// What a member needs in order to serve an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Needs {
-    /// What it has applied.
+    /// Only its own applied state.
     Itself,
-    /// What a majority says.
+    /// Confirmation from a quorum.
     Quorum,
 }
 use Needs::{Itself, Quorum};
@@ -37,8 +37,8 @@ use Needs::{Itself, Quorum};
 type Answered = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
 type Calls = Vec<(&'static str, Needs, Answered)>;
 
-/// How long a call may take. A member that can answer alone does so at once; one that cannot is
-/// given enough time to make a mistake: more than an election takes.
+/// Timeout of one RPC. Local RPCs return immediately. The timeout exceeds an election, so that a
+/// member has enough time to wrongly serve an RPC that needs a quorum.
 const PATIENCE: Duration = Duration::from_secs(4);
 const LEASE: i64 = 7;
 
@@ -50,7 +50,7 @@ fn range(serializable: bool) -> RangeRequest {
     RangeRequest { key: "key".into(), serializable, ..Default::default() }
 }
 
-/// A write that may still take effect when the others are back.
+/// Returns a put to a separate key, because it may still commit once the quorum is back.
 fn put() -> PutRequest {
     PutRequest { key: "perhaps".into(), value: "lost".into(), ..Default::default() }
 }
@@ -132,7 +132,7 @@ fn cluster_calls(channel: &Channel, minor: u32) -> Calls {
         answered(async move { cluster.member_list(MemberListRequest { linearizable }).await })
     };
     let mut calls: Calls = vec![("member list of its own", Itself, listed(false))];
-    // etcd 3.4 knows no other.
+    // etcd 3.4 has no linearizable member list.
     if minor >= 5 {
         calls.push(("member list", Quorum, listed(true)));
     }
@@ -186,7 +186,7 @@ fn watch_calls(channel: &Channel) -> Calls {
     vec![("watch", Itself, watched(false)), ("watch with a leader", Quorum, watched(true))]
 }
 
-/// Asks everything at once and returns what was answered in time.
+/// Sends all RPCs concurrently and returns, for each, whether it succeeded in time.
 async fn ask(url: &str, minor: u32, has_lost_leader: bool) -> Vec<(&'static str, Needs, bool)> {
     let channel = rpc::channel(url, PATIENCE);
     let mut calls = kv_calls(&channel, minor);
@@ -216,10 +216,11 @@ fn assert_as_in_the_table(program: &Path, when: &str, asked: Vec<(&'static str, 
 
 fn runtime() -> tokio::runtime::Runtime {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().expect("a runtime without special wishes")
+    builder.enable_all().build().expect("a current-thread runtime can be built")
 }
 
-/// Asks a member that stood still while the others went on, and led before or not.
+/// Suspends one member while the others make progress, then resumes it in isolation and checks
+/// which RPCs it serves. `leads_at_first` selects the leader instead of a follower.
 fn check(program: &Path, leads_at_first: bool) {
     let minor = etcd_version(program).minor;
     let mut cluster = Cluster::start(program, 3, "consistency");
@@ -234,14 +235,14 @@ fn check(program: &Path, leads_at_first: bool) {
     let leads = |at: &usize| {
         statuses[*at].header.as_ref().map(|header| header.member_id) == Some(statuses[*at].leader)
     };
-    let leader = (0..3).find(leads).expect("one of three leads");
+    let leader = (0..3).find(leads).expect("the cluster has a leader");
     let lagging = if leads_at_first { leader } else { (leader + 1) % 3 };
     let others = [(lagging + 1) % 3, (lagging + 2) % 3];
     let write = |at: usize, value: &'static str| {
         let put = || PutRequest { key: "key".into(), value: value.into(), ..Default::default() };
         let written = async {
             let mut kv = rpc::kv(rpc::channel(&urls[at], PATIENCE));
-            // While there is no leader, the others elect one.
+            // Retry while the remaining members elect a leader.
             while kv.put(put()).await.is_err() {}
         };
         runtime
@@ -252,20 +253,20 @@ fn check(program: &Path, leads_at_first: bool) {
     let grant = LeaseGrantRequest { id: LEASE, ttl: 600 };
     runtime.block_on(async { lease.lease_grant(grant).await }).expect("a quorum");
     write(leader, "old");
-    // It stands still while the others go on, and wakes up alone. It still believes in its leader.
+    // The member misses a write and resumes without a quorum, still believing in the old leader.
     cluster.server(lagging).signal(Signal::STOP);
     write(others[0], "new");
     others.iter().for_each(|&other| cluster.server(other).signal(Signal::STOP));
     cluster.server(lagging).signal(Signal::CONT);
     let asked = runtime.block_on(ask(&urls[lagging], minor, false));
-    assert_as_in_the_table(program, "just after it woke up", asked);
+    assert_as_in_the_table(program, "right after resuming", asked);
     let asked = runtime.block_on(ask(&urls[lagging], minor, true));
-    assert_as_in_the_table(program, "when it knows that it is alone", asked);
+    assert_as_in_the_table(program, "after losing the leader", asked);
     let mut probes = vec![("/health", 503), ("/version", 200)];
     if minor >= 7 {
         probes.extend([("/health?serializable=true", 200), ("/livez", 200)]);
     }
-    // etcd lets who asks wait.
+    // etcd blocks on these probes instead of responding.
     if !programs::is_original(program) {
         let own = [("/readyz", 503), ("/v2/keys", 200), ("/v2/keys?quorum=true", 500)];
         probes.extend(own);
@@ -287,20 +288,20 @@ fn check(program: &Path, leads_at_first: bool) {
     assert_eq!(fresh.expect("the quorum is back").kvs[0].value, "new", "{}", program.display());
 }
 
-/// `alarm list` and other reads that etcd sends through the log were answered from the view of the
-/// member that was asked, which may know of nothing that happened since it lost the others.
+/// `alarm list` and the other reads that etcd sends through Raft must not be served from the local
+/// view, which may be stale.
 #[test]
-fn a_member_that_lags_alone_answers_only_for_itself() {
+fn isolated_follower_serves_only_local_rpcs() {
     check(&subject_etcd(), false);
 }
 
-/// It does not know yet that there was another leader after it.
+/// The member does not yet know that another leader has been elected.
 #[test]
-fn a_leader_of_the_past_answers_only_for_itself() {
+fn deposed_leader_serves_only_local_rpcs() {
     check(&subject_etcd(), true);
 }
 
 #[test]
-fn etcd_answers_the_same_when_it_lags_alone() {
+fn isolated_etcd_follower_serves_the_same_rpcs() {
     check(&reference_etcd(), false);
 }

@@ -1,6 +1,7 @@
-//! The web console in headless Chromium, served by a member and by `etcdctl console`.
+//! Tests the web console in headless Chromium, served both by a member and by `etcdctl console`.
 //!
-//! The flows are the scripts in `tests/console`. `QUOIN_SCREENSHOTS=DIR` keeps their screenshots.
+//! The browser flows are the scripts in `tests/console`. `QUOIN_SCREENSHOTS=DIR` keeps their
+//! screenshots.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -16,7 +17,8 @@ use quoin_tests::temp_dir::TempDir;
 use quoin_tests::{install, load, programs, rpc};
 
 const ENABLED: (&str, &str) = ("enable-console", "true");
-/// A browser that starts takes all cores for a while, which must not cost the cluster its leader.
+/// A longer election timeout, because a starting browser saturates all cores and could otherwise
+/// trigger an election.
 const PATIENT: (&str, &str) = ("election-timeout", "2000");
 const RANGE: [&str; 2] = ["-d", r#"{"key":"YQ=="}"#];
 
@@ -60,7 +62,7 @@ impl Tool {
         self.link.split_once("/console/#secret=").expect("a link with a secret")
     }
 
-    /// Makes a request with the secret.
+    /// Sends a request with the console secret and asserts on the response.
     #[track_caller]
     fn check(&self, path: &str, args: &[&str], status: u16, text: &str) {
         let (origin, secret) = self.origin_and_secret();
@@ -69,7 +71,7 @@ impl Tool {
     }
 }
 
-/// Asserts the status of a response, and a text in its head or body.
+/// Fetches `url` with curl, and asserts that the response has `status` and contains `text`.
 #[track_caller]
 fn check(url: &str, args: &[&str], status: u16, text: &str) {
     let mut curl = Command::new("curl");
@@ -79,7 +81,7 @@ fn check(url: &str, args: &[&str], status: u16, text: &str) {
     assert!(is_expected && response.contains(text), "{url} {args:?}: {response}");
 }
 
-/// One member with TLS.
+/// A single member that serves clients over TLS.
 struct SecureMember {
     url: String,
     authority: Authority,
@@ -114,7 +116,7 @@ fn enable_auth(etcdctl: &Etcdctl) {
 }
 
 #[test]
-fn the_console_is_off_unless_asked_for() {
+fn console_is_disabled_by_default() {
     let etcd = programs::subject_etcd();
     let off = Cluster::start(&etcd, 1, "console-off");
     check(&format!("{}/console/", off.endpoints()[0]), &[], 404, "");
@@ -134,7 +136,7 @@ fn the_console_is_off_unless_asked_for() {
 }
 
 #[test]
-fn a_member_shows_its_cluster() {
+fn member_console_shows_the_cluster() {
     let settings = [ENABLED, PATIENT];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "console", &settings);
     let link = format!("{}/console", cluster.endpoints()[0]);
@@ -143,8 +145,9 @@ fn a_member_shows_its_cluster() {
 }
 
 #[test]
-fn the_tool_shows_a_real_etcd() {
-    // The flow writes through the gateway, which etcd 3.4 turns off when it has a file.
+fn etcdctl_console_shows_an_upstream_cluster() {
+    // The flow writes through the JSON gateway, which etcd 3.4 disables when started from a
+    // configuration file.
     let settings = [("enable-grpc-gateway", "true"), PATIENT];
     let etcd = programs::reference_etcd();
     let mut cluster = Cluster::start_with(&etcd, 3, "console-etcd", &settings);
@@ -163,14 +166,14 @@ fn users_sign_in_over_tls_and_edit() {
 }
 
 #[test]
-fn users_sign_in_and_edit_through_the_tool() {
+fn users_sign_in_and_edit_through_etcdctl_console() {
     let member = SecureMember::start("console-tool-users", &[]);
     let flags = ["--endpoints", &member.url, "--cacert=ca/ca.pem", "--writable"];
     member.pass_writing_flow(&Tool::start(member.dir.path(), &flags).link);
 }
 
 #[test]
-fn the_tool_lends_its_password_only_to_reads_of_its_own_page() {
+fn etcdctl_console_uses_credentials_only_for_its_own_reads() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "console-guard");
     let urls = cluster.endpoints();
     let etcdctl = Etcdctl::new(&programs::subject_etcdctl(), &urls);
@@ -194,14 +197,15 @@ fn the_tool_lends_its_password_only_to_reads_of_its_own_page() {
     }
     tool.check("/v3/kv/range", &["-d", "{"], 400, "JSON");
 
-    // Setting the password revokes the tool's token. It gets a new one, and the key is unchanged.
+    // Setting the password revokes the console's token, so it must log in again. The key is
+    // unchanged.
     let passwd = ["--user=root:pw", "user", "passwd", "root", "--interactive=false"];
     assert_eq!(etcdctl.run_with_input(&passwd, "pw\n").code, 0);
     tool.check("/v3/kv/range", &RANGE, 200, "dmFsdWU=");
 }
 
 #[test]
-fn the_tool_is_the_user_of_its_certificate_and_needs_no_gateway() {
+fn etcdctl_console_uses_client_certificate_without_gateway() {
     let flags = ["--client-cert-auth", "--trusted-ca-file=ca/ca.pem", "--enable-grpc-gateway=0"];
     let member = SecureMember::start("console-certificate", &flags);
     member.authority.sign("root", "DNS:operator");
@@ -217,10 +221,10 @@ fn the_tool_is_the_user_of_its_certificate_and_needs_no_gateway() {
     tool.check("/metrics", &[], 200, "etcd_server_has_leader 1");
 }
 
-/// Also prints the latency of puts with the console closed and open, in turns. For figures worth
-/// quoting set `CONSOLE_ROUNDS=5`.
+/// Also prints put latencies, alternating between a closed and an open console. Set
+/// `CONSOLE_ROUNDS=5` for reliable figures.
 #[test]
-fn an_open_console_adds_nothing_to_the_log() {
+fn open_console_adds_no_raft_entries() {
     let rounds = std::env::var("CONSOLE_ROUNDS").map_or(1, |it| it.parse().expect("a number"));
     let period = Duration::from_secs(if rounds > 1 { 4 } else { 1 });
     let cluster = Cluster::start_with(&programs::subject_etcd(), 1, "console-open", &[ENABLED]);
@@ -234,8 +238,8 @@ fn an_open_console_adds_nothing_to_the_log() {
         let mut steps = BufReader::new(browser.stdout.take().expect("a pipe")).lines();
         assert_eq!(steps.next().and_then(Result::ok).as_deref(), Some("ok opened"));
         open.extend(runtime.block_on(put_latencies(url, period)));
-        // Waiting closes its input.
-        assert!(browser.wait().expect("it was started").success());
+        // `wait` closes the script's stdin, which makes it exit.
+        assert!(browser.wait().expect("the browser was started").success());
         assert_eq!(runtime.block_on(entries_other_than_puts(url)), before);
     }
     for (state, mut times) in [("closed", closed), ("open", open)] {
@@ -251,7 +255,8 @@ async fn entries_other_than_puts(url: &str) -> u64 {
     status.raft_applied_index - status.header.expect("a header").revision.unsigned_abs()
 }
 
-/// Puts one key after the other for `period`, after half as long for the machine to settle.
+/// Lets the machine settle for half of `period`, then returns the latencies of sequential puts sent
+/// for `period`.
 async fn put_latencies(url: &str, period: Duration) -> Vec<Duration> {
     tokio::time::sleep(period / 2).await;
     let mut kv = rpc::kv(rpc::channel(url, START_TIMEOUT));

@@ -1,11 +1,12 @@
-//! The same command lines for the official etcdctl and for ours: equal output, errors, exit codes.
+//! Runs the same command lines with upstream `etcdctl` and quoin's, and compares their output,
+//! errors and exit codes.
 //!
-//! Each tool has a server of its own, a real etcd; the two servers have the same IDs and get the
-//! same commands, so that even the output with revisions and IDs is equal. The module `sides` says
-//! what is taken out. Every command in every form of the output is in `ctl_forms`.
+//! Each tool has its own upstream etcd server. The two servers have the same IDs and receive the
+//! same commands, so even revisions and IDs match. See the `sides` module for what is normalized,
+//! and `ctl_forms` for every command in every output format.
 //!
-//! A command whose output changed between versions of etcd names the first version that prints
-//! what ours prints, and runs only against a tool of that version or a later one.
+//! If a command's output changed between etcd versions, its case names the first version that
+//! matches quoin's, and is skipped for older references.
 
 use std::time::{Duration, Instant};
 
@@ -15,19 +16,19 @@ use quoin_tests::programs::{self, Version};
 use quoin_tests::sides::Side;
 use quoin_tests::temp_dir::TempDir;
 
-/// One command; `''` is an empty argument.
+/// One command line and its stdin; `''` denotes an empty argument.
 struct Case {
     line: &'static str,
     input: &'static str,
     since: Version,
 }
 
-/// Every version that matters prints this.
+/// A case whose output is the same in all supported etcd versions.
 const fn always(line: &'static str) -> Case {
     Case { line, input: "", since: Version { major: 3, minor: 4 } }
 }
 
-/// Not printed like this by 3.4; 3.7 is the next version that this was held against.
+/// A case whose output differs in etcd 3.4; 3.7 is the next version that was checked.
 const fn since_3_7(line: &'static str) -> Case {
     Case { line, input: "", since: Version { major: 3, minor: 7 } }
 }
@@ -36,7 +37,7 @@ const fn txn(line: &'static str, input: &'static str) -> Case {
     Case { line, input, since: Version { major: 3, minor: 4 } }
 }
 
-/// The status comes first: `endpoint health` adds entries to the log in some versions.
+/// `endpoint status` comes first, because `endpoint health` appends log entries in some versions.
 const CASES: &[Case] = &[
     since_3_7("endpoint status"),
     always("endpoint status -w json"),
@@ -192,7 +193,7 @@ const CASES: &[Case] = &[
     always("lease grant"),
     always("lease grant wrong"),
     always("lease timetolive 77"),
-    // Go writes a negative number with its sign, in hexadecimal, too.
+    // Go prints a negative number with a minus sign, even in hexadecimal.
     always("lease timetolive -- -000000000000005"),
     always("lease timetolive -w json -- -5"),
     always("lease revoke -- -5"),
@@ -235,7 +236,7 @@ const CASES: &[Case] = &[
     always("get a --write-out=simple"),
 ];
 
-/// Users, roles, and what they may do once that counts.
+/// User and role management, followed by permission checks with authentication enabled.
 const AUTH_CASES: &[Case] = &[
     since_3_7("auth status"),
     since_3_7("auth status -w json"),
@@ -339,7 +340,7 @@ const AUTH_CASES: &[Case] = &[
     always("--user root:secret get a"),
 ];
 
-/// Commands whose outputs have nothing in them that depends on the moment.
+/// Other commands whose output does not depend on timing.
 const OTHER_CASES: &[Case] = &[
     always("move-leader"),
     always("move-leader wrong"),
@@ -372,7 +373,8 @@ const OTHER_CASES: &[Case] = &[
     since_3_7("completion bash zsh"),
 ];
 
-/// Watches that see what follows and end at the key `last`, by a program that fails there.
+/// Watch commands, each with the first etcd version that it applies to. `UNTIL_LAST` makes them
+/// exit.
 const WATCHES: &[(Version, &str)] = &[
     (Version { major: 3, minor: 4 }, "watch w --prefix"),
     (Version { major: 3, minor: 4 }, "watch w --prefix --prev-kv"),
@@ -382,11 +384,11 @@ const WATCHES: &[(Version, &str)] = &[
     (Version { major: 3, minor: 4 }, "watch w --prefix --hex"),
 ];
 
-/// The words that end a watch at the key `w/last`.
+/// Arguments that run a command for each event and fail at the key `w/last`, which stops the watch.
 const UNTIL_LAST: &[&str] = &["--", "sh", "-c", r#"test "$ETCD_WATCH_KEY" != '"w/last"'"#];
 
 #[test]
-fn the_same_watches_print_the_same() {
+fn watch_output_matches_upstream() {
     let (version, dir, reference, subject) = twins("watch");
     let put = |key: &str, value: &str| {
         let [expected, found] =
@@ -413,7 +415,7 @@ fn the_same_watches_print_the_same() {
 }
 
 #[test]
-fn a_saved_snapshot_is_the_same_and_whole() {
+fn snapshot_save_matches_upstream_and_is_complete() {
     let (_, dir, reference, subject) = twins("snapshot");
     let file = |side: &str| dir.join(side).join("saved.db");
     let save = |side: &Side, role: &str| {
@@ -436,7 +438,7 @@ fn a_saved_snapshot_is_the_same_and_whole() {
     assert_eq!(saved.len() % 512, 32, "pages and a checksum");
 }
 
-/// Two servers that cannot be told apart, one with each tool.
+/// Starts two upstream servers with identical IDs, one for each `etcdctl`.
 fn twins(name: &str) -> (Version, TempDir, Side, Side) {
     let server = programs::reference_etcd();
     let version = programs::etcd_version(&server);
@@ -448,21 +450,21 @@ fn twins(name: &str) -> (Version, TempDir, Side, Side) {
 }
 
 #[test]
-fn the_same_commands_print_the_same() {
+fn command_output_matches_upstream() {
     compare("ctl", CASES);
 }
 
 #[test]
-fn the_same_commands_on_users_and_roles_print_the_same() {
+fn auth_command_output_matches_upstream() {
     compare("ctl-auth", AUTH_CASES);
 }
 
 #[test]
-fn the_same_commands_on_leaders_and_locks_print_the_same() {
+fn leader_and_lock_command_output_matches_upstream() {
     compare("ctl-others", OTHER_CASES);
 }
 
-/// Runs the same commands with both tools, each against a server of its own.
+/// Runs `cases` with both tools, each against its own server, and asserts equal results.
 fn compare(name: &str, cases: &[Case]) {
     let (version, _dir, reference, subject) = twins(name);
     let mut differences = Vec::new();
@@ -482,7 +484,7 @@ fn compare(name: &str, cases: &[Case]) {
     assert!(differences.is_empty(), "{count} differ:\n\n{}", differences.join("\n\n"));
 }
 
-/// What happens to a new member, whose ID depends on the time.
+/// Membership commands. `ID` is replaced with the new member's ID, which depends on the time.
 const CHANGES: &[(Version, &str)] = &[
     (Version { major: 3, minor: 7 }, "member add new --learner --peer-urls=http://127.0.0.1:1"),
     (Version { major: 3, minor: 4 }, "member remove ID"),
@@ -498,7 +500,7 @@ const CHANGES: &[(Version, &str)] = &[
 ];
 
 #[test]
-fn the_same_changes_of_members_print_the_same() {
+fn member_command_output_matches_upstream() {
     let (version, _dir, reference, subject) = twins("ctl-members");
     let mut ids = [String::new(), String::new()];
     for (_, line) in CHANGES.iter().filter(|(since, _)| version >= *since) {
@@ -514,7 +516,7 @@ fn the_same_changes_of_members_print_the_same() {
             let number = u64::from_str_radix(id, 16).unwrap_or_default().to_string();
             for text in [&mut outcome.stdout, &mut outcome.stderr] {
                 *text = text.replace(&format!("{id:>16}"), "ID").replace(&number, "ID");
-                // The members are in the order of their IDs.
+                // Sort the output, because members are listed by ID and the IDs differ.
                 let mut parts: Vec<&str> = text.split([',', '{', '}', '[', ']', '"']).collect();
                 parts.sort_unstable();
                 *text = parts.join("|");
@@ -525,10 +527,10 @@ fn the_same_changes_of_members_print_the_same() {
     }
 }
 
-/// Without a quorum a server gives up after 7 s, and `etcdctl --command-timeout=9s` gave up with
-/// it, in the words of gRPC. It waits for as long as it was told to.
+/// Without a quorum, the server times out a request after 7 s. `etcdctl --command-timeout=9s` must
+/// still wait the full 9 s and report its own deadline.
 #[test]
-fn without_a_quorum_a_command_waits_for_as_long_as_it_was_told() {
+fn command_waits_for_its_full_timeout_without_a_quorum() {
     const TOLD: Duration = Duration::from_secs(9);
     let mut cluster = Cluster::start(&programs::subject_etcd(), 2, "ctl-quorum");
     let endpoints = cluster.endpoints();

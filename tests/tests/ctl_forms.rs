@@ -1,7 +1,7 @@
-//! Every command of the official etcdctl in every form of the output, with the official tool and
-//! with ours, each against a real etcd and against a member of ours: all four print the same.
+//! Runs every upstream `etcdctl` command in every output format, with all four combinations of tool
+//! (upstream, quoin) and server (upstream, quoin). All four must print the same.
 //!
-//! What only one tool or one server does differently is in docs/differences.md, and not here.
+//! Intentional differences are listed in `docs/differences.md` and are not tested here.
 
 use std::path::Path;
 
@@ -13,14 +13,14 @@ use quoin_tests::temp_dir::TempDir;
 
 const FORMS: [&str; 5] = ["simple", "json", "fields", "table", "protobuf"];
 
-/// Read by `txn`, by a `put` without a value and by nothing else.
+/// Stdin of every command. Only `txn`, and `put` without a value, read it.
 const INPUT: &str = "mod(\"a\") > \"0\"\n\nput t 1\nget t\ndel t\n\nput t 2\n\n";
 
-/// Commands that belong together, run in this order, once for each form. `FORM` is its name,
-/// and `LEASE` the lease that was granted last.
+/// A sequence of related commands, run in order once per output format. `FORM` is replaced with the
+/// format's name, and `LEASE` with the most recently granted lease ID.
 struct Story {
-    /// The first version of etcd that prints what ours prints. 3.7 is the next one after 3.4 that
-    /// this was held against.
+    /// The first etcd version whose output matches quoin's. 3.7 is the next version after 3.4 that
+    /// was checked.
     since: Version,
     lines: &'static [&'static str],
 }
@@ -33,11 +33,12 @@ const fn since_3_7(lines: &'static [&'static str]) -> Story {
     Story { since: Version { major: 3, minor: 7 }, lines }
 }
 
-/// The status and the leases come first: our `lock` ends its lease at once, and that of 3.4 leaves
-/// it to its time, so that later on there are others, and logs of different lengths.
+/// Status and lease commands come first. quoin's `lock` revokes its lease immediately, whereas etcd
+/// 3.4's lets it expire, so the lease lists and log lengths diverge later.
 const STORIES: &[Story] = &[
     since_3_7(&["endpoint status", "endpoint status --hex", "endpoint status --cluster"]),
-    // Before any key has a lease: its ID differs between the servers, and is part of the hash.
+    // Hash before any key has a lease: lease IDs differ between the servers and are part of the
+    // hash.
     since_3_7(&["put hashed FORM", "endpoint hashkv", "endpoint hashkv --rev=2"]),
     always(&[
         "lease grant 1000",
@@ -118,7 +119,7 @@ const STORIES: &[Story] = &[
 ];
 
 #[test]
-fn every_command_prints_the_same_in_every_form() {
+fn every_command_matches_upstream_in_every_format() {
     let version = programs::etcd_version(&programs::reference_etcd());
     let dir = TempDir::new("ctl-forms");
     let twin = Member::alone(dir.path(), "twin");
@@ -141,7 +142,7 @@ fn every_command_prints_the_same_in_every_form() {
         for (form, line) in FORMS.iter().flat_map(|form| story.lines.iter().map(move |l| (form, l)))
         {
             let line = format!("-w {form} {}", line.replace("FORM", form));
-            // At the same time, because a command waits most of its life.
+            // Run the four concurrently, because a command spends most of its time waiting.
             let outcomes: Vec<Outcome> = std::thread::scope(|scope| {
                 let runs: Vec<_> =
                     parties.iter_mut().map(|party| scope.spawn(|| party.run(&line))).collect();
@@ -155,16 +156,16 @@ fn every_command_prints_the_same_in_every_form() {
             }
         }
     }
-    println!("{compared} commands, each by four");
+    println!("{compared} commands, each in four combinations");
     let count = differences.len();
     assert!(differences.is_empty(), "{count} differ:\n\n{}", differences.join("\n\n"));
 }
 
-/// One tool with one server.
+/// One combination of `etcdctl` and server.
 struct Party {
     role: &'static str,
     side: Side,
-    /// The ID of the lease that was granted last.
+    /// ID of the most recently granted lease.
     lease: String,
 }
 

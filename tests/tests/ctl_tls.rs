@@ -1,5 +1,5 @@
-//! The online tool over TLS: the same flags for the official etcdctl and for ours, against a real
-//! etcd, and what ours says of a server that it does not trust.
+//! Tests `etcdctl` over TLS: compares quoin's handling of the TLS flags with upstream's, and checks
+//! the error for an untrusted server.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use quoin_tests::programs;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
-/// A server with TLS, whose clients need a certificate.
+/// A TLS server that requires client certificates.
 struct Secure {
     dir: TempDir,
     address: String,
@@ -39,7 +39,8 @@ impl Secure {
         Self { dir, address, _server: server }
     }
 
-    /// Runs a command, in which `@` stands before the names of files and `ADDRESS` for the server.
+    /// Runs a command line, expanding `@` to the test directory and `ADDRESS` to the server's
+    /// address.
     fn run(&self, tool: &Path, line: &str) -> Outcome {
         let directory = format!("{}/", self.dir.path().display());
         let line = line.replace('@', &directory).replace("ADDRESS", &self.address);
@@ -49,11 +50,11 @@ impl Secure {
     }
 }
 
-/// A client that may connect.
+/// TLS flags of a client that the server accepts.
 const TRUSTED: &str = "--cacert=@ca/ca.pem --cert=@ca/client.pem --key=@ca/client.key";
 
 #[test]
-fn the_same_flags_reach_the_same_servers() {
+fn tls_flags_match_upstream() {
     let server = Secure::start(&programs::reference_etcd(), "ctl-tls");
     let lines = [
         format!("--endpoints=https://ADDRESS {TRUSTED} put a 1"),
@@ -77,9 +78,9 @@ fn the_same_flags_reach_the_same_servers() {
     for line in lines.map(|line| line.replace("PORT", &port)) {
         let [expected, found] = [programs::reference_etcdctl(), programs::subject_etcdctl()]
             .map(|tool| server.run(&tool, &line));
-        // Log lines come before it.
+        // Compare only the last line, because log lines precede the error.
         let last = |outcome: &Outcome| {
-            // quoin adds the names of the files.
+            // quoin appends the file names to the error.
             Some(outcome.stderr.lines().last()?.split(" (@").next()?.to_owned())
         };
         assert_eq!(found.stdout, expected.stdout, "{line}: {expected:?}");
@@ -88,7 +89,7 @@ fn the_same_flags_reach_the_same_servers() {
 }
 
 #[test]
-fn the_log_says_why_a_server_is_not_trusted() {
+fn log_explains_why_a_server_is_untrusted() {
     let server = Secure::start(&programs::subject_etcd(), "ctl-distrust");
     let tool = programs::subject_etcdctl();
     let get = |flags: &str| {

@@ -1,12 +1,10 @@
-//! The same command lines of the v2 API for the official etcdctl and for ours: equal output,
-//! errors, exit codes.
+//! Runs the same v2 command lines with upstream `etcdctl` and quoin's, and compares their output,
+//! errors and exit codes.
 //!
-//! Each tool has a real etcd 3.4 of its own; the two servers have the same IDs and get the same
-//! commands, so that even indexes are equal. Only what cannot be equal is taken out: the servers'
-//! addresses, times, what only the official tool says about a terminal that is none, and the words
-//! of the help.
-//!
-//! The reference is etcd 3.4, because newer versions have no v2 API.
+//! Each tool has its own etcd 3.4 server, because newer versions have no v2 API. The two servers
+//! have the same IDs and receive the same commands, so even indexes match. Normalization removes
+//! only server addresses, times, upstream's warning that the input is not a terminal, and the
+//! wording of help texts.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +16,8 @@ use quoin_tests::programs;
 use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 
-/// One command; `''` is an empty argument, `~` a space. `ENDPOINT` stands for the server's URL.
+/// One command line and its stdin. `''` denotes an empty argument, `~` a space, and `ENDPOINT` the
+/// server's URL.
 struct Case {
     line: &'static str,
     input: &'static str,
@@ -32,7 +31,7 @@ const fn input(line: &'static str, input: &'static str) -> Case {
     Case { line, input }
 }
 
-/// Commands on one server, in this order.
+/// Commands that run in order against the same server.
 const CASES: &[Case] = &[
     // Keys.
     case("ls"),
@@ -172,7 +171,7 @@ const CASES: &[Case] = &[
     case("rm r --with-index=-1"),
     case("-o json rm r"),
     case("rm --dir none"),
-    // Watches of what has happened.
+    // Watches on past events.
     case("watch"),
     case("watch --after-index 3 a"),
     case("watch / --after-index 3 -r"),
@@ -275,7 +274,7 @@ const CASES: &[Case] = &[
     case("-u root:secret user remove bob"),
     case("-u bob:secret auth disable"),
     case("-u root:secret auth disable"),
-    // What every command has.
+    // Global flags.
     case("--debug get a"),
     case("--debug set s~p/x&y~<z> v~1&2"),
     case("--debug set q v --ttl 9 --swap-with-value w~x --swap-with-index 4"),
@@ -361,7 +360,7 @@ const CASES: &[Case] = &[
     case("role grant -h"),
 ];
 
-/// A tool and its server.
+/// One side of the comparison: an `etcdctl` and its server.
 struct Side {
     ctl: Etcdctl,
     endpoint: String,

@@ -1,54 +1,52 @@
-//! HTTP/1.1 as bytes: what is sent is exactly what the test says, and every header of the answer
-//! is kept, in its order and with its capitals.
-//!
-//! Not here: TLS, redirects, retries.
+//! A raw HTTP/1.1 client that sends exactly the bytes that the test specifies and preserves the
+//! order and case of response headers. It has no TLS, redirects or retries.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// How long an answer may take; etcd itself gives up on a request after 7 s.
+/// Timeout for one response. etcd's own request timeout is 7 s.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest head of an answer.
+/// Maximum size of a response's status line and headers.
 const MAX_HEAD_BYTES: usize = 1 << 16;
-/// Bytes that are read at once.
+/// Size of the read buffer.
 const READ_BYTES: usize = 1 << 16;
 
-/// A request as it goes over the wire.
+/// An HTTP request, sent without validation or normalization.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The verb, whatever it is.
+    /// The method, which need not be valid.
     pub method: String,
-    /// Path and query, with their escapes.
+    /// The path and query, already percent-encoded.
     pub target: String,
-    /// Headers other than `Content-Length`. `Host` has a default.
+    /// Headers other than `Content-Length`. A default `Host` is added if missing.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,
 }
 
 impl Request {
-    /// A request without headers and body.
+    /// Creates a request with no headers and no body.
     pub fn new(method: &str, target: &str) -> Self {
         let (method, target) = (method.to_owned(), target.to_owned());
         Self { method, target, headers: Vec::new(), body: Vec::new() }
     }
 
-    /// The same with a header.
+    /// Adds a header.
     #[must_use]
     pub fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// The same with a body of this type.
+    /// Sets the body and its `Content-Type`.
     #[must_use]
     pub fn body(mut self, content_type: &str, body: &str) -> Self {
         self.body = body.as_bytes().to_owned();
         self.header("Content-Type", content_type)
     }
 
-    /// The same with a form as its body.
+    /// Sets a URL-encoded form as the body.
     #[must_use]
     pub fn form(self, form: &str) -> Self {
         self.body("application/x-www-form-urlencoded", form)
@@ -72,89 +70,89 @@ impl Request {
     }
 }
 
-/// How an answer says where its body ends.
+/// How a response delimits its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// By its length.
+    /// By a `Content-Length` header.
     Length(usize),
-    /// In chunks.
+    /// By chunked transfer encoding.
     Chunked,
-    /// With the connection.
+    /// By closing the connection.
     Close,
-    /// There is no body.
+    /// The response has no body.
     Empty,
 }
 
-/// Status and headers of an answer.
+/// The status line and headers of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// The number.
+    /// The status code.
     pub status: u16,
-    /// The words behind it.
+    /// The reason phrase.
     pub reason: String,
-    /// All headers.
+    /// All headers, in the order received.
     pub headers: Vec<(String, String)>,
-    /// Where the body ends.
+    /// How the body is delimited.
     pub framing: Framing,
 }
 
 impl Head {
-    /// The value of the first header of this name, without regard to capitals.
+    /// Returns the value of the first header called `name`, ignoring case.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
         headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
     }
 
-    /// A header that is a number.
+    /// Returns a header's value, parsed as an integer.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.header(name)?.parse().ok()
     }
 }
 
-/// A whole answer.
+/// A complete HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
     /// Status and headers.
     pub head: Head,
-    /// The body, without its chunks.
+    /// The body, with any chunked encoding removed.
     pub body: Vec<u8>,
 }
 
 impl Response {
-    /// The body as text.
+    /// Returns the body as text, replacing invalid UTF-8.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 }
 
-/// A connection to one server, opened with the first request and again after the server closed it.
+/// A connection to one server. It connects on the first request and reconnects after a close.
 #[derive(Debug)]
 pub struct Connection {
     address: String,
     stream: Option<TcpStream>,
-    /// What was read and not yet used.
+    /// Bytes received but not yet parsed.
     buffer: Vec<u8>,
 }
 
 impl Connection {
-    /// A connection to the server at `url` (`http://127.0.0.1:2379`); nothing is opened yet.
+    /// Creates a lazy connection to `url`, e.g. `http://127.0.0.1:2379`.
     pub fn new(url: &str) -> Self {
         let address = url.trim_start_matches("http://").to_owned();
         Self { address, stream: None, buffer: Vec::new() }
     }
 
-    /// Sends a request and reads the whole answer.
+    /// Sends a request and reads the complete response.
     ///
     /// # Errors
-    /// If the server does not answer as HTTP demands, within [`ANSWER_TIMEOUT`].
+    /// If no valid HTTP response arrives within [`ANSWER_TIMEOUT`].
     pub fn send(&mut self, request: &Request) -> Result<Response, String> {
         self.send_within(request, ANSWER_TIMEOUT)
     }
 
-    /// The same within another time.
+    /// Like `send`, but with a custom timeout.
     ///
     /// # Errors
-    /// As [`Connection::send`].
+    /// See [`Connection::send`].
     pub fn send_within(&mut self, request: &Request, time: Duration) -> Result<Response, String> {
         let deadline = Instant::now() + time;
         let head = self.open(request, deadline)?;
@@ -166,10 +164,11 @@ impl Connection {
         Ok(Response { head, body: outcome? })
     }
 
-    /// Sends a request and reads status and headers; the body may come much later.
+    /// Sends a request and reads only the status line and headers, since the body may arrive much
+    /// later.
     ///
     /// # Errors
-    /// As [`Connection::send`].
+    /// See [`Connection::send`].
     pub fn open(&mut self, request: &Request, deadline: Instant) -> Result<Head, String> {
         if let Err(error) = self.write(request) {
             self.close();
@@ -182,10 +181,10 @@ impl Connection {
         head
     }
 
-    /// Reads the body behind a head.
+    /// Reads the body that follows `head`.
     ///
     /// # Errors
-    /// If the connection ends before the body, or the time is over.
+    /// If the connection closes before the body is complete, or the deadline passes.
     pub fn read_body(&mut self, head: &Head, deadline: Instant) -> Result<Vec<u8>, String> {
         match head.framing {
             Framing::Empty => Ok(Vec::new()),
@@ -209,18 +208,19 @@ impl Connection {
         }
     }
 
-    /// Takes what has come of a body in chunks. True if that was the end of it.
+    /// Appends all complete buffered chunks to `body`. Returns true once the final chunk is
+    /// consumed.
     ///
     /// # Errors
-    /// If what has come is not a chunk.
+    /// If the chunked encoding is malformed.
     pub fn take_chunks(&mut self, body: &mut Vec<u8>) -> Result<bool, String> {
         loop {
             let Some(line_end) = find(&self.buffer, b"\r\n") else { return Ok(false) };
             let line = String::from_utf8_lossy(&self.buffer[..line_end]).into_owned();
             let size = usize::from_str_radix(&line, 16);
-            let size = size.map_err(|error| format!("the size of a chunk is {line:?}: {error}"))?;
+            let size = size.map_err(|error| format!("invalid chunk size {line:?}: {error}"))?;
             if size == 0 {
-                // Fields may stand behind the body.
+                // Trailers may follow the final chunk.
                 let Some(length) = find(&self.buffer[line_end..], b"\r\n\r\n") else {
                     return Ok(false);
                 };
@@ -232,17 +232,17 @@ impl Connection {
                 return Ok(false);
             }
             if &self.buffer[data + size..data + size + 2] != b"\r\n" {
-                return Err("a chunk does not end with its line".to_owned());
+                return Err("missing CRLF after a chunk".to_owned());
             }
             body.extend_from_slice(&self.buffer[data..data + size]);
             self.buffer.drain(..data + size + 2);
         }
     }
 
-    /// Reads what is there now. False if the server has closed the connection.
+    /// Buffers all available bytes without blocking. Returns false if the connection is closed.
     ///
     /// # Errors
-    /// If the connection fails.
+    /// If the read fails.
     pub fn poll(&mut self) -> Result<bool, String> {
         let Some(stream) = self.stream.as_mut() else { return Ok(false) };
         stream.set_nonblocking(true).map_err(|error| error.to_string())?;
@@ -259,7 +259,7 @@ impl Connection {
         outcome
     }
 
-    /// Closes the connection; the next request opens another.
+    /// Closes the connection. The next request reconnects.
     pub fn close(&mut self) {
         self.stream = None;
         self.buffer.clear();
@@ -284,14 +284,14 @@ impl Connection {
                     break end;
                 }
                 if self.buffer.len() > MAX_HEAD_BYTES {
-                    return Err("the head of the answer does not end".to_owned());
+                    return Err("the response head is too large".to_owned());
                 }
                 self.read_more(deadline)?;
             };
             let text = String::from_utf8_lossy(&self.buffer[..end]).into_owned();
             self.buffer.drain(..end + 4);
             let head = parse_head(&text, request.method == "HEAD")?;
-            // An interim answer; the real one follows.
+            // Skip `100 Continue`; the final response follows.
             if head.status != 100 {
                 return Ok(head);
             }
@@ -300,7 +300,7 @@ impl Connection {
 
     fn read_more(&mut self, deadline: Instant) -> Result<(), String> {
         if self.read_some(deadline)? == 0 {
-            return Err("the server closed the connection within an answer".to_owned());
+            return Err("the server closed the connection mid-response".to_owned());
         }
         Ok(())
     }
@@ -309,7 +309,7 @@ impl Connection {
         let stream = self.stream.as_mut().ok_or("the connection is closed")?;
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            return Err("no answer in time".to_owned());
+            return Err("timed out waiting for the response".to_owned());
         }
         stream.set_read_timeout(Some(left)).map_err(|error| error.to_string())?;
         let mut bytes = vec![0; READ_BYTES];
@@ -319,13 +319,13 @@ impl Connection {
     }
 }
 
-/// Where `wanted` first stands in `bytes`.
+/// Returns the offset of the first occurrence of `wanted` in `bytes`.
 fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     bytes.windows(wanted.len()).position(|window| window == wanted)
 }
 
 fn parse_head(text: &str, bodiless: bool) -> Result<Head, String> {
-    let bad = |what: &str| format!("{what} in the head of an answer: {text:?}");
+    let bad = |what: &str| format!("{what} in the response head: {text:?}");
     let mut lines = text.split("\r\n");
     let status_line = lines.next().unwrap_or_default();
     let status = status_line.strip_prefix("HTTP/1.1 ").ok_or_else(|| bad("no HTTP/1.1"))?;
@@ -353,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_keeps_its_headers_as_they_are() {
+    fn parse_head_preserves_headers() {
         let head =
             parse_head("HTTP/1.1 201 Created\r\nX-Etcd-Index: 4\r\nContent-Length: 2", false);
         let head = head.unwrap();
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_taken_when_they_are_whole() {
+    fn take_chunks_consumes_only_complete_chunks() {
         let mut connection = Connection::new("http://127.0.0.1:1");
         let mut body = Vec::new();
         connection.buffer = b"3\r\nabc\r\n2\r\nd".to_vec();

@@ -1,12 +1,12 @@
-//! JSON that is read to be compared: members stay in their order, and strings and numbers stay as
-//! they are written, so that a different escape is a difference.
+//! A JSON parser for exact comparisons. It preserves the order of object members and the source
+//! text of strings and numbers, so that even a different escape sequence is detected.
 
 use std::fmt;
 
-/// Arrays and objects within each other before a text is refused.
+/// Maximum nesting depth of arrays and objects.
 const MAX_DEPTH: usize = 64;
 
-/// A value.
+/// A JSON value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Json {
     /// A string (with its quotes), a number, `true`, `false` or `null`.
@@ -18,10 +18,10 @@ pub enum Json {
 }
 
 impl Json {
-    /// Reads one value, and nothing but white space behind it.
+    /// Parses a single value, optionally followed by whitespace.
     ///
     /// # Errors
-    /// Where the text stops being JSON.
+    /// Reports the offset of the first syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut parser = Parser { text, position: 0 };
         let value = parser.value(0)?;
@@ -32,26 +32,26 @@ impl Json {
         Ok(value)
     }
 
-    /// The member of an object.
+    /// Returns the member `name` if this is an object that has one.
     pub fn member(&self, name: &str) -> Option<&Self> {
         let Self::Object(members) = self else { return None };
         members.iter().find(|(found, _)| found == name).map(|(_, value)| value)
     }
 
-    /// The text of a string that has no escapes.
+    /// Returns the contents if this is a string without escape sequences.
     pub fn as_plain(&self) -> Option<&str> {
         let Self::Scalar(text) = self else { return None };
         let inner = text.strip_prefix('"')?.strip_suffix('"')?;
         (!inner.contains('\\')).then_some(inner)
     }
 
-    /// A number that is not negative.
+    /// Returns the value if this is a non-negative integer.
     pub fn as_number(&self) -> Option<u64> {
         let Self::Scalar(text) = self else { return None };
         text.parse().ok()
     }
 
-    /// Every array called `nodes`, at any depth, in the order of the keys of its nodes.
+    /// Sorts every array named `nodes`, at any depth, by the `key` of its elements.
     pub fn sort_nodes(&mut self) {
         match self {
             Self::Scalar(_) => {}
@@ -69,7 +69,7 @@ impl Json {
         }
     }
 
-    /// Its names without its values, for what is different each time.
+    /// Returns a copy with every scalar replaced by `_`, to compare documents whose values vary.
     #[must_use]
     pub fn shape(&self) -> Self {
         match self {
@@ -153,21 +153,21 @@ impl Parser<'_> {
         Ok(Json::Array(values))
     }
 
-    /// A string without its quotes, with its escapes.
+    /// Parses a string. Returns its contents without the quotes, leaving escapes intact.
     fn string(&mut self) -> Result<String, String> {
         self.expect(b'"')?;
         let bytes = self.text.as_bytes();
         let from = self.position;
         loop {
             match bytes.get(self.position) {
-                None => return Err(self.error("a string does not end")),
+                None => return Err(self.error("unterminated string")),
                 Some(b'"') => break,
                 Some(b'\\') => self.position += 2,
                 Some(0..0x20) => return Err(self.error("a control character in a string")),
                 Some(_) => self.position += 1,
             }
         }
-        let inner = self.text.get(from..self.position).ok_or_else(|| self.error("half a char"))?;
+        let inner = self.text.get(from..self.position).ok_or_else(|| self.error("split char"))?;
         self.position += 1;
         Ok(inner.to_owned())
     }
@@ -178,7 +178,7 @@ impl Parser<'_> {
         let word = &rest[..end.unwrap_or(rest.len())];
         let number = word.parse::<f64>().is_ok();
         if !number && !matches!(word, "true" | "false" | "null") {
-            return Err(self.error("neither number nor word"));
+            return Err(self.error("invalid number or literal"));
         }
         self.position += word.len();
         Ok(Json::Scalar(word.to_owned()))
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_is_written_the_same() {
+    fn parse_and_display_round_trip() {
         let text = r#"{"b":[1,-2.5,"\u003c\"",null],"a":{"key":"/x","dir":true}}"#;
         assert_eq!(Json::parse(text).unwrap().to_string(), text);
         for bad in ["", "{", "[1 2]", "\"a", "tru", "{\"a\":1}x", "{a:1}"] {

@@ -1,8 +1,8 @@
-//! Random requests to `/v2/keys`: few keys, so that they meet, every parameter, and every kind of
-//! bad value now and then.
+//! Generates random requests to `/v2/keys`. They use few keys, so that requests interact, and cover
+//! every parameter and, occasionally, every kind of invalid value.
 //!
-//! Nothing here ends by itself while a run lasts: see [`outlives_the_run`] and, for what does end,
-//! [`crate::v2::expiry`].
+//! No key created here expires during a run; see [`outlives_the_run`]. [`crate::v2::expiry`] tests
+//! expiration.
 
 use std::collections::VecDeque;
 
@@ -13,43 +13,43 @@ use words::{DIRECTORIES, FALSE, FILES, NO_BOOL, NO_NUMBER, ODD, TRUE, VALUES};
 
 mod words;
 
-/// Where the keys are.
+/// Path prefix of the keys API.
 pub const KEYS: &str = "/v2/keys";
-/// The part of the tree that random requests leave alone: what is in it ends by itself.
+/// The subtree reserved for expiring keys, which random requests never touch.
 pub const EXPIRING: &str = "x";
-/// Files that were seen lately, for comparisons that hold.
+/// Number of recently seen nodes to remember, for generating compares that succeed.
 const SEEN: usize = 32;
-/// A value that does not fit into one packet.
+/// Maximum length of a long value, chosen to exceed one packet.
 const LONG_VALUE_BYTES: u64 = 4_000;
 
-/// A file as an answer showed it.
+/// A file node as a response reported it.
 #[derive(Clone, Debug)]
 struct Seen {
-    /// As it stands in a target.
+    /// The key, safe to use in a URL path.
     key: String,
-    /// As it stands in a form.
+    /// The value, safe to use in a form.
     value: String,
     modified: u64,
 }
 
-/// Yields requests.
+/// A deterministic generator of keys API requests.
 #[derive(Clone, Debug)]
 pub struct KeyRequests {
     rng: Rng,
     seen: VecDeque<Seen>,
-    /// The v2 index that the servers have reached.
+    /// The highest v2 index seen in a response.
     index: u64,
-    /// Before this the histories of the two servers may differ.
+    /// The two servers' event histories may differ before this index.
     history_start: u64,
 }
 
 impl KeyRequests {
-    /// A generator for servers without keys.
+    /// Creates a generator for empty servers.
     pub fn new(rng: Rng) -> Self {
         Self { rng, seen: VecDeque::new(), index: 0, history_start: 0 }
     }
 
-    /// The next request, which is answered at once.
+    /// Generates a request that gets an immediate response.
     pub fn request(&mut self) -> Request {
         match self.rng.below(100) {
             0..30 => self.read("GET"),
@@ -66,7 +66,7 @@ impl KeyRequests {
         }
     }
 
-    /// A request that waits for a change, from a past, the current or a later index.
+    /// Generates a watch request that starts at a past, current or future index.
     pub fn wait(&mut self) -> Request {
         let mut parameters = vec![("wait", self.yes())];
         let index = match self.rng.below(20) {
@@ -81,7 +81,7 @@ impl KeyRequests {
                 None
             }
         };
-        // What came before may be different on the two servers.
+        // Avoid the part of the history that may differ between the servers.
         let index = index.filter(|&index| index < 3 || index >= self.history_start);
         parameters.extend(index.map(|index| ("waitIndex", index.to_string())));
         for (name, chance) in [("recursive", 60), ("stream", 25), ("sorted", 3), ("quorum", 3)] {
@@ -92,7 +92,7 @@ impl KeyRequests {
         self.finish("GET", parameters)
     }
 
-    /// Takes note of what an answer says about files and the index.
+    /// Records the index and the file node from a response.
     pub fn learn(&mut self, response: &Response) {
         let index = response.head.number("X-Etcd-Index").unwrap_or_default();
         self.index = self.index.max(index);
@@ -118,12 +118,12 @@ impl KeyRequests {
         }
     }
 
-    /// The v2 index of the newest answer.
+    /// Returns the highest v2 index seen so far.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Takes note that events before this index need not be equal.
+    /// Marks the events up to the current index as possibly different between the servers.
     pub fn forget_history(&mut self) {
         self.history_start = self.index + 1;
     }
@@ -201,7 +201,7 @@ impl KeyRequests {
         self.finish("DELETE", parameters)
     }
 
-    /// Adds comparisons, most of which name a file that was seen.
+    /// Adds `prevValue`, `prevIndex` or both, with a probability of `chance` percent.
     fn compare(&mut self, parameters: &mut Vec<(&'static str, String)>, chance: u64) {
         if !self.rng.chance(chance) {
             return;
@@ -218,10 +218,10 @@ impl KeyRequests {
         }
     }
 
-    /// The request with its key, and its parameters in the query or in a form.
+    /// Builds the request: picks a key and puts the parameters in the query string or a form body.
     fn finish(&mut self, method: &str, mut parameters: Vec<(&'static str, String)>) -> Request {
         let mut target = self.target();
-        // A comparison with what a file was like when it was seen.
+        // Compare against a previously seen state of a node, so that the compare often succeeds.
         if self.rng.chance(50)
             && parameters.iter().any(|(name, _)| name.starts_with("prev"))
             && let Some(seen) = self.seen()
@@ -237,7 +237,8 @@ impl KeyRequests {
         }
         if self.rng.chance(2) && !parameters.is_empty() {
             let repeated = self.rng.pick(&parameters).0;
-            // A second value for the time would count if it came first.
+            // Never repeat `ttl` or `wait`: the extra value would take effect if it were parsed
+            // first.
             if repeated != "ttl" && repeated != "wait" {
                 parameters.push((repeated, self.bool(50)));
             }
@@ -260,7 +261,7 @@ impl KeyRequests {
                 if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) };
             return Request::new(method, &format!("{target}{query}"));
         }
-        // Some in the query, the others in the form.
+        // Split the parameters between the query string and the form.
         let split = if self.rng.chance(85) {
             0
         } else {
@@ -282,7 +283,7 @@ impl KeyRequests {
             4 => request.body("Application/X-WWW-Form-URLEncoded", form),
             5 => Request { body: form.as_bytes().to_owned(), ..request },
             6 => {
-                // As `curl -F` does.
+                // A multipart form, as `curl -F` sends it.
                 let mut body = String::new();
                 for pair in form.split('&') {
                     let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -339,12 +340,13 @@ impl KeyRequests {
         self.rng.pick(TRUE).to_string()
     }
 
-    /// A word that is mostly one for true or false, true in `percent` of the cases.
+    /// Returns a boolean parameter that is true with a probability of `percent` percent, or
+    /// occasionally an invalid one.
     fn bool(&mut self, percent: u64) -> String {
         if self.rng.chance(2) {
             return self.rng.pick(NO_BOOL).to_string();
         }
-        // `true` is what clients send.
+        // Prefer `true` and `false`, which real clients send.
         if self.rng.chance(80) {
             return self.rng.chance(percent).to_string();
         }
@@ -370,14 +372,14 @@ impl KeyRequests {
         }
     }
 
-    /// An index up to `width` before the current one.
+    /// Returns an index less than `width` before the current one.
     fn past(&mut self, width: u64) -> u64 {
         self.index.saturating_sub(self.rng.below(width))
     }
 }
 
-/// Whether a time to live ends long after the run. etcd reckons in 64 bits of nanoseconds, which
-/// wrap: a very long time may be over at once.
+/// Returns whether a key with this TTL expires long after the run. etcd computes the expiry in
+/// wrapping 64-bit nanoseconds, so a very large TTL can expire immediately.
 pub fn outlives_the_run(ttl_s: u64) -> bool {
     const SECOND_NS: i64 = 1_000_000_000;
     const DAY_S: i64 = 86_400;
@@ -393,14 +395,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_that_wrap_are_told_from_times_that_end() {
+    fn outlives_the_run_accounts_for_overflow() {
         assert!(outlives_the_run(100_000) && outlives_the_run(20_000_000_000));
         assert!(!outlives_the_run(5) && !outlives_the_run(u64::MAX));
-        assert!(!outlives_the_run(10_000_000_000), "that is before 1970");
+        assert!(!outlives_the_run(10_000_000_000), "the expiry wraps to before 1970");
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_requests() {
+    fn same_seed_generates_same_requests() {
         let requests = |seed| {
             let mut keys = KeyRequests::new(Rng::new(seed));
             (0..200).map(|_| keys.request()).collect::<Vec<Request>>()

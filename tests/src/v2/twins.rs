@@ -1,7 +1,7 @@
-//! Two servers that get the same requests, one after the other, and must give the same answers.
+//! Sends the same requests to two servers in turn and checks that their responses match.
 //!
-//! They have one name and one peer URL, so that the IDs of cluster and member are equal; the URL of
-//! their clients is replaced in bodies before these are compared.
+//! Both servers use the same name and peer URL, so their cluster and member IDs are equal. Client
+//! URLs in response bodies are replaced before the comparison.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -15,22 +15,22 @@ use crate::v2::http::{Connection, Request, Response};
 use crate::v2::json::Json;
 use crate::v2::watches::Watches;
 
-/// What stands for the URL of a server's clients.
+/// Placeholder for a server's client URL.
 const CLIENT_URL: &str = "http://client-url";
-/// How long both servers may take to agree on what happens by itself.
+/// Timeout for both servers to converge after an asynchronous event.
 pub const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Requests shown before the one that differed.
+/// Number of preceding requests to include in a mismatch report.
 const SHOWN: usize = 12;
-/// The longest part of a body that is shown.
+/// Maximum length of a body in a mismatch report.
 const SHOWN_BYTES: usize = 600;
 const POLL: Duration = Duration::from_millis(20);
 
-/// One of the two.
+/// One of the two servers.
 #[derive(Debug)]
 pub struct Twin {
-    /// Its process.
+    /// The server process.
     pub server: Server,
-    /// Its client URL.
+    /// The client URL.
     pub url: String,
     connection: Connection,
 }
@@ -48,16 +48,16 @@ impl Twin {
         Self { server, url: member.client_url, connection }
     }
 
-    /// Sends a request and reads the answer.
+    /// Sends a request and returns the response, with the client URL replaced.
     ///
     /// # Errors
-    /// If there is none.
+    /// If the request fails.
     pub fn ask(&mut self, request: &Request) -> Result<Response, String> {
         let mut response = self.connection.send(request)?;
         let text = String::from_utf8(response.body);
         let text = text.map_err(|_| "a body that is not UTF-8".to_owned())?;
         if text.contains(&self.url) {
-            // The URLs have one length, so that Content-Length says the same of both.
+            // Both servers' URLs have the same length, so `Content-Length` stays comparable.
             response.body = text.replace(&self.url, CLIENT_URL).into_bytes();
         } else {
             response.body = text.into_bytes();
@@ -66,30 +66,30 @@ impl Twin {
     }
 }
 
-/// Both, with what is waiting on them.
+/// The two servers and their open watches.
 #[derive(Debug)]
 pub struct Twins {
-    /// Whose answers are right.
+    /// The server that defines the expected responses.
     pub reference: Twin,
-    /// Whose answers are compared.
+    /// The server under test.
     pub subject: Twin,
-    /// Requests that wait.
+    /// The pending watch requests.
     pub watches: Watches,
     /// The peer URL that both advertise.
     pub peer_url: String,
     judge: Judge,
-    /// The counts of requests at the beginning, the reference's first.
+    /// Baseline `/v2/stats/store` counters of the reference and the subject.
     counted_before: [Vec<(String, u64)>; 2],
     recent: VecDeque<String>,
-    // Last, so that the processes end before their files go.
+    // Declared last, so that the processes are killed before their files are removed.
     _dir: TempDir,
 }
 
 impl Twins {
-    /// Starts both and waits until they have done what a new member does by itself.
+    /// Starts both servers and waits until their startup writes are complete.
     ///
     /// # Panics
-    /// If one of them does not serve.
+    /// If either server fails to start.
     pub fn start(reference: &Path, subject: &Path, label: &str) -> Self {
         let dir = TempDir::new(label);
         let peer_url = Member::alone(dir.path(), "twin").advertised_peer_url;
@@ -111,7 +111,8 @@ impl Twins {
             _dir: dir,
         };
         twins.wait_until_equal(&Request::new("GET", "/v2/keys/"));
-        // Counts begin with the first change in a cluster that may have come from an etcd 3.6.
+        // In a cluster that may have come from etcd 3.6, the counters start only with the first v2
+        // write.
         for method in ["PUT", "DELETE"] {
             let outcome = twins.ask(&Request::new(method, "/v2/keys/first"));
             outcome.unwrap_or_else(|text| panic!("{text}"));
@@ -120,14 +121,15 @@ impl Twins {
         twins
     }
 
-    /// Waits until the cluster version is set, which takes an index, and the v2 indexes are equal.
+    /// Waits until the cluster version is set, which consumes a v2 index, and both servers report
+    /// the same index.
     fn wait_until_equal(&mut self, root: &Request) {
         let deadline = Instant::now() + AGREEMENT_TIMEOUT;
         let version = Request::new("GET", "/version");
         loop {
             let decided = [&mut self.reference, &mut self.subject].map(|twin| {
-                let answer = twin.ask(&version).expect("a server that serves").text();
-                let index = twin.ask(root).expect("a server that serves");
+                let answer = twin.ask(&version).expect("the server responds").text();
+                let index = twin.ask(root).expect("the server responds");
                 let index = index.head.number("X-Etcd-Index");
                 (!answer.contains("not_decided"), index)
             });
@@ -140,10 +142,11 @@ impl Twins {
         }
     }
 
-    /// Sends a request to both and compares the answers. Returns the reference's.
+    /// Sends a request to both servers and compares the responses. Returns the reference's
+    /// response.
     ///
     /// # Errors
-    /// What is different, with the requests before it.
+    /// Describes the difference and lists the preceding requests.
     pub fn ask(&mut self, request: &Request) -> Result<Response, String> {
         let changes_members = request.target.starts_with("/v2/members")
             && matches!(request.method.as_str(), "POST" | "PUT" | "DELETE");
@@ -165,20 +168,20 @@ impl Twins {
         Ok(expected)
     }
 
-    /// Sends a request to both without comparing the answers.
+    /// Sends a request to both servers without comparing the responses.
     ///
     /// # Errors
-    /// If one of them does not answer.
+    /// If either request fails.
     pub fn ask_both(&mut self, request: &Request) -> Result<(Response, Response), String> {
         let expected = self.reference.ask(request).map_err(|text| format!("reference: {text}"))?;
         let found = self.subject.ask(request).map_err(|text| format!("subject: {text}"))?;
         Ok((expected, found))
     }
 
-    /// Sends a request that waits. Returns the reference's answer if it does not.
+    /// Sends a watch request to both servers. Returns the reference's response if it is immediate.
     ///
     /// # Errors
-    /// What is different, with the requests before it.
+    /// Describes the difference and lists the preceding requests.
     pub fn wait(&mut self, request: &Request) -> Result<Option<Response>, String> {
         let outcome = self.watches.open(request, &mut self.judge);
         let answer = outcome.map_err(|text| self.report(request, &text))?;
@@ -188,10 +191,10 @@ impl Twins {
         Ok(answer)
     }
 
-    /// Compares what those who wait were told, the counts of requests, and the whole tree.
+    /// Compares the events delivered to open watches, the whole key tree, and the statistics.
     ///
     /// # Errors
-    /// What is different.
+    /// Describes the first difference.
     pub fn settle(&mut self) -> Result<(), String> {
         self.watches.settle().map_err(|text| self.report_text(&text))?;
         self.ask(&Request::new("GET", "/v2/keys/?recursive=true&sorted=true"))?;
@@ -206,15 +209,16 @@ impl Twins {
         self.agree("/v2/stats/store", |text, twin| show_counts(text, &counted_before[twin]))
     }
 
-    /// What both have counted by now: an etcd reads in its own tree when it starts and when it
-    /// changes members, and counts that.
+    /// Resets the counter baseline. etcd counts its own internal reads at startup and during
+    /// membership changes.
     fn begin_to_count(&mut self) {
         let request = Request::new("GET", "/v2/stats/store");
-        let (one, two) = self.ask_both(&request).expect("servers that serve");
+        let (one, two) = self.ask_both(&request).expect("the servers respond");
         self.counted_before = [counts(&one.text()), counts(&two.text())];
     }
 
-    /// Waits until both answer the same: who has left is noticed a little later.
+    /// Polls `path` until `view` yields the same result for both servers. A server notices a
+    /// disconnected watcher only after a delay.
     fn agree(&mut self, path: &str, view: impl Fn(&str, usize) -> String) -> Result<(), String> {
         let request = Request::new("GET", path);
         let deadline = Instant::now() + AGREEMENT_TIMEOUT;
@@ -245,7 +249,7 @@ impl Twins {
 
     fn report_text(&self, text: &str) -> String {
         let recent: Vec<&str> = self.recent.iter().map(String::as_str).collect();
-        format!("before:\n{}\nthe answers differ: {text}", recent.join("\n"))
+        format!("before:\n{}\nthe responses differ: {text}", recent.join("\n"))
     }
 }
 
@@ -255,7 +259,7 @@ fn counts(text: &str) -> Vec<(String, u64)> {
     members.iter().map(|(name, value)| (name.clone(), number(value))).collect()
 }
 
-/// The counts without what was counted before.
+/// Formats the counters relative to the baseline `before`.
 fn show_counts(text: &str, before: &[(String, u64)]) -> String {
     let counts = counts(text).into_iter().zip(before).map(|((name, count), (before, base))| {
         assert_eq!(name, *before, "{text}");

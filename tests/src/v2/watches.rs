@@ -1,21 +1,21 @@
-//! The same waiting requests on two servers: what each is told must be the same, in the same order.
+//! Opens the same v2 watches on two servers and checks that they deliver the same events in the
+//! same order.
 //!
-//! Each has a connection of its own. Nothing is read while other requests are sent; what has come
-//! by then is compared when the caller says so, and a server has [`DELIVERY_TIMEOUT`] to deliver
-//! what the other has delivered.
+//! Each watch has its own connection, which is read only when the caller asks for a comparison. A
+//! server then has [`DELIVERY_TIMEOUT`] to catch up with the other.
 
 use std::time::{Duration, Instant};
 
 use crate::v2::compare::{Judge, compare_events};
 use crate::v2::http::{ANSWER_TIMEOUT, Connection, Framing, Request, Response};
 
-/// How long an event may be under way.
+/// Timeout for the delivery of an event.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pairs that wait at the same time; the oldest goes when there are more.
+/// Maximum number of open watches. The oldest is closed when this is exceeded.
 const MAX_PAIRS: usize = 16;
 const POLL: Duration = Duration::from_millis(2);
 
-/// One request that waits on both servers.
+/// One watch request, open on both servers.
 #[derive(Debug)]
 struct Pair {
     request: Request,
@@ -23,13 +23,13 @@ struct Pair {
     subject: Waiting,
 }
 
-/// One answer that comes bit by bit.
+/// A streaming watch response from one server.
 #[derive(Debug)]
 struct Waiting {
     connection: Connection,
-    /// What has come and is not compared yet.
+    /// Bytes received but not yet compared.
     body: Vec<u8>,
-    /// Whether the answer is complete, or the connection is closed.
+    /// Set when the response is complete or the connection is closed, to a label for which it was.
     ended: Option<&'static str>,
 }
 
@@ -51,7 +51,7 @@ impl Waiting {
         self.body.iter().filter(|&&byte| byte == b'\n').count()
     }
 
-    /// Takes the events that have come whole.
+    /// Removes and returns the complete event lines.
     fn take_events(&mut self) -> Vec<String> {
         let end = self.body.iter().rposition(|&byte| byte == b'\n').map_or(0, |last| last + 1);
         let text: Vec<u8> = self.body.drain(..end).collect();
@@ -59,28 +59,28 @@ impl Waiting {
     }
 }
 
-/// The pairs that wait.
+/// The watches that are open on both servers.
 #[derive(Debug)]
 pub struct Watches {
     reference: String,
     subject: String,
     pairs: Vec<Pair>,
-    /// Events that were compared.
+    /// Number of events compared so far.
     pub events: usize,
 }
 
 impl Watches {
-    /// None yet, for the servers at these URLs.
+    /// Creates an empty set of watches for the servers at these URLs.
     pub fn new(reference: &str, subject: &str) -> Self {
         let (reference, subject) = (reference.to_owned(), subject.to_owned());
         Self { reference, subject, pairs: Vec::new(), events: 0 }
     }
 
-    /// Sends a waiting request to both servers and compares how they begin to answer. Returns the
-    /// reference's answer if it is one already.
+    /// Sends a watch request to both servers and compares the response heads. Returns the
+    /// reference's response if it is not a stream.
     ///
     /// # Errors
-    /// What is different.
+    /// Describes the difference.
     pub fn open(
         &mut self,
         request: &Request,
@@ -111,11 +111,11 @@ impl Watches {
         Ok(None)
     }
 
-    /// Waits until both servers have delivered equally much, and compares it. Requests that have
-    /// got all they asked for are dropped.
+    /// Waits until both servers have delivered the same number of events to each watch, and
+    /// compares them. Drops the completed watches.
     ///
     /// # Errors
-    /// What is different, and for which request.
+    /// Describes the difference and the request.
     pub fn settle(&mut self) -> Result<(), String> {
         for pair in &mut self.pairs {
             let events = settle(pair).map_err(|text| format!("{:?}: {text}", pair.request));
@@ -125,17 +125,17 @@ impl Watches {
         Ok(())
     }
 
-    /// Closes all connections.
+    /// Closes all watches.
     pub fn clear(&mut self) {
         self.pairs.clear();
     }
 
-    /// How many wait.
+    /// Returns the number of open watches.
     pub fn len(&self) -> usize {
         self.pairs.len()
     }
 
-    /// Whether none waits.
+    /// Returns whether no watch is open.
     pub fn is_empty(&self) -> bool {
         self.pairs.is_empty()
     }
@@ -157,7 +157,7 @@ fn settle(pair: &mut Pair) -> Result<usize, String> {
     }
     let (expected, found) = (pair.reference.take_events(), pair.subject.take_events());
     for (expected, found) in expected.iter().zip(&found) {
-        // A read through the log is answered at once, also when it says that it waits.
+        // Ignore node order: a quorum read returns a listing immediately, even with `wait=true`.
         compare_events(expected, found, false)
             .map_err(|text| format!("{text}\nreference: {expected}\nsubject:   {found}"))?;
     }

@@ -27,7 +27,7 @@ impl Site {
         Self { backup, authority }
     }
 
-    /// Members whose directories are `<folder>/<name>.etcd`.
+    /// Configures TLS members whose data directories are `<folder>/<name>.etcd`.
     fn members(&self, folder: &str, size: usize) -> Vec<Member> {
         let dir = self.backup.dir.join(folder);
         let mut members: Vec<Member> =
@@ -96,7 +96,7 @@ impl Site {
         self.backup.ok(&[&["restore", &data_dir, &cluster, "--name", &member.name], flags].concat())
     }
 
-    /// Checks the value of the key, and that reading it needs the password.
+    /// Asserts that key `k` has `value`, and that reading it requires the password.
     #[track_caller]
     fn assert_serves(&self, member: &Member, value: &str) {
         assert_eq!(self.root(member).ok(&["get", "k"]), format!("k\n{value}\n"));
@@ -148,7 +148,7 @@ fn a_cluster_is_restored_at_once_and_machine_by_machine() {
 }
 
 #[test]
-fn a_corrupt_object_is_bypassed_by_another_timeline_or_an_earlier_point() {
+fn restore_avoids_corrupt_object_via_other_timeline_or_earlier_point() {
     let site = Site::new("secure-corrupt");
     site.make_mistake(&site.members("lost", 2));
     let report = site.restore(&site.members("probe", 1)[0], &[]);
@@ -180,7 +180,7 @@ fn a_corrupt_object_is_bypassed_by_another_timeline_or_an_earlier_point() {
 }
 
 #[test]
-fn the_key_is_changed_and_a_restored_cluster_backs_up_to_the_same_url() {
+fn restored_cluster_backs_up_to_same_url_and_rotates_key() {
     let site = Site::new("secure-key");
     site.make_mistake(&site.members("lost", 1));
     let members = site.members("restored", 1);

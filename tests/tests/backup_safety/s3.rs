@@ -1,4 +1,4 @@
-//! S3 servers with quirks, as a mock on loopback.
+//! Tests backups against a loopback mock of S3 servers with quirks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -12,13 +12,13 @@ use quoin_tests::programs::subject_etcd;
 use quoin_tests::restores::{Backup, Model, PATIENCE, wait};
 use quoin_tests::server::{Launch, Server};
 
-/// A bucket `b` without `DeleteObjects`.
+/// A mock bucket named `b` that does not support `DeleteObjects`.
 #[derive(Default)]
 struct Bucket {
     objects: BTreeMap<String, Vec<u8>>,
-    /// Uploads must have a checksum if this is set, as with Object Lock, and must not otherwise.
+    /// If set, uploads must carry a checksum, as with Object Lock; otherwise they must not.
     needs_checksum: bool,
-    /// So many downloads get 503.
+    /// Number of upcoming downloads that fail with 503.
     busy: usize,
     deleted: usize,
 }
@@ -90,7 +90,8 @@ fn serve(bucket: &Mutex<Bucket>, mut stream: &TcpStream) -> std::io::Result<()> 
     stream.write_all(&[head.as_bytes(), &body].concat())
 }
 
-/// Points the tool and a member at an endpoint, on a machine without CA certificates.
+/// Points `etcdutl` and a member at the S3 `endpoint`, simulating a machine without CA
+/// certificates.
 fn configure(backup: &mut Backup, member: &Member, endpoint: &str) -> Launch {
     backup.url = "s3://b".to_owned();
     let (no_dir, no_file) = (backup.dir.join("no-certificates"), backup.dir.join("none.pem"));
@@ -133,12 +134,12 @@ fn back_up_prune_and_restore(needs_checksum: bool, busy: usize) {
 }
 
 #[test]
-fn a_bucket_with_object_lock_that_is_busy_during_the_restore() {
+fn object_lock_bucket_that_throttles_the_restore() {
     back_up_prune_and_restore(true, 6);
 }
 
 #[test]
-fn a_server_that_rejects_checksums() {
+fn s3_server_that_rejects_checksums() {
     back_up_prune_and_restore(false, 0);
 }
 

@@ -1,9 +1,9 @@
-//! The words that requests are made of, as they stand in a target or in a form.
+//! Path components and parameter values for generated requests, in their on-the-wire encoding.
 
-/// Directories of most keys, and what is in them.
+/// The usual directory names; `FILES` has the usual leaf names.
 pub(super) const DIRECTORIES: &[&str] = &["a", "b", "_h"];
 pub(super) const FILES: &[&str] = &["f", "g", "h", "_i"];
-/// Components of a few keys, as they stand in a target.
+/// Unusual or invalid path components.
 pub(super) const ODD: &[&str] = &[
     "",
     ".",
@@ -36,7 +36,7 @@ pub(super) const ODD: &[&str] = &[
     "[]",
     "very-long-component-very-long-component-very-long-component-very-long-component",
 ];
-/// Values, as they stand in a form.
+/// Form-encoded values.
 pub(super) const VALUES: &[&str] = &[
     "1",
     "2",
