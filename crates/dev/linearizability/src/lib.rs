@@ -1,65 +1,66 @@
-//! Is there an order of the operations on one key that explains what each of them saw? Never
-//! shipped.
+//! A linearizability checker for the history of a single key. Used only in tests.
 //!
-//! The other checkers take that order from the log or from revisions, which come from the system
-//! under test. This one knows only what clients know: when they asked, when they had the response,
-//! and the values in it. It searches, as Wing and Gong's algorithm does, in Lowe's form: it walks
-//! through time, and at each response keeps all states in which that operation has taken effect.
+//! The other checkers take the order of operations from the log or from revisions, both of which
+//! come from the system under test. This checker uses only what clients observe: call times, return
+//! times and returned values. It implements Lowe's variant of the Wing and Gong algorithm, which
+//! walks through time and, at each return, keeps all states in which the returning operation has
+//! taken effect.
 //!
-//! Each value is written once, which cuts the search short:
-//! - A value is not overwritten while an operation that saw it is still to take effect.
-//! - A put without a response has happened if its value was seen, and does not matter if not.
-//! - Deletions that see nothing are alike, so the one that returns first is used first.
+//! Every value is written at most once, which prunes the search:
+//! - A value cannot be overwritten while an operation that observed it has yet to take effect.
+//! - A put with no response took effect if its value was observed, and is irrelevant otherwise.
+//! - Deletes that observe nothing are interchangeable, so the earliest to return is used first.
 //!
-//! Not here: several keys at once. If a history is linearizable then so is that of each key, but a
-//! transaction that is seen in part passes here.
+//! Keys are checked independently. A linearizable history always passes, but a partially visible
+//! multi-key transaction is not detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 #[cfg(test)]
 mod tests;
 
-/// States that are looked at for one response.
+/// Maximum number of states explored per response.
 const STATES_MAX: usize = 1 << 18;
 
-/// What a key holds.
+/// The state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Content {
-    /// The key does not exist, as in the beginning.
+    /// The key does not exist. This is the initial state.
     Absent,
-    /// A value, by a number that no other put to this key has.
+    /// A value, identified by a number that is unique among the puts to this key.
     Value(u64),
 }
 
-/// What one request did to the key, in one atomic step.
+/// The atomic effect of one request on the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// When it was sent, in any unit.
+    /// When the request was sent, in any unit.
     pub called_at: u64,
-    /// When its response came. Without one it may take effect at any later time, or never.
+    /// When the response arrived. If `None`, the operation may take effect at any later time, or
+    /// never.
     pub returned_at: Option<u64>,
-    /// What the key held before it, if the response says so.
+    /// The key's state before the operation, if the response reveals it.
     pub sees: Option<Content>,
-    /// What the key holds after it, if it writes.
+    /// The key's state after the operation, or `None` for a read.
     pub writes: Option<Content>,
 }
 
-/// Why a history does not pass.
+/// The reason a history failed the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// No order explains this operation together with those that returned before it.
+    /// No linearization explains this operation together with those that returned before it.
     Impossible(Operation),
-    /// So many operations are open beside this one that the search was given up.
+    /// Too many operations were concurrent with this one, so the search was aborted.
     TooManyOrders(Operation),
 }
 
-/// Searches for an order of the operations on one key.
+/// Checks that the operations on one key are linearizable.
 ///
 /// # Errors
-/// If there is none, or if none was found within the bound.
+/// Fails if no linearization exists, or if the search exceeds its state limit.
 pub fn check(operations: &[Operation]) -> Result<(), Failure> {
     let mut search = Search::new(operations);
-    // At equal times calls come first: such operations count as concurrent.
+    // Calls sort before returns with the same time, so such operations count as concurrent.
     let calls = search.operations.iter().enumerate().map(|(at, it)| (it.called_at, false, at));
     let returns = search.operations.iter().enumerate();
     let returns = returns.filter_map(|(at, it)| Some((it.returned_at?, true, at)));
@@ -81,26 +82,26 @@ pub fn check(operations: &[Operation]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where one order of the operations so far has led.
+/// The result of one linearization of the operations so far.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
     content: Content,
-    /// The open operations that have taken effect.
+    /// In-flight operations that have already taken effect.
     early: BTreeSet<usize>,
 }
 
-/// Each state with the fewest unanswered deletions that are used up on the way there.
+/// Maps each state to the fewest deletes without a response that are needed to reach it.
 type States = BTreeMap<State, usize>;
 
 struct Search {
-    /// Only deletions are without a time of return.
+    /// The normalized operations. Only deletes can lack a return time.
     operations: Vec<Operation>,
-    /// The operations that saw each value.
+    /// Indexes of the operations that observed each value.
     observers: BTreeMap<Content, Vec<usize>>,
     now: u64,
-    /// The operations that were called and have not returned yet.
+    /// In-flight operations: called but not yet returned.
     open: BTreeSet<usize>,
-    /// How many were called so far.
+    /// Number of deletes called so far that never receive a response.
     unanswered_deletions: usize,
 }
 
@@ -114,7 +115,8 @@ impl Search {
             let returned_at = match (operation.returned_at, operation.writes) {
                 (Some(_), _) => return Some(*operation),
                 (None, Some(Content::Absent)) => None,
-                // One that was seen before its call is left out, and its observer fails.
+                // Drop a put whose value was observed before its call, so that its observer fails
+                // the check.
                 (None, value) => {
                     Some(*first_seen.get(&value?).filter(|at| **at >= operation.called_at)?)
                 }
@@ -131,12 +133,12 @@ impl Search {
         Self { operations, observers, now: 0, open: BTreeSet::new(), unanswered_deletions: 0 }
     }
 
-    /// Returns all states that follow from some in which the operation `at` has taken effect.
+    /// Returns the states reachable from `before` in which operation `at` has taken effect.
     fn after_return(&self, before: States, at: usize) -> Result<States, Failure> {
         let (mut seen, mut after) = (States::new(), States::new());
         let mut stack: Vec<(State, usize)> = before.into_iter().collect();
         while let Some((mut state, used)) = stack.pop() {
-            // A read changes nothing, so no order is lost by taking it as soon as it fits.
+            // A read changes nothing, so linearizing it as soon as it matches loses no solution.
             let reads = self.pending(&state).filter(|it| self.reads(*it, state.content));
             let reads: Vec<usize> = reads.collect();
             state.early.extend(reads);
@@ -152,7 +154,7 @@ impl Search {
         if after.is_empty() { Err(Failure::Impossible(self.operations[at])) } else { Ok(after) }
     }
 
-    /// Returns the states after one more write.
+    /// Returns the states reachable with one more write.
     fn steps(&self, state: &State, used: usize) -> Vec<(State, usize)> {
         let mut steps = Vec::new();
         let (deletions, others): (Vec<usize>, Vec<usize>) = self.pending(state).partition(|at| {
@@ -185,7 +187,7 @@ impl Search {
         steps
     }
 
-    /// Whether all operations that saw the present value have taken effect, but for the writer.
+    /// Returns whether every observer of the current value, other than `writer`, has taken effect.
     fn may_overwrite(&self, state: &State, writer: Option<usize>) -> bool {
         self.observers_of(state.content).iter().all(|at| {
             let has_returned =
@@ -194,9 +196,11 @@ impl Search {
         })
     }
 
-    /// Returns the open puts that see nothing and whose values only open reads saw, with those
-    /// reads. Right before a write that sees nothing they all fit and leave no trace. That is never
-    /// worse than to keep them for later, and saves trying each subset of them.
+    /// Returns the in-flight blind puts whose values were observed only by in-flight reads, along
+    /// with those reads.
+    ///
+    /// All of them can be linearized just before another blind write, which hides their effect.
+    /// That is never worse than deferring them, and it avoids trying every subset.
     fn hidden(&self, state: &State) -> Vec<usize> {
         let mut hidden = Vec::new();
         for at in self.pending(state) {
@@ -214,7 +218,7 @@ impl Search {
         hidden
     }
 
-    /// Whether an operation writes nothing and fits a key that holds this.
+    /// Returns whether operation `at` is a read that is consistent with `content`.
     fn reads(&self, at: usize, content: Content) -> bool {
         let Operation { sees, writes, .. } = self.operations[at];
         writes.is_none() && sees.is_none_or(|seen| seen == content)
@@ -224,13 +228,13 @@ impl Search {
         self.observers.get(&content).map_or(&[], Vec::as_slice)
     }
 
-    /// The open operations that have not taken effect in a state.
+    /// Returns the in-flight operations that have not taken effect in `state`.
     fn pending<'a>(&'a self, state: &'a State) -> impl Iterator<Item = usize> + 'a {
         self.open.difference(&state.early).copied()
     }
 }
 
-/// Adds a state. Returns false if it was there with no more deletions used up.
+/// Inserts `state`. Returns false if it was already reached with at most `used` deletes.
 fn keep_fewest(states: &mut States, state: State, used: usize) -> bool {
     let fewest = states.entry(state).or_insert(usize::MAX);
     let is_better = used < *fewest;

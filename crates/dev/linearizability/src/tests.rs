@@ -12,7 +12,7 @@ fn read(called_at: u64, returned_at: u64, content: Content) -> Operation {
 }
 
 #[test]
-fn a_read_beside_a_write_sees_either_value_but_never_goes_back() {
+fn concurrent_read_sees_either_value_but_never_regresses() {
     let (put, new) = (write(1, 9, Value(1)), read(4, 5, Value(1)));
     assert_eq!(check(&[put, read(2, 3, Absent), new]), Ok(()));
     assert_eq!(
@@ -22,7 +22,7 @@ fn a_read_beside_a_write_sees_either_value_but_never_goes_back() {
 }
 
 #[test]
-fn a_write_without_a_response_happens_once_at_most() {
+fn write_without_response_takes_effect_at_most_once() {
     let mut history = vec![write(1, None, Absent), write(2, 3, Value(1)), read(4, 5, Absent)];
     assert_eq!(check(&history), Ok(()));
     history.extend([write(6, 7, Value(2)), read(8, 9, Absent)]);
@@ -36,9 +36,9 @@ fn two_swaps_cannot_replace_the_same_value() {
     assert!(check(&[write(1, 2, Value(1)), swap(2), swap(3)]).is_err());
 }
 
-/// As when a partition ends, and all that waited is answered at once.
+/// Models a healed partition, after which all pending requests complete at once.
 #[test]
-fn hundreds_of_open_operations_are_not_tried_in_every_order() {
+fn many_concurrent_operations_do_not_explode_the_search() {
     let history: Vec<Operation> = (0..100)
         .flat_map(|n| {
             let (value, end) = (Value(n), 1000 - n);
@@ -48,7 +48,7 @@ fn hundreds_of_open_operations_are_not_tried_in_every_order() {
     assert_eq!(check(&history), Ok(()));
 }
 
-/// Tries every order, straight from the definition.
+/// Brute-force reference checker that tries every order.
 fn has_order(left: &[Operation], content: Content) -> bool {
     let Some(deadline) = left.iter().filter_map(|it| it.returned_at).min() else { return true };
     left.iter().enumerate().any(|(at, next)| {
@@ -59,7 +59,7 @@ fn has_order(left: &[Operation], content: Content) -> bool {
     })
 }
 
-/// A history that is right, in which some operations then get another result.
+/// Generates a linearizable history and then randomizes the results of some operations.
 fn random_history(rng: &mut Rng) -> Vec<Operation> {
     let (count, slack) = (rng.u64(1..9), rng.u64(1..30));
     let mut content = Absent;
@@ -79,7 +79,7 @@ fn random_history(rng: &mut Rng) -> Vec<Operation> {
 }
 
 #[test]
-fn the_short_cuts_change_no_verdict() {
+fn pruned_search_agrees_with_brute_force() {
     const HISTORIES: u64 = 30_000;
     let mut right = 0;
     for seed in 0..HISTORIES {
@@ -88,5 +88,8 @@ fn the_short_cuts_change_no_verdict() {
         assert_eq!(check(&history).is_ok(), expected, "seed {seed}: {history:#?}");
         right += u64::from(expected);
     }
-    assert!((HISTORIES / 4..HISTORIES * 3 / 4).contains(&right), "{right} are right");
+    assert!(
+        (HISTORIES / 4..HISTORIES * 3 / 4).contains(&right),
+        "{right} histories are linearizable"
+    );
 }

@@ -1,9 +1,13 @@
-//! The rules that no fault may break, checked at every step.
+//! Safety invariants that must hold under every fault, checked at every step.
 //!
-//! In reading order: `agreement` (leaders, votes, the one committed log), `shadow` (what a
-//! member's disk must hold), `states` (equal logs make equal states), `leases` (they end in time),
-//! `watches` (nobody misses a change). Answers to clients are checked by `history`, and again by
-//! `orders`.
+//! In reading order:
+//! - `agreement`: Raft safety for leaders, votes and the committed log.
+//! - `shadow`: the log that a member's disk must contain.
+//! - `states`: equal logs produce equal states.
+//! - `leases`: leases expire on time.
+//! - `watches`: watchers miss no events.
+//!
+//! Client responses are checked by `history`, and independently by `orders`.
 
 pub(crate) mod agreement;
 pub(crate) mod leases;
@@ -14,10 +18,10 @@ pub(crate) mod watches;
 
 use std::fmt;
 
-/// A rule was broken.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// What happened.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -33,10 +37,10 @@ impl From<String> for Violation {
     }
 }
 
-/// The outcome of a step.
+/// The result of a step that checks invariants.
 pub(crate) type Checked = Result<(), Violation>;
 
-/// Fails with what `what` says unless the rule holds.
+/// Returns a violation with the message from `what` unless `holds` is true.
 pub(crate) fn ensure(holds: bool, what: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(what().into()) }
 }

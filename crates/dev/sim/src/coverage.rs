@@ -1,165 +1,166 @@
-//! Counters of what a run met: the faults that were injected, and the paths that were taken.
+//! Coverage counters for the faults injected and the code paths reached in a run.
 //!
-//! A suite that passes without having met them has shown nothing, so the suite checks the sums.
+//! A passing suite proves little unless it reached these cases, so the suite also checks the
+//! totals.
 
 use std::fmt;
 use std::ops::AddAssign;
 
 macro_rules! marks {
     ($($(#[doc = $doc:literal])+ $name:ident,)+) => {
-        /// Something that a run can meet.
+        /// A fault or code path that a run can reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Mark {
             $($(#[doc = $doc])+ $name,)+
         }
 
         impl Mark {
-            /// All of them.
+            /// All coverage points.
             pub const ALL: &[Self] = &[$(Self::$name),+];
         }
     };
 }
 
 marks! {
-    /// A member was killed between two steps.
+    /// A member crashed between two steps.
     Crash,
-    /// All members were killed at once.
+    /// All members crashed at once.
     CrashOfAll,
-    /// A member was killed in the middle of writing to its disk.
+    /// A member crashed in the middle of a disk write.
     CrashInWrite,
-    /// A member was killed as soon as it had stored a leader's state.
+    /// A member crashed right after storing a leader's snapshot.
     CrashAtSnapshot,
-    /// A member was killed while it recovered.
+    /// A member crashed during recovery.
     CrashInRecovery,
-    /// A crash kept what was synced and nothing else.
+    /// A crash preserved only synced data.
     KeptSynced,
-    /// A crash kept everything that was written.
+    /// A crash preserved all written data.
     KeptAll,
-    /// A crash kept some of the sectors that were written and not synced.
+    /// A crash preserved some of the unsynced sectors.
     KeptSubset,
-    /// A member cut off the torn end of its log.
+    /// A member truncated a torn write at the end of its log.
     TornWrite,
     /// A member started from a checkpoint.
     CheckpointRestored,
-    /// A member was killed when its log named a leader's state that was not yet a checkpoint.
+    /// A member crashed after logging a leader's snapshot but before adopting it as a checkpoint.
     CrashAtAdoption,
-    /// A start finished the installation of a leader's state that the log named.
+    /// Recovery finished installing a snapshot that the log had recorded.
     AdoptedAtStart,
-    /// A start removed a state that the log did not name.
+    /// Recovery removed a snapshot that the log had not recorded.
     DiscardedAtStart,
-    /// A member refused a message of somebody who is no member.
+    /// A member rejected a message from a non-member.
     StrangerRefused,
-    /// A member refused a proposal that nobody could apply.
+    /// A member rejected a malformed proposal.
     BadProposalRefused,
     /// A learner was added.
     LearnerAdded,
-    /// A learner was refused, because there were as many as there may be.
+    /// A learner was rejected because the cluster had reached its learner limit.
     LearnerRefused,
-    /// A learner was made a voter.
+    /// A learner was promoted to voter.
     LearnerPromoted,
-    /// A voter was added while the cluster ran.
+    /// A voter was added to the running cluster.
     VoterAdded,
     /// A member was removed.
     MemberRemoved,
-    /// A member heard from one that it did not know yet, and learned that it is one.
+    /// A member confirmed that an unknown sender belongs to the cluster.
     SenderConfirmed,
     /// A member refused to start without its log.
     LostLogRefused,
-    /// A start, or the scrub after it, found a misdirected write.
+    /// Recovery, or the scrub after it, detected a misdirected write.
     MisdirectedFound,
-    /// Such a write hit nothing that was needed.
+    /// A misdirected write hit no data that was needed.
     MisdirectedHarmless,
-    /// A member found its disk damaged, and began again with an empty one.
+    /// A member found its disk corrupt and started rebuilding from an empty one.
     DamagedDisk,
-    /// Such a member had its log again.
+    /// A rebuilding member regained its log.
     Refilled,
-    /// A state arrived that was not taken: it was out of date, or nobody's.
+    /// A received snapshot was discarded because it was stale or forged.
     SnapshotStale,
     /// A member wrote a checkpoint.
     CheckpointWritten,
-    /// A checkpoint or a leader's state could not be written, and the member went on.
+    /// Writing a checkpoint or a received snapshot failed, and the member kept running.
     FileFailed,
-    /// The members were split in two.
+    /// The network was partitioned into two groups.
     PartitionSplit,
     /// Messages were lost in one direction only.
     PartitionOneWay,
-    /// The leader was cut off.
+    /// The leader was isolated.
     PartitionLeader,
-    /// A member was cut off for long.
+    /// A member was isolated for a long time.
     Exile,
-    /// A leader fell soon after its election.
+    /// A leader was crashed, paused or isolated soon after its election.
     Downfall,
-    /// A link went on and off quickly.
+    /// A link flapped.
     Flapping,
-    /// A message was lost because its link was cut.
+    /// A message was dropped by a partition.
     MessageCut,
-    /// A message was lost at random.
+    /// A message was dropped at random.
     MessageLost,
-    /// A message arrived twice.
+    /// A message was duplicated.
     MessageTwice,
-    /// A message was overtaken by a later one.
+    /// Two messages on a link were reordered.
     MessageOvertaken,
     /// A message arrived very late.
     MessageLate,
-    /// A member stood still for a while.
+    /// A member's process was paused.
     Pause,
     /// A disk was slow for a while.
     SlowDisk,
-    /// The clock of a member was set forward or back.
+    /// A member's clock jumped forward or backward.
     ClockJump,
-    /// A disk took nothing for many election timeouts.
+    /// A disk hung for many election timeouts.
     HungDisk,
-    /// A leader whose disk hung was to hand over, and did.
+    /// A leader with a hung disk stepped down as required.
     HungLeaderLeft,
     /// Several batches of log work shared a sync.
     SharedSync,
-    /// A segment was prepared ahead of time.
+    /// A WAL segment was preallocated.
     SpareSegment,
-    /// A member hashed its state, for the others to compare.
+    /// A member hashed its state for comparison with other members.
     StateHashed,
-    /// A request was made to move leadership.
+    /// A leadership transfer was requested.
     Transfer,
-    /// A member was told to campaign.
+    /// A member was forced to campaign.
     Campaign,
     /// A member became leader.
     LeaderElected,
     /// A member's unsynced or uncommitted entries were replaced by a leader's.
     EntriesReplaced,
-    /// A leader sent its state to a follower.
+    /// A leader sent a snapshot to a follower.
     SnapshotSent,
-    /// The transfer of a state was lost or broken off.
+    /// A snapshot transfer was lost or interrupted.
     SnapshotBroken,
-    /// A follower that had been sent a state caught up.
+    /// A follower caught up after receiving a snapshot.
     CaughtUp,
-    /// A follower took over a leader's state.
+    /// A follower installed a leader's snapshot.
     SnapshotInstalled,
-    /// A leader read entries back from its log for a follower.
+    /// A leader read entries from its WAL for a lagging follower.
     Backfilled,
-    /// They were not there, or too many.
+    /// A backfill failed because the entries were missing or too many.
     BackfillFailed,
-    /// A write was answered.
+    /// A write received a response.
     WriteAnswered,
-    /// A write was answered with an error.
+    /// A write received an error response.
     WriteRefused,
-    /// A write has no answer and was committed all the same.
+    /// A write was committed although its client received no response.
     UnknownCommitted,
-    /// A write has no answer and was never committed.
+    /// A write received no response and was never committed.
     UnknownLost,
-    /// A write was given up before it was proposed.
+    /// A write failed before it was proposed.
     NeverProposed,
-    /// A linearizable read was answered.
+    /// A linearizable read received a response.
     ReadAnswered,
-    /// A linearizable read was answered after its first round had been given up.
+    /// A linearizable read completed after its first read index round was abandoned.
     ReadRetried,
-    /// A linearizable read was refused because the leader changed.
+    /// A linearizable read failed because the leader changed.
     ReadRefused,
-    /// The members were listed, as of now.
+    /// A linearizable member list was served.
     MembersListed,
-    /// Alarms were listed while one was raised.
+    /// Alarms were listed while one was active.
     AlarmListed,
-    /// A write was refused because of an alarm.
+    /// A write was rejected because of an alarm.
     AlarmRefused,
-    /// An entry was applied that compares a value which is in a file.
+    /// Apply read a value from disk to evaluate a comparison.
     ApplyRead,
     /// A serializable read returned an older state than a linearizable one would have.
     StaleRead,
@@ -167,45 +168,45 @@ marks! {
     TxnFailed,
     /// Old revisions were compacted.
     Compacted,
-    /// A lease was revoked by a client, and its keys with it.
+    /// A client revoked a lease.
     LeaseRevoked,
-    /// A lease was ended by the leader, because its time was over.
+    /// The leader expired a lease.
     LeaseExpired,
     /// A lease was renewed.
     LeaseRenewed,
-    /// A member that does not lead was asked about a lease.
+    /// A lease request reached a member that was not the leader.
     LeaseElsewhere,
-    /// What was left of a lease was put into the log.
+    /// A lease's remaining TTL was checkpointed to the log.
     LeaseCheckpointed,
-    /// It was taken back, because the lease was renewed.
+    /// A lease checkpoint was cleared because the lease was renewed.
     LeaseCleared,
-    /// A request of the v2 API changed something.
+    /// A v2 request modified the store.
     V2Changed,
-    /// A request of the v2 API was refused.
+    /// A v2 request returned an error.
     V2Refused,
-    /// A node of the v2 API ended, because its time was over.
+    /// A v2 key or directory expired.
     V2Expired,
-    /// A watcher was told events.
+    /// A watcher received events.
     WatchEvent,
-    /// A watcher went on elsewhere.
+    /// A watcher resumed on a new stream.
     WatchResumed,
-    /// It went on at a member that did not have what it had seen.
+    /// A watcher resumed on a member that was behind the watcher's revision.
     WatchAhead,
     /// A watcher fell behind because its client did not read.
     WatchBehind,
-    /// A watcher was ended because compaction was faster.
+    /// A watcher was canceled because its revision had been compacted.
     WatchCompacted,
-    /// A client was told of progress.
+    /// A watch client received a progress notification.
     WatchProgress,
-    /// The operator restarted members with other options.
+    /// The operator restarted members with different options.
     Reconfigured,
-    /// The operator exported members and took them over again.
+    /// The operator exported members to etcd's format and imported them again.
     Exported,
-    /// etcd served on the directories of the members.
+    /// etcd ran on the members' data directories.
     EtcdServed,
-    /// Members started on etcd's files beside those of an earlier takeover.
+    /// Members started on etcd's files with quoin's files from an earlier import still present.
     SecondTakeover,
-    /// The operator rolled all directories back.
+    /// The operator rolled all data directories back to a backup.
     RolledBack,
     /// The operator restored a snapshot.
     Restored,
@@ -213,15 +214,15 @@ marks! {
     Forced,
     /// The operator added a member.
     Grown,
-    /// A member started on edited files, and had lost nothing.
+    /// A member started on edited files without losing anything.
     EditSurvived,
     /// A member refused to start on edited files.
     EditRefused,
-    /// Such a member started after the edit was undone.
+    /// A member that had refused to start came up after the edit was undone.
     EditUndone,
-    /// Such a member was rebuilt from the others.
+    /// A member that had refused to start was rebuilt from its peers.
     RebuiltAfterEdit,
-    /// An edit left a valid directory of an older, another or a new member.
+    /// An edit produced the valid directory of an older, different or new member.
     EditUndetectable,
     /// A member ran with a corrupt value.
     CorruptValue,
@@ -231,7 +232,7 @@ marks! {
     ForceFlagLeft,
 }
 
-/// How often each mark was met.
+/// Hit counts for all coverage points.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
     counts: Vec<u64>,
@@ -248,13 +249,13 @@ impl Coverage {
         self.counts[mark as usize] += 1;
     }
 
-    /// Returns how often a mark was met.
+    /// Returns how many times `mark` was hit.
     #[must_use]
     pub fn count(&self, mark: Mark) -> u64 {
         self.counts[mark as usize]
     }
 
-    /// Returns the marks that were never met.
+    /// Returns the coverage points that were never hit.
     #[must_use]
     pub fn missing(&self) -> Vec<Mark> {
         Mark::ALL.iter().copied().filter(|&mark| self.count(mark) == 0).collect()

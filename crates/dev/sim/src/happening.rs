@@ -1,6 +1,4 @@
-//! What can happen in a run, each at its time.
-//!
-//! Not here: what comes of it (`simulation`).
+//! The events that the simulator schedules. See `simulation` for how they are handled.
 
 use bytes::Bytes;
 use quoin_raft::{Message, NodeId, SnapshotMeta};
@@ -9,61 +7,61 @@ use quoin_wal::{Span, SpareJob};
 
 use crate::network::Cut;
 
-/// What is going to happen.
+/// A scheduled simulation event.
 #[derive(Debug)]
 pub(crate) enum Happening {
-    /// Something within a process, void if that process has ended.
+    /// An event inside a member's process. Ignored if that process has exited.
     Inside { member: usize, life: u32, what: Inside },
-    /// A message arrives.
+    /// A Raft message arrives.
     Arrival { to: usize, message: Bytes },
-    /// The transfer of a state ends.
+    /// A snapshot transfer completes or fails.
     Delivery { to: usize, parcel: Parcel },
-    /// A request reaches a member.
+    /// A client request reaches a member.
     Asked { member: usize, request: u64 },
-    /// A client makes its next request.
+    /// A client sends its next request.
     Next { client: usize },
-    /// A client stops waiting.
+    /// A client's request times out.
     GiveUp { client: usize, request: u64 },
-    /// A fault strikes.
+    /// A fault is injected.
     Fault(Fault),
-    /// A leader falls.
+    /// A newly elected leader is crashed, paused or isolated.
     Downfall { member: usize, life: u32 },
     /// Links are cut.
     Cut(Cut),
-    /// Links work again.
+    /// Cut links are restored.
     Mend(Cut),
-    /// A process goes on.
+    /// A paused process resumes.
     Resume { member: usize, life: u32 },
     /// A machine starts.
     Start { member: usize },
-    /// All faults end.
+    /// Fault injection stops and active faults are cleared.
     Heal,
-    /// Is everything well again?
+    /// The simulator checks whether the cluster has recovered.
     Probe,
 }
 
-/// What happens within a process.
+/// An event inside a member's process.
 #[derive(Debug)]
 pub(crate) enum Inside {
     Tick,
     /// The consensus thread runs.
     Turn,
-    /// The log thread ends a sync.
+    /// The log thread finishes a sync.
     Sync,
     WriteCheckpoint(SnapshotMeta, Box<Checkpoint>),
     CheckpointWritten(Option<Box<(SnapshotMeta, Written)>>),
     Spare(SpareJob),
-    /// Entries are read back from the log.
+    /// Entries are read from the WAL for a lagging follower.
     Backfill(Span),
-    /// Another member lists this sender.
+    /// A peer confirms that this unknown sender is a member.
     SenderConfirmed(NodeId),
     /// The transport found a peer unreachable.
     Unreachable(NodeId),
-    /// The transport ended sending a snapshot.
+    /// The transport finished sending a snapshot, successfully or not.
     SnapshotSent(NodeId, bool),
-    /// A state that a leader sent is on disk.
+    /// A leader's snapshot has been stored on disk.
     SnapshotStored(Message, Box<Store>),
-    /// A read that may be answered is answered.
+    /// A confirmed linearizable read is served.
     Serve(u64),
 }
 
@@ -74,35 +72,35 @@ pub(crate) enum Fault {
     CrashAll,
     CrashInWrite,
     Partition,
-    /// Somebody is cut off for so long that a state must be sent.
+    /// A member is isolated for so long that it needs a snapshot.
     Exile,
     Flapping,
     Pause,
     SlowDisk,
     Transfer,
-    /// A member is sent a state of another history, in a term that is over.
+    /// A member receives a snapshot of a different history, from a past term.
     StaleState,
-    /// A member hears from somebody who is no member.
+    /// A member receives a message from a non-member.
     Stranger,
-    /// A member is handed a proposal that nobody can apply.
+    /// A member receives a malformed proposal.
     BadProposal,
-    /// A member is handed the addition of a learner.
+    /// A member receives a forwarded proposal to add a learner.
     Learner,
     HungDisk,
-    /// Somebody sets the clock of a member.
+    /// A member's wall clock jumps.
     ClockJump,
-    /// An operator changes the members.
+    /// An operator changes the membership.
     ChangeMembers,
 }
 
-/// A state on its way.
+/// A snapshot in transit.
 #[derive(Debug)]
 pub(crate) struct Parcel {
     pub(crate) from: usize,
     pub(crate) from_life: u32,
-    /// The message that announces the state.
+    /// The encoded Raft message that accompanies the snapshot.
     pub(crate) header: Bytes,
     pub(crate) chunks: Vec<Bytes>,
-    /// The end is missing.
+    /// Whether the transfer was truncated.
     pub(crate) broken: bool,
 }

@@ -1,19 +1,18 @@
-//! What clients asked and were told, held against the committed log: is it linearizable?
+//! Checks client requests and responses for linearizability against the committed log.
 //!
-//! The members' log is the order in which writes took effect, so no search is needed. Every
-//! committed entry is executed by the [`Model`] as soon as it is known; then each answer is
-//! compared with what the model answers:
+//! The log gives the order in which writes took effect, so no search is needed. The [`Model`]
+//! executes each entry as soon as it is committed, and every response is compared with the model:
 //!
-//! - A write that was answered is in the log, once, with this very answer, after everything that
-//!   was answered before it was asked.
-//! - A linearizable read shows the state after an entry that is not before the last one of which
-//!   any client had learned when the read was asked.
-//! - A serializable read shows the state after some committed entry.
-//! - A write without an answer is in the log once, or not at all; one that was refused before it
-//!   was proposed is not in the log. The log has nothing that nobody asked for.
+//! - An acknowledged write is in the log exactly once, has the model's result, and follows every
+//!   request that completed before the write was sent.
+//! - A linearizable read returns a state at least as recent as any that a client had observed when
+//!   the read was sent.
+//! - A serializable read returns the state after some committed entry.
+//! - A write with no response is in the log at most once, and a write rejected before it was
+//!   proposed is not in the log. The log contains no request that was never sent.
 //!
-//! A request counts as asked when it reaches a member, and as answered when the member answers,
-//! which leaves less room for excuses than the times at the client.
+//! A request starts when it reaches a member and completes when the member responds. This is
+//! stricter than using the times at the client.
 
 use std::collections::BTreeMap;
 
@@ -28,20 +27,21 @@ use quoin_store::EntryReply;
 use crate::model::Model;
 use crate::workload::Call;
 
-/// Why a history is impossible.
+/// A description of a linearizability violation.
 pub(crate) type Impossible = String;
 
-/// The requests of a run and the log that answers them.
+/// The client requests of a run, and the model that their responses are checked against.
 #[derive(Debug)]
 pub(crate) struct History {
     model: Model,
     writes: BTreeMap<u64, Write>,
     reads: BTreeMap<u64, Floor>,
-    /// What some client knows.
+    /// The most recent state that any client has observed.
     known: Floor,
 }
 
-/// The last entry that a client can have learned of, and the revision after it.
+/// The highest log index and revision that any client has observed. A lower bound for later
+/// requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Floor {
     index: usize,
@@ -62,7 +62,7 @@ struct Committed {
     reply: Result<EntryReply, Error>,
 }
 
-/// What became of the writes without an answer.
+/// The outcomes of writes that received no response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Unknown {
     pub(crate) committed: usize,
@@ -79,21 +79,22 @@ impl History {
         }
     }
 
-    /// The state that the committed log makes.
+    /// Returns the model, which has executed the whole committed log.
     pub(crate) fn model(&self) -> &Model {
         &self.model
     }
 
-    /// A write reached a member, which proposes it under this request ID.
+    /// Records that a write reached a member, which proposes it with request ID `id`.
     pub(crate) fn write_asked(&mut self, id: u64) -> Result<(), Impossible> {
         let write = Write { floor: self.known, refused: false, answered: false, committed: None };
         match self.writes.insert(id, write) {
             None => Ok(()),
-            Some(_) => Err(format!("request ID {id:x} was given out twice")),
+            Some(_) => Err(format!("request ID {id:x} was issued twice")),
         }
     }
 
-    /// The next entry of the log is committed. Returns false if what a client asked for is refused.
+    /// Executes the next committed entry on the model. Returns false if it is a client request that
+    /// fails when applied.
     pub(crate) fn committed(&mut self, kind: EntryKind, data: &Bytes) -> Result<bool, Impossible> {
         if kind != EntryKind::Normal {
             let change = ConfChange::decode(data.clone()).map_err(|error| error.to_string())?;
@@ -110,15 +111,15 @@ impl History {
             && id == 0
             && (request.lease_revoke.is_some() || request.lease_checkpoint.is_some())
         {
-            // The leader asks for this by itself; `check::leases` says whether it may.
+            // The leader proposes these itself. `check::leases` verifies that they are justified.
             self.model.execute(request).ok();
             return Ok(true);
         }
         let Some(write) = self.writes.get_mut(&id) else {
-            return Err(format!("nobody asked for the committed request {id:x}: {call:?}"));
+            return Err(format!("no client sent the committed request {id:x}: {call:?}"));
         };
         if write.refused {
-            return Err(format!("request {id:x} was refused, and committed all the same"));
+            return Err(format!("request {id:x} was rejected and then committed"));
         }
         if let Some(first) = &write.committed {
             return Err(format!("request {id:x} was committed again after entry {}", first.index));
@@ -131,8 +132,8 @@ impl History {
         let index = self.model.applied();
         if index <= write.floor.index || before < write.floor.revision {
             return Err(format!(
-                "request {id:x} took effect at entry {index}, before what was known when it was \
-                 asked: {:?}",
+                "request {id:x} took effect at entry {index}, before a state observed \
+                 before it was sent: {:?}",
                 write.floor
             ));
         }
@@ -141,22 +142,22 @@ impl History {
         Ok(took_effect)
     }
 
-    /// A member answered a write.
+    /// Checks a write's response against the committed log.
     pub(crate) fn write_answered(
         &mut self,
         id: u64,
         reply: &Result<EntryReply, Error>,
     ) -> Result<(), Impossible> {
-        let write = self.writes.get_mut(&id).ok_or("an answer without a request")?;
+        let write = self.writes.get_mut(&id).ok_or("a response without a request")?;
         let Some(committed) = &write.committed else {
-            return Err(format!("request {id:x} was answered, but is not committed"));
+            return Err(format!("request {id:x} received a response but is not committed"));
         };
         if write.answered {
-            return Err(format!("request {id:x} was answered twice"));
+            return Err(format!("request {id:x} received two responses"));
         }
         if *reply != committed.reply {
             let expected = &committed.reply;
-            return Err(format!("request {id:x} was answered {reply:?}, expected {expected:?}"));
+            return Err(format!("request {id:x} returned {reply:?}, expected {expected:?}"));
         }
         write.answered = true;
         let index = committed.index;
@@ -164,22 +165,22 @@ impl History {
         Ok(())
     }
 
-    /// A member said that it never proposed a write, and never will.
+    /// Records that a member rejected a write without proposing it, so it must never be committed.
     pub(crate) fn write_refused(&mut self, id: u64) -> Result<(), Impossible> {
-        let write = self.writes.get_mut(&id).ok_or("a refusal without a request")?;
+        let write = self.writes.get_mut(&id).ok_or("a rejection without a request")?;
         if write.committed.is_some() {
-            return Err(format!("request {id:x} is committed, and was refused all the same"));
+            return Err(format!("request {id:x} is committed but was rejected"));
         }
         write.refused = true;
         Ok(())
     }
 
-    /// A linearizable read reached a member.
+    /// Records that a linearizable read reached a member.
     pub(crate) fn read_asked(&mut self, read: u64) {
         self.reads.insert(read, self.known);
     }
 
-    /// A member answered a linearizable read from its state after entry `index`.
+    /// Checks a linearizable read that was served from the state after entry `index`.
     pub(crate) fn read_answered(
         &mut self,
         read: u64,
@@ -187,18 +188,19 @@ impl History {
         request: &RangeRequest,
         response: &Result<RangeResponse, Error>,
     ) -> Result<(), Impossible> {
-        let floor = self.reads.remove(&read).ok_or("an answer without a read")?;
+        let floor = self.reads.remove(&read).ok_or("a response without a read")?;
         self.state_shown(index, request, response)?;
         self.read_shown(index, floor)
     }
 
-    /// A linearizable read was answered from the state after entry `index`.
+    /// Checks that the state after entry `index` is not older than `floor`, and records it as
+    /// observed.
     fn read_shown(&mut self, index: usize, floor: Floor) -> Result<(), Impossible> {
         let shown = self.model.moment(index).revision;
         if shown < floor.revision {
             return Err(format!(
-                "a read shows revision {shown} at entry {index}, but revision {} at entry {} was \
-                 known when it was asked",
+                "a read returns revision {shown} at entry {index}, but revision {} at \
+                 entry {} was observed before it was sent",
                 floor.revision, floor.index
             ));
         }
@@ -206,14 +208,15 @@ impl History {
         Ok(())
     }
 
-    /// A member listed so many members from its state after entry `index`.
+    /// Checks a linearizable member list of length `members`, served from the state after entry
+    /// `index`.
     pub(crate) fn members_answered(
         &mut self,
         read: u64,
         index: usize,
         members: usize,
     ) -> Result<(), Impossible> {
-        let floor = self.reads.remove(&read).ok_or("an answer without a read")?;
+        let floor = self.reads.remove(&read).ok_or("a response without a read")?;
         if index > self.model.applied() {
             return Err(format!("entry {index} was read before it was committed"));
         }
@@ -222,15 +225,15 @@ impl History {
         let is_stale = index < floor.index && members != known;
         if members != expected || is_stale {
             return Err(format!(
-                "{members} members were listed after entry {index}, expected {expected}, and \
-                 {known} were known when the list was asked for"
+                "{members} members were listed after entry {index}, expected {expected}; \
+                 {known} were observed before the request was sent"
             ));
         }
         self.read_shown(index, floor)
     }
 
-    /// A member answered a serializable read from its state after entry `index`. Returns true if
-    /// a linearizable read would have shown more.
+    /// Checks a range response against the model's state after entry `index`. Returns true if the
+    /// response is stale, which only a serializable read may be.
     pub(crate) fn state_shown(
         &self,
         index: usize,
@@ -243,13 +246,13 @@ impl History {
         let expected = self.model.range(request, index);
         if *response != expected {
             return Err(format!(
-                "{request:?} after entry {index} was answered {response:?}, expected {expected:?}"
+                "{request:?} after entry {index} returned {response:?}, expected {expected:?}"
             ));
         }
         Ok(self.model.moment(index).revision < self.known.revision)
     }
 
-    /// Counts what became of the writes that have no answer and were not refused.
+    /// Counts the outcomes of writes that were neither acknowledged nor rejected.
     pub(crate) fn unknown(&self) -> Unknown {
         let mut unknown = Unknown::default();
         for write in self.writes.values().filter(|write| !write.answered && !write.refused) {

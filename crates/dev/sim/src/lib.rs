@@ -1,19 +1,20 @@
-//! A cluster in one thread: whole members on simulated disks, clocks and networks, with faults
-//! drawn from a seed and checks at every step. Never shipped.
+//! A deterministic cluster simulator, used only in tests. It runs real nodes in one thread on
+//! simulated disks, clocks and networks, injects faults drawn from a seed, and checks invariants at
+//! every step. It replaces the server's threads, sockets and clocks, so it does not test those.
 //!
-//! One seed is one run. It has two phases: faults strike while clients work, and nothing may
-//! break that members promise; then all faults end, and the cluster must recover by itself.
+//! A seed determines a run, which has two phases. First, faults are injected while clients send
+//! requests, and no safety invariant may be violated. Then all faults stop, and the cluster must
+//! recover by itself.
 //!
-//! In reading order: [`plan`] (what a seed draws), [`simulation`] (how members are driven),
-//! `happening`, `member`, `network`, `workload`, then the checks: `history` and `model` (are the
-//! answers linearizable?), [`check`] (Raft's promises, disks, states). [`coverage`] counts what a
-//! run met, and [`suite`] runs many seeds, and [`minimise`] finds out what a
-//! failure needs. [`Sabotage`] breaks rules on purpose, to show that the
-//! checks see it.
-//!
-//! `operator` is a second kind of run, in which the faults are the actions of an operator.
-//!
-//! Not here: the threads, sockets and clocks of the server, which the simulator replaces.
+//! In reading order:
+//! - [`plan`]: the parameters drawn from a seed.
+//! - [`simulation`]: the event loop, built on `happening`, `member`, `network` and `workload`.
+//! - `history` and `model`: linearizability of client responses.
+//! - [`check`]: Raft safety, durability and state equality.
+//! - [`coverage`], [`suite`] and [`minimise`]: counting what runs reach, running many seeds, and
+//!   shrinking a failure.
+//! - [`Sabotage`]: planted bugs, which prove that the checks can fail.
+//! - `operator`: a second kind of run, in which the faults are operator actions.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 

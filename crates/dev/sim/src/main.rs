@@ -15,7 +15,7 @@ use quoin_sim::minimise::{minimise, script};
 use quoin_sim::suite::{Report, first_found, operator_members, run_plan};
 use quoin_sim::{Plan, Sabotage};
 
-/// With that of the system a run spends a seventh of its time allocating.
+/// With the system allocator, a run spends a seventh of its time allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -25,12 +25,12 @@ const USAGE: &str = "usage: quoin-sim --seed N [--operator] [--members M] [--tra
        quoin-sim --seeds A..B [--operator] [--members M] [--twice]
        quoin-sim --planted SEEDS [--sabotage NAME]";
 
-/// Failures that are minimised. One that comes in many seeds would take hours.
+/// Maximum number of failures to minimize. Minimizing a bug that many seeds hit would take hours.
 const MINIMISED_MAX: usize = 3;
-/// Runs between two lines about progress.
+/// Number of runs between progress lines.
 const PROGRESS_RUNS: u64 = 1000;
 
-/// What the command line asks for.
+/// Parsed command-line arguments.
 #[derive(Debug, Default)]
 struct Arguments {
     seed: Option<u64>,
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // A member that panics breaks a rule, which is reported with the run that it was in.
+    // Silence the panic hook: a member's panic is reported as a violation of its run.
     std::panic::set_hook(Box::new(|_| ()));
     let ok = match (arguments.seed, arguments.seeds, arguments.planted) {
         (Some(seed), None, None) => one(seed, &arguments),
@@ -124,7 +124,7 @@ impl Arguments {
         }
         for name in &self.simpler {
             if !plan.simplify(name) {
-                return Err(format!("nothing is called {name}"));
+                return Err(format!("unknown simplification {name}"));
             }
         }
         plan.strikes = self.strikes.as_ref().map(|strikes| strikes.iter().copied().collect());
@@ -138,7 +138,9 @@ fn number(text: &str) -> Result<u64, String> {
 
 fn sabotage(name: &str) -> Result<Sabotage, String> {
     let known = Sabotage::ALL.iter().find(|sabotage| format!("{sabotage:?}") == name);
-    known.copied().ok_or_else(|| format!("unknown sabotage {name}, known are {:?}", Sabotage::ALL))
+    known
+        .copied()
+        .ok_or_else(|| format!("unknown sabotage {name}, expected one of {:?}", Sabotage::ALL))
 }
 
 fn one(seed: u64, arguments: &Arguments) -> bool {
@@ -195,7 +197,7 @@ fn many(seeds: std::ops::Range<u64>, arguments: &Arguments) -> bool {
     is_clean
 }
 
-/// Looks for the first seed that finds each planted bug.
+/// Prints the first seed that detects each planted bug. Returns false if any goes undetected.
 fn planted(seeds: u64, only: Option<Sabotage>) -> bool {
     let mut is_complete = true;
     for &sabotage in Sabotage::ALL.iter().filter(|it| only.is_none_or(|only| only == **it)) {
@@ -219,16 +221,16 @@ fn pace(report: &Report, began: Duration) -> String {
     let took = (now() - began).as_secs_f64().max(0.001);
     let simulated_s = simulated_us / 1_000_000;
     format!(
-        "{runs} runs, {} failed, {steps} steps, {entries} entries, {simulated_s} s simulated in \
-         {took:.1} s: {:.1} runs/s, {:.0} times as fast as time",
+        "{runs} runs, {} failed, {steps} steps, {entries} entries, {simulated_s} s \
+         simulated in {took:.1} s: {:.1} runs/s, {:.0}x real time",
         failed.len(),
         *runs as f64 / took,
         simulated_s as f64 / took
     )
 }
 
-/// The time of this process. Runs know nothing of it.
-#[expect(clippy::disallowed_methods, reason = "it says how fast runs are, and decides nothing")]
+/// Returns the real time since the first call. Simulated runs never use it.
+#[expect(clippy::disallowed_methods, reason = "only used to report speed")]
 fn now() -> Duration {
     use std::sync::LazyLock;
     use std::time::Instant;

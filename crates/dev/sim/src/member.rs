@@ -1,4 +1,4 @@
-//! One simulated machine: a disk that outlives its process, and the process while it runs.
+//! A simulated machine: a disk that survives crashes, and the process that runs on it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -13,81 +13,80 @@ use crate::check::shadow::Shadow;
 use crate::happening::Happening;
 use crate::queue::Time;
 
-/// A machine.
+/// A simulated machine that hosts one member.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) id: NodeId,
     pub(crate) disk: MemFs,
-    /// The same as its process sees it, which counts what is read.
+    /// The process's handle to `disk`, which counts reads.
     pub(crate) files: FaultFs,
-    /// What the disk must hold.
+    /// The model of the log that the disk must contain.
     pub(crate) shadow: Shadow,
-    /// Counts the processes that ran here. What belongs to an earlier one is void.
+    /// The number of the current process on this machine. Events for earlier processes are ignored.
     pub(crate) life: u32,
-    /// The process, unless it is down.
+    /// The running process, or `None` while the member is down.
     pub(crate) process: Option<Box<Process>>,
-    /// What happens to the process once it goes on, if it stands still.
+    /// `Some` while the process is paused, holding the events to deliver when it resumes.
     pub(crate) held: Option<Vec<Happening>>,
-    /// The length of a tick by this machine's clock.
+    /// The length of a tick on this machine's drifting clock.
     pub(crate) tick: Time,
-    /// How much its clock is ahead, in milliseconds. Only what has no part in safety looks at it.
+    /// Wall clock offset in milliseconds. No safety property depends on the wall clock.
     pub(crate) clock_ahead_ms: i64,
     pub(crate) slow_until: Time,
-    /// What the disk takes from now on it has taken only then.
+    /// Syncs started before this time do not complete until then.
     pub(crate) hung_until: Time,
-    /// Ticks as a leader that should have handed over because of that.
+    /// Consecutive ticks for which this member stayed leader although its disk was hung.
     pub(crate) hung_ticks: u64,
-    /// The machine dies when it has written more than a sector and not yet synced it.
+    /// Whether the machine crashes during its next sync of more than one sector, tearing the write.
     pub(crate) doomed: bool,
-    /// The machine stopped while the files of its damaged member were put aside.
+    /// Whether the machine crashed while its corrupt files were being moved aside for a rebuild.
     pub(crate) was_emptied: bool,
 }
 
-/// A running member: what the threads of the server have in their hands.
+/// A running member: the state that the server's threads would own.
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) node: Node<Requests>,
     pub(crate) wal: Wal,
     pub(crate) ids: RequestIds,
-    /// The view that readers get.
+    /// The view published to readers.
     pub(crate) view: View,
-    /// What waits for the consensus thread.
+    /// Inputs queued for the consensus thread.
     pub(crate) inbox: VecDeque<Input>,
-    /// The consensus thread is about to run.
+    /// Whether a run of the consensus thread is already scheduled.
     pub(crate) awake: bool,
     pub(crate) ticks: u64,
-    /// What waits for the log thread.
+    /// Work queued for the log thread.
     pub(crate) work: VecDeque<LogWork>,
-    /// What the log thread is syncing.
+    /// The batch that the log thread is syncing.
     pub(crate) syncing: Option<Vec<LogWork>>,
-    /// When it began to.
+    /// When the current sync started.
     pub(crate) syncing_since: Time,
-    /// The highest number of work that is durable.
+    /// The highest sequence number of log work that is durable.
     pub(crate) durable: u64,
-    /// What the transport says about the way to the leader.
+    /// Whether the transport considers the leader reachable.
     pub(crate) leader_reachable: bool,
-    /// The committed entries up to here were compared with the other members'.
+    /// Committed entries up to this index have been checked against the other members.
     pub(crate) compared: Index,
-    /// The state was taken over from a leader at this index.
+    /// Index of the last snapshot installed from a leader.
     pub(crate) installed: Index,
-    /// The states that this process sent as a leader and whose receivers have not caught up, with
-    /// its term then and their index.
+    /// The term and index of the snapshot last sent to each follower that has not caught up yet.
     pub(crate) states_sent: BTreeMap<NodeId, (Term, u64)>,
-    /// A state has arrived of which nobody has said yet whether it is taken.
+    /// Whether a received snapshot is waiting to be adopted or discarded.
     pub(crate) receiving: bool,
     pub(crate) flaws: Flaws,
 }
 
-/// What a process with a planted bug remembers.
+/// Per-process state needed to simulate planted bugs.
 #[derive(Debug, Default)]
 pub(crate) struct Flaws {
-    /// What it wrote to its log.
+    /// The entries written to the log.
     pub(crate) written: BTreeMap<Index, Entry>,
-    /// What the log has at its end after a crash.
+    /// Entries to append to the log at the next crash.
     pub(crate) false_tail: Vec<Entry>,
 }
 
-/// Clients are found by the numbers of their requests.
+/// Identifies waiting clients by request number.
 #[derive(Debug)]
 pub(crate) enum Requests {}
 
@@ -95,11 +94,11 @@ impl Clients for Requests {
     type Write = u64;
     type Read = u64;
     type Lease = u64;
-    /// Nobody asks for a list, which is only a matter of order.
+    /// The workload never lists leases, which would only exercise read ordering.
     type LeaseList = Infallible;
 }
 
-/// What the node reacts to.
+/// An input to a simulated node.
 pub(crate) type Input = quoin_node::Input<Requests>;
 
 impl Process {
@@ -109,7 +108,7 @@ impl Process {
 }
 
 impl Member {
-    /// Returns true if the process runs and does not stand still.
+    /// Returns true if the process is running and not paused.
     pub(crate) fn is_working(&self) -> bool {
         self.process.is_some() && self.held.is_none()
     }

@@ -1,11 +1,10 @@
-//! What a failure needs: the same seed with fewer faults and a simpler world, as long as it still
-//! fails.
+//! Shrinks a failing run by rerunning its seed with fewer faults and a simpler plan for as long as
+//! it still fails.
 //!
-//! Each fault that strikes draws from a sequence of its own, so that leaving one out changes little
-//! of the others. What is left is printed as a script: the command that runs it again, and what
-//! befell the members, in order.
+//! Each fault has its own random sequence, so removing one barely affects the others. The result is
+//! printed as a script: the command that reproduces it, followed by the faults in order.
 //!
-//! Not here: why it fails. A simpler run may break another rule than the first one did.
+//! The minimized run may violate a different invariant than the original.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,18 +13,19 @@ use crate::plan::{Plan, SIMPLER};
 use crate::simulation::Outcome;
 use crate::suite::run_plan;
 
-/// Runs for one failure, at most.
+/// Maximum number of runs spent on one failure.
 const RUNS_MAX: usize = 600;
-/// Variants of a simpler plan that are tried. What is left out changes the luck of all the rest.
+/// Number of variants tried per simpler plan, since any simplification shifts the remaining random
+/// choices.
 const VARIANTS: u64 = 4;
 
-/// The search for the simplest run that fails.
+/// The state of the search for the simplest failing run.
 struct Search {
     best: Outcome,
     runs: usize,
 }
 
-/// Returns the simplest run that was found to fail as this one did.
+/// Returns the simplest failing run that can be derived from `failed`.
 #[must_use]
 pub fn minimise(failed: Outcome) -> Outcome {
     let mut search = Search { best: failed, runs: 0 };
@@ -39,7 +39,7 @@ pub fn minimise(failed: Outcome) -> Outcome {
 }
 
 impl Search {
-    /// Runs a plan in some variants, and keeps the first one that fails.
+    /// Runs several variants of `plan`. Keeps the first that fails and returns whether any did.
     fn attempt(&mut self, plan: &Plan) -> bool {
         for variant in (0..VARIANTS).map(|more| self.best.plan.variant + more) {
             if self.runs >= RUNS_MAX {
@@ -56,11 +56,12 @@ impl Search {
         false
     }
 
-    /// Leaves out as many faults as possible: halves first, then ever smaller parts.
+    /// Removes as many faults as possible, in chunks of halving size. Returns whether any was
+    /// removed.
     fn leave_out_faults(&mut self) -> bool {
         let all = || (1..=self.best.strikes).collect::<BTreeSet<u64>>();
         let mut kept = self.best.plan.strikes.clone().unwrap_or_else(all);
-        // Those after the failure did not strike.
+        // Faults scheduled after the failure were never injected.
         kept.retain(|strike| *strike <= self.best.strikes);
         let before = kept.len();
         let mut part = before;
@@ -95,7 +96,7 @@ impl Search {
     }
 }
 
-/// Returns a failure as a script: a command, and what befell the members.
+/// Formats a failure as the command that reproduces it, its notable events and the violation.
 #[must_use]
 pub fn script(outcome: &Outcome) -> String {
     let Outcome { seed, plan, violation, .. } = outcome;

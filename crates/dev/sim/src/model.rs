@@ -1,8 +1,9 @@
-//! What the members' state must be: a second, simple implementation of the rules of the key space.
+//! A simple reference implementation of the store, against which members' states and responses are
+//! checked.
 //!
-//! It executes the committed log one entry at a time and remembers every revision of every key
-//! for ever, so the state after any entry can be asked for at any time. It knows the requests
-//! that the workload makes and no others.
+//! The model executes the committed log one entry at a time and keeps every revision of every key,
+//! so the state after any entry can be queried. It supports only the requests that the workload
+//! generates.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,10 +31,10 @@ use v2::V2Model;
 pub(crate) mod members;
 pub(crate) mod v2;
 
-/// Learners that the cluster may have.
+/// Maximum number of learners in the cluster.
 pub(crate) const LEARNERS_MAX: usize = DEFAULT_MAX_LEARNERS;
 
-/// The state after an entry, as far as it can be seen from outside.
+/// A summary of the externally visible state after an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     pub(crate) revision: i64,
@@ -42,20 +43,20 @@ pub(crate) struct Moment {
     pub(crate) members: usize,
 }
 
-/// A key and what became of it: its new pair, or none if it was deleted.
+/// A key and its new key-value pair, or `None` if the key was deleted.
 pub(crate) type Change = (Bytes, Option<KeyValue>);
 
-/// The key space with all its past.
+/// The reference key space, with its full history.
 #[derive(Debug)]
 pub(crate) struct Model {
-    /// Per key its states by main revision; none where it was deleted.
+    /// The versions of each key by main revision. `None` is a tombstone.
     keys: BTreeMap<Bytes, BTreeMap<i64, Option<KeyValue>>>,
-    /// The same by main revision, in the order in which it happened.
+    /// The changes made by each main revision, in execution order.
     changes: BTreeMap<i64, Vec<Change>>,
     leases: BTreeMap<i64, BTreeSet<Bytes>>,
-    /// The moment after each entry; the first is the one before all entries.
+    /// The summary after each entry, indexed by log index. Element 0 is the initial state.
     moments: Vec<Moment>,
-    /// The members for which an alarm is raised that lets nothing grow.
+    /// IDs of the members with an active `NOSPACE` alarm.
     alarms: BTreeSet<u64>,
     members: Members,
     v2: V2Model,
@@ -80,7 +81,7 @@ impl Model {
         self.moments.len() - 1
     }
 
-    /// Returns the moment after the entry at `index`, which was executed.
+    /// Returns the state summary after entry `index`, which must have been executed.
     pub(crate) fn moment(&self, index: usize) -> Moment {
         self.moments[index]
     }
@@ -89,22 +90,22 @@ impl Model {
         self.moments[self.applied()]
     }
 
-    /// The tree of the v2 API.
+    /// Returns the model of the v2 store.
     pub(crate) fn v2(&self) -> &V2Model {
         &self.v2
     }
 
-    /// Executes an entry that has no effect: a leader's first.
+    /// Executes a no-op entry, such as a new leader's empty entry.
     pub(crate) fn skip(&mut self) {
         self.moments.push(self.now());
     }
 
-    /// Who is a member.
+    /// Returns the membership model.
     pub(crate) fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Executes an entry that changes the members.
+    /// Executes a membership change entry.
     pub(crate) fn change_members(&mut self, change: &ConfChange) {
         self.skip();
         let last = self.applied();
@@ -122,15 +123,15 @@ impl Model {
         }
     }
 
-    /// Executes the next entry, of the v2 API, and returns its answer.
+    /// Executes the next entry, a v2 request, and returns the expected response.
     pub(crate) fn execute_v2(&mut self, request: &V2Request) -> Result<V2Outcome, V2Error> {
         self.skip();
         self.v2.execute(request, self.applied())
     }
 
-    /// Executes the next entry and returns its answer.
+    /// Executes the next entry and returns the expected response.
     pub(crate) fn execute(&mut self, request: &InternalRaftRequest) -> Result<EntryReply, Error> {
-        // A transaction of the workload always has a put.
+        // Every transaction in the workload contains a put.
         let grows = request.put.is_some() || request.txn.is_some() || request.lease_grant.is_some();
         if grows && !self.alarms.is_empty() {
             self.skip();
@@ -176,7 +177,7 @@ impl Model {
         reply
     }
 
-    /// Answers a range as it was to be answered after the entry at `index`.
+    /// Returns the expected response to a range request served after entry `index`.
     pub(crate) fn range(
         &self,
         request: &RangeRequest,
@@ -212,12 +213,12 @@ impl Model {
         Ok(RangeResponse { header: header(revision), kvs, more, count })
     }
 
-    /// Returns how many keys lived after the entry at `index`.
+    /// Returns the number of live keys after entry `index`.
     pub(crate) fn live_keys(&self, index: usize) -> usize {
         self.live(b"\0", b"\0", self.moment(index).revision).len()
     }
 
-    /// Returns the changes of the revisions after `after`, up to and with `last`.
+    /// Returns the changes with revisions greater than `after` and at most `last`.
     pub(crate) fn changes(
         &self,
         after: i64,
@@ -228,7 +229,7 @@ impl Model {
         revisions.flat_map(|(revision, changes)| changes.iter().map(|change| (*revision, change)))
     }
 
-    /// Returns the pairs that a reader at a revision sees, in the order of their keys.
+    /// Returns the key-value pairs in a range that are visible at revision `at`, sorted by key.
     fn live(&self, key: &[u8], end: &[u8], at: i64) -> Vec<KeyValue> {
         let selected = |candidate: &Bytes| match end {
             b"" => candidate == key,
@@ -281,7 +282,7 @@ impl Model {
         }
     }
 
-    /// Deletes at `revision`. The caller fills in the header.
+    /// Deletes a range at `revision`. The caller fills in the response header.
     fn delete_range(&mut self, delete: &DeleteRangeRequest, revision: i64) -> DeleteRangeResponse {
         let doomed = self.live(&delete.key, &delete.range_end, i64::MAX);
         for pair in &doomed {
@@ -354,7 +355,7 @@ impl Model {
             Ok(CompareResult::NotEqual) => ordering != Ordering::Equal,
             Ok(CompareResult::Greater) => ordering == Ordering::Greater,
             Ok(CompareResult::Less) => ordering == Ordering::Less,
-            Err(_) => unreachable!("the workload compares in known ways"),
+            Err(_) => unreachable!("the workload uses only valid comparison operators"),
         }
     }
 

@@ -1,13 +1,11 @@
-//! The links between members: which are cut, how long a message takes, which get lost.
-//!
-//! Not here: what messages mean, and who sends them.
+//! The simulated network: partitions, and message delay, loss, duplication and reordering.
 
 use crate::coverage::{Coverage, Mark};
 use crate::plan::NetworkPlan;
 use crate::queue::{MS, Time};
 use crate::rng::Rng;
 
-/// All links, one per direction.
+/// The links between members, one per direction.
 #[derive(Debug)]
 pub(crate) struct Network {
     rng: Rng,
@@ -18,22 +16,22 @@ pub(crate) struct Network {
 
 #[derive(Clone, Debug, Default)]
 struct Link {
-    /// How many of the present faults cut it.
+    /// Number of active faults that cut this link.
     cuts: u32,
-    /// When the last message so far arrives.
+    /// The latest arrival time scheduled on this link.
     last_arrival: Time,
 }
 
-/// What becomes of a message.
+/// The network's decision about one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fate {
-    /// When it arrives; never, once, or twice.
+    /// Arrival times: none if the message is lost, two if it is duplicated.
     pub(crate) arrivals: Vec<Time>,
-    /// The sender can tell that it did not arrive.
+    /// Whether the sender is notified that the message was lost.
     pub(crate) noticed: bool,
 }
 
-/// Links that are cut together, as (from, to).
+/// A set of directed links that are cut together, as (from, to).
 pub(crate) type Cut = Vec<(usize, usize)>;
 
 impl Network {
@@ -41,8 +39,8 @@ impl Network {
         Self { rng, plan, members, links: vec![Link::default(); members * members] }
     }
 
-    /// Decides about a message that is sent now. Some must not arrive twice: a connection does
-    /// not repeat what it carries, and for them that matters.
+    /// Decides whether and when a message sent at `now` arrives. `may_repeat` is false for messages
+    /// that rely on real connections never duplicating data.
     pub(crate) fn send(
         &mut self,
         from: usize,
@@ -86,7 +84,7 @@ impl Network {
         at
     }
 
-    /// Decides when the transfer of a state that begins now ends, and whether it is broken off.
+    /// Returns when a snapshot transfer that starts at `now` finishes, and whether it is truncated.
     pub(crate) fn transfer(&mut self, now: Time) -> (Time, bool) {
         let at = now + MS + self.rng.around(self.plan.snapshot_delay);
         (at, self.rng.chance(self.plan.snapshot_broken))
@@ -109,7 +107,7 @@ impl Network {
         }
     }
 
-    /// Ends all faults for good. What is on its way arrives.
+    /// Permanently stops all network faults. Messages in flight still arrive.
     pub(crate) fn heal(&mut self) {
         self.links.iter_mut().for_each(|link| link.cuts = 0);
         let NetworkPlan { lost, twice, late, snapshot_broken, .. } = &mut self.plan;
@@ -147,19 +145,19 @@ mod tests {
     }
 
     #[test]
-    fn a_calm_link_delivers_everything_in_order() {
+    fn fault_free_link_delivers_in_order() {
         let arrivals = arrivals(&mut network(|_| ()), true);
         assert_eq!(arrivals.len(), 1000);
         assert!(arrivals.is_sorted());
     }
 
     #[test]
-    fn messages_overtake_only_if_they_may() {
+    fn messages_are_reordered_when_enabled() {
         assert!(!arrivals(&mut network(|plan| plan.overtaking = true), true).is_sorted());
     }
 
     #[test]
-    fn messages_are_lost_and_repeated_as_planned() {
+    fn loss_and_duplication_follow_the_plan() {
         let lost = arrivals(&mut network(|plan| plan.lost = 300), true).len();
         assert!((600..800).contains(&lost), "{lost}");
         let twice = arrivals(&mut network(|plan| plan.twice = 300), true).len();
@@ -168,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_cut_until_every_fault_has_ended() {
+    fn link_stays_cut_until_all_cuts_are_restored() {
         let mut network = network(|_| ());
         let (one, both) = (vec![(0, 1)], vec![(0, 1), (1, 0)]);
         network.cut(&one);

@@ -4,22 +4,22 @@
 //! A [`Simulation`](crate::Simulation) checks one history under network and disk faults. An
 //! operator also forks histories, by restoring, rolling back or forcing a new cluster, and mixes
 //! their files. Operator runs therefore keep a tree of histories, and in exchange use a simple
-//! network and disks that sync at once.
+//! network and disks that sync instantly.
 //!
 //! Invariants, checked after every action:
 //! - A member that starts has its identity, its vote and every entry that it acknowledged.
-//!   Otherwise it refuses with an error that names the cause.
-//! - Every state that a member shows is the state of the current history at that index.
-//! - A refusal destroys nothing: the member starts once the operator has undone the edit.
+//!   Otherwise it refuses to start, with an error that names the cause.
+//! - Every state that a member publishes equals the current history's state at that index.
+//! - A refused start destroys nothing: the member starts once the operator has undone the edit.
 //! - Only a restore, a cluster-wide rollback or a forced new cluster changes the current history.
-//! - A corrupt value does not keep a lone member from serving the other keys, and salvage returns
-//!   every key that it does not report as lost.
+//! - A corrupt value does not keep a single-member cluster from serving the other keys, and salvage
+//!   returns every key that it does not report as lost.
 //!
 //! `evidence` describes the edits that no member can detect, and what is checked for those.
 //!
 //! In reading order: `actions`, `tamper` (edits to the files of stopped members), `files`, `start`
 //! (recovery and its checks), `histories`, `cluster` (time, messages and clients), `environment`
-//! (what surrounds one node), `corruption`, `etcd` (a stand-in for etcd), `planted`.
+//! (one node's I/O), `corruption`, `etcd` (a stand-in for etcd), `planted`.
 
 mod actions;
 mod cluster;
@@ -52,7 +52,7 @@ use cluster::Packet;
 use histories::Histories;
 use machine::Machine;
 
-/// Actions in one run.
+/// Number of operator actions per run.
 const ACTIONS: u64 = 12;
 
 /// An operator run in progress.
@@ -67,7 +67,7 @@ struct Run {
     last_id: u64,
     last_request: u64,
     network: VecDeque<Packet>,
-    /// The member that neither sends nor receives.
+    /// The member that is partitioned from all others, if any.
     isolated: Option<NodeId>,
     workload: Workload,
     histories: Histories,
@@ -78,18 +78,18 @@ struct Run {
     actions: u64,
 }
 
-/// Copies of the data directories of all members, taken when they had applied the same entry.
+/// Copies of all members' data directories, taken at the same applied index.
 #[derive(Clone, Debug)]
 struct Backup {
     history: usize,
-    /// The state of the cluster, from which a snapshot is made.
+    /// The cluster's state, used to generate a snapshot.
     view: View,
     members: BTreeMap<NodeId, machine::Stopped>,
-    /// The directories are exports that no member has started on yet.
+    /// Whether the directories are fresh exports that no member has started on yet.
     is_exported: bool,
 }
 
-/// Runs the operator actions of a seed, up to the first violation. A panic is a violation.
+/// Runs a seed's operator actions until the first violation. A panic counts as a violation.
 pub(crate) fn run(seed: u64, plan: Plan) -> Outcome {
     let mut rng = Rng::new(seed ^ (plan.variant << 32));
     let load = Load { alarms: false, ..plan.load.clone() };
@@ -138,7 +138,7 @@ impl Run {
             if self.plan.strikes.as_ref().is_some_and(|kept| !kept.contains(&number)) {
                 continue;
             }
-            // Each action has its own sequence, so that the minimiser can leave out the others.
+            // Each action has its own random sequence, so that the minimizer can omit the others.
             self.rng = Rng::new(hash_of(&[self.seed, number].map(u64::to_le_bytes).concat()));
             self.serve()?;
             self.act()?;
@@ -166,7 +166,7 @@ impl Run {
     }
 }
 
-/// Turns an unexpected error of the product into a violation.
+/// Converts an unexpected error from the code under test into a violation.
 fn unexpected(error: impl ToString) -> Violation {
     error.to_string().into()
 }

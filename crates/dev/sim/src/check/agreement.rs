@@ -1,5 +1,5 @@
-//! What all members must agree on, whatever happens to them: who led, who was voted for, and
-//! what was committed.
+//! Checks Raft's safety properties across all members: one leader per term, one vote per member and
+//! term, and a single committed log.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +10,16 @@ use quoin_store::{EntryData, Store};
 use super::{Checked, Violation, ensure};
 use crate::trace::hash_of;
 
-/// All that was ever decided in a run.
+/// All leaders, votes and log entries observed in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Agreement {
     committed: Vec<Entry>,
-    /// The term of the leader that committed each of them, which may be later than its own.
+    /// For each committed entry, the term in which it was committed, which may be later than the
+    /// entry's own term.
     committed_in: Vec<Term>,
     leaders: BTreeMap<Term, NodeId>,
     votes: BTreeMap<(NodeId, Term), NodeId>,
-    /// The hash of every entry that was ever written to a log.
+    /// Hash of every entry that any member has written to its log.
     written: BTreeMap<(Index, Term), u64>,
 }
 
@@ -28,29 +29,31 @@ impl Agreement {
         Index(self.committed.len() as u64)
     }
 
-    /// Returns a committed entry.
+    /// Returns the committed entry at `index`.
     pub(crate) fn entry(&self, index: Index) -> Option<&Entry> {
         let position = usize::try_from(index.0.checked_sub(1)?).ok()?;
         self.committed.get(position)
     }
 
-    /// A member leads a term. Returns true if that is news.
+    /// Records that `member` is the leader of `term`. Returns true the first time the term's leader
+    /// is seen.
     pub(crate) fn leads(&mut self, member: NodeId, term: Term) -> Result<bool, Violation> {
         let known = self.leaders.insert(term, member);
         ensure(known.is_none_or(|known| known == member), || {
-            format!("{known:?} and {member} both lead term {term}")
+            format!("{known:?} and {member} are both leaders of term {term}")
         })?;
         Ok(known.is_none())
     }
 
-    /// Returns the last entry that was committed in a term before `term`, which every leader of
-    /// that term must hold.
+    /// Returns the last entry committed before `term`, which the leader of `term` must have in its
+    /// log.
     pub(crate) fn last_before(&self, term: Term) -> Option<EntryId> {
         let count = self.committed_in.partition_point(|committed_in| *committed_in < term);
         self.committed[..count].last().map(Entry::id)
     }
 
-    /// A member says to others that it votes for somebody.
+    /// Records that `member` sent a vote for `candidate`, and checks that it votes only once per
+    /// term.
     pub(crate) fn votes(&mut self, member: NodeId, term: Term, candidate: NodeId) -> Checked {
         let known = self.votes.insert((member, term), candidate);
         ensure(known.is_none_or(|known| known == candidate), || {
@@ -58,16 +61,21 @@ impl Agreement {
         })
     }
 
-    /// A member writes an entry to its log. Index and term identify the content.
+    /// Records that `member` wrote `entry` to its log, and checks that index and term determine the
+    /// content.
     pub(crate) fn writes(&mut self, member: NodeId, entry: &Entry) -> Checked {
         let hash = hash_of(&entry.data) ^ entry.kind as u64;
         let known = self.written.insert((entry.index, entry.term), hash);
         ensure(known.is_none_or(|known| known == hash), || {
-            format!("{member} writes another entry {} of term {}", entry.index, entry.term)
+            format!(
+                "{member} writes conflicting content for entry {} of term {}",
+                entry.index, entry.term
+            )
         })
     }
 
-    /// A member in some term holds an entry to be committed. Returns true if it is the first one.
+    /// Records that `member`, while in `term`, considers `entry` committed. Returns true if it is
+    /// the first member to do so.
     pub(crate) fn committed(
         &mut self,
         member: NodeId,
@@ -89,7 +97,7 @@ impl Agreement {
         Ok(true)
     }
 
-    /// Returns the state that the log makes up to an entry, without the effect of another one.
+    /// Replays the committed log up to `applied`, treating entry `skipped` as a no-op.
     pub(crate) fn replay(&self, applied: u64, skipped: u64) -> Result<Store, Violation> {
         let mut store = Store::new();
         for entry in self.committed.iter().take_while(|entry| entry.index.0 <= applied) {
@@ -99,8 +107,9 @@ impl Agreement {
         Ok(store)
     }
 
-    /// Returns the state that the log makes up to an entry, under the name of the entry before it;
-    /// none if there is no empty entry whose place can be used for that.
+    /// Returns a store that contains the effects of all entries up to `applied` but reports
+    /// `applied - 1` as its applied index. This works by dropping an empty entry, so it returns
+    /// `None` if the log has none.
     pub(crate) fn replay_ahead(&self, applied: u64) -> Result<Option<Store>, Violation> {
         let named = self.committed.iter().take_while(|entry| entry.index.0 < applied);
         let is_empty = |entry: &Entry| entry.kind == EntryKind::Normal && entry.data.is_empty();
@@ -136,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_term_has_one_leader() {
+    fn term_has_at_most_one_leader() {
         let mut agreement = Agreement::default();
         assert_eq!(agreement.leads(A, Term(1)), Ok(true));
         assert_eq!(agreement.leads(A, Term(1)), Ok(false));
@@ -145,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_votes_once_in_a_term() {
+    fn member_votes_once_per_term() {
         let mut agreement = Agreement::default();
         assert_eq!(agreement.votes(A, Term(1), B), Ok(()));
         assert_eq!(agreement.votes(A, Term(1), B), Ok(()));
@@ -173,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_must_hold_what_earlier_terms_committed() {
+    fn leader_must_hold_entries_committed_in_earlier_terms() {
         let mut agreement = Agreement::default();
         assert_eq!(agreement.last_before(Term(5)), None);
         for (index, term, leader) in [(1, 1, 1), (2, 3, 3), (3, 3, 5), (4, 5, 5)] {

@@ -1,11 +1,12 @@
-//! Leases end neither early nor never.
+//! Checks that leases never expire early and do expire eventually.
 //!
-//! What a client may rely on: a lease that was granted, or renewed with an answer, lives for its
-//! time to live from then on, whoever leads. Who asked after its end is not told that it lives, and
-//! who asks before is not told that it is gone. Ends that clients ask for are not judged.
+//! After a grant or an acknowledged renewal, a lease must live for its TTL, even across leader
+//! changes. A request sent after expiry must not find the lease, and a request for a live lease
+//! must not report it missing. Revocations by clients may happen at any time.
 //!
-//! Times are those at which requests reach members, and at which the first member knows that an
-//! entry is committed. A member whose clock runs fast may end a lease earlier by as much.
+//! A request's time is when it reaches a member, and an entry's time is when the first member
+//! learns that it is committed. A member with a fast clock may expire a lease early by the amount
+//! of its drift.
 
 use std::collections::BTreeMap;
 
@@ -19,23 +20,23 @@ use crate::coverage::{Coverage, Mark};
 use crate::queue::{SECOND, Time};
 use crate::workload::Call;
 
-/// Leases with at most this time to live must be gone before a run is over.
+/// Leases with at most this TTL must expire before a run finishes.
 pub(crate) const SHORT_S: i64 = 5;
 
-/// All leases of a run.
+/// The lifetimes of all leases in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// Clocks may run fast by so many thousandths.
+    /// Maximum clock drift, in thousandths.
     drift: u64,
     tenures: BTreeMap<i64, Tenure>,
 }
 
-/// The life of one lease.
+/// The lifetime of one lease.
 #[derive(Clone, Copy, Debug)]
 struct Tenure {
     ttl_s: i64,
     granted: Time,
-    /// It must not end before.
+    /// The earliest time at which the lease may expire.
     until: Time,
     ended: Option<End>,
 }
@@ -43,7 +44,7 @@ struct Tenure {
 #[derive(Clone, Copy, Debug)]
 struct End {
     at: Time,
-    /// The leader ended it, because its time was over.
+    /// Whether the leader expired the lease, as opposed to a client revoking it.
     expired: bool,
 }
 
@@ -52,13 +53,13 @@ impl Leases {
         Self { drift, tenures: BTreeMap::new() }
     }
 
-    /// The time that passes at least while the fastest clock counts these seconds.
+    /// Returns the simulated time that passes while the fastest clock counts `seconds`.
     fn at_least(&self, seconds: i64) -> Time {
-        let seconds = Time::try_from(seconds).expect("the workload grants positive times");
+        let seconds = Time::try_from(seconds).expect("the workload grants positive TTLs");
         seconds * SECOND * (1000 - self.drift) / 1000
     }
 
-    /// An entry is committed.
+    /// Tracks the lease grant, revocation or checkpoint in a committed entry, if any.
     pub(crate) fn committed(
         &mut self,
         kind: EntryKind,
@@ -89,14 +90,14 @@ impl Leases {
         let Some(tenure) = self.tenures.get_mut(&id) else { return Ok(()) };
         let early = end.expired && end.at < tenure.until;
         let early = early && tenure.ended.is_none();
-        ensure(!early, || format!("lease {id} ends at {}, early: {tenure:?}", end.at))?;
+        ensure(!early, || format!("lease {id} expires early, at {}: {tenure:?}", end.at))?;
         let twice = end.expired && tenure.ended.is_some_and(|ended| ended.expired);
-        ensure(!twice, || format!("lease {id} ends twice: {tenure:?}"))?;
+        ensure(!twice, || format!("lease {id} expires twice: {tenure:?}"))?;
         tenure.ended = tenure.ended.or(Some(end));
         Ok(())
     }
 
-    /// A question that was asked at `asked` is answered.
+    /// Checks the response to a renewal or time-to-live request that reached its member at `asked`.
     pub(crate) fn answered(
         &mut self,
         call: LeaseCall,
@@ -112,30 +113,32 @@ impl Leases {
         };
         let Some(time) = answer else {
             let lives = tenure.granted < asked && tenure.ended.is_none();
-            return ensure(!lives, || format!("lease {id} is denied, but lives: {tenure:?}"));
+            return ensure(!lives, || {
+                format!("lease {id} is reported missing but is alive: {tenure:?}")
+            });
         };
         let ended = tenure.ended;
         ensure(ended.is_none_or(|end| end.at >= asked), || {
-            format!("lease {id} is said to live at {asked}, but has ended: {tenure:?}")
+            format!("lease {id} is reported alive at {asked} but is gone: {tenure:?}")
         })?;
         ensure(time.left_s <= time.granted_s.max(tenure.ttl_s), || {
-            format!("lease {id} is said to have {time:?}, granted were {ttl_s} s")
+            format!("lease {id} is reported with {time:?}, but was granted for {ttl_s} s")
         })?;
-        // What is told is rounded down, and a slow clock takes longer for it.
+        // Allow for the reported TTL being rounded down, and for a slow clock.
         let told = (time.left_s + 2).unsigned_abs() * SECOND * (1000 + self.drift) / 1000;
         ensure(now + told >= tenure.until, || {
-            format!("lease {id} is said to have {time:?} at {now}, promised was {tenure:?}")
+            format!("lease {id} is reported with {time:?} at {now}, less than promised: {tenure:?}")
         })?;
         if matches!(call, LeaseCall::Renew(_)) {
             ensure(ended.is_none_or(|end| !end.expired || end.at >= promised), || {
-                format!("lease {id} was renewed at {asked} and has ended: {tenure:?}")
+                format!("lease {id} was renewed at {asked} but expired early: {tenure:?}")
             })?;
             tenure.until = tenure.until.max(promised);
         }
         Ok(())
     }
 
-    /// Returns the leases that would have ended if nobody had renewed them.
+    /// Returns the live leases that would have expired by `now` had they not been renewed.
     pub(crate) fn past_first_end(&self, now: Time) -> Vec<i64> {
         let is_past = |tenure: &Tenure| {
             tenure.ended.is_none() && tenure.granted + self.at_least(tenure.ttl_s) < now
@@ -143,7 +146,7 @@ impl Leases {
         self.tenures.iter().filter(|(_, tenure)| is_past(tenure)).map(|(id, _)| *id).collect()
     }
 
-    /// Returns a lease that must end soon, if one has not.
+    /// Returns a short-lived lease that has not expired yet, if any.
     pub(crate) fn due(&self) -> Option<i64> {
         let short = |tenure: &Tenure| tenure.ttl_s <= SHORT_S && tenure.ended.is_none();
         self.tenures.iter().find(|(_, tenure)| short(tenure)).map(|(id, _)| *id)
@@ -169,7 +172,7 @@ mod tests {
         leases
     }
 
-    /// The end of lease 1; a request without an ID is the leader's own.
+    /// Commits the revocation of lease 1. A request `id` of zero means expiry by the leader.
     fn end(leases: &mut Leases, id: u64, at: Time) -> Checked {
         let lease_revoke = Some(LeaseRevokeRequest { id: 1 });
         let entry = entry(id, InternalRaftRequest { lease_revoke, ..Default::default() });
@@ -182,30 +185,30 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_ends_after_its_time_once() {
+    fn lease_expires_once_and_not_early() {
         assert!(end(&mut granted(2), 0, 2 * SECOND - 1).is_err());
         let mut leases = granted(2);
         assert_eq!(leases.due(), Some(1));
         assert!(end(&mut leases, 0, 2 * SECOND).is_ok());
         assert_eq!(leases.due(), None);
         assert!(end(&mut leases, 0, 3 * SECOND).is_err());
-        // A client may end it at any time.
+        // A client may revoke the lease at any time.
         assert!(end(&mut granted(2), 7, 1).is_ok());
     }
 
     #[test]
-    fn a_renewal_that_was_answered_is_kept() {
+    fn acknowledged_renewal_extends_the_lease() {
         let mut leases = granted(2);
         assert!(renewed(&mut leases, true, SECOND).is_ok());
         assert!(end(&mut leases, 0, 3 * SECOND - 1).is_err());
-        // The answer may come after the end.
+        // The violation is also caught if the renewal's response arrives after the expiry.
         let mut leases = granted(2);
         assert!(end(&mut leases, 0, 2 * SECOND).is_ok());
         assert!(renewed(&mut leases, true, SECOND).is_err());
     }
 
     #[test]
-    fn life_and_end_are_told_as_they_are() {
+    fn responses_must_match_lease_liveness() {
         let mut leases = granted(2);
         assert!(renewed(&mut leases, false, SECOND).is_err());
         assert!(end(&mut leases, 0, 2 * SECOND).is_ok());
@@ -214,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_told_as_it_is() {
+    fn reported_ttl_must_not_be_too_short() {
         let time = Some(LeaseTime { granted_s: 60, left_s: 40 });
         let told = |now| granted(60).answered(LeaseCall::Time(1), time, now, now);
         assert!(told(SECOND).is_err());

@@ -1,5 +1,5 @@
-//! A second opinion on linearizability, from requests and responses alone: for each key, some order
-//! must explain what clients saw of it. It knows neither the log nor the model.
+//! An independent linearizability check that uses only requests and responses, not the log or the
+//! model. For each key, some order of operations must explain what clients observed.
 
 use std::collections::BTreeMap;
 
@@ -14,36 +14,36 @@ use quoin_store::EntryReply;
 use super::Checked;
 use crate::workload::{Ask, number_of};
 
-/// The requests on keys of a run.
+/// The client-observed history of key-value requests in a run.
 #[derive(Debug)]
 pub(crate) struct Orders {
     keys: Vec<Bytes>,
-    /// Counts calls and returns, many of which happen at one simulated time.
+    /// A logical clock that orders calls and returns, since many share one simulated time.
     clock: u64,
-    /// The requests without a response by their numbers, each with the time of its call.
+    /// Requests without a response, keyed by request number, with their call times.
     open: BTreeMap<u64, (u64, Request)>,
     answered: Operations,
 }
 
-/// What requests did to each key.
+/// The operations on each key.
 type Operations = BTreeMap<Bytes, Vec<Operation>>;
 
-/// What one request saw of each key, and wrote to it.
+/// The per-key reads and writes of one request.
 #[derive(Default)]
 struct Accesses {
     sees: BTreeMap<Bytes, Content>,
     writes: BTreeMap<Bytes, Content>,
-    /// The keys that it attached to a lease.
+    /// Keys that the request attached to a lease.
     leased: Vec<Bytes>,
 }
 
 impl Orders {
-    /// For clients that use these keys.
+    /// Creates a checker for a workload that uses `keys`.
     pub(crate) fn new(keys: &[Bytes]) -> Self {
         Self { keys: keys.to_vec(), clock: 0, open: BTreeMap::new(), answered: Operations::new() }
     }
 
-    /// A request reached a member.
+    /// Records that a request reached a member.
     pub(crate) fn asked(&mut self, number: u64, ask: &Ask) {
         let request = match ask {
             Ask::Read(range) => Some(Request::RequestRange(range.clone())),
@@ -60,12 +60,12 @@ impl Orders {
         self.open.extend(request.map(|request| (number, (self.clock, request))));
     }
 
-    /// A member said that a request has no effect, and never will.
+    /// Records that a request was rejected and can never take effect.
     pub(crate) fn refused(&mut self, number: u64) {
         self.open.remove(&number);
     }
 
-    /// A member answered a request.
+    /// Records the response to a request.
     pub(crate) fn answered(&mut self, number: u64, reply: EntryReply) {
         let Some((called_at, request)) = self.open.remove(&number) else { return };
         let response = if let EntryReply::Range(range) = reply {
@@ -85,11 +85,12 @@ impl Orders {
         accesses.record(&mut self.answered, called_at, Some(self.clock));
     }
 
-    /// Searches for an order of all requests so far.
+    /// Checks that the history so far is linearizable for every key.
     pub(crate) fn check(&self) -> Checked {
         let mut operations = self.answered.clone();
         for (called_at, request) in self.open.values() {
-            // Nobody knows which branch ran. That both may have allows more orders, never fewer.
+            // The branch taken is unknown. Assuming that both may have run only permits more
+            // orders.
             let parts = if let Request::RequestTxn(txn) = request {
                 requests(&txn.success).chain(requests(&txn.failure)).collect()
             } else {
@@ -103,13 +104,13 @@ impl Orders {
         }
         operations.iter().try_for_each(|(key, operations)| {
             check(operations)
-                .map_err(|why| format!("no order is found for {key:?}: {why:?}").into())
+                .map_err(|why| format!("no linearization found for {key:?}: {why:?}").into())
         })
     }
 }
 
 impl Accesses {
-    /// Adds a request, or the next operation of a transaction.
+    /// Adds the accesses of a request, or of the next operation in a transaction.
     fn add(&mut self, keys: &[Bytes], request: &Request, response: Option<&Response>) {
         match (request, response) {
             (Request::RequestRange(range), Some(Response::ResponseRange(found))) => {
@@ -143,9 +144,9 @@ impl Accesses {
         }
     }
 
-    /// Of some keys exactly these pairs were there.
+    /// Records that, among `keys`, the request observed exactly `pairs`.
     fn see<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>, pairs: &[KeyValue]) {
-        // What a transaction reads of its own write says nothing about the time before it.
+        // A transaction's read of its own write reveals nothing about the earlier state.
         for key in keys.filter(|key| !self.writes.contains_key(*key)) {
             let pair = pairs.iter().find(|pair| pair.key == key);
             let content = pair.map_or(Content::Absent, |it| Content::Value(number_of(&it.value)));
@@ -163,7 +164,7 @@ impl Accesses {
         for (key, content) in self.sees {
             push(key, Operation { sees: Some(content), ..none });
         }
-        // The end of a lease is a deletion that may come at any time, and that nobody is told of.
+        // Model lease expiry as a delete that has no response and may happen at any time.
         for key in self.leased {
             push(key, Operation { returned_at: None, writes: Some(Content::Absent), ..none });
         }
@@ -178,7 +179,7 @@ fn requests(branch: &[RequestOp]) -> impl Iterator<Item = &Request> {
     branch.iter().filter_map(|operation| operation.request.as_ref())
 }
 
-/// Those of some keys that a request names.
+/// Returns the `keys` that fall within a request's key range.
 fn named<'a>(keys: &'a [Bytes], first: &'a [u8], end: &'a [u8]) -> impl Iterator<Item = &'a Bytes> {
     keys.iter().filter(move |key| match end {
         [] => key[..] == *first,

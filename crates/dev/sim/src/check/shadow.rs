@@ -1,14 +1,14 @@
-//! What a member's disk must hold: the log that its work makes, without a disk.
+//! An in-memory model of the log that a member's disk must contain.
 //!
-//! The driver tells the shadow of every record that is appended and of every sync. After a crash
-//! the recovered log must be what was synced, plus the first so many of the records after that.
+//! The simulator reports every appended record and every sync to the shadow. After a crash, the
+//! recovered log must consist of all synced records plus some prefix of the unsynced ones.
 
 use quoin_node::LogWork;
 use quoin_raft::{EntryId, EntryKind, HardState, Index, NodeId, Raft, Term};
 
 use super::{Violation, ensure};
 
-/// Something that is written to the log whole or not at all.
+/// A WAL record, which survives a crash entirely or not at all.
 #[derive(Clone, Copy, Debug)]
 enum Record {
     Snapshot(EntryId),
@@ -16,26 +16,27 @@ enum Record {
     State(HardState),
 }
 
-/// A log without the content of its entries.
+/// A Raft log's terms and hard state, without entry payloads.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
     base: EntryId,
     /// The terms of the entries after the base.
     terms: Vec<Term>,
     hard_state: HardState,
-    /// A snapshot that replaces the log once it is committed, with the entries after it.
+    /// A snapshot and the terms of the entries after it. Replaces the log once the commit index
+    /// reaches the snapshot.
     installing: Option<(EntryId, Vec<Term>)>,
 }
 
 impl Log {
-    /// The log with which every member of a new cluster of this size begins.
+    /// Returns the initial log of each member of a new cluster with `members` members.
     fn first(members: usize) -> Self {
         let commit = Index(members as u64);
         let hard_state = HardState { term: Term(1), vote: NodeId::NONE, commit };
         Self { terms: vec![Term(1); members], hard_state, ..Self::default() }
     }
 
-    /// Returns the last entry.
+    /// Returns the ID of the last entry.
     pub(crate) fn last(&self) -> EntryId {
         let term = self.terms.last().copied().unwrap_or(self.base.term);
         EntryId { index: self.base.index + self.terms.len() as u64, term }
@@ -46,7 +47,7 @@ impl Log {
         self.hard_state
     }
 
-    /// Returns true if the log holds an entry, or begins after it.
+    /// Returns true if the log contains the entry, or if the entry precedes the log's snapshot.
     pub(crate) fn holds(&self, id: EntryId) -> bool {
         id.index < self.base.index || self.term(id.index) == Some(id.term)
     }
@@ -83,14 +84,14 @@ impl Log {
         }
     }
 
-    /// Returns true if a node that starts from this log looks like this one does.
+    /// Returns true if `raft` is in the state that recovery from this log would produce.
     fn explains(&self, raft: &Raft) -> bool {
         let status = raft.status();
         let last = self.last();
         let HardState { term, vote, commit } = self.hard_state;
-        // The vote of an earlier term is forgotten when entries prove a later one.
+        // Recovery discards the vote if the entries show a later term than the hard state.
         let (term, vote) = if last.term > term { (last.term, NodeId::NONE) } else { (term, vote) };
-        // A change of members proves that the one before it is committed.
+        // A membership change in the log proves that the previous one is committed.
         let entries = raft.entries_from(Index(1), u64::MAX);
         let changes = entries.iter().rev().filter(|entry| entry.kind != EntryKind::Normal);
         let proven = changes.map(|entry| entry.index).nth(1).unwrap_or(Index::ZERO);
@@ -103,41 +104,44 @@ impl Log {
     }
 }
 
-/// What a member's disk holds for certain, and what may be there too.
+/// A member's durable log, plus the unsynced records that may or may not survive a crash.
 #[derive(Debug, Default)]
 pub(crate) struct Shadow {
     durable: Log,
     unsynced: Vec<Record>,
-    /// What it had when it was found damaged, since it voted last.
+    /// Logs lost to disk corruption since the member was last allowed to vote.
     lost: Vec<Log>,
 }
 
 impl Shadow {
-    /// What survives any crash.
+    /// Returns the log that survives any crash.
     pub(crate) fn durable(&self) -> &Log {
         &self.durable
     }
 
-    /// Whether an entry that this member holds, or held, may count as copied. A late
-    /// acknowledgement of one that was lost is no harm: until the member has the entry again it
-    /// gives no vote, so that a leader needs the votes of all the others who could outvote those
-    /// that have it.
+    /// Returns whether this member counts toward the quorum for `entry`, because it has the entry
+    /// or had it before losing its disk.
+    ///
+    /// A late acknowledgment of a lost entry is safe. The member does not vote until it has the
+    /// entry again, so any majority that elects a leader still includes a member that has the
+    /// entry.
     pub(crate) fn vouches_for(&self, entry: EntryId) -> bool {
         self.durable.holds(entry) || self.lost.iter().any(|log| log.holds(entry))
     }
 
-    /// The member is found damaged, and begins again with an empty log and without a vote.
+    /// Records that the member discarded its corrupt files and restarts with an empty log, unable
+    /// to vote.
     pub(crate) fn emptied(&mut self) {
         self.unsynced.clear();
         self.lost.push(std::mem::take(&mut self.durable));
     }
 
-    /// The member has a vote again.
+    /// Records that the member has been rebuilt and may vote again.
     pub(crate) fn refilled(&mut self) {
         self.lost.clear();
     }
 
-    /// Work was appended to the log. Returns true if it replaces entries.
+    /// Records appended log work. Returns true if it overwrites existing entries.
     pub(crate) fn append(&mut self, work: &LogWork) -> bool {
         let last = self.written().last();
         let snapshot = work.snapshot.as_ref().map(|meta| Record::Snapshot(meta.id()));
@@ -147,16 +151,18 @@ impl Shadow {
         work.entries.first().is_some_and(|first| first.index <= last.index)
     }
 
-    /// Everything that was appended is durable.
+    /// Marks all appended records as durable.
     pub(crate) fn synced(&mut self) {
         for record in self.unsynced.drain(..) {
             self.durable.append(record);
         }
     }
 
-    /// A member was recovered. Its log must be one that a crash can have left. What else lies on
-    /// its disk, such as a state that somebody sent, changes nothing. `members` is how many founded
-    /// the cluster with it, and 0 for one that joined.
+    /// Checks that a recovered log is one that a crash could have left, and adopts it. Other files
+    /// on the disk, such as a received snapshot, must not affect the log.
+    ///
+    /// `members` is the initial cluster size for a founding member, or 0 for a member that joined
+    /// later.
     pub(crate) fn recovered(&mut self, raft: &Raft, members: usize) -> Result<(), Violation> {
         let mut candidate = self.durable.clone();
         if members > 0 && candidate.last().index == Index::ZERO {
@@ -182,7 +188,7 @@ impl Shadow {
                 self.unsynced
             )
         })?;
-        let mut found = found.expect("it was just found");
+        let mut found = found.expect("checked above");
         found.installing = None;
         (self.durable, self.unsynced) = (found, Vec::new());
         if !raft.is_refilling() {

@@ -1,4 +1,4 @@
-//! Equal logs make equal states: what the members' views show after an entry.
+//! Checks that equal logs produce equal states, by comparing members' views at each applied index.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +9,19 @@ use quoin_store::{CompactionHash, HashKv, StatePoint, View};
 use super::{Checked, Violation, ensure};
 use crate::model::Model;
 
-/// The members' hashes are compared at revisions that are multiples of this.
+/// Members' KV hashes are compared at revisions that are multiples of this.
 const HASH_EVERY: i64 = 32;
 
-/// What every state looked like when it was seen first.
+/// The first observed summary or hash of each state, which later observations must match.
 #[derive(Debug, Default)]
 pub(crate) struct States {
     by_index: BTreeMap<u64, Glance>,
     hashes: BTreeMap<(i64, i64), u32>,
-    /// The hashes that compactions left behind, by their revision.
+    /// Hashes computed by compactions, keyed by revision.
     compactions: BTreeMap<i64, HashKv>,
 }
 
-/// What can be seen of a state at little cost.
+/// A summary of a state that is cheap to compute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Glance {
     revision: i64,
@@ -29,12 +29,13 @@ struct Glance {
     keys: usize,
     leases: usize,
     members: Vec<u64>,
-    /// The hash by which members compare their states.
+    /// The state hash that members use to detect divergence.
     hash: u64,
 }
 
 impl States {
-    /// A member shows a view after another one of the same life, if there was one.
+    /// Checks a member's view against the model and other members. `before` is the previous view
+    /// from the same process, if any.
     pub(crate) fn shown(
         &mut self,
         member: NodeId,
@@ -47,7 +48,7 @@ impl States {
             let old = (before.applied().0, before.revision());
             ensure(old.0 <= index && old.1 <= view.revision(), || {
                 let new = (index, view.revision());
-                format!("{member} goes back from entry and revision {old:?} to {new:?}")
+                format!("{member} regresses from (entry, revision) {old:?} to {new:?}")
             })?;
         }
         let glance = Glance::of(view);
@@ -68,28 +69,30 @@ impl States {
         check_v2(member, view, position, model)?;
         let known = self.by_index.entry(index).or_insert_with(|| glance.clone());
         ensure(*known == glance, || {
-            format!("{member} shows {glance:?} after entry {index}, another life {known:?}")
+            format!(
+                "{member} has {glance:?} after entry {index}, but another process had {known:?}"
+            )
         })?;
         let due = view.revision() / HASH_EVERY * HASH_EVERY;
         let passed = before.is_none_or(|before| before.revision() < due);
         if passed && due > 0 { self.hashed(member, view, due) } else { Ok(()) }
     }
 
-    /// A member hashed its state for the others to compare.
+    /// Checks a member's state hash against the hash first seen at the same index.
     pub(crate) fn hashed_at(&self, member: NodeId, point: StatePoint) -> Checked {
         let StatePoint { index, state } = point;
         let known = self.by_index.get(&index).map_or(state, |glance| glance.hash);
         ensure(known == state, || {
-            format!("{member} hashes the state after entry {index} otherwise")
+            format!("{member} has a different state hash after entry {index}")
         })
     }
 
-    /// A member compacted: all members leave the same hash behind.
+    /// Checks that a compaction produces the same hash on every member.
     pub(crate) fn compacted(&mut self, member: NodeId, hash: &CompactionHash) -> Checked {
         let hash = hash.compute().map_err(|error| error.message().to_owned())?;
         let known = *self.compactions.entry(hash.hash_revision).or_insert(hash);
         ensure(known == hash, || {
-            format!("the compaction of {member} left {hash:?}, that of another member {known:?}")
+            format!("the compaction hash of {member} is {hash:?}, but another member has {known:?}")
         })
     }
 
@@ -101,7 +104,7 @@ impl States {
         let key = (hash.hash_revision, hash.compact_revision);
         let known = *self.hashes.entry(key).or_insert(hash.hash);
         ensure(known == hash.hash, || {
-            format!("{member} hashes {hash:?} where another member hashed {known:x}")
+            format!("the KV hash of {member} is {hash:?}, but another member has {known:x}")
         })
     }
 }
@@ -119,7 +122,7 @@ impl Glance {
     }
 }
 
-/// Checks that a view has the tree of the v2 API that an entry leaves behind.
+/// Checks that the view's v2 tree matches the model after `entry`.
 fn check_v2(member: NodeId, view: &View, entry: usize, model: &Model) -> Checked {
     let (index, tree) = model.v2().after(entry);
     let listing = view.v2().get(b"/1", true);
@@ -128,16 +131,15 @@ fn check_v2(member: NodeId, view: &View, entry: usize, model: &Model) -> Checked
     ensure(same, || {
         let found = view.v2().index();
         format!(
-            "{member} has after entry {entry} at the v2 index {found} {nodes:?}, expected at \
-             {index} {tree:?}"
+            "after entry {entry}, {member} has v2 index {found} with {nodes:?}, expected \
+             {index} with {tree:?}"
         )
     })
 }
 
-/// Checks that a view tells of the changes after a revision as a watcher must hear of them: each
-/// once, in their order.
+/// Checks that the view yields each event after revision `after` exactly once and in order.
 fn check_events(member: NodeId, view: &View, after: i64, model: &Model) -> Checked {
-    // What compaction has reached may be gone already or not.
+    // Skip compacted revisions, whose events may or may not have been removed yet.
     let after = after.max(view.compact_revision());
     let events = view.events_from(after + 1).map_err(|error| error.message().to_owned())?;
     let mut expected = model.changes(after, view.revision());
@@ -146,14 +148,14 @@ fn check_events(member: NodeId, view: &View, after: i64, model: &Model) -> Check
         let told = (event.pair.key.clone(), (!event.is_delete).then(|| event.pair.clone()));
         let due = expected.next();
         ensure(due == Some((event.revision.main, &told)), || {
-            format!("{member} tells of {event:?}, expected {due:?}")
+            format!("{member} yields {event:?}, expected {due:?}")
         })?;
     }
     let missed = expected.next();
-    ensure(missed.is_none(), || format!("{member} does not tell of {missed:?}"))
+    ensure(missed.is_none(), || format!("{member} is missing the event {missed:?}"))
 }
 
-/// Returns all of a state in words, except for the key space, which is hashed.
+/// Formats a whole state for comparison. The key space is represented by its hash.
 pub(crate) fn describe(view: &View) -> Result<String, Violation> {
     let hash = view.hash_kv(0).map_err(|error| error.message().to_owned())?;
     let leases: Vec<_> = view

@@ -1,11 +1,12 @@
-//! Watchers that move between members: each follows the history without a gap.
+//! Checks that watch clients see the history without gaps as they move between members.
 //!
-//! A follower watches on one member until that dies or the follower leaves, and goes on elsewhere,
-//! even on a member that is behind. What it gets is compared with the model: events in order, each
-//! once, none left out, those of a revision together; a notification of progress is a place from
-//! which it can go on; only compaction may end a watcher.
+//! A client (`Follower`) watches on one member until that member crashes or the client disconnects.
+//! It then resumes on any member, even a lagging one. Its responses are checked against the model:
+//! - Events arrive in order, exactly once, and a revision is never split across responses.
+//! - A progress notification is a safe point to resume from.
+//! - Only compaction may cancel a watcher.
 //!
-//! It decides by a sequence of its own, so that a run is the same with and without it.
+//! The checker has its own random number generator, so it does not affect the rest of the run.
 
 use std::collections::BTreeMap;
 
@@ -26,26 +27,26 @@ use crate::rng::Rng;
 use crate::sabotage::Sabotage;
 
 const FOLLOWERS: usize = 6;
-/// What a watcher wants that was ended.
+/// Sentinel next revision of a canceled watcher.
 const ENDED: i64 = i64::MIN;
 
-/// A member, in one of its lives.
+/// One incarnation of a member, from a start to the next crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Life {
     pub(crate) member: usize,
     pub(crate) number: u32,
 }
 
-/// What a step happens in.
+/// The simulation state that the watch checker needs for a step.
 #[derive(Debug)]
 pub(crate) struct Scene<'a> {
     pub(crate) model: &'a Model,
     pub(crate) coverage: &'a mut Coverage,
-    /// A planted bug, which no check may miss.
+    /// The planted bug, if any, which the checks must detect.
     pub(crate) sabotage: Option<Sabotage>,
 }
 
-/// All followers, and the hubs of the members that have some.
+/// The watch clients and the watch hubs of the members that serve them.
 #[derive(Debug)]
 pub(crate) struct Watches {
     rng: Rng,
@@ -53,12 +54,12 @@ pub(crate) struct Watches {
     followers: Vec<Follower>,
 }
 
-/// A client with two watchers: one of all keys, one of a single key.
+/// A watch client with two watchers: one of all keys and one of a single key.
 #[derive(Clone, Debug)]
 struct Follower {
     at: Option<(Life, WatchStreamId)>,
     key: Bytes,
-    /// The first revision that each watcher still wants.
+    /// The next revision that each watcher expects.
     next: [i64; 2],
 }
 
@@ -72,7 +73,7 @@ impl Watches {
         Self { rng: Rng::new(seed ^ 0x77a7), hubs: BTreeMap::new(), followers }
     }
 
-    /// A member publishes a view.
+    /// Feeds a member's newly published views to its hub and advances the clients.
     pub(crate) fn published(
         &mut self,
         life: Life,
@@ -92,9 +93,9 @@ impl Watches {
         Ok(())
     }
 
-    /// All is over: every follower gets all there is.
+    /// Drains all watchers at the end of a run and checks that none has missed an event.
     pub(crate) fn finish(&mut self, life: Life, view: &View, scene: &mut Scene<'_>) -> Checked {
-        // What an earlier life of this member served has ended.
+        // Replace the hub of an earlier incarnation, which disconnects its clients.
         self.hub(life);
         for number in 0..FOLLOWERS {
             if self.followers[number].at.is_none_or(|(at, _)| !self.is_running(at)) {
@@ -109,7 +110,7 @@ impl Watches {
             if follower.at.is_some_and(|(at, _)| at == life) {
                 for watcher in 0..2 {
                     let due = follower.due(watcher, scene.model, view.revision());
-                    ensure(due.is_none(), || format!("{follower:?} never heard of {due:?}"))?;
+                    ensure(due.is_none(), || format!("{follower:?} never received {due:?}"))?;
                 }
             }
         }
@@ -142,7 +143,8 @@ impl Watches {
         self.hubs.get(&life.member).is_some_and(|(present, _)| *present == life.number)
     }
 
-    /// The hub of a member; that of an earlier life is gone, with what its streams held.
+    /// Returns the member's hub, discarding the hub and buffered responses of an earlier
+    /// incarnation.
     fn hub(&mut self, life: Life) -> &mut WatchHub {
         let Life { member, number } = life;
         let limits = WatchLimits {
@@ -197,7 +199,8 @@ impl Watches {
         }
     }
 
-    /// Takes a chunk, or catches up a slice. False if there is nothing to do.
+    /// Reads one chunk of responses, or runs one catch-up step. Returns false if there was nothing
+    /// to do.
     fn read(
         &mut self,
         number: usize,
@@ -223,7 +226,8 @@ impl Watches {
             bytes.advance(1);
             let length = bytes.get_u32() as usize;
             let response = WatchResponse::decode(bytes.split_to(length));
-            let response = response.map_err(|error| format!("a bad response: {error}"))?;
+            let response =
+                response.map_err(|error| format!("malformed watch response: {error}"))?;
             responses.push(response);
         }
         if let Some(sabotage) = scene.sabotage {
@@ -232,7 +236,7 @@ impl Watches {
         let follower = &mut self.followers[number];
         responses.iter().try_for_each(|response| follower.take(response, scene))?;
         if follower.next.contains(&ENDED) {
-            // The client reads everything anew, at the compacted revision, and goes on from there.
+            // Like a real client, relist at the compacted revision and resume from there.
             follower.at = None;
             let compacted = scene.model.now().compacted;
             follower.next.iter_mut().for_each(|next| *next = compacted.max(*next));
@@ -254,7 +258,7 @@ impl Follower {
             for watcher in 0..2 {
                 let due = self.due(watcher, model, revision);
                 ensure(due.is_none() || self.next[watcher] == ENDED, || {
-                    format!("progress {revision} was told to {self:?} before {due:?}")
+                    format!("{self:?} received progress {revision} before {due:?}")
                 })?;
                 if self.next[watcher] != ENDED {
                     self.next[watcher] = self.next[watcher].max(revision + 1);
@@ -268,7 +272,7 @@ impl Follower {
             scene.coverage.hit(Mark::WatchCompacted);
             self.next[watcher] = ENDED;
             return ensure(next < compacted && compacted <= model.now().compacted, || {
-                format!("a watcher at {next} was cancelled: {response:?}")
+                format!("a watcher at {next} was canceled: {response:?}")
             });
         }
         scene.coverage.hit(Mark::WatchEvent);
@@ -277,12 +281,12 @@ impl Follower {
             return Err(format!("a response without events: {response:?}").into());
         };
         let due: Vec<Told> = self.wanted(watcher, model, last).collect();
-        ensure(told == due, || format!("{self:?} was told {told:?}, expected {due:?}"))?;
+        ensure(told == due, || format!("{self:?} received {told:?}, expected {due:?}"))?;
         self.next[watcher] = last + 1;
         Ok(())
     }
 
-    /// What a watcher is still to be told, up to a revision.
+    /// Returns the events up to revision `upto` that a watcher has yet to receive.
     fn wanted<'a>(
         &'a self,
         watcher: usize,
@@ -303,7 +307,7 @@ impl Follower {
     }
 }
 
-/// Makes of responses what a member with a planted bug sends.
+/// Rewrites `responses` into what a member with the planted bug would send.
 fn spoil(responses: &mut Vec<WatchResponse>, sabotage: Sabotage, rng: &mut Rng, model: &Model) {
     if sabotage == Sabotage::LostEvents && rng.chance(100) {
         responses.clear();
@@ -318,7 +322,7 @@ fn spoil(responses: &mut Vec<WatchResponse>, sabotage: Sabotage, rng: &mut Rng, 
                 let (revision, _, pair) = told(event);
                 revision != compacted || pair.is_some()
             });
-            // Nobody is told of nothing.
+            // Mark an emptied response as `created`, so that the checker ignores it.
             response.created |= response.events.is_empty();
         }
     }
@@ -338,7 +342,7 @@ fn spoil(responses: &mut Vec<WatchResponse>, sabotage: Sabotage, rng: &mut Rng, 
     }
 }
 
-/// Revision, key, and the new pair unless the key was deleted.
+/// An event: revision, key, and the new key-value pair (`None` for a delete).
 type Told = (i64, Bytes, Option<KeyValue>);
 
 fn told(event: &Event) -> Told {

@@ -3,8 +3,8 @@ use quoin_api::etcdserverpb::{PutRequest, PutResponse, ResponseHeader};
 use super::*;
 use crate::workload::{Ask, Workload, entry};
 
-/// Every story begins with two committed puts, 1 and 2, at the revisions 2 and 3. The first was
-/// answered before the second was asked.
+/// A test history that starts with two committed puts, 1 and 2, at revisions 2 and 3. The first
+/// completed before the second was sent.
 struct Story {
     history: History,
 }
@@ -30,7 +30,7 @@ impl Story {
         self.history.write_answered(id, &reply)
     }
 
-    /// Reads everything from the state after an entry.
+    /// Reads all keys from the state after entry `index`.
     fn read(&mut self, read: u64, index: usize) -> Result<(), Impossible> {
         let request = Workload::everything();
         let response = self.history.model().range(&request, index);
@@ -53,7 +53,7 @@ fn check_impossible(result: Result<(), Impossible>, reason: &str) {
 }
 
 #[test]
-fn an_honest_history_is_accepted() {
+fn linearizable_history_is_accepted() {
     let mut story = Story::begin();
     story.history.read_asked(9);
     story.history.write_asked(3).unwrap();
@@ -66,7 +66,7 @@ fn an_honest_history_is_accepted() {
 }
 
 #[test]
-fn writes_without_an_answer_may_be_there_or_not() {
+fn write_without_response_may_or_may_not_commit() {
     let mut story = Story::begin();
     story.history.write_asked(3).unwrap();
     story.history.write_asked(4).unwrap();
@@ -75,24 +75,24 @@ fn writes_without_an_answer_may_be_there_or_not() {
 }
 
 #[test]
-fn an_answer_without_a_committed_entry_is_impossible() {
+fn response_to_uncommitted_write_is_a_violation() {
     let mut story = Story::begin();
     story.history.write_asked(3).unwrap();
     check_impossible(story.answer(3, 4), "is not committed");
 }
 
 #[test]
-fn an_entry_that_is_committed_twice_is_impossible() {
+fn duplicate_commit_is_a_violation() {
     check_impossible(Story::begin().commit(2), "committed again");
 }
 
 #[test]
-fn an_entry_that_nobody_asked_for_is_impossible() {
-    check_impossible(Story::begin().commit(7), "nobody asked");
+fn commit_of_unsent_request_is_a_violation() {
+    check_impossible(Story::begin().commit(7), "no client sent");
 }
 
 #[test]
-fn another_answer_is_impossible() {
+fn wrong_response_is_a_violation() {
     let mut story = Story::begin();
     story.history.write_asked(3).unwrap();
     story.commit(3).unwrap();
@@ -100,16 +100,16 @@ fn another_answer_is_impossible() {
 }
 
 #[test]
-fn a_second_answer_is_impossible() {
-    check_impossible(Story::begin().answer(2, 3), "answered twice");
+fn second_response_is_a_violation() {
+    check_impossible(Story::begin().answer(2, 3), "received two responses");
 }
 
 #[test]
-fn a_refused_write_that_is_committed_is_impossible() {
+fn commit_of_rejected_write_is_a_violation() {
     let mut story = Story::begin();
     story.history.write_asked(3).unwrap();
     story.history.write_refused(3).unwrap();
-    check_impossible(story.commit(3), "was refused");
+    check_impossible(story.commit(3), "was rejected");
 
     let mut story = Story::begin();
     story.history.write_asked(3).unwrap();
@@ -118,25 +118,25 @@ fn a_refused_write_that_is_committed_is_impossible() {
 }
 
 #[test]
-fn a_read_that_misses_an_answered_write_is_impossible() {
+fn read_missing_an_acknowledged_write_is_a_violation() {
     let mut story = Story::begin();
     story.history.read_asked(9);
-    check_impossible(story.read(9, 1), "was known when it was asked");
+    check_impossible(story.read(9, 1), "was observed before it was sent");
 }
 
 #[test]
-fn a_read_that_goes_back_behind_another_read_is_impossible() {
+fn read_older_than_an_earlier_read_is_a_violation() {
     let mut story = Story::begin();
     story.history.write_asked(3).unwrap();
     story.commit(3).unwrap();
     story.history.read_asked(9);
     story.read(9, 3).unwrap();
     story.history.read_asked(10);
-    check_impossible(story.read(10, 2), "was known when it was asked");
+    check_impossible(story.read(10, 2), "was observed before it was sent");
 }
 
 #[test]
-fn a_read_of_what_is_not_committed_is_impossible() {
+fn read_of_uncommitted_state_is_a_violation() {
     let mut story = Story::begin();
     story.history.read_asked(9);
     let request = Workload::everything();
@@ -146,7 +146,7 @@ fn a_read_of_what_is_not_committed_is_impossible() {
 }
 
 #[test]
-fn a_read_of_another_content_is_impossible() {
+fn read_with_wrong_content_is_a_violation() {
     let story = Story::begin();
     let request = Workload::everything();
     let old = story.history.model().range(&request, 1);
@@ -154,7 +154,7 @@ fn a_read_of_another_content_is_impossible() {
 }
 
 #[test]
-fn a_serializable_read_may_be_old() {
+fn serializable_read_may_be_stale() {
     let story = Story::begin();
     let request = Workload::everything();
     for (index, is_old) in [(1, true), (2, false)] {
@@ -164,6 +164,6 @@ fn a_serializable_read_may_be_old() {
 }
 
 #[test]
-fn a_request_id_is_given_out_once() {
-    check_impossible(Story::begin().history.write_asked(2), "given out twice");
+fn reused_request_id_is_a_violation() {
+    check_impossible(Story::begin().history.write_asked(2), "issued twice");
 }

@@ -1,4 +1,4 @@
-//! Who is a member: the rules of changes once more, and which majority may commit an entry.
+//! A reference model of membership changes and of the quorums that may commit an entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,24 +6,24 @@ use quoin_api::raftpb::{ConfChange, ConfChangeType};
 
 use super::LEARNERS_MAX;
 
-/// The members, with all their past.
+/// The cluster membership, with its full history.
 #[derive(Debug, Default)]
 pub(crate) struct Members {
-    /// Who was a member after the entries that changed it.
+    /// The membership after each entry that changed it, keyed by log index.
     past: BTreeMap<usize, BTreeMap<u64, Seat>>,
     removed: BTreeSet<u64>,
     counts: Counts,
 }
 
-/// A member as the others see it.
+/// The modeled attributes of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seat {
     pub(crate) is_learner: bool,
-    /// The files that the v2 store has of it: one of addresses, and one more if it has a name.
+    /// Number of v2 store keys for this member: one for its peer URLs, plus one if it has a name.
     pub(super) files: u64,
 }
 
-/// What became of changes.
+/// Counts of membership changes by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) learners_added: usize,
@@ -33,7 +33,7 @@ pub(crate) struct Counts {
     pub(crate) removed: usize,
 }
 
-/// What a change did.
+/// The effect of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Added(Seat),
@@ -43,7 +43,7 @@ pub(super) enum Outcome {
 }
 
 impl Members {
-    /// The members after the last change.
+    /// Returns the current members.
     pub(crate) fn current(&self) -> BTreeMap<u64, Seat> {
         self.past.last_key_value().map(|(_, seats)| seats.clone()).unwrap_or_default()
     }
@@ -56,7 +56,7 @@ impl Members {
         self.removed.contains(&id)
     }
 
-    /// Whether these, in ascending order, were all members at some time.
+    /// Returns whether the membership was ever exactly `ids`, which must be sorted.
     pub(crate) fn were(&self, ids: &[u64]) -> bool {
         self.past.values().any(|seats| seats.keys().eq(ids))
     }
@@ -65,8 +65,11 @@ impl Members {
         self.counts
     }
 
-    /// Whether those who hold an entry may commit it. Its leader may not have applied the last
-    /// change before it. It has applied the one before that, or there would be no later one.
+    /// Returns whether the members for which `holds` is true form a quorum for `entry`.
+    ///
+    /// Either of the last two configurations before the entry counts. The leader may not have
+    /// applied the latest change, but it has applied the previous one, or it would not have
+    /// proposed another.
     pub(crate) fn may_commit(&self, entry: usize, holds: impl Fn(u64) -> bool) -> bool {
         let is_majority = |seats: &BTreeMap<u64, Seat>| {
             let voters = seats.iter().filter(|(_, seat)| !seat.is_learner);
@@ -76,14 +79,15 @@ impl Members {
         self.past.range(..entry).rev().take(2).any(|(_, seats)| is_majority(seats))
     }
 
-    /// Makes the change of an entry, if it is valid.
+    /// Applies the membership change at index `entry`, if it is valid.
     pub(super) fn change(&mut self, change: &ConfChange, entry: usize) -> Outcome {
         let mut seats = self.current();
         let outcome = self.outcome(change, &mut seats);
         if outcome == Outcome::Refused {
             return outcome;
         }
-        // Only the founders have names. They begin together, and not one after the other.
+        // Only founding members have names. They start together, so drop the partial
+        // configurations.
         if matches!(outcome, Outcome::Added(Seat { files: 2, .. })) {
             self.past.clear();
         }

@@ -1,7 +1,7 @@
-//! What the tree of the v2 API must be: its rules once more, over one ordered map.
+//! A reference model of the v2 store, built on one ordered map.
 //!
-//! It knows the requests that the workload makes and no others, and of the cluster's own files only
-//! how many there are, because each of their changes takes an index.
+//! It supports only the requests that the workload generates. Of the cluster's internal keys it
+//! tracks only the count, because each change to them advances the v2 index.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,45 +10,45 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::Request;
 use quoin_store::{V2Action, V2Error, V2ErrorCode, V2Event, V2Node, V2Outcome};
 
-/// The directory of clients' keys, which is always there.
+/// The directory that holds client keys. It always exists.
 const ROOT: &str = "/1";
 
-/// The nodes below [`ROOT`] by their paths. Names have no byte that sorts before a slash, so a
-/// directory stands before what is in it.
+/// The v2 nodes below [`ROOT`], keyed by path. No name contains a byte that sorts before `/`, so a
+/// directory directly precedes its contents.
 pub(crate) type Tree = BTreeMap<Bytes, V2Node>;
 
-/// The tree with all its past.
+/// The reference v2 store, with its full history.
 #[derive(Debug, Default)]
 pub(crate) struct V2Model {
     index: u64,
     tree: Tree,
-    /// The index and the tree after the entries that changed them.
+    /// The v2 index and tree after each entry that changed them, keyed by log index.
     past: BTreeMap<usize, (u64, Arc<Tree>)>,
-    /// A file of addresses for each member, one of attributes for those that have a name, and one
-    /// for each that was removed.
+    /// Number of membership keys: one per member for peer URLs, one per named member for
+    /// attributes, and one per removed member.
     member_files: u64,
     has_version: bool,
-    /// A client has changed something.
+    /// Whether a client has modified the v2 store.
     is_used: bool,
 }
 
 type Changed = Result<V2Event, V2Error>;
 
 impl V2Model {
-    /// A member was added, with so many files.
+    /// Records the addition of a member that has `files` membership keys.
     pub(crate) fn member_added(&mut self, files: u64, entry: usize) {
         self.member_files += files;
         self.index += 1;
         self.remember(entry);
     }
 
-    /// A learner votes from now on, which its file says.
+    /// Records the promotion of a learner, which rewrites its membership key.
     pub(crate) fn member_promoted(&mut self, entry: usize) {
         self.index += 1;
         self.remember(entry);
     }
 
-    /// A member was removed with its files, and is remembered in another one.
+    /// Records the removal of a member, which replaces its `files` keys with one removal marker.
     pub(crate) fn member_removed(&mut self, files: u64, entry: usize) {
         self.member_files += 1;
         self.member_files -= files;
@@ -56,14 +56,14 @@ impl V2Model {
         self.remember(entry);
     }
 
-    /// The cluster version was set, to one with which all members are ours.
+    /// Records that the cluster version was set to one that implies an all-quoin cluster.
     pub(crate) fn version_set(&mut self, entry: usize) {
         self.has_version = true;
         self.index += 1;
         self.remember(entry);
     }
 
-    /// Executes the request of an entry and returns its answer.
+    /// Executes the v2 request at index `entry` and returns the expected response.
     pub(crate) fn execute(
         &mut self,
         request: &Request,
@@ -77,9 +77,9 @@ impl V2Model {
             self.remember(entry);
             return Ok(V2Outcome::None);
         }
-        // Members count from what they agree on, as long as no client has changed anything.
+        // Until the first client write, members derive the v2 index from the replicated membership.
         if self.has_version && !self.is_used {
-            // The version has a file, too.
+            // The cluster version has a key too.
             self.index = self.member_files + 1;
         }
         let changed = match request.method.as_str() {
@@ -96,13 +96,13 @@ impl V2Model {
         changed.map(|event| V2Outcome::Event(Arc::new(event)))
     }
 
-    /// The index and the tree after an entry.
+    /// Returns the v2 index and tree after `entry`.
     pub(crate) fn after(&self, entry: usize) -> (u64, Arc<Tree>) {
         let last = self.past.range(..=entry).next_back();
         last.map(|(_, state)| state.clone()).unwrap_or_default()
     }
 
-    /// A node whose time was over before a time.
+    /// Returns a v2 node whose expiration time is before `before_ns`, if any.
     pub(crate) fn due(&self, before_ns: i64) -> Option<&V2Node> {
         self.tree.values().find(|node| node.expiration_ns.is_some_and(|end| end < before_ns))
     }
@@ -137,7 +137,7 @@ impl V2Model {
         Ok(V2Event { prev_node: before, refresh, ..event })
     }
 
-    /// Creates a node with the directories above it; a set replaces a file.
+    /// Creates a node and its missing parent directories. A set overwrites an existing file.
     fn insert(&mut self, request: &Request, action: V2Action) -> Changed {
         let path = &request.path;
         let index = self.index + 1;
@@ -176,7 +176,7 @@ impl V2Model {
         Ok(V2Event { action, node, prev_node: None, refresh: false })
     }
 
-    /// An update, or a swap after a comparison.
+    /// Executes an update or a compare-and-swap.
     fn replace(&mut self, request: &Request, action: V2Action) -> Changed {
         let before = self.lookup(&request.path)?;
         if before.dir && (action == V2Action::CompareAndSwap || !request.val.is_empty()) {
@@ -196,7 +196,7 @@ impl V2Model {
             }
         }
         self.tree.insert(node.key.clone(), node.clone());
-        // A directory keeps its index, but the event has the new one.
+        // A directory keeps its modified index, but the event carries the new one.
         node.modified_index = self.index;
         Ok(V2Event { action, node, prev_node: Some(before), refresh })
     }
@@ -275,7 +275,7 @@ impl V2Model {
     }
 }
 
-/// The directories between the root and a node, from above.
+/// Returns the ancestor directories of `path` below the root, outermost first.
 fn above(path: &Bytes) -> Vec<Bytes> {
     let inner = path.iter().enumerate().skip(ROOT.len() + 1);
     inner.filter(|(_, byte)| **byte == b'/').map(|(at, _)| path.slice(..at)).collect()

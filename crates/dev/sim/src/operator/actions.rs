@@ -1,4 +1,4 @@
-//! The actions of an operator, apart from edits to files.
+//! Operator actions other than file edits.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::simulation::{DATA_ROOT, data_dir};
 use crate::workload::Ask;
 
 const MEMBERS_MAX: usize = 5;
-/// The ID of the first cluster. A restore with the same token and members has it too.
+/// The initial cluster ID. A restore with the same token and members produces the same ID.
 const CLUSTER: u64 = 0xc1;
 const EXPORT_ROOT: &str = "/export";
 
@@ -45,7 +45,7 @@ impl Run {
         self.back_up()
     }
 
-    /// Takes a random action.
+    /// Performs a random operator action.
     pub(super) fn act(&mut self) -> Checked {
         match self.rng.between(0, 99) {
             0..42 => self.tamper(),
@@ -60,7 +60,7 @@ impl Run {
         }
     }
 
-    /// Restarts some members. Every start draws other options.
+    /// Restarts some members, each with newly drawn options.
     fn restart(&mut self) -> Checked {
         self.coverage.hit(Mark::Reconfigured);
         let mut ids = self.ids();
@@ -70,7 +70,7 @@ impl Run {
         ids.into_iter().try_for_each(|id| self.start(id))
     }
 
-    /// Copies the directories of all members, and saves a snapshot.
+    /// Stops the cluster, backs up all data directories and the current state, and restarts it.
     fn back_up(&mut self) -> Checked {
         self.stop_all()?;
         self.keep_backup(false);
@@ -84,8 +84,8 @@ impl Run {
         self.backups.push(Backup { history, view, members, is_exported });
     }
 
-    /// Exports one member or all, and takes the exported directories over again. If all are
-    /// exported, etcd may serve on them in between.
+    /// Exports one member or all to etcd's format and restarts on the exported directories. If all
+    /// are exported, etcd may run on them in between.
     fn export(&mut self) -> Checked {
         self.coverage.hit(Mark::Exported);
         let ids = self.ids();
@@ -115,7 +115,7 @@ impl Run {
         Ok(())
     }
 
-    /// Returns all members to a backup of their directories, which discards later writes.
+    /// Rolls all data directories back to a backup, which discards later writes.
     pub(super) fn roll_back(&mut self) -> Checked {
         self.coverage.hit(Mark::RolledBack);
         let count = self.backups.len();
@@ -127,7 +127,8 @@ impl Run {
         let machines = backup.members.iter().map(|(id, it)| (*id, Machine::new(it.clone())));
         let previous = std::mem::replace(&mut self.machines, machines.collect());
         if backup.is_exported {
-            // etcd ignores our files, so it serves even if the old directory was not removed first.
+            // etcd ignores quoin's files, so it runs even if the old directory was not removed
+            // first.
             for (id, machine) in &mut self.machines {
                 let mut files = previous.get(id).map(|it| it.stopped.files.clone());
                 let files = files.get_or_insert_default();
@@ -145,7 +146,7 @@ impl Run {
         self.start_all()
     }
 
-    /// Restores a new cluster from a snapshot, often with the IDs of the first cluster.
+    /// Restores a new cluster from a snapshot, often with the original cluster and member IDs.
     fn restore(&mut self) -> Checked {
         self.coverage.hit(Mark::Restored);
         let number = self.rng.below(self.backups.len());
@@ -165,7 +166,8 @@ impl Run {
         if self.rng.chance(500) { self.back_up() } else { Ok(()) }
     }
 
-    /// Continues with one member, which keeps all that its log has. The flag may stay set.
+    /// Restarts one member with `--force-new-cluster`, keeping its whole log, and drops the others.
+    /// The flag may be left set.
     fn force_new_cluster(&mut self) -> Checked {
         self.coverage.hit(Mark::Forced);
         let ids = self.ids();
@@ -239,7 +241,7 @@ impl Run {
         self.submit(leader, Input::ChangeMembers { id, data, promotes, waiter: id })
     }
 
-    /// Stops all members when they have applied the same entry.
+    /// Waits until all members have applied the same entry, then stops them.
     fn stop_all(&mut self) -> Checked {
         self.settle()?;
         self.ids().into_iter().for_each(|id| self.stop(id));
@@ -251,7 +253,7 @@ impl Run {
     }
 }
 
-/// Writes the directory of a restored member.
+/// Builds the data directory of a member restored from `snapshot`.
 fn write_restored(
     snapshot: &[u8],
     metadata: Metadata,

@@ -13,14 +13,14 @@ use crate::simulation::data_dir;
 use crate::workload::{Ask, Knowledge, Workload, entry, v2};
 
 const TICK: Time = 100 * MS;
-/// Ticks within which a cluster without faults must agree.
+/// Maximum ticks for a fault-free cluster to converge.
 const SETTLE_TICKS_MAX: usize = 1000;
-/// Ticks that are enough for an election, in most cases.
+/// Number of ticks that usually suffices for an election.
 const ELECTION_TICKS: usize = 60;
-/// Messages that one input may cause.
+/// Maximum number of messages that one input may trigger.
 const MESSAGES_MAX: usize = 100_000;
 
-/// A message in flight, with the database if it announces a snapshot.
+/// A Raft message in flight. A snapshot message also carries its database.
 #[derive(Debug)]
 pub(super) struct Packet {
     pub(super) message: Message,
@@ -28,8 +28,8 @@ pub(super) struct Packet {
 }
 
 impl Run {
-    /// Lets clients write. One member may be cut off meanwhile, so that the next action finds it
-    /// behind the others or with uncommitted entries.
+    /// Sends random client writes. One member may be isolated partway through, so that the next
+    /// action finds it lagging or with uncommitted entries.
     pub(super) fn serve(&mut self) -> Checked {
         let ids = self.ids();
         let requests = self.rng.between(0, 40);
@@ -37,7 +37,7 @@ impl Run {
         for number in 0..requests {
             if number == cut_at && ids.len() > 1 {
                 let id = *self.rng.pick(&ids);
-                self.note(&format!("{id} is cut off"));
+                self.note(&format!("{id} is isolated"));
                 self.isolated = Some(id);
             }
             let (id, data) = (*self.rng.pick(&ids), self.next_write());
@@ -50,7 +50,7 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the entry of a client's next write, or no data if the client reads instead.
+    /// Returns the encoded next client write, or empty bytes if the workload produced a read.
     pub(super) fn next_write(&mut self) -> Bytes {
         let view = self.histories.latest();
         let pairs = view.range(&Workload::everything()).map(|it| it.kvs).unwrap_or_default();
@@ -71,7 +71,7 @@ impl Run {
         }
     }
 
-    /// Proposes the write that was encoded last.
+    /// Proposes `data` on `member`. `data` must be the most recently encoded write.
     pub(super) fn propose(&mut self, member: NodeId, data: Bytes) -> Checked {
         if data.is_empty() {
             return Ok(());
@@ -80,14 +80,14 @@ impl Run {
         self.submit(member, Input::Propose { id, data, urgency: Urgency::Usual, waiter: id })
     }
 
-    /// Hands an input to a member, and delivers all messages that follow from it.
+    /// Passes an input to a member and delivers all resulting messages.
     pub(super) fn submit(&mut self, id: NodeId, input: Input) -> Checked {
         self.react(id, input)?;
         for _ in 0..MESSAGES_MAX {
             let Some(packet) = self.network.pop_front() else { return Ok(()) };
             self.deliver(packet)?;
         }
-        Err("the members exchange messages without end".to_owned().into())
+        Err("the members never stop exchanging messages".to_owned().into())
     }
 
     fn deliver(&mut self, Packet { mut message, database }: Packet) -> Checked {
@@ -115,7 +115,7 @@ impl Run {
         self.ids().into_iter().try_for_each(|id| self.submit(id, Input::Tick))
     }
 
-    /// Gives the running members time to elect a leader.
+    /// Ticks until there is a leader, for at most `ELECTION_TICKS`.
     pub(super) fn await_leader(&mut self) -> Checked {
         for _ in 0..ELECTION_TICKS {
             self.tick()?;
@@ -136,8 +136,8 @@ impl Run {
         leads.then_some(newest.options().id)
     }
 
-    /// Runs until a new write is committed and every member has applied the whole history, and
-    /// checks their states.
+    /// Runs until a new write is committed and every member has applied the whole history, then
+    /// checks the members' states.
     pub(super) fn settle(&mut self) -> Checked {
         let before = self.histories.last_index();
         for _ in 0..SETTLE_TICKS_MAX {

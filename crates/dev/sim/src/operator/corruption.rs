@@ -16,10 +16,10 @@ use crate::simulation::{DATA_ROOT, data_dir};
 use crate::workload::Workload;
 
 impl Run {
-    /// Lets clients use members with corrupt values, and then repairs the cluster.
+    /// Sends client requests to members that have corrupt values, and then repairs the cluster.
     ///
-    /// A member may exit at a committed entry that needs such a value, because it must not guess
-    /// the outcome. A lone member must keep those entries out of its log.
+    /// A member may exit at a committed entry that needs a corrupt value, because it must not guess
+    /// the outcome. A single-member cluster must keep such entries out of its log.
     pub(super) fn live_with_corruption(&mut self) -> Checked {
         let mut corrupt = self.ids();
         corrupt.retain(|id| self.machines[id].is_corrupt);
@@ -35,7 +35,7 @@ impl Run {
         }
         self.check_states()?;
         for id in corrupt {
-            // What the server does when its scrub or a read has found corruption.
+            // Mirror what the server does when a scrub or a read detects corruption.
             self.stop(id);
             self.await_leader()?;
             let files = self.machine(id).stopped.files.clone();
@@ -51,7 +51,7 @@ impl Run {
         Ok(())
     }
 
-    /// Compares the value of every key in a transaction, which has to read it during apply.
+    /// Proposes a value comparison on every key, which forces apply to read the value.
     fn compare_all_values(&mut self) -> Checked {
         let Some(leader) = self.leader() else { return Ok(()) };
         for pair in pairs(self.histories.latest())? {
@@ -69,7 +69,7 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that salvage returns every key of a stopped member, or reports what it lost.
+    /// Checks that salvage either recovers every key of a stopped member or reports the loss.
     pub(super) fn check_salvage(&mut self, id: NodeId, files: &Files) -> Checked {
         let machine = &self.machines[&id];
         let promises = &machine.stopped.promises;

@@ -1,4 +1,4 @@
-//! What surrounds a node in an operator run. Log work and checkpoints complete at once.
+//! The environment of a node in an operator run. Log writes and checkpoints complete instantly.
 
 use bytes::Bytes;
 use quoin_node::driver::{self, Published};
@@ -17,7 +17,7 @@ use crate::member::{Input, Requests};
 use crate::sabotage::Sabotage;
 use crate::simulation::data_dir;
 
-/// Turns that one input may cause.
+/// Maximum number of turns that one input may trigger.
 const TURNS_MAX: usize = 10_000;
 
 struct World<'a> {
@@ -38,7 +38,7 @@ impl From<Violation> for End {
 }
 
 impl Run {
-    /// Hands an input to a member, if it runs, and takes turns until it is idle.
+    /// Passes an input to a member, if it is running, and runs turns until it is idle.
     pub(super) fn react(&mut self, id: NodeId, input: Input) -> Checked {
         let process = self.machines.get_mut(&id).and_then(|machine| machine.process.as_mut());
         let Some(process) = process else { return Ok(()) };
@@ -104,7 +104,7 @@ impl Environment for World<'_> {
         let entries = node.raft().entries_from(compared.next(), u64::MAX);
         *compared = commit;
         for entry in entries.iter().take_while(|entry| entry.index <= commit) {
-            // This bug changes what an entry does, so the states must reveal it.
+            // This bug changes an entry's effect, so leave its detection to the state comparison.
             let is_known = entry.index <= self.run.histories.last_index();
             if is_known && self.run.has_bug(Sabotage::LocalLearnerLimit) {
                 continue;
@@ -142,7 +142,7 @@ impl Environment for World<'_> {
     fn publish(&mut self, published: Published) -> Result<(), End> {
         let view = published.view;
         self.run.trace.note(self.run.now, view.state_point().state ^ self.id.0);
-        // A member that joins has no state until the leader sends one.
+        // A joining member has no state until the leader sends it one.
         if view.applied().0 > 0 {
             let checked = self.run.histories.current().check_summary(&view);
             checked.map_err(|violation| diverged(self.id, &violation))?;

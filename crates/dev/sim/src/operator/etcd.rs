@@ -1,7 +1,7 @@
-//! A stand-in for etcd on the directories of a stopped cluster.
+//! A stand-in for etcd that runs on the data directories of a stopped cluster.
 //!
 //! Like etcd, it reads and writes only the WAL segments and `member/snap`, and leaves all other
-//! files as they are.
+//! files untouched.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ impl Run {
         let mut entries = Vec::new();
         for offset in 1..=self.rng.between(1, 80) {
             let mut data = if offset == 1 { Bytes::new() } else { self.next_write() };
-            // No etcd applies a first v2 write as quoin does at the simulated cluster version.
+            // Skip the first v2 write, which etcd applies differently from quoin at the simulated
+            // cluster version.
             let is_v2 = ClusterReplay::concerns(EntryData::Normal(&data));
             if is_v2 && !self.histories.latest().v2().is_used() {
                 data = Bytes::new();
@@ -57,8 +58,8 @@ impl Run {
         Ok(true)
     }
 
-    /// Starts members on directories that hold etcd's files beside those of an earlier takeover.
-    /// A member that refuses must start once only etcd's files are left.
+    /// Starts members on directories that hold etcd's files alongside quoin's from an earlier
+    /// import. A member that refuses must start once only etcd's files remain.
     pub(super) fn take_over_again(&mut self) -> Checked {
         self.coverage.hit(Mark::SecondTakeover);
         for id in self.ids() {
@@ -78,7 +79,7 @@ fn belongs_to_etcd(path: &Path) -> bool {
     is_wal_segment(path) || path.starts_with(data_dir().snap())
 }
 
-/// Opens a copy of the log, if it is intact and ends at `last`.
+/// Opens a copy of the WAL, if it is intact and its last index is `last`.
 fn open_log(files: &Files, last: Index) -> Option<(MemFs, Wal)> {
     let disk = files.filter(belongs_to_etcd).mount();
     let fs: Arc<dyn FileSystem> = Arc::new(disk.clone());

@@ -2,15 +2,15 @@
 //!
 //! | edit | why it is not detected | still checked |
 //! |---|---|---|
-//! | all data files are deleted | that is a new member; the server asks its peers | |
-//! | WAL segments and the `synced` mark both change | that is an older or another member | no mix |
-//! | a sibling history's segment beside etcd's database | etcd ignores the mark | no mix |
-//! | a foreign checkpoint has the index and term of ours | the lineage proves the log | |
+//! | all data files are deleted | looks like a new member; the server asks its peers | |
+//! | WAL segments and the `synced` mark both change | looks like an older or other member | no mix |
+//! | a sibling history's segment with etcd's database | etcd ignores the mark | no mix |
+//! | a foreign checkpoint has the same index and term | the lineage covers only the log | |
 //! | etcd's files are corrupt or mixed before an import | etcd has no checksum or lineage | |
 //!
-//! "No mix" means that the member may have lost its promises, but its state and its log are one
-//! point of one history. The first two rows hold for any file format. The others are limits of
-//! ours and of etcd's.
+//! "No mix" means that the member may have lost its vote or acknowledged entries, but its state and
+//! log still match one point of one history. The first two rows apply to any file format. The
+//! others are limits of quoin's and etcd's formats.
 
 use std::path::Path;
 
@@ -19,13 +19,13 @@ use quoin_node::etcd_db::Origin;
 use super::files::{Files, is_wal_segment};
 use crate::simulation::data_dir;
 
-/// What an operator did to a data directory.
+/// A data directory before and after an operator's edits.
 pub(super) struct Change {
     pub(super) original: Files,
     pub(super) edited: Files,
-    /// Some files come from a backup.
+    /// Whether some files were copied from a backup.
     pub(super) has_copies: bool,
-    /// The directories of other histories that files were taken from.
+    /// Data directories of other histories from which files were copied.
     pub(super) foreign: Vec<Files>,
 }
 
@@ -39,22 +39,22 @@ impl Change {
         !self.edited.contents().any(|(path, _)| holds_data(path)) && !has_copy()
     }
 
-    /// Whether both the WAL segments and the record of where they end were changed.
+    /// Returns whether both the WAL segments and the `synced` mark were changed.
     pub(super) fn is_log_replaced(&self) -> bool {
         let mark = data_dir().wal().join("synced");
         self.affects(|path| path == mark) && self.affects(is_wal_segment)
     }
 
-    /// Whether the directory may be a valid one of an older member or of another one.
+    /// Returns whether the result may be the valid directory of an older or different member.
     pub(super) fn may_be_another_member(&self) -> bool {
         let has_log = self.edited.contents().any(|(path, _)| is_wal_segment(path));
-        // Members that wrote the same entries have equal marks.
+        // Members that wrote the same entries have identical `synced` marks.
         let is_peers = self.has_copies && !self.keeps_id() && self.affects(is_wal_segment);
         let is_etcds = self.has_sibling_log() && self.origin() == Some(Origin::Other);
         has_log && (self.is_log_replaced() || is_etcds || is_peers)
     }
 
-    /// Whether a file other than the log still says which member this is.
+    /// Returns whether a file other than the WAL still identifies this member.
     pub(super) fn keeps_id(&self) -> bool {
         let list = data_dir().store().join("members");
         self.edited.content(&list).is_some() && !self.affects(|path| path == list)
@@ -64,7 +64,8 @@ impl Change {
         self.affects(|path| path.starts_with(data_dir().snap())) || self.has_sibling_log()
     }
 
-    /// Whether the newest checkpoint is of another history, and its lineage did not come with it.
+    /// Returns whether the newest checkpoint was copied from another history without its lineage
+    /// file.
     pub(super) fn has_checkpoint_without_lineage(&self) -> bool {
         let prefix = data_dir().store().join("checkpoint-").display().to_string();
         let paths = self.edited.contents().map(|(path, _)| path.display().to_string());

@@ -1,4 +1,5 @@
-//! The data directory of a stopped member as a value, and the edits that an operator makes to it.
+//! An in-memory copy of a stopped member's data directory, and the edits that an operator can make
+//! to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,7 +11,7 @@ use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
 use crate::rng::Rng;
 use crate::simulation::{DATA_ROOT, data_dir};
 
-/// The zeros that are kept at the end of a preallocated WAL segment, to keep runs cheap.
+/// Trailing zeros kept from a preallocated WAL segment. The rest are dropped to keep runs fast.
 const PREALLOCATED_BYTES_MAX: usize = 8 << 10;
 
 /// Every path below the data directory, with the content of a file or `None` for a directory.
@@ -22,13 +23,13 @@ pub(super) struct Files(BTreeMap<PathBuf, Option<Bytes>>);
 pub(super) enum Edit {
     /// Deletes a file or a directory.
     Delete,
-    /// Deletes all files whose names begin alike, as `rm checkpoint-*` does.
+    /// Deletes all files with a common name prefix, like `rm checkpoint-*`.
     DeleteAlike,
     Truncate,
     FlipBit,
-    /// Replaces a file or a directory with that of another copy.
+    /// Replaces a file or directory with its counterpart from another copy.
     Replace,
-    /// Unpacks a directory of another copy over this one, which keeps the files that it lacks.
+    /// Unpacks a directory from another copy over this one, keeping files that the copy lacks.
     UnpackOver,
 }
 
@@ -50,7 +51,7 @@ impl Files {
         Self(files)
     }
 
-    /// Returns a disk on which these files are durable.
+    /// Returns a new in-memory disk that durably contains these files.
     pub(super) fn mount(&self) -> MemFs {
         let disk = MemFs::new();
         let write = |(path, content): (&PathBuf, &Option<Bytes>)| match content {
@@ -77,7 +78,7 @@ impl Files {
         self.0.iter().filter_map(|(path, content)| Some((path, content.as_ref()?)))
     }
 
-    /// Returns the paths for which `keep` holds.
+    /// Returns a copy with only the paths that satisfy `keep`.
     pub(super) fn filter(&self, keep: impl Fn(&Path) -> bool) -> Self {
         let mut files = self.clone();
         files.0.retain(|path, _| keep(path));
@@ -88,7 +89,7 @@ impl Files {
         self.0.extend(archive.0);
     }
 
-    /// Takes back the edits that turned `original` into `edited`, and keeps all later changes.
+    /// Reverts the edits that turned `original` into `edited`, and keeps all later changes.
     pub(super) fn undo(&mut self, original: &Self, edited: &Self) {
         for path in edited.0.keys().filter(|path| !original.0.contains_key(*path)) {
             self.0.retain(|other, _| !other.starts_with(path));
@@ -97,8 +98,8 @@ impl Files {
         self.0.extend(changed.map(|(path, old)| (path.clone(), old.clone())));
     }
 
-    /// Makes an edit at a random path, and returns its description. `other` is the copy that
-    /// files are taken from.
+    /// Applies `edit` at a random path and returns a description of it. `other` is the source of
+    /// copied files.
     pub(super) fn edit(&mut self, edit: Edit, other: &Self, rng: &mut Rng) -> Option<String> {
         let paths: BTreeSet<&PathBuf> = match edit {
             Edit::Delete => self.0.keys().collect(),
@@ -146,7 +147,7 @@ fn read_file(disk: &MemFs, path: &Path) -> io::Result<Bytes> {
     let file = disk.open(path, OpenMode::Read)?;
     let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
     file.read_exact_at(&mut bytes, 0)?;
-    // Only tools preallocate this much.
+    // Only the offline tools preallocate segments this large.
     if path.extension().is_some_and(|it| it == "wal") && bytes.len() >= 1 << 20 {
         bytes.truncate((used_bytes(&bytes) + PREALLOCATED_BYTES_MAX).next_multiple_of(512));
         bytes.shrink_to_fit();
@@ -154,7 +155,7 @@ fn read_file(disk: &MemFs, path: &Path) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// The length without trailing zeros.
+/// Returns the length of `bytes` without trailing zeros.
 fn used_bytes(bytes: &[u8]) -> usize {
     const ZEROS: [u8; 512] = [0; 512];
     let zeros = bytes.rchunks_exact(ZEROS.len()).take_while(|chunk| *chunk == ZEROS).count();

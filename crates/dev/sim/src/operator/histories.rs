@@ -1,8 +1,8 @@
-//! The reference of an operator run: every history that the cluster has had.
+//! The reference model of an operator run: every history that the cluster has had.
 //!
-//! A history is a sequence of committed entries with the state after each. The states come from
-//! a store that has no files and no options and never restarts. That the store itself applies
-//! entries correctly is checked by `model`.
+//! A history is a sequence of committed entries with the state after each. The states come from a
+//! store that has no files and no options and never restarts. `model` checks separately that the
+//! store applies entries correctly.
 
 use std::path::Path;
 
@@ -20,7 +20,7 @@ use crate::workload::Workload;
 
 #[derive(Debug)]
 pub(super) struct Histories {
-    /// The last one is the current one.
+    /// All histories. The last is the current one.
     all: Vec<History>,
     /// The state at the end of the current history.
     store: Store,
@@ -28,7 +28,7 @@ pub(super) struct Histories {
 
 #[derive(Clone, Debug)]
 pub(super) struct History {
-    /// The snapshot and the members of a restored cluster.
+    /// The initial snapshot and members, if the history starts with a restore.
     origin: Option<(Bytes, Vec<Member>)>,
     entries: Vec<Entry>,
     /// The initial state, and the state after each entry.
@@ -54,7 +54,7 @@ impl Histories {
         self.all.len() - 1
     }
 
-    /// The newest state of the current history.
+    /// Returns the newest state of the current history.
     pub(super) fn latest(&self) -> &View {
         self.current().views.last().expect("a history has an initial state")
     }
@@ -67,7 +67,7 @@ impl Histories {
         self.all.iter().map(|history| history.entries.len() as u64).sum()
     }
 
-    /// Records that a member holds an entry to be committed.
+    /// Appends a newly committed entry to the current history, or checks an older one against it.
     pub(super) fn commit(&mut self, entry: &Entry) -> Checked {
         if entry.index != self.last_index().next() {
             return self.current().check_entry(entry);
@@ -79,7 +79,7 @@ impl Histories {
         Ok(())
     }
 
-    /// Continues an earlier history after `index`, which discards its later entries.
+    /// Starts a new current history that branches from `history` after `index`.
     pub(super) fn fork(&mut self, history: usize, index: Index) -> Checked {
         let mut fork = self.all[history].clone();
         fork.entries.retain(|entry| entry.index <= index);
@@ -93,7 +93,7 @@ impl Histories {
         Ok(())
     }
 
-    /// Begins the history of a cluster that is restored from a snapshot.
+    /// Starts a new current history for a cluster restored from `snapshot`.
     pub(super) fn restore(&mut self, snapshot: Bytes, members: Vec<Member>) -> Checked {
         self.store = restored(&snapshot, &members)?;
         let (origin, views) = (Some((snapshot, members)), vec![self.store.view()]);
@@ -111,7 +111,7 @@ impl History {
         })
     }
 
-    /// Compares what is cheap to compare, and returns the expected state.
+    /// Compares a cheap summary of `view` with this history, and returns the expected view.
     pub(super) fn check_summary(&self, view: &View) -> Result<&View, Violation> {
         let index = view.applied().0;
         let Some(expected) = self.state_at(index) else {
@@ -129,8 +129,8 @@ impl History {
         Ok(expected)
     }
 
-    /// Compares all keys and leases. A member with corrupt files may fail to read a key, but may
-    /// not return another value.
+    /// Compares all keys and leases with this history. A member with corrupt files may fail to read
+    /// a key, but must not return a wrong value.
     pub(super) fn check_state(&self, view: &View, is_corrupt: bool) -> Checked {
         let expected = self.check_summary(view)?;
         for pair in expected.range(&Workload::everything()).map_err(unexpected)?.kvs {
@@ -161,12 +161,12 @@ impl History {
     }
 }
 
-/// Returns a state as `snapshot save` writes it.
+/// Encodes `view` in the format of `snapshot save`.
 pub(super) fn snapshot_of(view: &View) -> Result<Bytes, Violation> {
     collect(DbExport::with_v2(view.clone(), &view.conf()).map_err(unexpected)?)
 }
 
-/// Returns a state as etcd keeps it in `member/snap/db`, which has no v2 keys.
+/// Encodes `view` as etcd's `member/snap/db`, which has no v2 keys.
 pub(super) fn database_of(view: &View) -> Result<Bytes, Violation> {
     collect(DbExport::new(view.clone(), &view.conf()).map_err(unexpected)?)
 }

@@ -13,7 +13,7 @@ fn state(term: u64, commit: u64) -> HardState {
     HardState { term: Term(term), vote: NodeId(1), commit: Index(commit) }
 }
 
-/// Work with entries of one term, and a hard state of the same term.
+/// Builds log work with entries and a hard state in `term`.
 fn work(indexes: std::ops::RangeInclusive<u64>, term: u64, commit: u64) -> LogWork {
     let entry = |index| Entry { index: Index(index), term: Term(term), ..Entry::default() };
     let entries = indexes.map(entry).collect();
@@ -26,7 +26,7 @@ fn install(index: u64, term: u64) -> LogWork {
     LogWork { hard_state, snapshot: Some(meta), ..LogWork::default() }
 }
 
-/// A node that starts after `first` with entries of these terms.
+/// Builds a recovered Raft whose log has entries with `terms` after `first`.
 fn recovered(first: EntryId, terms: &[u64], hard_state: HardState) -> Raft {
     let entries = (1..).zip(terms).map(|(offset, &term)| Entry {
         index: first.index + offset,
@@ -48,15 +48,14 @@ fn recovered(first: EntryId, terms: &[u64], hard_state: HardState) -> Raft {
         check_quorum: true,
         seed: 0,
     };
-    Raft::new(config, restored).expect("the log is in order")
+    Raft::new(config, restored).expect("the log is valid")
 }
 
-/// A disk with three synced entries of term 1, three synced ones of term 2, and what `unsynced`
-/// adds.
+/// Builds a shadow with three synced entries in term 1, three in term 2, and the `unsynced` work.
 fn shadow(unsynced: &[LogWork]) -> Shadow {
     let mut shadow = Shadow::default();
     let fresh = recovered(id(0, 0), &[1, 1, 1], HardState { vote: NodeId::NONE, ..state(1, 3) });
-    shadow.recovered(&fresh, MEMBERS).expect("a new member begins like this");
+    shadow.recovered(&fresh, MEMBERS).expect("this is the initial log of a new member");
     shadow.append(&work(4..=6, 2, 4));
     shadow.synced();
     for work in unsynced {
@@ -72,7 +71,7 @@ fn check(unsynced: &[LogWork], first: EntryId, terms: &[u64], hard_state: HardSt
 }
 
 #[test]
-fn what_was_synced_must_be_there() {
+fn synced_records_must_be_recovered() {
     check(&[], id(0, 0), &[1, 1, 1, 2, 2, 2], state(2, 4), true);
     check(&[], id(0, 0), &[1, 1, 1, 2, 2], state(2, 4), false);
     check(&[], id(0, 0), &[1, 1, 1, 2, 2, 2], state(2, 3), false);
@@ -83,14 +82,14 @@ fn what_was_synced_must_be_there() {
 }
 
 #[test]
-fn a_checkpoint_may_stand_for_the_beginning() {
+fn checkpoint_may_replace_the_log_prefix() {
     check(&[], id(4, 2), &[2, 2], state(2, 4), true);
     check(&[], id(5, 2), &[2], state(2, 5), true);
     check(&[], id(5, 2), &[], state(2, 5), false);
 }
 
 #[test]
-fn of_unsynced_records_the_first_ones_may_be_there() {
+fn any_prefix_of_unsynced_records_may_survive() {
     let unsynced = [work(7..=8, 2, 6)];
     check(&unsynced, id(0, 0), &[1, 1, 1, 2, 2, 2], state(2, 4), true);
     check(&unsynced, id(0, 0), &[1, 1, 1, 2, 2, 2, 2], state(2, 4), true);
@@ -98,7 +97,7 @@ fn of_unsynced_records_the_first_ones_may_be_there() {
     check(&unsynced, id(0, 0), &[1, 1, 1, 2, 2, 2, 2], state(2, 6), false);
 }
 
-/// etcd issue 22442: a replay kept entries behind one that had replaced them.
+/// etcd once replayed stale entries that followed an overwritten one (etcd issue 22442).
 #[test]
 fn replaced_entries_must_not_come_back() {
     let unsynced = [work(5..=5, 3, 4)];
@@ -116,14 +115,14 @@ fn an_installed_snapshot_replaces_the_log() {
     let mut synced = shadow(&[install(20, 3), work(21..=22, 3, 20)]);
     synced.synced();
     assert_eq!(synced.durable().last(), id(22, 3));
-    assert!(synced.durable().holds(id(4, 2)), "a snapshot holds what it replaces");
+    assert!(synced.durable().holds(id(4, 2)), "a snapshot covers the entries that it replaces");
     let raft = recovered(id(20, 3), &[3, 3], state(3, 20));
     assert_eq!(synced.recovered(&raft, MEMBERS), Ok(()));
 }
 
-/// The state of a host that was no member was on disk, and a start began with it.
+/// Scenario: a snapshot from a non-member is on disk, and recovery must not start from it.
 #[test]
-fn a_state_without_its_record_changes_nothing() {
+fn snapshot_without_wal_record_is_ignored() {
     check(&[], id(20, 3), &[], state(2, 20), false);
     let half = LogWork { hard_state: None, ..install(20, 3) };
     check(&[half], id(20, 3), &[], state(2, 20), false);
@@ -132,7 +131,7 @@ fn a_state_without_its_record_changes_nothing() {
 }
 
 #[test]
-fn replacing_entries_is_noticed() {
+fn append_reports_overwritten_entries() {
     let mut shadow = shadow(&[]);
     assert!(!shadow.append(&work(7..=7, 2, 4)));
     assert!(shadow.append(&work(7..=7, 3, 4)));
