@@ -1,8 +1,8 @@
-//! A file system that fails on demand.
+//! A file system wrapper that injects I/O errors.
 //!
-//! Every operation has a number, from 1, in the order in which it is called. A test runs a
-//! script once to learn how many operations it takes, and again with a failure at each of them.
-//! An operation that fails has no effect on the file system below.
+//! Operations are numbered from 1 in call order. A test typically runs a scenario once to count its
+//! operations, then reruns it with a failure at each one. A failed operation has no effect on the
+//! underlying file system.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -61,7 +61,7 @@ impl OpKind {
     ];
 }
 
-/// What a failing operation reports.
+/// The error returned by a failing operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The device failed (EIO).
@@ -73,16 +73,16 @@ pub enum Fault {
 impl Fault {
     fn error(self) -> io::Error {
         match self {
-            // These are error numbers of the operating system, so that callers see the kind and the
-            // text that a real disk would give them.
+            // Use raw OS error numbers, so that callers see the same kind and message as with a
+            // real disk.
             Self::Device => io::Error::from_raw_os_error(5),
             Self::NoSpace => io::Error::from_raw_os_error(28),
         }
     }
 }
 
-/// A file system that passes everything to another one, except for the operations that it was
-/// told to fail. Clones share their plan and their count.
+/// A file system that delegates to another but fails selected operations. Clones share the failure
+/// plan and the operation count.
 #[derive(Clone, Debug)]
 pub struct FaultFs {
     inner: Arc<dyn FileSystem>,
@@ -105,47 +105,47 @@ struct Failure {
 }
 
 impl FaultFs {
-    /// Wraps a file system. All kinds of operations count, and none fails yet.
+    /// Wraps `inner`. Initially all operations are counted and none fails.
     #[must_use]
     pub fn new(inner: Arc<dyn FileSystem>) -> Self {
         let plan = Plan { counted: OpKind::ALL.into(), ..Plan::default() };
         Self { inner, plan: Arc::new(Mutex::new(plan)) }
     }
 
-    /// Makes only these kinds of operations count, and fail. The count begins again.
+    /// Restricts counting, and therefore failures, to these kinds of operations. Resets the count.
     pub fn count_only(&self, kinds: &[OpKind]) {
         let mut plan = self.plan();
         plan.counted = kinds.iter().copied().collect();
         plan.count = 0;
     }
 
-    /// Makes the `n`-th counted operation from now fail (1 is the next), and no other.
+    /// Fails only the `n`-th counted operation from now, where 1 is the next.
     pub fn fail_nth(&self, n: u64, fault: Fault) {
         let mut plan = self.plan();
-        // The count starts now, because the operations that set up a test must not fail.
+        // Count from now, so that a test's setup operations do not matter.
         let first = plan.count.saturating_add(n);
         plan.failure = Some(Failure { fault, first, last: first });
     }
 
-    /// Makes every counted operation after the next `n` fail.
+    /// Fails every counted operation after the next `n`.
     pub fn fail_after(&self, n: u64, fault: Fault) {
         let mut plan = self.plan();
         let first = plan.count.saturating_add(n).saturating_add(1);
         plan.failure = Some(Failure { fault, first, last: u64::MAX });
     }
 
-    /// Makes no operation fail any more.
+    /// Stops injecting failures.
     pub fn heal(&self) {
         self.plan().failure = None;
     }
 
-    /// Returns how many counted operations there were.
+    /// Returns the number of operations counted so far.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.plan().count
     }
 
-    /// Returns how many operations were made to fail.
+    /// Returns the number of injected failures so far.
     #[must_use]
     pub fn failed(&self) -> u64 {
         self.plan().failed
@@ -169,8 +169,8 @@ impl Plan {
         if !self.counted.contains(&kind) {
             return Ok(());
         }
-        // Operations count even if none is to fail: the first run of a script gives the number of
-        // the runs that follow.
+        // Count even when no failure is planned: tests use a clean run to learn the number of
+        // operations.
         self.count += 1;
         match &self.failure {
             Some(failure) if (failure.first..=failure.last).contains(&self.count) => {
@@ -183,7 +183,7 @@ impl Plan {
 }
 
 fn lock_plan(plan: &Mutex<Plan>) -> MutexGuard<'_, Plan> {
-    plan.lock().expect("nothing panics while it holds the plan")
+    plan.lock().expect("the plan mutex is not poisoned")
 }
 
 impl FileSystem for FaultFs {
@@ -194,8 +194,7 @@ impl FileSystem for FaultFs {
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
         self.pass(OpKind::Create)?;
-        // The file shares the plan, so that its reads and writes are numbered together with all
-        // others.
+        // The file shares the plan, so that file and file system operations use one counter.
         Ok(self.wrap(self.inner.create(path)?))
     }
 

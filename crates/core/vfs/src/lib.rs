@@ -1,15 +1,15 @@
-//! The file system as a trait, so that everything durable can be tested without a disk.
+//! A file system abstraction, so that durability can be tested without a disk.
 //!
-//! - [`OsFs`] is the operating system.
-//! - [`MemFs`] lives in memory and knows, for every byte and every name, whether it was synced.
-//!   [`MemFs::crash`] gives the file system as a power cut would leave it.
-//! - [`FaultFs`] wraps another file system and makes chosen operations fail.
+//! - [`OsFs`] uses the operating system.
+//! - [`MemFs`] is in memory and tracks which bytes and directory entries have been synced.
+//!   [`MemFs::crash`] returns the state that a power loss would leave.
+//! - [`FaultFs`] wraps another file system and fails selected operations.
 //!
-//! The traits say no more than what all file systems promise: written bytes are durable after
-//! [`File::sync_data`], and names are durable after [`FileSystem::sync_dir`] of their directory.
+//! The traits promise only what all file systems guarantee: data is durable after
+//! [`File::sync_data`], and directory entries are durable after [`FileSystem::sync_dir`].
 //!
-//! Not here: what the files mean, caching, retries. An error is reported as it is; a caller that
-//! sees a failed write or sync must not go on as if a later success made up for it.
+//! There is no caching or retrying, and errors are returned unchanged. After a failed write or
+//! sync, a caller must not assume that a later success made the data durable.
 
 use std::fmt;
 use std::io;
@@ -36,127 +36,126 @@ pub enum OpenMode {
 
 /// A tree of directories and files. Used as `Arc<dyn FileSystem>`.
 pub trait FileSystem: Send + Sync + fmt::Debug {
-    /// Creates a directory and its missing ancestors, for the owner alone (mode 0700).
+    /// Creates a directory and its missing ancestors with mode 0700.
     ///
     /// # Errors
-    /// As the operating system reports them. An existing directory is no error.
+    /// Returns any I/O error. An existing directory is not an error.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Creates a file for reading and writing, for the owner alone (mode 0600). An existing file
-    /// is emptied.
+    /// Creates a file for reading and writing with mode 0600. Truncates an existing file.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Returns any I/O error.
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>>;
 
     /// Opens an existing file.
     ///
     /// # Errors
-    /// `NotFound` if there is no such file; others as the operating system reports them.
+    /// Returns `NotFound` if the file does not exist, or any other I/O error.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>>;
 
-    /// Gives a file or directory another name. An existing file of that name is replaced, and so
-    /// is an existing empty directory if `from` is a directory.
+    /// Renames a file or directory. Replaces an existing file at `to`, or an existing empty
+    /// directory if `from` is a directory.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Returns any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file or an empty directory.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Returns any I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Returns the names in a directory, sorted.
+    /// Returns the sorted names of the entries in `dir`.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Returns any I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Makes the names in a directory durable: what was created, renamed and removed in it.
+    /// Makes all creations, renames and removals in `dir` durable.
     ///
     /// # Errors
-    /// As the operating system reports them. The state of the names is then unknown.
+    /// Returns any I/O error, after which the durability of the directory's entries is unknown.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Returns true if the path names a file or directory.
+    /// Returns true if a file or directory exists at `path`.
     ///
     /// # Errors
-    /// If that cannot be found out.
+    /// Fails if existence cannot be determined.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
-    /// Locks a file or directory for this caller alone, without waiting. A missing file is
-    /// created. The lock follows the file through renames and ends when the value is dropped, or
-    /// when the process ends.
+    /// Takes an exclusive lock on a file or directory without blocking, creating the file if it is
+    /// missing. The lock follows the file through renames, and is released when the guard is
+    /// dropped or the process exits.
     ///
     /// # Errors
-    /// `WouldBlock` if it is locked already, by this process or another.
+    /// Returns `WouldBlock` if this or another process already holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
 }
 
-/// An open file. Positions are arguments, so that one file can serve several threads.
+/// An open file. All I/O is positional, so several threads can share one handle.
 pub trait File: Send + Sync + fmt::Debug {
-    /// Reads into `buf` from `offset`, and returns how many bytes there were: 0 at the end of
-    /// the file, and possibly less than asked for anywhere.
+    /// Reads into `buf` at `offset` and returns the number of bytes read, which is 0 at the end of
+    /// the file. Short reads are possible at any offset.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Returns any I/O error.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes all of `data` at `offset`. A gap after the old end of the file reads as zeros.
+    /// Writes all of `data` at `offset`. A gap after the previous end of the file reads as zeros.
     ///
     /// # Errors
-    /// As the operating system reports them. Any part of the data may have been written.
+    /// Returns any I/O error, in which case any part of `data` may have been written.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Makes the content and the length of the file durable (`fdatasync`).
+    /// Makes the file's content and length durable (`fdatasync`).
     ///
     /// # Errors
-    /// As the operating system reports them. What was written since the last sync may then be
-    /// lost, even if a later sync succeeds.
+    /// Returns any I/O error. Data written since the last sync may then be lost, even if a later
+    /// sync succeeds.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Makes the file durable with its times and permissions (`fsync`).
+    /// Makes the file's content and all its metadata durable (`fsync`).
     ///
     /// # Errors
-    /// As for [`File::sync_data`].
+    /// Same as [`File::sync_data`].
     fn sync_all(&self) -> io::Result<()>;
 
-    /// Cuts the file to `len` bytes, or extends it with zeros.
+    /// Truncates the file to `len` bytes, or extends it with zeros.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Returns any I/O error.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
     /// Returns the length of the file in bytes.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Returns any I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Returns true if the file holds no bytes.
+    /// Returns true if the file is empty.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Returns any I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Reads until `buf` is full.
+    /// Reads exactly `buf.len()` bytes at `offset`.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the file ends before; others as [`File::read_at`].
+    /// Returns `UnexpectedEof` if the file is too short, or any error from [`File::read_at`].
     fn read_exact_at(&self, mut buf: &mut [u8], mut offset: u64) -> io::Result<()> {
         while !buf.is_empty() {
             match self.read_at(buf, offset) {
-                // Only the end of a file gives nothing, so asking again would never end.
+                // Zero bytes means end of file, so retrying would loop forever.
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(count) => {
                     buf = &mut buf[count..];
                     offset += count as u64;
                 }
-                // A signal came before anything was read.
+                // A signal interrupted the read before any data was transferred.
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -167,14 +166,14 @@ pub trait File: Send + Sync + fmt::Debug {
 
 /// A lock taken by [`FileSystem::lock`], held until it is dropped.
 pub trait Lock: Send + Sync + fmt::Debug {
-    /// Overwrites the start of the locked file with `head`, if no name refers to it any more.
+    /// Overwrites the start of the locked file with `head` if the file has been unlinked.
     ///
-    /// Another process may have opened the file before it was replaced, and be waiting for its
-    /// lock. This keeps that process from using the obsolete file. The default does nothing, which
-    /// suits a file system that no other process can reach.
+    /// Another process may have opened the file before it was replaced and be waiting for its lock.
+    /// Overwriting the header keeps that process from using the obsolete file. The default does
+    /// nothing, which suits file systems that other processes cannot access.
     ///
     /// # Errors
-    /// As the operating system reports them.
+    /// Returns any I/O error.
     fn invalidate_if_unlinked(&self, _head: &[u8]) -> io::Result<()> {
         Ok(())
     }

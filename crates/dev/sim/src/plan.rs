@@ -1,7 +1,8 @@
-//! What a run consists of: its size, its limits, and which faults strike how often.
+//! The parameters of a run: cluster size, limits, and which faults are injected how often.
 //!
-//! Every seed draws its own. A fault that is always there hides others, so most are off in most
-//! runs; limits are small, so that what is rare in production happens all the time.
+//! Each seed draws its own plan. A fault that is always active masks others, so most faults are
+//! disabled in most runs. Limits are small, so that events that are rare in production happen
+//! constantly.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use crate::sabotage::Sabotage;
 
 type Simplify = fn(&mut Plan);
 
-/// What can be made simpler, to find out what a failure needs.
+/// Named plan simplifications, used to minimize a failure.
 pub const SIMPLER: &[(&str, Simplify)] = &[
     ("no-loss", |plan| plan.network.lost = 0),
     ("no-repeats", |plan| plan.network.twice = 0),
@@ -31,51 +32,52 @@ pub const SIMPLER: &[(&str, Simplify)] = &[
     ("one-client", |plan| plan.load.clients = 1),
 ];
 
-/// Everything about a run that is not decided while it runs.
+/// The parameters of a run that are fixed before it starts.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// How many members the cluster has.
+    /// The initial number of members.
     pub members: usize,
-    /// The faults are operator actions, instead of network and disk faults.
+    /// Whether the run injects operator actions instead of network and disk faults.
     pub operator: bool,
-    /// Prints every step as it happens.
+    /// Whether to print every step as it happens.
     pub print: bool,
     /// A bug to plant.
     pub sabotage: Option<Sabotage>,
-    /// Checks only what follows from a broken rule, and not what is on which disk. To show that
-    /// the remaining checks suffice.
+    /// Disables the direct durability checks, to show that the remaining checks detect a durability
+    /// bug by its consequences.
     pub only_consequences: bool,
-    /// What was made simpler than the seed drew it; see [`Plan::simplify`].
+    /// Names of the simplifications applied to the drawn plan. See [`Plan::simplify`].
     pub simpler: Vec<&'static str>,
-    /// Changes what the plan does not say: who is faster, which message is lost.
+    /// Varies the random choices made during the run, such as timing and message loss, without
+    /// changing the plan.
     pub variant: u64,
-    /// The faults that strike, by their number; none for all that the seed draws.
+    /// Sequence numbers of the faults to inject, or `None` to inject all of them.
     pub strikes: Option<BTreeSet<u64>>,
-    /// How long faults strike, in microseconds.
+    /// Length of the fault injection phase, in microseconds.
     pub(crate) duration: Time,
     pub(crate) load: Load,
     pub(crate) limits: Limits,
-    /// What each member's operator set as he liked.
+    /// The local settings of each member.
     pub(crate) settings: Vec<Settings>,
     pub(crate) network: NetworkPlan,
     pub(crate) disk: DiskPlan,
     pub(crate) faults: Faults,
 }
 
-/// What clients do.
+/// Parameters of the client workload.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
     pub(crate) clients: usize,
     pub(crate) keys: usize,
-    /// The pause between two requests of a client.
+    /// Mean think time between a client's requests.
     pub(crate) think: Time,
-    /// How long a client waits for an answer.
+    /// The client's request timeout.
     pub(crate) patience: Time,
-    /// Alarms are raised, and cleared again.
+    /// Whether clients activate and deactivate alarms.
     pub(crate) alarms: bool,
 }
 
-/// The settings that all members have in common.
+/// The settings shared by all members.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) election_ticks: u32,
@@ -84,11 +86,11 @@ pub(crate) struct Limits {
     pub(crate) lease_checkpoint_ticks: u64,
     pub(crate) catchup_entries: u64,
     pub(crate) pre_vote: bool,
-    /// Ticks are longer or shorter by up to so many thousandths.
+    /// Maximum deviation of a member's tick length, in thousandths.
     pub(crate) drift: u64,
 }
 
-/// The settings in which members differ. None of them may decide what an entry does.
+/// The settings that may differ between members. None may affect the result of applying an entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) lease_checkpoints: bool,
@@ -98,7 +100,7 @@ pub(crate) struct Settings {
     pub(crate) fill_bytes: u64,
 }
 
-/// How messages travel. Chances are in thousandths.
+/// Network behavior. Probabilities are in thousandths.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NetworkPlan {
     pub(crate) delay: Time,
@@ -106,26 +108,28 @@ pub(crate) struct NetworkPlan {
     pub(crate) twice: u64,
     pub(crate) late: u64,
     pub(crate) lateness: Time,
-    /// Messages of one link may overtake each other.
+    /// Whether messages on one link may be reordered.
     pub(crate) overtaking: bool,
     pub(crate) snapshot_delay: Time,
     pub(crate) snapshot_broken: u64,
 }
 
-/// How disks work. Chances are in thousandths.
+/// Disk behavior. Probabilities are in thousandths.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskPlan {
     pub(crate) sync: Time,
-    /// What is synced was written some time before, so that a crash can tear it.
+    /// Probability that WAL data is written out well before its sync, so that a crash can tear it.
     pub(crate) written_early: u64,
     pub(crate) checkpoint: Time,
-    /// Writing a checkpoint or a leader's state fails, which a member must survive.
+    /// Probability that writing a checkpoint or a received snapshot fails, which a member must
+    /// survive.
     pub(crate) file_fails: u64,
-    /// A segment that is asked for ahead of time is prepared.
+    /// Probability that a request to preallocate a WAL segment is carried out.
     pub(crate) spare: u64,
 }
 
-/// The mean time between two faults of a kind; none if the kind is off.
+/// Fault rates. Each optional field is the mean time between faults of that kind, or `None` if the
+/// kind is disabled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Faults {
     pub(crate) crash: Option<Time>,
@@ -136,33 +140,36 @@ pub(crate) struct Faults {
     pub(crate) flapping: Option<Time>,
     pub(crate) pause: Option<Time>,
     pub(crate) slow_disk: Option<Time>,
-    /// A disk takes nothing for many election timeouts.
+    /// Mean time between disk hangs, each lasting many election timeouts.
     pub(crate) hung_disk: Option<Time>,
-    /// A clock is set to another time, near or far.
+    /// Mean time between wall clock jumps.
     pub(crate) clock_jump: Option<Time>,
     pub(crate) transfer: Option<Time>,
-    /// Somebody sends a state of another history, in a term that is over.
+    /// Mean time between forged snapshots of a different history, from a past term.
     pub(crate) stale_state: Option<Time>,
-    /// Somebody who is no member sends a message.
+    /// Mean time between messages from a non-member.
     pub(crate) unknown_sender: Option<Time>,
-    /// A member forwards a proposal that nobody can apply.
+    /// Mean time between forwarded malformed proposals.
     pub(crate) bad_proposal: Option<Time>,
-    /// A member forwards the addition of a learner, which never starts.
+    /// Mean time between forwarded additions of a learner that never starts.
     pub(crate) learner: Option<Time>,
-    /// An operator adds, promotes or removes a member.
+    /// Mean time between requests to add, promote or remove a member.
     pub(crate) change_members: Option<Time>,
-    /// So many starts of a thousand are first tried without the log, which must be refused.
+    /// Probability, in thousandths, that a start is first attempted without the WAL, which must
+    /// fail.
     pub(crate) lost_log: u64,
-    /// So many starts of a thousand find the disk damaged, if the others can do without the member.
+    /// Probability, in thousandths, that a start finds the disk corrupt, provided the cluster can
+    /// spare the member.
     pub(crate) damaged_disk: u64,
-    /// So many new leaders of a thousand fall soon.
+    /// Probability, in thousandths, that a new leader is crashed, paused or isolated soon after its
+    /// election.
     pub(crate) downfall: u64,
-    /// So many members of a thousand crash as soon as they have stored a leader's state.
+    /// Probability, in thousandths, that a member crashes right after storing a leader's snapshot.
     pub(crate) crash_at_snapshot: u64,
 }
 
 impl Plan {
-    /// Draws the plan of a seed.
+    /// Generates the plan for `seed`.
     #[must_use]
     pub fn draw(seed: u64, members: usize) -> Self {
         let mut rng = Rng::new(seed ^ ((members as u64) << 56));
@@ -185,7 +192,7 @@ impl Plan {
         }
     }
 
-    /// Makes one thing simpler than the seed drew it. Returns false if there is none of this name.
+    /// Applies the named simplification. Returns false if the name is unknown.
     #[must_use]
     pub fn simplify(&mut self, name: &str) -> bool {
         let Some((name, simplify)) = SIMPLER.iter().find(|(known, _)| *known == name) else {
@@ -196,7 +203,7 @@ impl Plan {
         true
     }
 
-    /// Plants a bug, and makes sure that it can matter.
+    /// Plants a bug and adjusts the plan so that the bug can be triggered.
     #[must_use]
     pub fn sabotaged(mut self, sabotage: Sabotage) -> Self {
         self.sabotage = Some(sabotage);
@@ -220,7 +227,7 @@ impl Load {
 impl Limits {
     fn draw(rng: &mut Rng) -> Self {
         Self {
-            election_ticks: u32::try_from(rng.between(5, 15)).expect("it is small"),
+            election_ticks: u32::try_from(rng.between(5, 15)).expect("the value is small"),
             request_timeout_ticks: rng.between(10, 60),
             read_retry_ticks: rng.between(2, 6),
             lease_checkpoint_ticks: rng.between(5, 60),
@@ -236,7 +243,7 @@ impl Settings {
         Self {
             lease_checkpoints: rng.chance(800),
             snapshot_count: rng.between(5, 100),
-            memory_budget: usize::try_from(rng.between(0, 2) * 4096).expect("it is small"),
+            memory_budget: usize::try_from(rng.between(0, 2) * 4096).expect("the value is small"),
             segment_bytes: rng.between(4, 64) * 1024,
             fill_bytes: rng.between(1, 16) * 1024,
         }
@@ -302,7 +309,7 @@ impl Faults {
     }
 }
 
-/// Returns 0, or in some runs (of a thousand) something between `low` and `high`.
+/// Returns a value in `low..=high` with a probability of `runs` thousandths, and 0 otherwise.
 fn sometimes(rng: &mut Rng, runs: u64, low: u64, high: u64) -> u64 {
     if rng.chance(runs) { rng.between(low, high) } else { 0 }
 }

@@ -1,10 +1,10 @@
-//! The future of a run: what happens when, in one order.
+//! The simulator's event queue, ordered by time.
 //!
-//! Invariant: what is due at the same time happens in the order in which it was scheduled.
+//! Invariant: events with the same time run in the order in which they were scheduled.
 
 use std::collections::BTreeMap;
 
-/// Microseconds since the run began.
+/// Simulated time, in microseconds since the start of the run.
 pub(crate) type Time = u64;
 
 /// One millisecond.
@@ -12,7 +12,7 @@ pub(crate) const MS: Time = 1000;
 /// One second.
 pub(crate) const SECOND: Time = 1000 * MS;
 
-/// Everything that is going to happen.
+/// A queue of scheduled events.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     due: BTreeMap<(Time, u64), T>,
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_is_time_and_then_arrival() {
+    fn events_pop_by_time_then_insertion_order() {
         let mut queue = Queue::new();
         for (at, name) in [(5, "c"), (1, "a"), (5, "d"), (2, "b")] {
             queue.push(at, name);

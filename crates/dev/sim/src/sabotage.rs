@@ -1,10 +1,8 @@
-//! Bugs that are planted on purpose, to show that the checks can fail.
+//! Deliberately planted bugs, which prove that the checks can fail.
 //!
-//! Most are bugs that an etcd, a Raft library or another store once had; the number is that of the
-//! issue. Only the simulator's own driver plants them, by changing what a member hears, writes or
-//! says. The members are as they are, and no shipped program has a switch for it.
-//!
-//! Not here: where each one is planted (`simulation::planted`).
+//! Most reproduce a past bug in etcd, a Raft library or another store, identified by that project's
+//! issue number. The simulator plants them by altering what a member receives, writes or sends (see
+//! `simulation::planted`). The node code is unchanged, and no shipped binary can enable them.
 
 use crate::plan::Plan;
 use crate::queue::{MS, SECOND};
@@ -18,86 +16,86 @@ macro_rules! sabotages {
         }
 
         impl Sabotage {
-            /// All of them.
+            /// All planted bugs.
             pub const ALL: &[Self] = &[$(Self::$name),+];
         }
     };
 }
 
 sabotages! {
-    /// Work for the log counts as durable when it is begun (etcd 14370).
+    /// Log work is treated as durable as soon as its write starts (etcd 14370).
     AckBeforeSync,
-    /// The disk says that it has synced, and has not (etcd 14143).
+    /// The disk reports a successful sync without syncing (etcd 14143).
     LyingDisk,
-    /// The vote is not written with the hard state.
+    /// The hard state is persisted without the vote.
     ForgetVote,
-    /// A state that is taken over lacks one entry's effect.
+    /// An installed snapshot lacks the effect of one entry.
     SkipEntry,
-    /// Linearizable reads are answered at once.
+    /// Linearizable reads are served without confirming the read index.
     UnconfirmedRead,
-    /// A forwarded proposal may arrive twice.
+    /// A forwarded proposal may be delivered twice.
     DuplicateProposal,
-    /// A new view is not published at once.
+    /// A new view is sometimes not published to readers.
     StaleView,
-    /// Renewals are answered and not made (etcd 20615).
+    /// Lease renewals are acknowledged but not performed (etcd 20615).
     PhantomRenewal,
-    /// Responses to watchers get lost.
+    /// Watch responses are dropped.
     LostEvents,
-    /// A vote leaves before it is durable (robustmq 2039).
+    /// A vote is sent before it is durable (robustmq 2039).
     VoteBeforeSync,
-    /// A vote goes to a candidate whose log lacks entries (openraft 1220).
+    /// A vote is granted to a candidate whose log is not up to date (openraft 1220).
     VoteForStaleLog,
-    /// A vote of an earlier term counts in this one.
+    /// A vote from an earlier term is counted in the current one.
     StaleVoteCounted,
-    /// An acknowledgement counts for everything that the leader has (openraft 1802).
+    /// The leader treats an append response as acknowledging its entire log (openraft 1802).
     CommitBeyondQuorum,
-    /// A follower takes entries that do not follow its own.
+    /// A follower appends entries without checking that the preceding entry matches.
     UncheckedAppend,
-    /// A heartbeat commits what a follower has, whether or not the leader has the same.
+    /// A heartbeat commits a follower's entries even if they differ from the leader's.
     UnclampedCommit,
-    /// A follower drops entries that match when an old append arrives (openraft, early).
+    /// A delayed append makes a follower truncate matching entries (early openraft).
     TruncatedTail,
-    /// Entries that were replaced are there again after a restart (etcd 22442).
+    /// Overwritten entries reappear after a restart (etcd 22442).
     GhostTail,
-    /// A new leader answers reads before it has committed an entry (etcd 14258, TiKV 6340).
+    /// A new leader serves reads before committing an entry in its term (etcd 14258, TiKV 6340).
     ReadBeforeFirstCommit,
-    /// A checkpoint names an entry that it does not contain (etcd 13766).
+    /// A checkpoint's applied index covers an entry whose effect is missing (etcd 13766).
     IndexWithoutData,
-    /// A checkpoint contains an entry that it does not name (etcd 14685).
+    /// A checkpoint contains the effect of an entry beyond its applied index (etcd 14685).
     DataWithoutIndex,
-    /// The log gives up segments that no checkpoint replaces (TiKV 17383).
+    /// WAL segments are released before a checkpoint covers them (TiKV 17383).
     LogReleasedEarly,
-    /// A member that lost its disk begins again with its vote.
+    /// A member that lost its disk restarts as a new member and may vote immediately.
     Amnesia,
-    /// A member takes a state that was sent in a term that is over.
+    /// A member installs a snapshot from a past term.
     StaleSnapshot,
-    /// A voter comes out of a snapshot as a learner (etcd 19557).
+    /// Installing a snapshot turns a voter into a learner (etcd 19557).
     VoterForgotten,
-    /// Who was removed, or never was a member, is heard (etcd 13196).
+    /// Messages from removed members or non-members are accepted (etcd 13196).
     ZombieHeard,
-    /// Members that do not serve the client drop the reads of its transaction (etcd 18667).
+    /// Members other than the one serving the client skip a transaction's reads (etcd 18667).
     StrippedRanges,
-    /// A leader that stood still ends leases that were renewed elsewhere (etcd 15247).
+    /// A deposed leader resumes after a pause and revokes leases renewed elsewhere (etcd 15247).
     ExLeaderRevokes,
-    /// A client is told that its write failed when nobody can know.
+    /// A write with an unknown outcome is reported to the client as definitely failed.
     TimeoutMeansRefused,
-    /// A deletion at the compacted revision is not told to watchers (etcd 18089).
+    /// Watchers miss a delete event at the compacted revision (etcd 18089).
     LostTombstone,
-    /// A notice of progress overtakes events (etcd 15220).
+    /// A progress notification is sent ahead of earlier events (etcd 15220).
     ProgressBeforeEvents,
-    /// Events are told again (etcd 15271).
+    /// Watch events are delivered twice (etcd 15271).
     RepeatedEvents,
-    /// A watcher that is behind continues with the newest event (etcd 17529).
+    /// A slow watcher skips ahead to the newest event (etcd 17529).
     SlowWatcherSkips,
-    /// A watcher that begins in the future is told events before that (etcd 20221).
+    /// A watcher with a future start revision receives earlier events (etcd 20221).
     FutureWatch,
-    /// The events of one revision come in two responses.
+    /// The events of one revision are split across two responses.
     SplitRevision,
-    /// Apply accepts or rejects a learner by the member's own `--max-learners`.
+    /// Apply accepts or rejects a learner based on the member's own `--max-learners`.
     LocalLearnerLimit,
-    /// A checkpoint belongs to any log that has its index and term.
+    /// Recovery pairs a checkpoint with any log that contains its index and term.
     IndexIsIdentity,
-    /// A missing checkpoint is taken for one that never existed.
+    /// Recovery treats a missing checkpoint as if it had never existed.
     MissingMeansNew,
     /// A write that needs a corrupt value stops the member.
     CorruptValueIsFatal,
@@ -110,7 +108,7 @@ impl Sabotage {
         Plan::draw(0, 1).sabotaged(self).operator
     }
 
-    /// Makes sure that the bug can matter in a run.
+    /// Adjusts `plan` so that this bug can be triggered.
     pub(crate) fn provoke(self, plan: &mut Plan) {
         let Plan { network, disk, faults, limits, operator, .. } = plan;
         match self {

@@ -1,17 +1,23 @@
-//! A run: whole members, their disks, their network, their clients and their misfortunes, driven
-//! by one queue.
+//! A simulation run: members, disks, network, clients and faults, all driven by one event queue.
 //!
-//! In reading order: this file (the state and the loop), `consensus` (the consensus thread of a
-//! member), `storage` (its log thread, its checkpoints, its death and its recovery), `post`
-//! (messages and snapshots), `clients`, `effects` (applying makes no replies), `misfortune` (which
-//! faults strike), `forgery` (what no member would send), `hung` (a leader whose disk hangs),
-//! `membership` (operators who change the members), `treadmill` (one state after the other),
-//! `misdirected` (a write in the wrong place), `ending` (all faults end; the cluster must recover).
+//! This file has the state and the event loop. The submodules, in reading order:
+//! - `consensus`: a member's consensus thread.
+//! - `storage`: a member's log thread, checkpoints, crashes and recovery.
+//! - `post`: Raft messages and snapshot transfers.
+//! - `clients`: client requests and the checks on their responses.
+//! - `effects`: checks that apply reads no stored values to build replies.
+//! - `misfortune`: fault scheduling and injection.
+//! - `forgery`: messages that no quoin member would send.
+//! - `hung`: checks that a leader with a hung disk steps down.
+//! - `membership`: membership changes.
+//! - `treadmill`: checks that a follower is not sent one snapshot after another.
+//! - `misdirected`: disk writes that land in the wrong place.
+//! - `ending`: the final phase, in which faults stop and the cluster must recover.
 //!
 //! Invariants:
-//! - One seed and plan is one run, event by event.
-//! - A member is driven as the server drives it; what a thread of the server could do at any time
-//!   is an event of its own here.
+//! - A seed and a plan determine every event of a run.
+//! - Members are driven as in the server. Anything that a server thread could do concurrently is a
+//!   separate event here.
 
 mod clients;
 mod consensus;
@@ -61,16 +67,16 @@ use crate::workload::Workload;
 use probe::Ending;
 use request::{Client, Request};
 
-/// The length of a tick by a clock that is right.
+/// The tick length on a clock without drift.
 const TICK: Time = 100 * MS;
 
 /// The data directory of every member.
 pub(crate) const DATA_ROOT: &str = "/data";
 
-/// A run may have so many events; more means that it does not end.
+/// Maximum number of events per run. A run that exceeds it is considered non-terminating.
 const EVENTS_MAX: u64 = 5_000_000;
 
-/// A step, for the trace.
+/// One step of a run, as recorded in the trace.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) enum Note {
     Strike { number: u64, fault: Fault },
@@ -111,8 +117,8 @@ pub(crate) enum Note {
 }
 
 impl Note {
-    /// Whether this befell a member from outside, or says who leads: what a reader has to know to
-    /// follow a run.
+    /// Returns whether the event belongs in a failure's script. Faults, restarts and leader changes
+    /// do; routine traffic does not.
     fn befalls(self) -> bool {
         match self {
             Self::Strike { .. }
@@ -154,30 +160,30 @@ impl Note {
     }
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// The plan.
+    /// The plan of the run.
     pub plan: Plan,
-    /// The hash over everything that happened.
+    /// A hash of the whole trace, used to check determinism.
     pub hash: u64,
-    /// How many steps there were.
+    /// Number of steps in the trace.
     pub steps: u64,
-    /// The entries that were committed.
+    /// Number of committed entries.
     pub entries: u64,
-    /// What the run met.
+    /// The coverage points that the run hit.
     pub coverage: Coverage,
-    /// The rule that was broken, if one was.
+    /// The invariant violation, if any.
     pub violation: Option<Violation>,
-    /// The last steps in words, if a rule was broken.
+    /// The last steps of the trace, formatted. Empty unless there was a violation.
     pub tail: Vec<String>,
-    /// What befell the members in words, if a rule was broken.
+    /// The faults, restarts and leader changes, formatted. Empty unless there was a violation.
     pub script: Vec<String>,
-    /// The faults that struck.
+    /// Number of faults that came due, including any that the plan omits.
     pub strikes: u64,
-    /// The time that was simulated, in microseconds.
+    /// Simulated duration in microseconds.
     pub simulated_us: u64,
 }
 
@@ -188,9 +194,9 @@ pub struct Simulation {
     plan: Plan,
     now: Time,
     queue: Queue<Happening>,
-    /// For what threads and disks do.
+    /// Random number generator for thread scheduling and disk timing.
     rng: Rng,
-    /// For what strikes them.
+    /// Random number generator for fault injection.
     misfortune: Rng,
     members: Vec<Member>,
     bootstrap: Vec<quoin_store::Member>,
@@ -207,17 +213,17 @@ pub struct Simulation {
     orders: Orders,
     coverage: Coverage,
     trace: Trace<Note>,
-    /// How many faults have struck.
+    /// Number of faults that have come due so far.
     strikes: u64,
-    /// What befell the members.
+    /// The notable events so far, printed after a violation.
     script: Vec<(Time, Note)>,
-    /// Set once faults have ended.
+    /// Set once fault injection has stopped.
     ending: Option<Ending>,
     well: bool,
 }
 
 impl Simulation {
-    /// Prepares the run of a seed.
+    /// Creates the simulation for `seed` and `plan`.
     #[must_use]
     pub fn new(seed: u64, plan: Plan) -> Self {
         let mut rng = Rng::new(seed ^ (plan.variant << 32));
@@ -259,7 +265,7 @@ impl Simulation {
         }
     }
 
-    /// Runs to the end, or to the first broken rule. A panic of a member breaks a rule.
+    /// Runs to completion or to the first violation. A member's panic counts as a violation.
     #[must_use]
     pub fn run(mut self) -> Outcome {
         self.schedule_first();
@@ -268,7 +274,7 @@ impl Simulation {
             Ok(checked) => checked.err(),
             Err(panic) => Some(Violation { what: format!("panic: {}", text_of(&*panic)) }),
         };
-        // Also after another rule was broken, which shows what the search can find by itself.
+        // Run this even after another violation, to show what the search detects on its own.
         let violation = match (violation, self.orders.check().err()) {
             (Some(first), Some(second)) => Some(format!("{first}\n{second}").into()),
             (first, second) => first.or(second),
@@ -312,13 +318,13 @@ impl Simulation {
         let mut events = 0;
         while !self.well {
             let Some((at, happening)) = self.queue.pop() else {
-                return Err("nothing is left to happen".to_owned().into());
+                return Err("the event queue is empty".to_owned().into());
             };
             self.now = at;
             self.happen(happening)?;
             events += 1;
             if events > EVENTS_MAX {
-                return Err("the run does not end".to_owned().into());
+                return Err("the run does not terminate".to_owned().into());
             }
         }
         Ok(())
@@ -413,7 +419,7 @@ impl Simulation {
         }
     }
 
-    /// Schedules something within the present process of a member.
+    /// Schedules an event in the member's current process, `after` from now.
     fn inside(&mut self, member: usize, after: Time, what: Inside) {
         let life = self.members[member].life;
         self.queue.push(self.now + after, Happening::Inside { member, life, what });
@@ -433,14 +439,14 @@ impl Simulation {
     fn bootstrap(&self, member: usize) -> Bootstrap {
         let ids: Vec<u64> = self.bootstrap.iter().map(|member| member.id).collect();
         let metadata = Metadata { node: self.members[member].id, cluster: cluster_id(&ids) };
-        // One that joins learns from the leader who the members are.
+        // A joining member learns the membership from the leader.
         let is_founder = member < self.plan.members;
         let members = if is_founder { self.bootstrap.clone() } else { Vec::new() };
         Bootstrap { metadata, members }
     }
 }
 
-/// A machine that was just put up.
+/// Creates a machine with an empty disk and no running process.
 fn machine(id: NodeId, limits: &Limits, rng: &mut Rng) -> Member {
     let disk = MemFs::new();
     Member {
@@ -461,12 +467,12 @@ fn machine(id: NodeId, limits: &Limits, rng: &mut Rng) -> Member {
     }
 }
 
-/// Where the peers of a machine reach it.
+/// Returns the peer URLs of machine `number`.
 fn peer_urls(number: usize) -> Vec<String> {
     vec![format!("http://10.0.0.{number}:2380")]
 }
 
-/// The members as an operator would configure them.
+/// Returns the configuration of the founding members.
 fn configured(members: usize) -> Vec<quoin_store::Member> {
     let member = |number| {
         let peer_urls = peer_urls(number);
@@ -481,7 +487,7 @@ fn drifting(length: Time, drift: u64, rng: &mut Rng) -> Time {
     length * rng.between(1000 - drift, 1000 + drift) / 1000
 }
 
-/// Returns a disk as its member sees it, with a count of the reads.
+/// Wraps `disk` in a file system that counts reads.
 fn counting_reads(disk: &MemFs) -> FaultFs {
     let files = FaultFs::new(Arc::new(disk.clone()));
     files.count_only(&[OpKind::Read]);
@@ -492,7 +498,7 @@ pub(crate) fn data_dir() -> DataDir {
     DataDir::new(Path::new(DATA_ROOT))
 }
 
-/// Returns the member whose process something happens to.
+/// Returns the member whose process handles the event, if any. Such events wait while it is paused.
 fn addressee(happening: &Happening) -> Option<usize> {
     match happening {
         Happening::Inside { member, .. } | Happening::Asked { member, .. } => Some(*member),
@@ -513,5 +519,5 @@ fn addressee(happening: &Happening) -> Option<usize> {
 pub(crate) fn text_of(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let literal = || panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(literal).unwrap_or_else(|| "without a text".to_owned())
+    text.or_else(literal).unwrap_or_else(|| "no message".to_owned())
 }

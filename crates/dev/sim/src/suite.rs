@@ -1,4 +1,4 @@
-//! Many seeds in a row.
+//! Runs many seeds and aggregates their results.
 
 use crate::coverage::Coverage;
 use crate::operator;
@@ -6,22 +6,22 @@ use crate::plan::Plan;
 use crate::sabotage::Sabotage;
 use crate::simulation::{Outcome, Simulation};
 
-/// What many runs came to.
+/// The aggregated results of many runs.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// How many runs there were.
+    /// Number of runs.
     pub runs: u64,
-    /// The steps of all runs.
+    /// Total number of steps.
     pub steps: u64,
-    /// The time that all runs simulated, in microseconds.
+    /// Total simulated time, in microseconds.
     pub simulated_us: u64,
-    /// The entries that all runs committed.
+    /// Total number of committed entries.
     pub entries: u64,
-    /// What the runs met.
+    /// Combined coverage of all runs.
     pub coverage: Coverage,
-    /// The runs that broke a rule.
+    /// The runs that violated an invariant.
     pub failed: Vec<Outcome>,
-    /// The seeds, with the number of members, of which two runs differed.
+    /// The (seed, cluster size) pairs that were not deterministic across two runs.
     pub differing: Vec<(u64, usize)>,
 }
 
@@ -42,13 +42,13 @@ pub fn operator_members(seed: u64) -> usize {
     }
 }
 
-/// Runs a seed.
+/// Runs a seed with the plan drawn from it.
 #[must_use]
 pub fn run(seed: u64, members: usize) -> Outcome {
     Simulation::new(seed, Plan::draw(seed, members)).run()
 }
 
-/// Runs a seed with a rule broken on purpose. With `only_consequences` nobody looks at the disks.
+/// Runs a seed with a planted bug. `only_consequences` disables the direct durability checks.
 #[must_use]
 pub fn run_sabotaged(
     seed: u64,
@@ -60,7 +60,7 @@ pub fn run_sabotaged(
     run_plan(seed, plan)
 }
 
-/// Returns the first run of these seeds that finds a planted bug.
+/// Returns the first run among `seeds` that detects the planted bug.
 #[must_use]
 pub fn first_found(
     sabotage: Sabotage,
@@ -76,11 +76,11 @@ pub fn first_found(
     seeds.into_iter().map(run).find(|outcome| outcome.violation.is_some())
 }
 
-/// The sizes of clusters, and of how many seeds one is run in each.
+/// Pairs of (cluster size, n): every nth seed runs at that size.
 const SIZES: &[(usize, u64)] = &[(3, 1), (5, 2), (1, 16), (2, 16), (4, 16), (6, 32), (7, 32)];
 
 impl Report {
-    /// Runs a seed in a cluster of one size, or of each whose turn it is.
+    /// Runs a seed at the given cluster size, or at every size that is scheduled for this seed.
     pub fn run_sizes(&mut self, seed: u64, members: Option<usize>, twice: bool) {
         let due = SIZES.iter().filter(|(_, every)| seed.is_multiple_of(*every));
         let sizes = members.map_or_else(|| due.map(|(size, _)| *size).collect(), |size| vec![size]);
@@ -103,7 +103,7 @@ impl Report {
         }
     }
 
-    /// Runs a seed twice, and notes what it came to.
+    /// Runs a seed twice, recording the result and whether the two runs differ.
     pub fn run_twice(&mut self, seed: u64, members: usize) {
         let hash = self.run_once(seed, members);
         if run(seed, members).hash != hash {
@@ -111,7 +111,7 @@ impl Report {
         }
     }
 
-    /// Runs a seed, and notes what it came to. Returns the hash of the run.
+    /// Runs a seed, records the result, and returns the trace hash.
     pub fn run_once(&mut self, seed: u64, members: usize) -> u64 {
         self.add(run(seed, members))
     }

@@ -1,7 +1,7 @@
-//! What happened in a run: a hash over all of it, and the end of it in words.
+//! The trace of a run: a hash of all steps, and the most recent steps for display.
 //!
-//! Invariant: everything that decides how a run goes on is in the hash, so two runs with equal
-//! hashes were the same run.
+//! Invariant: the hash covers everything that affects the course of a run, so runs with equal
+//! hashes are identical.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -9,10 +9,10 @@ use std::hash::{Hash, Hasher};
 
 use crate::queue::{SECOND, Time};
 
-/// Notes that are kept in words.
+/// Number of recent steps kept for display.
 const TAIL: usize = 400;
 
-/// The record of a run. `N` is what it notes.
+/// The trace of a run, whose steps have type `N`.
 #[derive(Debug)]
 pub(crate) struct Trace<N> {
     hash: Mixer,
@@ -38,35 +38,35 @@ impl<N: Copy + Debug + Hash> Trace<N> {
         self.tail.push_back((at, note));
     }
 
-    /// Returns the hash over all notes.
+    /// Returns the hash of all steps.
     pub(crate) fn hash(&self) -> u64 {
         self.hash.finish()
     }
 
-    /// Returns how many notes there were.
+    /// Returns the number of steps recorded.
     pub(crate) fn notes(&self) -> u64 {
         self.notes
     }
 
-    /// Returns the last notes, oldest first.
+    /// Returns the most recent steps, formatted, oldest first.
     pub(crate) fn tail(&self) -> Vec<String> {
         self.tail.iter().map(|(at, note)| line(*at, note)).collect()
     }
 }
 
-/// Returns a note in words.
+/// Formats a step with its timestamp.
 pub(crate) fn line(at: Time, note: &impl Debug) -> String {
     format!("{:>3}.{:06} {note:?}", at / SECOND, at % SECOND)
 }
 
-/// Returns the hash of some bytes.
+/// Returns a deterministic hash of `bytes`.
 pub(crate) fn hash_of(bytes: &[u8]) -> u64 {
     let mut mixer = Mixer::default();
     mixer.write(bytes);
     mixer.finish()
 }
 
-/// A hash that is the same in every process. Eight bytes at a time, because runs are long.
+/// A hasher that gives the same result in every process. It mixes eight bytes at a time for speed.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mixer(u64);
 
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_note_and_its_time_count() {
+    fn hash_covers_every_step_and_its_time() {
         let hash = |notes: &[(Time, u32)]| {
             let mut trace = Trace::new(false);
             notes.iter().for_each(|&(at, note)| trace.note(at, note));
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_is_the_end() {
+    fn tail_keeps_the_most_recent_steps() {
         let mut trace = Trace::new(false);
         (0..TAIL as u64 + 5).for_each(|at| trace.note(at, at));
         assert_eq!(trace.tail().len(), TAIL);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_and_contents_change_a_hash() {
+    fn hash_depends_on_length_and_content() {
         assert_ne!(hash_of(b"12345678a"), hash_of(b"12345678b"));
         assert_ne!(hash_of(b"a"), hash_of(b"a\0"));
     }

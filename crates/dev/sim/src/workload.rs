@@ -1,4 +1,4 @@
-//! What clients ask for: few keys, every value written once, all kinds of requests.
+//! Generates client requests of all kinds over a few keys. Every written value is unique.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -23,53 +23,53 @@ use v2::V2Workload;
 
 pub(crate) mod v2;
 
-/// What a client asks of a member.
+/// A client request.
 #[derive(Clone, Debug)]
 pub(crate) enum Ask {
-    /// A request for the log. It gets its ID from the member.
+    /// A v3 request that goes through the Raft log. The member assigns its ID.
     Write(Box<InternalRaftRequest>),
-    /// The same of the v2 API.
+    /// A v2 request that goes through the Raft log.
     V2(Box<V2Request>),
-    /// A read of the newest state.
+    /// A linearizable read.
     Read(RangeRequest),
-    /// A list of the members as of now.
+    /// A linearizable member list.
     Members,
-    /// A read of whatever state the member has.
+    /// A serializable read.
     SerializableRead(RangeRequest),
-    /// A question about a lease.
+    /// A lease renewal or time-to-live request.
     Lease(LeaseCall),
-    /// A change of the members.
+    /// A membership change.
     Change(Box<MemberChange>),
 }
 
-/// The newest leases, which are renewed most.
+/// Number of most recently granted leases that receive most of the renewals.
 const KEPT_ALIVE: usize = 6;
 
-/// Ranges over everything in one transaction, which cost few bytes and much to answer.
+/// Number of full-range reads in a large transaction, which is small to send but costly to serve.
 const RANGES_MAX: usize = 12;
 
-/// What a client knows from the answers it got.
+/// The state that a client has learned from its responses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Knowledge {
     pub(crate) revision: i64,
     pub(crate) pair: Option<KeyValue>,
-    /// A file of the v2 API.
+    /// The last v2 key that the client saw.
     pub(crate) file: Option<V2Node>,
 }
 
-/// Makes requests.
+/// A generator of random client requests.
 #[derive(Debug)]
 pub(crate) struct Workload {
     rng: Rng,
     keys: Vec<Bytes>,
     written: u64,
     leases: Vec<i64>,
-    /// Those that live long enough for checkpoints.
+    /// Leases whose TTL is long enough for lease checkpoints.
     long_leases: Vec<i64>,
     v2: V2Workload,
-    /// Alarms are raised now and then.
+    /// Whether the workload activates and deactivates alarms.
     has_alarms: bool,
-    /// Requests were made before.
+    /// Whether the first request, which sets the cluster version, has been generated.
     begun: bool,
 }
 
@@ -113,8 +113,8 @@ impl Workload {
         }
     }
 
-    /// Returns a question about the members or the alarms, or a change of these. A member that
-    /// lags, or has no quorum, must not answer from what it has.
+    /// Returns a member list or an alarm request. A member that lags or has no quorum must not
+    /// serve these from its local state.
     fn about_cluster(&mut self) -> Ask {
         let action = match self.rng.between(0, 9) {
             0 if self.has_alarms => AlarmAction::Activate,
@@ -137,7 +137,7 @@ impl Workload {
         &self.keys
     }
 
-    /// Returns the range of all keys.
+    /// Returns a range request for all keys.
     pub(crate) fn everything() -> RangeRequest {
         let all = Bytes::from_static(b"\0");
         RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() }
@@ -147,7 +147,7 @@ impl Workload {
         self.rng.pick(&self.keys).clone()
     }
 
-    /// Returns the bounds of one key, or of some.
+    /// Returns a random `key` and `range_end`, usually for a single key.
     fn span(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         match self.rng.between(0, 9) {
@@ -163,7 +163,7 @@ impl Workload {
 
     fn put(&mut self) -> PutRequest {
         self.written += 1;
-        // Some values are longer than a sector, so that writing them can be torn.
+        // Make some values longer than a sector, so that their writes can be torn.
         let padding = if self.rng.chance(150) { self.rng.below(3000) } else { self.rng.below(40) };
         let value = format!("{}{}", self.written, ".".repeat(padding));
         let attach = !self.leases.is_empty() && self.rng.chance(200);
@@ -190,9 +190,9 @@ impl Workload {
         RangeRequest { key, range_end, revision, limit, count_only, ..RangeRequest::default() }
     }
 
-    /// Returns a revision at or a little before one that is known.
+    /// Returns a random revision at or slightly before `revision`.
     fn near(&mut self, revision: i64) -> i64 {
-        let back = i64::try_from(self.rng.between(0, 20)).expect("it is small");
+        let back = i64::try_from(self.rng.between(0, 20)).expect("the value is small");
         (revision - back).max(1)
     }
 
@@ -246,9 +246,9 @@ impl Workload {
     }
 
     fn grant(&mut self) -> LeaseGrantRequest {
-        let id = i64::try_from(self.rng.between(1, 1 << 40)).expect("it fits 63 bits");
+        let id = i64::try_from(self.rng.between(1, 1 << 40)).expect("the ID fits in 63 bits");
         self.leases.push(id);
-        // The first ones end by themselves, the others live long enough for checkpoints.
+        // Short leases expire during the run. The others live long enough for lease checkpoints.
         let ttl = *self.rng.pick(&[1, 2, 3, SHORT_S, 25, 40, 600]);
         if ttl > SHORT_S {
             self.long_leases.push(id);
@@ -256,8 +256,7 @@ impl Workload {
         LeaseGrantRequest { ttl, id }
     }
 
-    /// Returns a renewal of a new lease, so that some are kept alive, or of a long one; or a
-    /// question for the time of one.
+    /// Returns a renewal or time-to-live request for a recent or long-lived lease.
     fn renew(&mut self) -> Ask {
         let new = self.leases.len().saturating_sub(KEPT_ALIVE);
         let some = if self.rng.chance(700) { &self.leases[new..] } else { &self.long_leases[..] };
@@ -265,7 +264,7 @@ impl Workload {
         Ask::Lease(if self.rng.chance(700) { LeaseCall::Renew(id) } else { LeaseCall::Time(id) })
     }
 
-    /// Returns a step of a downgrade, or of its end.
+    /// Returns a request that enables or cancels a downgrade, or changes the cluster version.
     fn version(&mut self) -> Ask {
         let ver = OLDER.to_owned();
         match self.rng.between(0, 3) {
@@ -276,23 +275,23 @@ impl Workload {
         }
     }
 
-    /// Returns the end of a lease, which may never have been granted or be revoked already.
+    /// Returns a revocation. The lease may never have been granted, or may already be revoked.
     fn revoke(&mut self) -> LeaseRevokeRequest {
         let id = if self.leases.is_empty() { 7 } else { *self.rng.pick(&self.leases) };
         LeaseRevokeRequest { id }
     }
 }
 
-/// Returns the number that a value of the workload begins with, which no other value has.
+/// Returns the unique number at the start of a workload value.
 pub(crate) fn number_of(value: &[u8]) -> u64 {
     let digits = value.iter().take_while(|byte| byte.is_ascii_digit());
     digits.fold(0, |number, digit| number * 10 + u64::from(digit - b'0'))
 }
 
-/// The version to which the cluster is lowered, and raised again.
+/// The target version of simulated downgrades.
 const OLDER: &str = "3.6.0";
 
-/// Returns the request that lets the members use what etcd 3.7 knows.
+/// Returns the request that sets the cluster version to 3.7.
 fn cluster_version() -> ClusterVersionSetRequest {
     ClusterVersionSetRequest { ver: "3.7.0".to_owned() }
 }
@@ -302,23 +301,23 @@ fn compare(key: Bytes, target: CompareTarget, union: TargetUnion) -> Compare {
     Compare { result, target: target.into(), key, target_union: Some(union), ..Default::default() }
 }
 
-/// Returns the entry that a request makes with the ID of the member that proposes it.
+/// Encodes `request` as an entry payload with request ID `id`.
 pub(crate) fn entry(request: &InternalRaftRequest, id: u64) -> Bytes {
     let header = Some(RequestHeader { id, ..RequestHeader::default() });
     Bytes::from(InternalRaftRequest { header, ..request.clone() }.encode_to_vec())
 }
 
-/// An entry of the log that somebody asked for.
+/// A request decoded from a log entry.
 #[derive(Clone, Debug)]
 pub(crate) enum Call {
-    /// By a request of the v3 API, or of a leader.
+    /// A v3 request from a client or from the leader.
     V3(Box<InternalRaftRequest>),
-    /// By a request of the v2 API.
+    /// A v2 request.
     V2(Box<V2Request>),
 }
 
 impl Call {
-    /// Reads an entry as members do: what is not the one is the other.
+    /// Decodes an entry as members do: as a v3 request, falling back to v2.
     pub(crate) fn read(data: &Bytes) -> Result<Self, String> {
         if let Ok(request) = InternalRaftRequest::decode(data.clone()) {
             return Ok(Self::V3(Box::new(request)));
@@ -328,7 +327,7 @@ impl Call {
         Ok(Self::V2(Box::new(request)))
     }
 
-    /// The ID of the request.
+    /// Returns the request ID.
     pub(crate) fn id(&self) -> u64 {
         match self {
             Self::V3(request) => request.header.as_ref().map_or(0, |header| header.id),

@@ -1,9 +1,11 @@
-//! A new member is cut off at every operation on its disk, and must begin as if it had not been.
+//! Crashes a new member at every disk operation of its first boot. The next boot must succeed as if
+//! nothing had happened.
 //!
-//! Two stories. The directories above the log were created and never synced: the first power cut
-//! took everything that had been synced below them, and the member began again with the identity
-//! of one that had voted. And a member was cut off among its first entries: a part of them was
-//! there, no hard state, and it went on with members that it had not committed.
+//! Two scenarios are of particular interest:
+//! - If the WAL's parent directories are not synced, a power loss drops everything below them, and
+//!   the member restarts empty with an identity that has already voted.
+//! - If the crash leaves some bootstrap entries but no hard state, the member must not continue
+//!   with a membership that it has not committed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use quoin_store::Member;
 use quoin_vfs::{CrashMode, FileSystem, MemFs};
 use quoin_wal::Metadata;
 
-/// Enough to spread their entries over several sectors.
+/// Enough members for their bootstrap entries to span several sectors.
 const MEMBERS: u64 = 7;
 
 fn boot(disk: &MemFs) -> Result<Node<()>, RecoverError> {
@@ -54,31 +56,34 @@ fn modes() -> impl Iterator<Item = CrashMode> {
     [CrashMode::KeepSynced, CrashMode::KeepAll].into_iter().chain(subsets)
 }
 
-/// Boots from what a crash has left, and checks that the member has its first entries.
+/// Boots from the disk after a crash and checks that the member has all bootstrap entries.
 fn check(disk: &MemFs, mode: CrashMode, when: &str) {
     let node = match boot(&disk.crash(mode)) {
         Ok(node) => node,
-        Err(error) => panic!("cut off {when}, {mode:?}: {error}"),
+        Err(error) => panic!("crashed {when}, {mode:?}: {error}"),
     };
     let (status, last) = (node.status(), node.raft().last_entry().index);
     assert_eq!((status.commit, last), (Index(MEMBERS), Index(MEMBERS)), "{when}, {mode:?}");
 }
 
 #[test]
-fn a_first_boot_can_be_cut_off_anywhere() {
+fn first_boot_survives_a_crash_at_any_operation() {
     let whole = MemFs::new();
-    boot(&whole).expect("nothing disturbs it");
+    boot(&whole).expect("boot succeeds without faults");
     for operations in 0..whole.ops() {
         let disk = MemFs::new();
         disk.stop_after(operations);
-        assert!(boot(&disk).is_err(), "operation {operations} was refused");
+        assert!(
+            boot(&disk).is_err(),
+            "boot must fail when the disk stops after operation {operations}"
+        );
         modes().for_each(|mode| check(&disk, mode, &format!("after operation {operations}")));
     }
 }
 
 #[test]
-fn a_finished_boot_survives_every_crash() {
+fn completed_boot_survives_every_crash_mode() {
     let disk = MemFs::new();
-    drop(boot(&disk).expect("nothing disturbs it"));
-    modes().for_each(|mode| check(&disk, mode, "when it was done"));
+    drop(boot(&disk).expect("boot succeeds without faults"));
+    modes().for_each(|mode| check(&disk, mode, "after boot"));
 }

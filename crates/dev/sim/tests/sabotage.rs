@@ -1,14 +1,13 @@
-//! The checks can fail: every planted bug is found by some seed.
+//! Tests the checkers: every planted bug must be detected by some seed.
 
 use quoin_sim::Sabotage;
 use quoin_sim::suite::{first_found, operator_members, run_sabotaged};
 
-/// A bug that this many seeds do not find counts as one that the checks cannot see.
+/// A bug counts as undetectable if this many seeds miss it.
 const SEEDS: u64 = 1000;
 
-/// The first seed that finds a bug, where it is not one of the first, so that a test run need not
-/// look for it. A change of the simulator moves them: `cargo xtask sim --planted 1000` prints them
-/// again.
+/// The first seed that detects each hard-to-find bug, tried first to keep the test fast. Simulator
+/// changes can shift these seeds; `cargo xtask sim --planted 1000` prints the current ones.
 const FOUND_BY: &[(Sabotage, u64)] = &[
     (Sabotage::StaleVoteCounted, 344),
     (Sabotage::GhostTail, 361),
@@ -19,7 +18,7 @@ const FOUND_BY: &[(Sabotage, u64)] = &[
 
 fn check(sabotage: Sabotage, only_consequences: bool) {
     let known = FOUND_BY.iter().find(|(known, _)| *known == sabotage).map(|(_, seed)| *seed);
-    // The slow test proves that the seeds from 0 on are enough.
+    // Slow tests ignore the hint, to prove that a search from seed 0 suffices.
     let is_slow = std::env::var_os("SLOW_TESTS").is_some();
     let hint = known.filter(|_| !is_slow && !only_consequences);
     let found = first_found(sabotage, only_consequences, hint.into_iter().chain(0..SEEDS));
@@ -34,8 +33,8 @@ fn every_planted_bug_is_found() {
     }
 }
 
-/// An operator run can fail in many ways, so each of its bugs must show its own symptom. The
-/// seed that found it last is tried first.
+/// An operator run can fail in many ways, so each bug must produce its own symptom. The seed known
+/// to detect it is tried first.
 #[test]
 fn operator_bugs_are_found_by_their_symptoms() {
     for (sabotage, hint, symptom) in [
@@ -53,17 +52,17 @@ fn operator_bugs_are_found_by_their_symptoms() {
     }
 }
 
-/// What is said before it is durable is noticed at once by a look at the disk. It must also be
-/// noticed by what comes of it.
+/// The direct durability checks catch a premature acknowledgment immediately. The other checks must
+/// also catch it by its consequences.
 #[test]
-fn what_is_not_durable_has_consequences() {
+fn durability_bugs_are_found_without_disk_checks() {
     for sabotage in [Sabotage::AckBeforeSync, Sabotage::LyingDisk, Sabotage::ForgetVote] {
         check(sabotage, true);
     }
 }
 
 #[test]
-fn the_search_finds_a_stale_read_without_the_log() {
+fn linearizability_search_finds_a_stale_read() {
     let runs = (0..SEEDS).map(|seed| run_sabotaged(seed, 3, Sabotage::UnconfirmedRead, false));
     let mut violations = runs.filter_map(|outcome| outcome.violation);
     assert!(violations.any(|violation| violation.what.contains("Impossible")));

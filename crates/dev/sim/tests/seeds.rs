@@ -1,18 +1,18 @@
-//! The suite: many seeds. Every run must keep all promises, two runs of a seed must be the same,
-//! and all of them together must have met every fault and every rare path.
+//! The main simulator suite. Every run must satisfy all invariants and be deterministic, and the
+//! runs together must hit every coverage point.
 
 use quoin_sim::minimise::{minimise, script};
 use quoin_sim::suite::Report;
 
-/// Seeds that are run, in clusters of all sizes.
+/// Number of seeds run with network and disk faults, across all cluster sizes.
 const SEEDS: u64 = 500;
-/// Seeds whose operator actions are run.
+/// Number of seeds run with operator actions.
 const OPERATOR_SEEDS: u64 = 200;
-/// Those of them that are run twice.
+/// Seeds below this are run twice to check determinism.
 const TWICE: u64 = 30;
 
 #[test]
-fn no_fault_breaks_a_promise() {
+fn no_fault_violates_an_invariant() {
     let half = |first: u64| {
         let mut report = Report::default();
         for seed in (first..SEEDS).step_by(2) {
@@ -31,19 +31,19 @@ fn no_fault_breaks_a_promise() {
     let mut coverage = even.coverage;
     coverage += &odd.coverage;
     let failed = even.failed.into_iter().chain(odd.failed);
-    // One of them is enough to begin with.
+    // Minimizing is slow, so report only the first failure.
     let scripts: Vec<String> = failed.take(1).map(|outcome| script(&minimise(outcome))).collect();
     assert!(scripts.is_empty(), "{}", scripts.concat());
     let differing = [even.differing, odd.differing].concat();
     assert!(differing.is_empty(), "two runs of a seed differ: {differing:?}");
     let missing = coverage.missing();
-    assert!(missing.is_empty(), "these were never met: {missing:?}\n{coverage}");
+    assert!(missing.is_empty(), "coverage points never hit: {missing:?}\n{coverage}");
 }
 
-/// Runs that the simulator once got wrong: a machine stopped while a member that was being rebuilt
-/// began again, while a previous value was read, or while a snapshot waited for its paused process.
+/// Regression seeds for the simulator itself. A machine crashes while starting a rebuild, while
+/// reading a previous value, or while a snapshot waits for its paused process.
 #[test]
-fn a_machine_may_stop_at_rare_moments() {
+fn crashes_at_rare_moments_cause_no_violation() {
     let mut report = Report::default();
     for (seed, members) in [(3193, 3), (15663, 3), (14864, 5), (1782, 3)] {
         report.run_sizes(seed, Some(members), false);

@@ -18,26 +18,26 @@ pub(super) struct Machine {
     /// The member as of its last stop.
     pub(super) stopped: Stopped,
     pub(super) process: Option<Box<Process>>,
-    /// The member is being rebuilt from the others.
+    /// Whether the member is being rebuilt from its peers.
     pub(super) is_rebuilding: bool,
-    /// The member runs on files in which the scrub finds corruption.
+    /// Whether the member runs on files in which the scrub finds corruption.
     pub(super) is_corrupt: bool,
-    /// Why the process exited by itself.
+    /// The reason the process exited on its own, if it did.
     pub(super) exit: Option<String>,
 }
 
-/// What remains of a member while it is stopped.
+/// The persistent state and configuration of a stopped member.
 #[derive(Clone, Debug)]
 pub(super) struct Stopped {
     pub(super) files: Files,
     pub(super) promises: Promises,
     /// `--initial-cluster`, which is empty for a member that joined.
     pub(super) founders: Vec<Member>,
-    /// `--force-new-cluster` is in its configuration.
+    /// Whether `--force-new-cluster` is set.
     pub(super) has_force_flag: bool,
 }
 
-/// What the other members and the clients count on.
+/// The identity and Raft state that a member must preserve across restarts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Promises {
     pub(super) metadata: Metadata,
@@ -58,7 +58,7 @@ pub(super) struct Process {
     /// `--max-learners`, which the server checks before it proposes an addition.
     pub(super) max_learners: usize,
     pub(super) inbox: VecDeque<Input>,
-    /// The highest number of log work that is durable.
+    /// The highest sequence number of log work that is durable.
     pub(super) durable: u64,
     /// Committed entries up to this index were compared with the history.
     pub(super) compared: Index,
@@ -71,7 +71,7 @@ impl Machine {
 }
 
 impl Stopped {
-    /// A member that has never run.
+    /// Creates a member that has never run.
     pub(super) fn new(metadata: Metadata, founders: Vec<Member>) -> Self {
         let promises = Promises { metadata, ..Promises::default() };
         Self { files: Files::default(), promises, founders, has_force_flag: false }
@@ -79,7 +79,7 @@ impl Stopped {
 }
 
 impl Promises {
-    /// Reads the promises of a node whose log work is all durable.
+    /// Captures the state that `raft` must preserve. All of its log work must be durable.
     pub(super) fn of(metadata: Metadata, raft: &Raft) -> Self {
         let status = raft.status();
         let tail = raft.entries_from(status.commit.next(), u64::MAX);
@@ -91,7 +91,7 @@ impl Promises {
     }
 }
 
-/// Draws a value for every option. Each start of each member has its own.
+/// Draws random node and WAL options. Called for every start of every member.
 pub(super) fn draw_options(
     id: NodeId,
     now_ms: u64,
@@ -124,7 +124,7 @@ pub(super) fn learner(id: u64) -> Member {
     Member { is_learner: true, name: String::new(), ..member(id) }
 }
 
-/// The member with this ID, as an operator would describe it.
+/// Returns the configuration of the member with this ID.
 pub(super) fn member(id: u64) -> Member {
     let peer_urls = vec![format!("http://10.0.0.{id}:2380")];
     Member { id, peer_urls, name: format!("member-{id}"), ..Member::default() }

@@ -1,6 +1,4 @@
-//! Where the bugs of operator runs are planted.
-//!
-//! Not here: what each bug is (`sabotage`).
+//! Hooks that plant bugs in operator runs. See `sabotage` for what each bug is.
 
 use std::sync::Arc;
 
@@ -26,7 +24,8 @@ impl Run {
         self.plan.sabotage == Some(sabotage)
     }
 
-    /// A member with the default `--max-learners` applies that limit to every addition.
+    /// With the `LocalLearnerLimit` bug, makes a member that has the default `--max-learners`
+    /// enforce that limit on every replicated addition.
     pub(super) fn apply_local_limit(&self, message: &mut Message) {
         let process = self.machines.get(&message.to).and_then(|it| it.process.as_ref());
         let has_default = process.is_some_and(|it| it.max_learners == DEFAULT_MAX_LEARNERS);
@@ -42,8 +41,8 @@ impl Run {
         }
     }
 
-    /// Returns the files that recovery looks at. With the bug it reads neither the lineage of a
-    /// checkpoint nor a database beside one.
+    /// Returns the files that recovery can see. The `IndexIsIdentity` bug hides a checkpoint's
+    /// lineage and the etcd database next to it.
     pub(super) fn visible_files(&self, files: &Files) -> Files {
         let starts_with = |path: &std::path::Path, prefix: &str| {
             path.parent() == Some(&data_dir().store())
@@ -58,7 +57,8 @@ impl Run {
         files.filter(|path| !is_hidden(path) && path != data_dir().snap().join("db"))
     }
 
-    /// With the bug, a member whose checkpoint is missing replays its log on the empty state.
+    /// With the `MissingMeansNew` bug, handles a missing checkpoint by replaying the log onto an
+    /// empty store. Otherwise returns `error`.
     pub(super) fn recover_without_checkpoint(
         &self,
         fs: &Arc<dyn FileSystem>,
@@ -96,7 +96,7 @@ impl Run {
         Ok((Node::new(options, Raft::new(config, restored)?, Store::new()), wal, replay.metadata))
     }
 
-    /// With the bug, a write that needs a corrupt value ends the process instead of failing.
+    /// Returns whether the `CorruptValueIsFatal` bug turns this failed write into a process exit.
     pub(super) fn is_fatal(&self, answer: &Answer<Requests>) -> bool {
         self.has_bug(Sabotage::CorruptValueIsFatal)
             && matches!(answer, Answer::Write(_, Ok(it)) if it.reply() == Err(Error::Corrupt))

@@ -1,4 +1,4 @@
-//! Starting and stopping members, and the checks on what a start recovers.
+//! Starts and stops members, and checks the state that they recover.
 
 use std::sync::Arc;
 
@@ -23,13 +23,13 @@ use crate::simulation::{DATA_ROOT, data_dir};
 
 const DISK_WORKS: &str = "the disks of operator runs do not fail";
 
-/// A process that has recovered, before it takes its first turn.
+/// A process that has completed recovery but not yet run a turn.
 pub(super) struct Started {
     process: Process,
     metadata: Metadata,
-    /// The state was imported from an etcd database.
+    /// Whether the state was imported from an etcd database.
     pub(super) is_imported: bool,
-    /// What the scrub reports.
+    /// The corruption that the scrub reported, if any.
     corruption: Option<String>,
 }
 
@@ -48,7 +48,7 @@ impl Run {
         stopped.files = Files::read(&process.disk, DATA_ROOT);
     }
 
-    /// Sometimes replaces `member/snap/db` with a copy of a state, as the server does now and then.
+    /// Randomly refreshes `member/snap/db` from `view`, as the server does periodically.
     pub(super) fn refresh_database(&mut self, id: NodeId, view: &View) {
         let (is_due, now_ms) = (self.rng.chance(300), self.now / MS);
         let machine = self.machine(id);
@@ -72,8 +72,8 @@ impl Run {
         self.admit(id, started)
     }
 
-    /// Recovers a member with newly drawn options. A refusal leaves its files as the attempt
-    /// left them.
+    /// Recovers a member with newly drawn options. On failure, its files keep any changes that the
+    /// attempt made.
     pub(super) fn recover(&mut self, id: NodeId) -> Result<Started, RecoverError> {
         let (options, wal_options) = draw_options(id, self.now / MS, &mut self.rng);
         let stopped = &self.machines[&id].stopped;
@@ -94,7 +94,7 @@ impl Run {
             Ok(recovered) => recovered,
             Err(error) => {
                 self.note(&format!("{id} refuses: {error}"));
-                // This bug hides files from the start, and they must not get lost.
+                // With this bug the disk lacks the hidden files, so keep the original ones.
                 if !self.has_bug(Sabotage::IndexIsIdentity) {
                     self.machine(id).stopped.files = Files::read(&disk, DATA_ROOT);
                 }
@@ -121,7 +121,8 @@ impl Run {
         Ok(Started { process, metadata, is_imported, corruption })
     }
 
-    /// Checks that a member has everything that it promised, and lets it run.
+    /// Checks that a recovered member kept its identity, vote and acknowledged entries, and starts
+    /// running it.
     pub(super) fn admit(&mut self, id: NodeId, started: Started) -> Checked {
         let checked = self.check_promises(id, &started);
         checked.map_err(|violation| format!("member {id} starts, but {violation}"))?;
@@ -146,7 +147,7 @@ impl Run {
         ensure(started.metadata == *metadata, || format!("it is now {:?}", started.metadata))?;
         let raft = started.process.node.raft();
         if raft.is_refilling() {
-            ensure(machine.is_rebuilding, || "it gives up its log unasked".to_owned())?;
+            ensure(machine.is_rebuilding, || "it discarded its log without a rebuild".to_owned())?;
             return started.check_history(self.histories.current(), Index::ZERO);
         }
         let status = raft.status();
@@ -155,7 +156,8 @@ impl Run {
             format!("it forgot its vote for {vote} in term {term}")
         })?;
         let promised = machine.stopped.promises.last_index();
-        // A rebuilt member has the log of a leader, which may have replaced the tail.
+        // A rebuilt member got its log from a leader, which may have overwritten the uncommitted
+        // tail.
         let (needed, tail) =
             if machine.is_rebuilding { (*commit, &[][..]) } else { (promised, &tail[..]) };
         ensure(status.last_index >= needed, || {
@@ -169,7 +171,8 @@ impl Run {
         started.check_history(self.histories.current(), *commit)
     }
 
-    /// Checks that a member whose log was replaced as a whole is at one point of one history.
+    /// Checks that the state and log of a member whose WAL was replaced match one point of a single
+    /// history.
     pub(super) fn check_not_mixed(&self, id: NodeId, started: &Started) -> Checked {
         let commit = started.process.node.raft().commit();
         let fits = |history| started.check_history(history, commit).is_ok();
@@ -180,7 +183,7 @@ impl Run {
 }
 
 impl Started {
-    /// Returns the files as the start has left them.
+    /// Returns the files as they are after recovery.
     pub(super) fn files(&self) -> Files {
         Files::read(&self.process.disk, DATA_ROOT)
     }
@@ -190,7 +193,7 @@ impl Started {
         self.process.database.mark(Reason::Disabled).expect(DISK_WORKS);
     }
 
-    /// Checks that the state, and the log up to `commit`, are those of a history.
+    /// Checks that the state, and the log up to `commit`, match `history`.
     fn check_history(&self, history: &History, commit: Index) -> Result<(), Violation> {
         let node: &Node<Requests> = &self.process.node;
         if node.raft().last_entry().index == Index::ZERO {

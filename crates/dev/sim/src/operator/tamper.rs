@@ -1,7 +1,7 @@
-//! Edits to the files of stopped members, and what the server and the operator do about them.
+//! Edits the files of stopped members, and simulates how the server and the operator react.
 //!
-//! `evidence` says which edits a member cannot detect. Raft guarantees nothing for a cluster with
-//! such a member, so the operator puts its files back before it talks to its peers.
+//! `evidence` lists the edits that a member cannot detect. Raft guarantees nothing for a cluster
+//! with such a member, so the operator restores its files before it contacts its peers.
 
 use quoin_node::RecoverError;
 use quoin_node::recover::forced_path;
@@ -59,7 +59,8 @@ impl Run {
         let (mut has_copies, mut foreign) = (false, Vec::new());
         for _ in 0..*self.rng.pick(&[1, 1, 1, 2]) {
             let edit = *self.rng.pick(&EDITS);
-            // Recent backups resemble the directory most, so their files are hardest to tell apart.
+            // Prefer recent backups, whose files are the hardest to distinguish from the current
+            // ones.
             let count = self.backups.len();
             let number = self.rng.below(count).max(self.rng.below(count));
             let members = &self.backups[number].members;
@@ -112,7 +113,8 @@ impl Run {
             return self.put_back(id, change.original).map(|()| None);
         }
         if change.has_copies {
-            // A start rewrites some files, which can expose foreign ones to the next start.
+            // Recover twice: the first recovery rewrites some files, which can expose foreign ones
+            // to the next.
             self.machine(id).stopped.files = started.files();
             if let Err(error) = self.recover(id) {
                 check_message(&error)?;
@@ -127,7 +129,7 @@ impl Run {
         self.admit(id, started).map(|()| None)
     }
 
-    /// Ends an edit that no member can detect.
+    /// Restores the original files after an undetectable edit, and starts the member.
     fn put_back(&mut self, id: NodeId, original: Files) -> Checked {
         self.coverage.hit(Mark::EditUndetectable);
         self.note(&format!("{id} cannot detect this, and gets its files back"));
@@ -135,7 +137,8 @@ impl Run {
         self.start(id)
     }
 
-    /// Rebuilds a member that refused, as the server would, or has the operator undo the edit.
+    /// Handles a refused start by rebuilding the member, as the server would, or by undoing the
+    /// edit.
     fn resolve(&mut self, Refusal { id, error, change }: Refusal) -> Checked {
         if error.is_damage() && self.begin_rebuild(id, change.keeps_id())? {
             return self.continue_rebuild(id);
@@ -148,19 +151,21 @@ impl Run {
         self.note(&format!("{id}: the edit is undone"));
         let files = &mut self.machine(id).stopped.files;
         files.undo(&change.original, &change.edited);
-        // A start that refuses after it has opened the log has moved the mark to that log's end.
+        // A start that fails after opening the WAL has already moved the `synced` mark, so restore
+        // that too.
         files.unpack(change.original.filter(|path| path == data_dir().wal().join("synced")));
         self.start(id)
     }
 
-    /// Puts the files of a member aside if the others can do without it. Returns false otherwise.
-    /// Unless `knows_id`, only the log identifies the member, and the log may be foreign.
+    /// Starts a rebuild by moving the member's files aside, if the cluster can spare the member.
+    /// Returns false otherwise. Unless `knows_id` is set, only the WAL identifies the member, and
+    /// the WAL may be foreign.
     pub(super) fn begin_rebuild(&mut self, id: NodeId, knows_id: bool) -> Result<bool, Violation> {
         let stopped = &self.machines[&id].stopped;
         let (before, own) = (stopped.files.clone(), stopped.promises.metadata);
         let disk = before.mount();
         let remains = Remains::read(&disk, &data_dir());
-        // The server gives up unless its peers list the member that the files name.
+        // The server aborts the rebuild unless its peers list the member that the files identify.
         let is_listed = |it: &quoin_wal::Metadata| {
             it.cluster == own.cluster && self.machines.contains_key(&it.node)
         };
@@ -183,7 +188,8 @@ impl Run {
         Ok(true)
     }
 
-    /// Starts a member that is being rebuilt. The operator may interrupt that with another edit.
+    /// Starts a member that is being rebuilt, and sometimes interrupts the rebuild with another
+    /// edit.
     fn continue_rebuild(&mut self, id: NodeId) -> Checked {
         self.start(id)?;
         if !self.machine(id).is_rebuilding || !self.rng.chance(300) {
@@ -196,7 +202,8 @@ impl Run {
         }
     }
 
-    /// Whether a majority of the voters is intact and has a leader without this member.
+    /// Returns whether the cluster has a leader and an intact majority of voters without member
+    /// `id`.
     fn can_spare(&self, id: NodeId) -> bool {
         let voters = self.histories.latest().conf().voters;
         let is_intact = |voter: &&u64| {
@@ -208,7 +215,7 @@ impl Run {
     }
 }
 
-/// A refusal must name a file or directory, or say what is wrong with the log.
+/// Checks that a recovery error names a file or directory, or describes a problem with the log.
 fn check_message(error: &RecoverError) -> Checked {
     let text = error.to_string();
     ensure(text.contains(DATA_ROOT) || text.contains("the log"), || {

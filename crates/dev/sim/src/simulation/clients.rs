@@ -1,4 +1,4 @@
-//! Clients: they ask members, wait for a while, and give up.
+//! Simulated clients, which send one request at a time and abandon it after a timeout.
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response;
@@ -16,11 +16,11 @@ use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::workload::{Ask, Knowledge, entry, v2};
 
-/// What a member says that answers renewals and does not make them.
+/// The fake response to a renewal under the `PhantomRenewal` bug.
 const PHANTOM: LeaseTime = LeaseTime { granted_s: 600, left_s: 600 };
 
 impl Simulation {
-    /// A client makes its next request, unless the run is about to end.
+    /// Sends a client's next request, unless the healing phase has started.
     pub(super) fn next_request(&mut self, client: usize) {
         if self.ending.is_some() {
             return;
@@ -30,7 +30,7 @@ impl Simulation {
             *member = self.rng.below(self.members.len());
         }
         let (ask, mut member) = (self.workload.next(knowledge, self.now), *member);
-        // Members pass questions about leases on to the leader that they know.
+        // Real members forward lease requests to the leader, so send most of them there.
         if matches!(ask, Ask::Lease(_)) && self.rng.chance(800) {
             member = self.leader().unwrap_or(member);
         }
@@ -40,7 +40,7 @@ impl Simulation {
         self.queue.push(self.now + patience, Happening::GiveUp { client, request });
     }
 
-    /// Sends a request to a member. Returns its number.
+    /// Sends a request to a member and returns the request number.
     pub(super) fn ask(&mut self, member: usize, ask: Ask, client: Option<usize>) -> u64 {
         self.next_request += 1;
         let number = self.next_request;
@@ -52,13 +52,13 @@ impl Simulation {
 
     pub(super) fn give_up(&mut self, client: usize, request: u64) {
         if self.clients[client].waits_for == Some(request) {
-            // Perhaps another member does better.
+            // Try a random member next.
             self.clients[client].member = self.rng.below(self.members.len());
             self.go_on(Some(client), request);
         }
     }
 
-    /// A request reaches its member.
+    /// Handles a request's arrival at its member.
     pub(super) fn asked(&mut self, member: usize, number: u64) -> Checked {
         let Some(request) = self.requests.get_mut(&number) else { return Ok(()) };
         let Some(process) = &mut self.members[member].process else {
@@ -116,7 +116,7 @@ impl Simulation {
                 request.id = process.ids.next();
                 let (id, promotes) = (request.id, change.promotes());
                 let data = change.encode(id);
-                ("change of members", Input::ChangeMembers { id, data, promotes, waiter: number })
+                ("membership change", Input::ChangeMembers { id, data, promotes, waiter: number })
             }
             Ask::Lease(LeaseCall::Renew(_))
                 if self.plan.sabotage == Some(Sabotage::PhantomRenewal) =>
@@ -130,13 +130,13 @@ impl Simulation {
         Ok(())
     }
 
-    /// A member answers a request.
+    /// Checks a member's response to a request and passes it to the client.
     pub(super) fn answered(&mut self, member: usize, answer: Answer<Requests>) -> Checked {
         match answer {
             Answer::Write(number, Ok(applied)) => self.applied(member, number, &applied),
             Answer::Read(number, Ok(())) => {
                 if self.rng.chance(200) {
-                    // The thread that answers is another one, and may be slow.
+                    // A different thread serves the read, and it may be delayed.
                     let after = self.rng.between(0, 20 * MS);
                     self.inside(member, after, Inside::Serve(number));
                     return Ok(());
@@ -153,10 +153,10 @@ impl Simulation {
 
     fn lease_answered(&mut self, member: usize, number: u64, time: Option<LeaseTime>) -> Checked {
         let Some(request) = self.requests.remove(&number) else {
-            return Err(format!("request {number} was answered again").into());
+            return Err(format!("request {number} received a second response").into());
         };
         let Ask::Lease(call) = request.ask else {
-            return Err(format!("request {number} is not about a lease").into());
+            return Err(format!("request {number} is not a lease request").into());
         };
         self.leases.answered(call, time, request.asked, self.now)?;
         if matches!(call, LeaseCall::Renew(_)) && time.is_some() {
@@ -169,21 +169,21 @@ impl Simulation {
 
     fn applied(&mut self, member: usize, number: u64, applied: &Applied) -> Checked {
         let result = applied.reply();
-        // The machine stopped while it read a previous value, so no response leaves it.
+        // The machine crashed while reading a previous value, so no response is sent.
         if result == Err(Error::Corrupt) && self.members[member].disk.stopped() {
             return Ok(());
         }
         let Some(request) = self.requests.remove(&number) else {
-            return Err(format!("request {number} was answered again").into());
+            return Err(format!("request {number} received a second response").into());
         };
         ensure(applied.request_id == request.id, || {
-            format!("request {:x} got the answer of {:x}", request.id, applied.request_id)
+            format!("request {:x} received the response to {:x}", request.id, applied.request_id)
         })?;
         if let Ask::Change(_) = &request.ask {
             self.note(Note::Answered { member, request: number, what: "members changed" });
             return match &result {
                 Ok(EntryReply::Members(members)) => self.check_members(members),
-                // Another change was made before it, and it is not valid any more.
+                // A concurrent membership change has invalidated this one.
                 Ok(_) | Err(_) => Ok(()),
             };
         }
@@ -233,10 +233,10 @@ impl Simulation {
         }
     }
 
-    /// Answers a linearizable read from the published view.
+    /// Serves a linearizable read from the published view.
     pub(super) fn serve(&mut self, member: usize, number: u64) -> Checked {
         let Some(request) = self.requests.remove(&number) else {
-            return Err(format!("read {number} was answered again").into());
+            return Err(format!("read {number} received a second response").into());
         };
         let view = self.process(member).view.clone();
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
@@ -261,7 +261,7 @@ impl Simulation {
             | Ask::SerializableRead(_)
             | Ask::Lease(_)
             | Ask::Change(_) => {
-                return Err(format!("request {number} is no read").into());
+                return Err(format!("request {number} is not a read").into());
             }
         };
         let waited = self.process(member).ticks - request.asked_at;
@@ -292,7 +292,7 @@ impl Simulation {
 
     fn failed(&mut self, member: usize, number: u64, failure: Failure) -> Checked {
         let Some(request) = self.requests.remove(&number) else {
-            return Err(format!("request {number} failed after its answer").into());
+            return Err(format!("request {number} failed after its response").into());
         };
         let what = match failure {
             Failure::NeverProposed => "never proposed",
@@ -346,7 +346,8 @@ impl Simulation {
         }
     }
 
-    /// Lets a client that waited for this request make its next one after a pause.
+    /// Schedules the client's next request after its think time, if it is still waiting for
+    /// `request`.
     fn go_on(&mut self, client: Option<usize>, request: u64) {
         let Some(client) = client else { return };
         if self.clients[client].waits_for == Some(request) {
@@ -356,7 +357,7 @@ impl Simulation {
         }
     }
 
-    /// Counts what became of writes without an answer.
+    /// Adds the outcomes of membership changes and of writes without a response to the coverage.
     pub(super) fn count_outcomes(&mut self) {
         let unknown = self.history.unknown();
         (0..unknown.committed).for_each(|_| self.coverage.hit(Mark::UnknownCommitted));
@@ -420,7 +421,7 @@ fn learn_pair(knowledge: &mut Knowledge, pair: Option<&KeyValue>) {
     }
 }
 
-/// Returns the read of everything by which the end is probed.
+/// Returns a linearizable read of all keys, used to probe for recovery.
 pub(super) fn read_everything() -> Ask {
     let range: RangeRequest = crate::workload::Workload::everything();
     Ask::Read(range)

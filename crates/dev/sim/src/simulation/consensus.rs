@@ -1,5 +1,5 @@
-//! The consensus thread of a member: what surrounds its node, which the driver of the server
-//! drives.
+//! Simulates a member's consensus thread. It provides the environment for the same node driver that
+//! the server uses.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,11 @@ use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::workload::{Ask, v2};
 
-/// Turns taken at once, at most. The server takes them until nothing moves; being interrupted
-/// earlier is what happens to a thread that loses its processor.
+/// Maximum turns per wakeup. The server runs turns until idle; stopping earlier simulates
+/// preemption.
 const TURNS_AT_ONCE: u64 = 8;
 
-/// Ticks between two looks at what ends in the tree of the v2 API.
+/// Ticks between checks for expiring v2 keys.
 const V2_SYNC_TICKS: u64 = 5;
 
 impl Simulation {
@@ -39,14 +39,14 @@ impl Simulation {
             return;
         }
         process.awake = true;
-        // Now and then the thread is busy, and inputs gather.
+        // Sometimes delay the thread, so that inputs accumulate into a batch.
         let after = if self.rng.chance(100) { self.rng.between(0, 50 * MS) } else { MS / 10 };
         self.inside(member, after, Inside::Turn);
     }
 
     pub(super) fn process(&mut self, member: usize) -> &mut Process {
         let process = self.members[member].process.as_mut();
-        process.expect("what happens inside happens to a process that runs")
+        process.expect("process events are delivered only to running processes")
     }
 
     pub(super) fn take_turns(&mut self, member: usize) -> Checked {
@@ -57,7 +57,7 @@ impl Simulation {
         }
     }
 
-    /// Does what the consensus thread does before it sleeps again, or loses its processor.
+    /// Runs the consensus thread until it is idle or preempted.
     fn run_thread(&mut self, member: usize) -> Result<(), End> {
         while let Some(input) = self.process(member).inbox.pop_front() {
             if matches!(input, Input::Tick) {
@@ -89,8 +89,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Tells a member whether its leader can be reached, as its transport would: late, while
-    /// faults strike.
+    /// Updates whether the member considers its leader reachable. While faults are active the
+    /// update lags, as in the real transport.
     fn look_for_leader(&mut self, member: usize) {
         let looks = self.ending.is_some() || self.rng.chance(300);
         let leader = self.process(member).node.status().leader;
@@ -100,7 +100,8 @@ impl Simulation {
         self.process(member).leader_reachable = reachable;
     }
 
-    /// Proposes what ends nodes of the v2 API, as a leader's process does while there are any.
+    /// Proposes a v2 `SYNC` request to expire keys, as the server does on a leader that has v2 keys
+    /// with a TTL.
     fn sync_v2(&mut self, member: usize) {
         let process = self.process(member);
         let due = process.ticks.is_multiple_of(V2_SYNC_TICKS);
@@ -110,7 +111,7 @@ impl Simulation {
         }
     }
 
-    /// The events of the v2 API leave no gap, and the last one is that of the state.
+    /// Checks that v2 events have consecutive indexes, the last of which is the store's v2 index.
     fn check_v2_events(&mut self, member: usize, changes: &V2Changes) -> Checked {
         if changes.notices.is_empty() {
             return Ok(());
@@ -128,7 +129,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Hands work to the log thread.
+    /// Queues work for the log thread.
     fn write_log(&mut self, member: usize, work: LogWork) -> Checked {
         let id = self.members[member].id;
         for entry in &work.entries {
@@ -149,7 +150,8 @@ impl Simulation {
         self.begin_sync(member)
     }
 
-    /// Publishes a view, and checks that it is the state that everybody has after that entry.
+    /// Publishes a view after checking that its entries are durable and that it matches the model
+    /// and the other members.
     fn publish(&mut self, member: usize, passed: Vec<View>, view: View) -> Checked {
         let (id, applied) = (self.members[member].id, view.applied().0);
         let durable = self.members[member].shadow.durable().last().index;
@@ -182,7 +184,7 @@ impl Simulation {
             Event::Refilled => {
                 self.coverage.hit(Mark::Refilled);
                 self.members[member].shadow.refilled();
-                // If that fails, the next start does it again.
+                // On failure, the next start retries.
                 rebuild::finish(&self.members[member].files, &data_dir()).ok();
                 Ok(())
             }
@@ -204,7 +206,9 @@ impl Simulation {
                 self.inside(member, after, Inside::Backfill(span));
                 Ok(())
             }
-            Event::Auth(_) => Err("users changed that nobody changed".to_owned().into()),
+            Event::Auth(_) => {
+                Err("unexpected auth change: the workload has no auth requests".to_owned().into())
+            }
             Event::Compacted(hash) => self.states.compacted(self.members[member].id, &hash),
             Event::StateHashed(point) => {
                 self.coverage.hit(Mark::StateHashed);
@@ -213,7 +217,8 @@ impl Simulation {
         }
     }
 
-    /// Compares what a member says about terms and committed entries with what is known.
+    /// Checks the member's leadership and newly committed entries against the other members, and
+    /// feeds new entries to the model.
     pub(super) fn compare(&mut self, member: usize) -> Checked {
         let id = self.members[member].id;
         let Some(process) = &mut self.members[member].process else { return Ok(()) };
@@ -233,7 +238,9 @@ impl Simulation {
                 raft.term_at(must.index)
                     .map_or(must.index < raft.last_entry().index, |term| term == must.term)
             });
-            ensure(holds, || format!("{id} leads {} without {must_hold:?}", status.term))?;
+            ensure(holds, || {
+                format!("{id} is the leader of term {} but lacks {must_hold:?}", status.term)
+            })?;
             self.coverage.hit(Mark::LeaderElected);
             self.doom_leader(member);
             self.note(Note::Elected { member, term: status.term.0 });
@@ -251,9 +258,9 @@ impl Simulation {
         Ok(())
     }
 
-    /// An entry is committed only if a majority has it on disk.
+    /// Checks that a committed entry is durable on a majority.
     fn check_quorum(&self, entry: EntryId) -> Checked {
-        // Every member begins with the entries that add the members.
+        // Every founding member bootstraps with the entries that add the initial members.
         let is_first = entry.index <= Index(self.plan.members as u64);
         if is_first || self.plan.only_consequences {
             return Ok(());
@@ -274,19 +281,20 @@ impl Simulation {
     }
 }
 
-/// What surrounds the node of a member while its thread runs.
+/// The environment of a member's node while its consensus thread runs.
 struct World<'a> {
     simulation: &'a mut Simulation,
     member: usize,
-    /// What was applied before the turn.
+    /// The applied index before the turn.
     applied: Index,
-    /// How often files were read before the turn, and after it how often in it.
+    /// During a turn, the file read count at its start. After the turn, the number of reads it
+    /// made.
     reads: u64,
 }
 
-/// Why a thread stops in the middle of a turn.
+/// The reason the consensus thread stopped in the middle of a turn.
 enum End {
-    /// The member has died of what it did.
+    /// The member crashed during the step.
     Crashed,
     Broken(Violation),
 }
@@ -302,7 +310,7 @@ impl<'a> World<'a> {
         Self { simulation, member, applied: Index::ZERO, reads: 0 }
     }
 
-    /// Goes on after a step, unless a rule is broken or the member did not outlive it.
+    /// Returns an error if `step` found a violation or the member crashed during it.
     fn after(&self, step: Checked) -> Result<(), End> {
         step?;
         let is_alive = self.simulation.members[self.member].process.is_some();
@@ -392,7 +400,7 @@ impl Environment for World<'_> {
 
     fn fail(&mut self, fatal: Fatal) -> End {
         let failed = match fatal {
-            // A disk that was stopped may be the reason.
+            // The simulator may have stopped the disk on purpose.
             Fatal::Apply(reason) => self.simulation.disk_failed(self.member, &reason),
             Fatal::Log(error) => Err(error.to_string().into()),
         };

@@ -1,7 +1,7 @@
-//! Applying an entry changes the state and makes no reply, so it reads nothing that is stored.
+//! Checks that applying an entry does not read stored values to build a reply.
 //!
-//! A transaction of 130 bytes with twelve ranges once made every member that applied it, and again
-//! at each restart, read and build gigabytes on its consensus thread.
+//! Otherwise a 130-byte transaction with twelve ranges could make every member read and build
+//! gigabytes on its consensus thread, and again on every restart.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -14,8 +14,8 @@ use crate::check::{Checked, ensure};
 use crate::coverage::Mark;
 
 impl Simulation {
-    /// Judges how often a member read its files while it applied what comes after an entry. Only a
-    /// comparison with a value decides what an entry does and must know what is stored.
+    /// Checks the number of file reads made while applying the entries after `after`. Only value
+    /// comparisons may read, because they determine an entry's effect.
     pub(super) fn check_reads(&mut self, member: usize, after: Index, reads: u64) -> Checked {
         if reads == 0 {
             return Ok(());

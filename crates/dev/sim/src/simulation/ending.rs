@@ -1,7 +1,7 @@
-//! The end of a run: all faults stop, and the cluster must become well by itself.
+//! The healing phase: all faults stop, and the cluster must recover by itself.
 //!
-//! Well means: a write and a linearizable read succeed on every member, short leases have ended,
-//! and then all members have applied the same log and have the same state.
+//! The cluster is healthy when a write and a linearizable read succeed on every member, all short
+//! leases have expired, and all members have applied the same log and have the same state.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ use crate::check::{Checked, ensure};
 use crate::queue::{MS, Time};
 use crate::workload::v2::unix_ns;
 
-/// How long the cluster may take to become well.
+/// Time limit for the cluster to recover.
 const HEALING_MAX: Time = 300 * TICK;
-/// The time between two looks at it.
+/// Interval between health checks.
 const PROBE_EVERY: Time = 100 * MS;
-/// A probe without an answer is repeated after this time.
+/// A probe request with no response is retried after this timeout.
 const PATIENCE: Time = 30 * TICK;
 
-/// A write and a read.
+/// Probe requests per member: one write and one read.
 const STEPS: usize = 2;
 
 impl Simulation {
@@ -45,7 +45,7 @@ impl Simulation {
     pub(super) fn probe(&mut self) -> Checked {
         let Some(ending) = &self.ending else { return Ok(()) };
         let late = self.now - ending.since > HEALING_MAX;
-        ensure(!late, || format!("the cluster does not become well: {}", self.diagnosis()))?;
+        ensure(!late, || format!("the cluster does not recover: {}", self.diagnosis()))?;
         for member in 0..self.members.len() {
             if self.is_member(member) {
                 self.probe_member(member);
@@ -81,7 +81,7 @@ impl Simulation {
         self.ending.as_mut().map(|ending| ending.probes.entry(member).or_default())
     }
 
-    /// A request succeeded on a member.
+    /// Advances the member's probe if `request`, which succeeded, belongs to it.
     pub(super) fn probed(&mut self, member: usize, request: u64) {
         let Some(probe) = self.probe_of(member) else { return };
         if probe.waits_for.take_if(|(waits_for, _)| *waits_for == request).is_some() {
@@ -89,7 +89,7 @@ impl Simulation {
         }
     }
 
-    /// A request failed on a member.
+    /// Lets the member's probe retry if `request`, which failed, belongs to it.
     pub(super) fn probe_failed(&mut self, member: usize, request: u64) {
         if let Some(probe) = self.probe_of(member) {
             probe.waits_for.take_if(|(waits_for, _)| *waits_for == request);
@@ -118,17 +118,17 @@ impl Simulation {
             states.push(describe(&view)?);
         }
         ensure(states.windows(2).all(|pair| pair[0] == pair[1]), || {
-            format!("equal logs made different states: {states:#?}")
+            format!("equal logs produced different states: {states:#?}")
         })?;
         Ok(true)
     }
 
-    /// Whether a node of the v2 API should have ended by now.
+    /// Returns whether a v2 key is past its expiration time but still present.
     fn v2_due(&self) -> bool {
         self.history.model().v2().due(unix_ns(self.now)).is_some()
     }
 
-    /// In the end every watcher has been told everything.
+    /// Checks that every watcher has received all of its events.
     fn finish_watches(&mut self) -> Checked {
         for (position, member) in self.members.iter().enumerate() {
             let Some(process) = &member.process else { continue };
@@ -143,7 +143,7 @@ impl Simulation {
 
     fn diagnosis(&self) -> String {
         let (last, due) = (self.agreement.last(), self.leases.due());
-        let mut text = format!("committed {last}, lease that does not end: {due:?}");
+        let mut text = format!("committed {last}, unexpired lease: {due:?}");
         for (position, member) in self.members.iter().enumerate() {
             let probe = self.ending.as_ref().and_then(|ending| ending.probes.get(&position));
             let status = member.process.as_ref().map(|process| process.node.raft().status());

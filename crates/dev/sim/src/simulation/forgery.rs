@@ -1,7 +1,7 @@
-//! What none of our members would send: from a cluster of another time, from somebody who is no
-//! member, or from an etcd, which also changes the members.
+//! Forges messages that no quoin member would send: stale snapshots, messages from non-members,
+//! malformed proposals, and etcd's forwarded learner additions.
 //!
-//! Nothing of it may change anything, but for a learner that an etcd adds.
+//! Only the learner additions may have any effect.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,16 +19,16 @@ use crate::check::Checked;
 use crate::happening::Parcel;
 use crate::queue::MS;
 
-/// Entries by which a forged state is ahead of what is committed, at most.
+/// Maximum number of entries by which a forged snapshot is ahead of the committed log.
 const AHEAD_MAX: u64 = 20;
-/// Somebody who is no member.
+/// The ID of a sender that is not a member.
 pub(super) const STRANGER: NodeId = NodeId(0xbad);
-/// The IDs of learners are above this one and below the next multiple of it.
+/// Forged learners have IDs between this value and twice this value.
 const LEARNERS: u64 = 1 << 32;
 
 impl Simulation {
-    /// Sends a member a state that has what is committed and some entries more that nobody wrote.
-    /// Its message is of the first term, in which nobody leads.
+    /// Sends `victim` a snapshot of the committed log plus some forged entries. The message has
+    /// term 1, which never has a leader.
     pub(super) fn send_stale_state(&mut self, victim: usize) -> Checked {
         let Some(process) = &self.members[victim].process else { return Ok(()) };
         let last = self.agreement.last();
@@ -61,7 +61,7 @@ impl Simulation {
         let (to, sender) = (self.members[victim].id, self.members[from].id);
         let message = Message { to, from: sender, term: Term(1), body };
         let header = Bytes::from(wire::encode(message).encode_to_vec());
-        // The member whose name is on it does not know of it.
+        // `u32::MAX` matches no process, so the impersonated sender is never notified.
         let parcel = Parcel { from, from_life: u32::MAX, header, chunks, broken: false };
         self.note(Note::StaleState { member: victim, index });
         self.queue.push(self.now + MS, Happening::Delivery { to: victim, parcel });
@@ -70,7 +70,7 @@ impl Simulation {
 }
 
 impl Simulation {
-    /// Sends a member a message of somebody who is no member.
+    /// Sends `victim` a Raft message from a non-member.
     pub(super) fn send_as_stranger(&mut self, victim: usize) {
         let machine = &self.members[victim];
         let Some(process) = &machine.process else { return };
@@ -81,7 +81,7 @@ impl Simulation {
         let next = last.index.next();
         let (kind, body) = match self.misfortune.between(0, 4) {
             0 => {
-                // A log that goes on otherwise, and claims to be committed.
+                // Extend the log with a forged entry and claim that it is committed.
                 let entry = Entry { term, index: next, data: unknown_sender(), ..Entry::default() };
                 let (prev_index, prev_term) = (last.index, last.term);
                 let entries = vec![entry];
@@ -100,7 +100,7 @@ impl Simulation {
         self.arrive(victim, message);
     }
 
-    /// Forwards a member a proposal that nobody can apply, in the name of another member.
+    /// Forwards a malformed proposal to `victim`, impersonating another member.
     pub(super) fn send_bad_proposal(&mut self, victim: usize) {
         let members = self.members.len();
         if members == 1 {
@@ -122,7 +122,7 @@ impl Simulation {
         self.arrive(victim, Message { to, from, term: Term::ZERO, body });
     }
 
-    /// Forwards a member the addition of a learner, as an etcd would. The learner never starts.
+    /// Forwards a proposal to add a learner to `victim`, as etcd would. The learner never starts.
     pub(super) fn add_learner(&mut self, victim: usize) {
         let members = self.members.len();
         if members == 1 {
@@ -155,12 +155,12 @@ impl Simulation {
     }
 }
 
-/// Whether this is a learner, which nobody hears from.
+/// Returns whether `id` is a forged learner, which never starts.
 pub(super) fn is_learner(id: NodeId) -> bool {
     id.0 / LEARNERS == 1
 }
 
-/// An entry that nobody wrote.
+/// Returns the payload of a forged entry, which must never be committed.
 fn unknown_sender() -> Bytes {
     let (key, value) = (Bytes::from_static(b"unknown_sender"), Bytes::from_static(b"data"));
     let put = Some(PutRequest { key, value, ..PutRequest::default() });

@@ -1,17 +1,19 @@
-//! A leader whose disk hangs must hand over while the others could go on without it.
+//! Checks that a leader with a hung disk steps down when the other members could continue without
+//! it.
 //!
-//! Only what it does in a calm world is checked: with lost messages, or other members that are slow
-//! or gone, its attempts may fail as often as they like.
+//! The check applies only when there are no other faults. With message loss, or with slow or
+//! stopped peers, leadership transfers may fail indefinitely.
 
 use super::Simulation;
 use crate::check::{Checked, ensure};
 use crate::coverage::Mark;
 
-/// Election timeouts, after the first, until a leader whose disk hangs must be one no longer.
+/// Election timeouts, after the first, within which a leader with a hung disk must step down.
 const PATIENCE: u64 = 4;
 
 impl Simulation {
-    /// Counts the ticks of a leader that should hand over, and makes sure that it does.
+    /// Counts the ticks for which a leader should have stepped down, and fails if there are too
+    /// many.
     pub(super) fn check_hung_leader(&mut self, member: usize) -> Checked {
         let must = self.must_hand_over(member);
         let leads = self.process(member).node.status().is_leader;
@@ -24,12 +26,12 @@ impl Simulation {
         let ticks = self.members[member].hung_ticks;
         let most = PATIENCE * u64::from(self.plan.limits.election_ticks);
         ensure(ticks <= most, || {
-            format!("member {member} leads on for {ticks} ticks although its disk hangs")
+            format!("member {member} is still leader after {ticks} ticks with a hung disk")
         })
     }
 
-    /// Whether the disk of a member has hung for longer than an election timeout, and a majority of
-    /// others, which are well, has what that disk has not.
+    /// Returns whether the member's disk has hung for over an election timeout while a healthy
+    /// majority of other members has a longer durable log.
     fn must_hand_over(&mut self, member: usize) -> bool {
         let Some(process) = &self.members[member].process else { return false };
         let (members, election_ticks) = (self.members.len(), self.plan.limits.election_ticks);

@@ -1,11 +1,10 @@
-//! Operators who change the members while everything else goes on.
+//! Simulates membership changes concurrently with client requests and other faults.
 //!
-//! They add machines, as voters or as learners that they promote later, and remove others. A change
-//! is asked for like any other request, and may be refused or get lost. A new machine starts when
-//! its addition is committed. One that was removed may not know it, and goes on until it is told or
-//! until all faults end.
+//! The operator adds voters and learners, promotes learners and removes members. Like any request,
+//! a change may be rejected or lost. A new machine starts once its addition is committed. A removed
+//! member keeps running until it learns of its removal or the healing phase starts.
 //!
-//! Not here: learners that never start (`forgery`), and what a change does (`model::members`).
+//! See `forgery` for learners that never start, and `model::members` for the effect of a change.
 
 use quoin_node::MemberChange;
 use quoin_node::recover::rebuild::Rebuild;
@@ -19,19 +18,20 @@ use crate::member::{Input, Member};
 use crate::queue::{SECOND, Time};
 use crate::workload::Ask;
 
-/// Machines that are added in a run, at most.
+/// Maximum number of machines added per run.
 pub(super) const NEW_MACHINES_MAX: usize = 4;
-/// Voters that must be left. Of two, one could be removed without the other ever knowing.
+/// Minimum number of voters to keep. With only two, one could be removed without the other ever
+/// learning of it.
 const VOTERS_MIN: usize = 2;
-/// A change is in the log by then, or never will be.
+/// A requested change that is not in the log after this time is assumed never to reach it.
 const CHANGE_MAX: Time = 10 * SECOND;
 
 impl Simulation {
-    /// Asks for a change of the members.
+    /// Requests a random membership change.
     pub(super) fn change_members(&mut self) {
         let Some(change) = self.draw_change() else { return };
         let mut asked = self.misfortune.below(self.members.len());
-        // Only the leader promotes.
+        // Prefer the leader, since only the leader can promote a learner.
         if self.misfortune.chance(800) {
             asked = self.leader().unwrap_or(asked);
         }
@@ -40,7 +40,7 @@ impl Simulation {
 
     fn draw_change(&mut self) -> Option<MemberChange> {
         let current = self.history.model().members().current();
-        // Some learners never start, and are no machines.
+        // Forged learners have no machine, so consider only members that do.
         let of_kind = |learners: bool| -> Vec<NodeId> {
             let machines = self.members.iter().map(|machine| machine.id);
             let seat = |id: &NodeId| current.get(&id.0).map(|seat| seat.is_learner);
@@ -57,7 +57,7 @@ impl Simulation {
             if voters.len() <= VOTERS_MIN {
                 return None;
             }
-            // The others would need the vote of a member that has none yet.
+            // The remaining quorum could depend on a rebuilding member, which cannot vote yet.
             if self.is_rebuilding() {
                 return None;
             }
@@ -69,7 +69,7 @@ impl Simulation {
         Some(MemberChange::Add(self.add_machine(is_learner)))
     }
 
-    /// Whether a member is being rebuilt, or will be when it starts.
+    /// Returns whether any member is being rebuilt, or will be at its next start.
     fn is_rebuilding(&self) -> bool {
         self.members.iter().any(|machine| {
             let is_noted = Rebuild::read(&machine.disk, &data_dir()).is_ok_and(|it| it.is_some());
@@ -78,7 +78,7 @@ impl Simulation {
         })
     }
 
-    /// Whether somebody may have asked for a change that is not applied yet.
+    /// Returns whether a membership change may have been requested but not yet applied.
     pub(super) fn members_are_changing(&self) -> bool {
         let asked = |request: &Request| {
             matches!(request.ask, Ask::Change(_)) && request.asked + CHANGE_MAX > self.now
@@ -92,7 +92,8 @@ impl Simulation {
         self.requests.values().any(asked) || self.members.iter().any(pending)
     }
 
-    /// Asks a leader that is to be removed to hand over, as the server does. It may fail.
+    /// If `removed` is the leader, usually asks it to transfer leadership, as the server does. The
+    /// transfer may fail.
     fn replace_leader(&mut self, removed: NodeId, voters: &[NodeId]) {
         let Some(leader) = self.leader().filter(|leader| self.members[*leader].id == removed)
         else {
@@ -104,7 +105,7 @@ impl Simulation {
         }
     }
 
-    /// Puts up a machine, which does not run yet.
+    /// Adds a machine without starting it, and returns its member configuration.
     fn add_machine(&mut self, is_learner: bool) -> quoin_store::Member {
         let number = self.members.len() + 1;
         let peer_urls = peer_urls(number);
@@ -124,20 +125,21 @@ impl Simulation {
         }
     }
 
-    /// A change was applied where it had been asked for. The response lists all members.
+    /// Checks that the member list returned by a membership change matches a membership that has
+    /// existed.
     pub(super) fn check_members(&self, listed: &[quoin_store::Member]) -> Checked {
         let ids: Vec<u64> = listed.iter().map(|member| member.id).collect();
         ensure(self.history.model().members().were(&ids), || {
-            format!("a change of members was answered with {ids:x?}, who never were the members")
+            format!("a membership change returned {ids:x?}, which was never the membership")
         })
     }
 
-    /// Whether the cluster has this machine as a member.
+    /// Returns whether this machine is in the committed membership.
     pub(super) fn is_member(&self, member: usize) -> bool {
         self.history.model().members().is_member(self.members[member].id.0)
     }
 
-    /// Ends a process for good, because its member was removed.
+    /// Permanently stops the process of a removed member.
     pub(super) fn retire(&mut self, member: usize) {
         let machine = &mut self.members[member];
         if machine.process.take().is_some() {

@@ -1,8 +1,8 @@
-//! A write that lands in the wrong place. A member that starts from such a disk must find the
-//! damage, or have everything that it had.
+//! Simulates misdirected disk writes. A member that starts from such a disk must either detect the
+//! corruption or have lost nothing.
 //!
-//! It is tried on a copy of the disk, with random numbers of its own, so the run goes on as it
-//! would have. What a member does once it has found damage is in `storage`.
+//! The check uses a copy of the disk and its own random numbers, so it does not affect the run. See
+//! `storage` for what a member does after detecting corruption.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::member::Requests;
 use crate::rng::Rng;
 
 impl Simulation {
-    /// Now and then starts a member, which was just recovered, once more from a damaged copy.
+    /// Sometimes repeats a member's recovery on a copy of its disk that has a misdirected write.
     pub(super) fn try_misdirected_write(
         &mut self,
         member: usize,
@@ -42,9 +42,11 @@ impl Simulation {
         let node = match recover::<Requests>(&disk, &data_dir(), wal_options, options, &bootstrap) {
             Ok(recovered) => recovered.node,
             Err(error) if error.is_damage() => return found(self),
-            Err(error) => return Err(format!("{place} is not taken for damage: {error}").into()),
+            Err(error) => {
+                return Err(format!("{place} is not reported as corruption: {error}").into());
+            }
         };
-        // A start reads no values. The scrub does, soon after it.
+        // Recovery does not read values, but the scrub that follows it does.
         let dir = data_dir().store();
         let newest = Checkpoint::list(disk.as_ref(), &dir).ok().and_then(|all| all.last().copied());
         if newest.is_some_and(|id| Checkpoint::scrub(disk.as_ref(), &dir, id, &mut |_| ()).is_err())
@@ -54,11 +56,12 @@ impl Simulation {
         self.coverage.hit(Mark::MisdirectedHarmless);
         let has_log = self.members[member].shadow.recovered(node.raft(), 0);
         let has_all = has_log.and_then(|()| self.check_content(&node.store().view()));
-        has_all.map_err(|violation| format!("{place} goes unseen: {violation}").into())
+        has_all.map_err(|violation| format!("{place} is not detected: {violation}").into())
     }
 }
 
-/// Writes one sector of the member's files over another one. Returns where, in words.
+/// Overwrites a random sector of the member's files with another. Returns a description of the
+/// location.
 fn misdirect(disk: &MemFs, rng: &mut Rng) -> Option<String> {
     let in_dir = |dir: PathBuf| {
         disk.list(&dir).unwrap_or_default().into_iter().map(move |name| dir.join(name))
@@ -73,13 +76,13 @@ fn misdirect(disk: &MemFs, rng: &mut Rng) -> Option<String> {
     let (target, path) = rng.pick(&files);
     let offset = rng.below(target.len()) / SECTOR_BYTES * SECTOR_BYTES;
     let file = disk.open(path, OpenMode::ReadWrite).ok()?;
-    // The file system knows nothing of it, so the file keeps its length.
+    // The write bypasses the file system, so the file's length must not change.
     let room = usize::try_from(file.len().ok()?).ok()? - offset;
     file.write_at(&sector[..sector.len().min(room)], offset as u64).ok()?;
     Some(format!("a misdirected write at {offset} of {}", path.display()))
 }
 
-/// The bytes of a file without the zeros at its end; none if nothing is left.
+/// Returns a file's contents without trailing zeros, or `None` if nothing remains.
 fn used_bytes(disk: &MemFs, path: &Path) -> Option<Vec<u8>> {
     let file = disk.open(path, OpenMode::Read).ok()?;
     let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];

@@ -1,4 +1,4 @@
-//! Which faults strike, when, and whom.
+//! Schedules and injects faults.
 
 use quoin_vfs::CrashMode;
 
@@ -12,7 +12,7 @@ use crate::queue::{MS, SECOND, Time};
 use crate::rng::Rng;
 use crate::trace::hash_of;
 
-/// All kinds, in the order in which they are scheduled.
+/// All fault kinds, in scheduling order.
 const KINDS: [Fault; 16] = [
     Fault::Crash,
     Fault::CrashAll,
@@ -32,10 +32,10 @@ const KINDS: [Fault; 16] = [
     Fault::ClockJump,
 ];
 
-/// Makes the number of a fault a seed.
+/// Multiplier that turns a fault's sequence number into a seed.
 const STRIKE_SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// How far a clock is set forward or back, at most: a few seconds, or an hour.
+/// Maximum sizes of a clock jump in either direction: ten seconds or one hour.
 const CLOCK_JUMPS_MS: [u64; 2] = [10_000, 3_600_000];
 
 impl Simulation {
@@ -78,7 +78,7 @@ impl Simulation {
         }
         self.schedule(fault);
         self.strikes += 1;
-        // Each draws from a sequence of its own, so that it stays as it is if others are left out.
+        // Reseed for each fault, so that omitting other faults does not change this one.
         self.misfortune = Rng::new(self.seed ^ self.strikes.wrapping_mul(STRIKE_SEED));
         if self.plan.strikes.as_ref().is_some_and(|kept| !kept.contains(&self.strikes)) {
             return Ok(());
@@ -117,7 +117,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Returns a member, rather the leader than another one.
+    /// Picks a random member, with a bias toward the leader.
     fn victim(&mut self) -> usize {
         let leader = self.leader();
         match leader {
@@ -148,7 +148,7 @@ impl Simulation {
         }
     }
 
-    /// Has the machine of a member stop in the middle of what it writes next.
+    /// Arranges for the member to crash in the middle of an upcoming disk write.
     fn stop_disk(&mut self, member: usize) {
         if self.members[member].process.is_none() {
             return;
@@ -164,7 +164,7 @@ impl Simulation {
         self.note(Note::DiskWillStop { member });
     }
 
-    /// Has the disk of the leader, or of somebody if nobody leads, take nothing for a long time.
+    /// Hangs the disk of the leader, or of a random member if there is none, for several seconds.
     fn hang_disk(&mut self) {
         let member = self.leader().unwrap_or_else(|| self.misfortune.below(self.members.len()));
         self.coverage.hit(Mark::HungDisk);
@@ -172,8 +172,8 @@ impl Simulation {
         self.members[member].hung_until = self.now + self.misfortune.between(4, 12) * SECOND;
     }
 
-    /// Sets the clock of a member to another time. What it counts by are its ticks, but its request
-    /// IDs begin with that time, and so do those of a leader that ends nodes of the v2 API.
+    /// Makes a member's wall clock jump. Timeouts use ticks, so this affects only request IDs and
+    /// the time at which a leader expires v2 keys.
     fn set_clock(&mut self, member: usize) {
         self.coverage.hit(Mark::ClockJump);
         let range_ms = *self.misfortune.pick(&CLOCK_JUMPS_MS);
@@ -193,7 +193,7 @@ impl Simulation {
                 pairs(members).filter(|&(from, to)| side[from] != side[to]).collect()
             }
             1 => {
-                // Two halves that one member can still reach.
+                // A bridge partition: two groups that can both still reach one member.
                 self.coverage.hit(Mark::PartitionSplit);
                 let apart = |from: usize, to: usize| from != victim && to != victim;
                 let side: Vec<bool> = (0..members).map(|_| self.misfortune.chance(500)).collect();
@@ -225,7 +225,7 @@ impl Simulation {
         self.cut_off(victim, length);
     }
 
-    /// Has a new leader fall soon, so that what it began is left half done.
+    /// Sometimes schedules a fault for a newly elected leader, to interrupt its first replication.
     pub(super) fn doom_leader(&mut self, member: usize) {
         if self.ending.is_none() && self.misfortune.chance(self.plan.faults.downfall) {
             let life = self.members[member].life;
@@ -234,7 +234,7 @@ impl Simulation {
         }
     }
 
-    /// A leader dies, stands still or is cut off.
+    /// Crashes, pauses or isolates a newly elected leader.
     pub(super) fn fall(&mut self, member: usize, life: u32) {
         let machine = &self.members[member];
         if self.ending.is_some() || machine.life != life || machine.process.is_none() {
@@ -261,7 +261,7 @@ impl Simulation {
         self.queue.push(self.now + length, Happening::Mend(cut));
     }
 
-    /// Cuts a link and mends it again many times.
+    /// Repeatedly cuts and restores one link.
     fn flap(&mut self, victim: usize) {
         let members = self.members.len();
         if members == 1 {
@@ -316,7 +316,7 @@ impl Simulation {
         }
     }
 
-    /// Moves leadership, or has a member campaign against the leader.
+    /// Requests a leadership transfer, or forces `victim` to campaign.
     fn disturb(&mut self, victim: usize) {
         if self.misfortune.chance(300) {
             self.coverage.hit(Mark::Campaign);
@@ -324,7 +324,7 @@ impl Simulation {
             self.input(victim, Input::Campaign);
             return;
         }
-        // A member that does not lead hands the wish on.
+        // A follower forwards the request to the leader.
         let to = self.members[self.misfortune.below(self.members.len())].id;
         self.coverage.hit(Mark::Transfer);
         self.note(Note::Transfer { member: victim, to: to.0 });

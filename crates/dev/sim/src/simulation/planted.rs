@@ -1,7 +1,7 @@
-//! Where bugs are planted: what a member with the bug would hear, write or say.
+//! Hooks that plant bugs by altering what a member receives, writes or sends.
 //!
-//! Not here: what each bug is (`sabotage`). Those that need no more than a condition are where they
-//! strike.
+//! See `sabotage` for what each bug is. Bugs that need only a condition are planted inline where
+//! they take effect.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -29,7 +29,7 @@ impl Simulation {
         self.plan.sabotage == Some(sabotage)
     }
 
-    /// Returns a message as a member with the bug understands it.
+    /// Rewrites an incoming message so that a correct member behaves as if it had the planted bug.
     pub(super) fn misheard(&mut self, to: usize, mut message: Message) -> Message {
         let Some(sabotage) = self.plan.sabotage else { return message };
         let committed = self.agreement.last();
@@ -78,7 +78,8 @@ impl Simulation {
         message
     }
 
-    /// Log work is about to be written by a member.
+    /// Applies the planted bug to log work that is about to be written. Returns the messages that
+    /// the bug sends before the sync.
     pub(super) fn spoil_work(&mut self, member: usize, work: &mut LogWork) -> Vec<Message> {
         let Some(sabotage) = self.plan.sabotage else { return Vec::new() };
         let flaws = &mut self.process(member).flaws;
@@ -96,7 +97,7 @@ impl Simulation {
             flaws.written.extend(work.entries.iter().map(|entry| (entry.index, entry.clone())));
         }
         if sabotage == Sabotage::TruncatedTail && !work.entries.is_empty() {
-            // Whoever appends to the short log notices that it is short.
+            // A later append would have repaired the truncated log.
             flaws.false_tail.clear();
         }
         if sabotage != Sabotage::VoteBeforeSync {
@@ -107,7 +108,7 @@ impl Simulation {
         work.messages.extract_if(.., is_vote).collect()
     }
 
-    /// A member dies. What its log then ends with, if the bug has changed that, is written.
+    /// Writes the log tail that the planted bug would have left, just before the member crashes.
     pub(super) fn spoil_log(&mut self, member: usize) {
         let Some(process) = &mut self.members[member].process else { return };
         let tail = std::mem::take(&mut process.flaws.false_tail);
@@ -118,8 +119,8 @@ impl Simulation {
         }
     }
 
-    /// Returns the checkpoint that a member with the bug writes. Only the first one: its files must
-    /// not be those of another.
+    /// Returns the checkpoint that a member with the planted bug writes. Only a member's first
+    /// checkpoint is altered, because the replacement must not share files with another.
     pub(super) fn spoiled_checkpoint(
         &mut self,
         member: usize,
@@ -151,7 +152,7 @@ impl Simulation {
         Ok((meta, checkpoint))
     }
 
-    /// A founder loses its disk and starts with a new one, as if it had never voted.
+    /// Sometimes replaces a founding member's disk with an empty one, so that it forgets its vote.
     pub(super) fn forget_all(&mut self, member: usize) {
         let chance = self.plan.faults.damaged_disk;
         if member < self.plan.members && self.misfortune.chance(chance) {
@@ -162,7 +163,7 @@ impl Simulation {
         }
     }
 
-    /// Returns the message of a state as a member with the bug takes it.
+    /// Rewrites an incoming snapshot message according to the planted bug.
     pub(super) fn mistaken_state(
         &self,
         to: usize,
@@ -186,7 +187,8 @@ impl Simulation {
         message
     }
 
-    /// A leader that stood still goes on, and ends what has expired by its clock.
+    /// With the `ExLeaderRevokes` bug, makes a resumed former leader propose revoking leases that
+    /// it believes have expired.
     pub(super) fn end_leases_late(&mut self, member: usize) {
         let Some(process) = &self.members[member].process else { return };
         if !self.has_bug(Sabotage::ExLeaderRevokes) || !process.node.status().is_leader {
@@ -208,14 +210,14 @@ impl Simulation {
         }
     }
 
-    /// Whether a member leads and has not committed an entry of its term.
+    /// Returns whether the member is a leader that has not yet committed an entry in its term.
     pub(super) fn is_new_leader(&mut self, member: usize) -> bool {
         let raft = self.process(member).node.raft();
         raft.role() == Role::Leader && raft.term_at(raft.commit()) != Some(raft.term())
     }
 }
 
-/// Takes the reads out of a transaction.
+/// Removes the range operations from a transaction entry.
 fn strip_ranges(entry: &mut Entry) {
     if entry.kind != EntryKind::Normal {
         return;

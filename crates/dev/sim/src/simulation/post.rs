@@ -1,7 +1,7 @@
-//! What goes between members: messages as raftpb bytes, and states as files.
+//! The simulated peer transport. Messages travel as `raftpb` bytes and snapshots as database files.
 //!
-//! A message is checked when it leaves, because it may be a promise: votes and acknowledgements
-//! are about bytes on disk.
+//! Outgoing votes and append acknowledgments are checked against the sender's disk, because they
+//! promise that data is durable.
 
 use std::sync::Arc;
 
@@ -25,17 +25,18 @@ use crate::sabotage::Sabotage;
 use crate::trace::hash_of;
 
 impl Simulation {
-    /// Sends a message, after a check of what it promises.
+    /// Sends a message after checking that the state it depends on is durable.
     pub(super) fn send(&mut self, from: usize, message: Message) -> Checked {
         self.check_promise(from, &message)?;
         let Some(to) = self.position(message.to) else {
             return ensure(is_learner(message.to), || {
-                format!("a message for {}, which is no member", message.to)
+                format!("a message for {}, which is not a member", message.to)
             });
         };
         let kind = kind_of(&message.body);
         let peer = message.to;
-        // A proposal that arrives twice would be committed twice. Connections do not repeat.
+        // A duplicated proposal would be committed twice. Real connections never duplicate
+        // messages.
         let may_repeat = !matches!(message.body, Body::Propose { .. })
             || self.plan.sabotage == Some(Sabotage::DuplicateProposal);
         let bytes = Bytes::from(wire::encode(message).encode_to_vec());
@@ -57,7 +58,7 @@ impl Simulation {
         let log = self.members[from].shadow.durable();
         let (hard_state, last) = (log.hard_state(), log.last().index);
         let Message { to, term, body, .. } = message;
-        // A promise of an earlier term may be sent late: whoever it is for will not count it.
+        // A message from an earlier term may be sent late, because its recipient will ignore it.
         let overtaken = hard_state.term > *term || self.plan.only_consequences;
         match body {
             Body::VoteResponse { reject: false } => {
@@ -107,7 +108,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Sends a state, which takes a while and may be broken off.
+    /// Starts a snapshot transfer, which takes time and may be truncated.
     pub(super) fn send_snapshot(
         &mut self,
         from: usize,
@@ -115,12 +116,14 @@ impl Simulation {
         checkpoint: &Checkpoint,
     ) -> Checked {
         let Body::Snapshot(snapshot) = &message.body else {
-            return Err("a state is to be sent with another message".to_owned().into());
+            return Err("a snapshot is sent with a non-snapshot message".to_owned().into());
         };
         let (peer, index) = (message.to, snapshot.meta.index.0);
         let Some(to) = self.position(peer) else {
             self.inside(from, SECOND, Inside::SnapshotSent(peer, false));
-            return ensure(is_learner(peer), || format!("a state for {peer}, which is no member"));
+            return ensure(is_learner(peer), || {
+                format!("a snapshot for {peer}, which is not a member")
+            });
         };
         let export = checkpoint.export().map_err(|error| error.to_string())?;
         let chunks: Result<Vec<Bytes>, ExportError> = export.collect();
@@ -139,8 +142,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// Takes a state that a leader has sent, as the server does: into a file, from there into a
-    /// store, and with its message into the node.
+    /// Receives a snapshot as the server does: writes it to a file, loads a store from it, and
+    /// passes the store and message to the node.
     pub(super) fn receive_snapshot(&mut self, to: usize, parcel: Parcel) -> Checked {
         let Parcel { from, from_life, header, chunks, broken } = parcel;
         let cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
@@ -153,10 +156,10 @@ impl Simulation {
         let disk = self.failing_disk(to);
         let message = read(header)?;
         let Body::Snapshot(snapshot) = &message.body else {
-            return Err("a state came with another message".to_owned().into());
+            return Err("a snapshot arrived with a non-snapshot message".to_owned().into());
         };
         match store(Arc::new(disk.clone()), &chunks, &wire::announced(snapshot)) {
-            Ok(_) if broken => Err("a state was accepted without its end".to_owned().into()),
+            Ok(_) if broken => Err("a truncated snapshot was accepted".to_owned().into()),
             Ok(loaded) => {
                 self.note(Note::SnapshotStored { member: to, index: loaded.index });
                 let store = self.sabotaged(loaded.store)?;
@@ -188,7 +191,7 @@ impl Simulation {
         }
     }
 
-    /// Tells the sender of a state, if it still runs, how the transfer ended.
+    /// Reports the result of a snapshot transfer to its sender, if that process is still running.
     fn report_snapshot(&mut self, peer: usize, from: usize, life: u32, ok: bool) {
         let peer = self.members[peer].id;
         let at = self.now + self.rng.between(0, SECOND / 10);
@@ -196,7 +199,7 @@ impl Simulation {
         self.queue.push(at, Happening::Inside { member: from, life, what });
     }
 
-    /// Returns the store that a member takes over; with the sabotage, one that missed an entry.
+    /// Returns the received store or, with the `SkipEntry` bug, a store that lacks one entry.
     fn sabotaged(&mut self, store: quoin_store::Store) -> Result<quoin_store::Store, Violation> {
         if self.plan.sabotage != Some(Sabotage::SkipEntry) {
             return Ok(store);
@@ -208,7 +211,7 @@ impl Simulation {
     }
 }
 
-/// Writes a database to a file and makes a checkpoint of it.
+/// Writes a received database to a file and loads it.
 fn store(
     disk: Arc<dyn FileSystem>,
     chunks: &[Bytes],
@@ -219,10 +222,10 @@ fn store(
     received.finish(announced)
 }
 
-/// Drops the end of a stream, after so many thousandths of its bytes.
+/// Truncates a stream to `kept` thousandths of its bytes.
 fn break_off(chunks: &mut Vec<Bytes>, kept: u64) {
     let total: usize = chunks.iter().map(Bytes::len).sum();
-    let mut left = total * usize::try_from(kept).expect("it is small") / 1000;
+    let mut left = total * usize::try_from(kept).expect("the value is small") / 1000;
     for chunk in chunks.iter_mut() {
         chunk.truncate(left);
         left -= chunk.len();
@@ -233,7 +236,7 @@ fn break_off(chunks: &mut Vec<Bytes>, kept: u64) {
 fn read(bytes: Bytes) -> Result<Message, Violation> {
     let message = raftpb::Message::decode(bytes).map_err(|error| error.to_string())?;
     let message = wire::decode(message).map_err(|error| error.to_string())?;
-    ensure(message.from != NodeId::NONE, || "a message from nobody".to_owned())?;
+    ensure(message.from != NodeId::NONE, || "a message has no sender".to_owned())?;
     Ok(message)
 }
 
@@ -242,15 +245,15 @@ fn kind_of(body: &Body) -> &'static str {
         Body::Append { entries, .. } if entries.is_empty() => "probe",
         Body::Append { .. } => "append",
         Body::AppendResponse { reject: None, .. } => "appended",
-        Body::AppendResponse { .. } => "append refused",
+        Body::AppendResponse { .. } => "append rejected",
         Body::Heartbeat { .. } => "heartbeat",
         Body::HeartbeatResponse { .. } => "heartbeat response",
         Body::Vote { .. } => "vote",
         Body::VoteResponse { reject: false } => "vote granted",
-        Body::VoteResponse { .. } => "vote refused",
+        Body::VoteResponse { .. } => "vote rejected",
         Body::PreVote { .. } => "pre-vote",
         Body::PreVoteResponse { reject: false } => "pre-vote granted",
-        Body::PreVoteResponse { .. } => "pre-vote refused",
+        Body::PreVoteResponse { .. } => "pre-vote rejected",
         Body::Snapshot(_) => "snapshot",
         Body::Propose { .. } => "propose",
         Body::TransferLeader { .. } => "transfer leader",

@@ -1,20 +1,20 @@
-//! The probes by which a cluster shows that it is well.
+//! State of the probes that check whether the cluster has recovered.
 
 use std::collections::BTreeMap;
 
 use crate::queue::Time;
 
-/// The state of the end.
+/// The state of the healing phase.
 #[derive(Debug)]
 pub(crate) struct Ending {
     pub(super) since: Time,
     pub(super) probes: BTreeMap<usize, Probe>,
 }
 
-/// What a member has shown.
+/// The progress of one member's health probe.
 #[derive(Debug, Default)]
 pub(super) struct Probe {
     pub(super) waits_for: Option<(u64, Time)>,
-    /// A write, then a read.
+    /// Number of successful probe requests: first a write, then a read.
     pub(super) succeeded: usize,
 }

@@ -1,28 +1,28 @@
-//! Clients and what they wait for.
+//! The state of simulated clients and their pending requests.
 
 use crate::queue::Time;
 use crate::workload::{Ask, Knowledge};
 
-/// A client with at most one request at a time.
+/// A client with at most one request in flight.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Client {
     pub(super) waits_for: Option<u64>,
     pub(super) knowledge: Knowledge,
-    /// The member that it asks, until that fails it.
+    /// The member that the client currently uses. It picks a new one after a failure.
     pub(super) member: usize,
 }
 
-/// A request that may still be answered.
+/// A request that may still receive a response.
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// None for the probes of the end.
+    /// The client that sent the request, or `None` for the simulator's own requests.
     pub(super) client: Option<usize>,
     pub(super) member: usize,
     pub(super) ask: Ask,
-    /// The request ID of a write that reached its member.
+    /// The request ID of a write, assigned when it reaches its member.
     pub(super) id: u64,
-    /// The ticks of the member when it was asked.
+    /// The member's tick count when the request arrived.
     pub(super) asked_at: u64,
-    /// When the member was asked.
+    /// The time at which the request reached the member.
     pub(super) asked: Time,
 }

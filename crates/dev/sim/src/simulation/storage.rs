@@ -1,4 +1,4 @@
-//! The disk of a member: the log thread, checkpoints, death and recovery.
+//! Simulates a member's storage: the log thread, checkpoints, crashes and recovery.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,16 +22,16 @@ use crate::queue::{MS, SECOND};
 use crate::sabotage::Sabotage;
 use crate::workload::Workload;
 
-/// Batches of work that share one sync, at most, as in the server.
+/// Maximum number of log work items per sync, as in the server.
 const WORK_PER_SYNC: usize = 64;
-/// A crash leaves so many bytes whole or not at all.
+/// The unit of atomicity for disk writes in a crash.
 pub(super) const SECTOR_BYTES: usize = 512;
-/// A slow disk takes so much longer.
+/// The factor by which a slow disk multiplies sync time.
 const SLOWNESS: u64 = 60;
-/// When the first member starts, in milliseconds since the epoch.
+/// Wall clock time at the start of a run, in milliseconds since the Unix epoch.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// Whether a member outlived the end of its work.
+/// Whether the member survived adopting or discarding received snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Settled {
     Done,
@@ -39,7 +39,7 @@ enum Settled {
 }
 
 impl Simulation {
-    /// The log thread takes what waits, unless it is busy.
+    /// Starts writing and syncing a batch of queued log work, unless a sync is in progress.
     pub(super) fn begin_sync(&mut self, member: usize) -> Checked {
         let DiskPlan { sync, written_early, .. } = self.plan.disk;
         let slow = self.now < self.members[member].slow_until;
@@ -90,7 +90,7 @@ impl Simulation {
             return Ok(());
         }
         let process = self.process(member);
-        let mut batch = process.syncing.take().expect("a sync that ends was begun");
+        let mut batch = process.syncing.take().expect("a sync is in progress");
         let must_sync = batch.iter().any(|work| work.must_sync);
         let lies = self.plan.sabotage == Some(Sabotage::LyingDisk);
         let wal = &mut self.process(member).wal;
@@ -125,7 +125,7 @@ impl Simulation {
         self.begin_sync(member)
     }
 
-    /// Settles what becomes of states that arrived, unless the machine stops before.
+    /// Adopts or discards received snapshots as `batch` directs. The member may crash first.
     fn settle(&mut self, member: usize, batch: &[LogWork]) -> Result<Settled, Violation> {
         let adopts = batch.iter().any(|work| work.adopt.is_some());
         let chance = self.plan.faults.crash_at_snapshot;
@@ -149,14 +149,14 @@ impl Simulation {
         Ok(Settled::Done)
     }
 
-    /// Returns true if what is being synced can be torn.
+    /// Returns true if the batch being synced is larger than a sector and so can be torn.
     fn tears(&mut self, member: usize) -> bool {
         let batch = self.process(member).syncing.iter().flatten();
         let bytes: usize = batch.flat_map(|work| &work.entries).map(|entry| entry.data.len()).sum();
         bytes > SECTOR_BYTES
     }
 
-    /// Says what had to wait for the sync.
+    /// Sends the messages that were waiting for the sync, and marks the batch as durable.
     fn announce(&mut self, member: usize, batch: &mut [LogWork]) -> Checked {
         let ready = batch.iter().filter_map(|work| work.ready).max();
         for work in batch {
@@ -183,7 +183,8 @@ impl Simulation {
         }
     }
 
-    /// Reads entries back from the log of a member, and checks that they are the committed ones.
+    /// Reads entries from a member's WAL for a lagging follower, and checks them against the
+    /// committed log.
     pub(super) fn backfill(&mut self, member: usize, span: Span) -> Checked {
         let entries = span.read(&self.failing_disk(member), &data_dir().wal());
         self.coverage.hit(if entries.is_some() { Mark::Backfilled } else { Mark::BackfillFailed });
@@ -206,10 +207,11 @@ impl Simulation {
         let options = WriteOptions { segment_bytes: self.settings(member).segment_bytes / 16 };
         let written = write_checkpoint(&disk, &data_dir(), &checkpoint, &options, &mut |_| ());
         let failed = disk.failed() > 0;
-        // What was written is read through the same files later.
+        // Stop injecting errors: later reads of the checkpoint use the same file handles.
         disk.heal();
         match written {
-            // What is superfluous is removed without a word if that fails.
+            // A failure to remove obsolete files is ignored, so the write can succeed on a stopped
+            // disk.
             Ok(_) if self.members[member].disk.stopped() => self.disk_failed(member, &"stopped"),
             Ok(written) => {
                 self.coverage.hit(Mark::CheckpointWritten);
@@ -227,7 +229,7 @@ impl Simulation {
         }
     }
 
-    /// Returns the disk of a member as one file sees it: sometimes one operation fails.
+    /// Returns a handle to the member's disk on which one upcoming operation may fail.
     pub(super) fn failing_disk(&mut self, member: usize) -> FaultFs {
         let disk = FaultFs::new(Arc::new(self.members[member].files.clone()));
         let fails = self.rng.chance(self.plan.disk.file_fails) && self.ending.is_none();
@@ -238,7 +240,8 @@ impl Simulation {
         disk
     }
 
-    /// A disk fails only when the machine has been stopped on purpose.
+    /// Handles a disk error: crashes the member if the simulator stopped its disk, and otherwise
+    /// reports a violation.
     pub(super) fn disk_failed(&mut self, member: usize, error: &impl ToString) -> Checked {
         if !self.members[member].disk.stopped() {
             let text = format!("member {member}: {}", error.to_string());
@@ -258,19 +261,20 @@ impl Simulation {
         }
     }
 
-    /// Ends the process of a member, and has its machine start again after a while.
+    /// Crashes a member's process and schedules its restart.
     pub(super) fn crash(&mut self, member: usize, mode: CrashMode) {
         let (mark, name) = match mode {
-            CrashMode::KeepSynced => (Mark::KeptSynced, "keep what was synced"),
+            CrashMode::KeepSynced => (Mark::KeptSynced, "keep synced"),
             CrashMode::KeepAll => (Mark::KeptAll, "keep all"),
-            CrashMode::Subset { .. } => (Mark::KeptSubset, "keep a part"),
+            CrashMode::Subset { .. } => (Mark::KeptSubset, "keep a subset"),
         };
         self.coverage.hit(mark);
         self.note(Note::Crashed { member, mode: name });
         self.spoil_log(member);
         let machine = &mut self.members[member];
         machine.process = None;
-        // An upload that waited for a paused process breaks, and its sender is told.
+        // Redeliver snapshots that were waiting on the paused process, so that their senders see
+        // them fail.
         for happening in machine.held.take().into_iter().flatten() {
             if matches!(happening, Happening::Delivery { .. }) {
                 self.queue.push(self.now, happening);
@@ -284,9 +288,9 @@ impl Simulation {
         self.queue.push(self.now + down, Happening::Start { member });
     }
 
-    /// Starts a machine: recovers its member, and checks what was recovered.
+    /// Starts a member and checks the state that it recovers.
     pub(super) fn start(&mut self, member: usize) -> Checked {
-        // One that was removed while it was down does not know it. In the end nobody starts it.
+        // A member removed while down does not know it, and still restarts until the healing phase.
         let id = self.members[member].id.0;
         if self.ending.is_some() && self.history.model().members().is_removed(id) {
             return Ok(());
@@ -321,9 +325,9 @@ impl Simulation {
         };
         self.members[member].disk.stop_after(u64::MAX);
         self.count_recovery(&recovered);
-        // One that begins again does not found the cluster.
+        // A rebuilding member does not bootstrap the cluster.
         let founders = if recovered.rebuild.is_some() { 0 } else { bootstrap.members.len() };
-        // One that was being rebuilt before may have kept a log with a term and no entry.
+        // A member whose earlier rebuild was interrupted may have a term but no entries.
         let raft = recovered.node.raft();
         let is_empty = raft.last_entry().index == Index::ZERO && raft.term().0 == 0;
         let unchecked = self.plan.only_consequences;
@@ -367,8 +371,8 @@ impl Simulation {
         }
     }
 
-    /// Returns what the disk of a member that starts must hold. If its machine stopped while its
-    /// files were put aside, it may begin again or have all of them.
+    /// Returns the shadow log to check recovery against. After a crash while files were being moved
+    /// aside, the member either starts a rebuild or still has all its files.
     fn shadow_at_start(&mut self, member: usize, begins_again: bool) -> &mut Shadow {
         let Member { was_emptied, shadow, .. } = &mut self.members[member];
         if std::mem::take(was_emptied) && begins_again {
@@ -377,8 +381,8 @@ impl Simulation {
         shadow
     }
 
-    /// Now and then the disk of the log is not there when the machine starts. The member must not
-    /// begin anew; it starts when the disk is back.
+    /// Sometimes attempts recovery on a copy of the disk without the WAL, as if that volume were
+    /// not mounted. The member must refuse to start rather than bootstrap again.
     fn start_without_log(&mut self, member: usize) -> Checked {
         if !self.misfortune.chance(self.plan.faults.lost_log) {
             return Ok(());
@@ -402,14 +406,14 @@ impl Simulation {
                 Ok(())
             }
             Err(error) => Err(error.to_string().into()),
-            // One that is being rebuilt has no vote to give a second time.
+            // A rebuilding member cannot vote, so it cannot vote twice.
             Ok(recovered) if recovered.node.raft().is_refilling() => Ok(()),
-            Ok(_) => Err(format!("member {member} begins anew without its log").into()),
+            Ok(_) => Err(format!("member {member} bootstraps again without its log").into()),
         }
     }
 
-    /// Now and then a member finds its disk damaged. If the others have a leader without it, it
-    /// gives up everything and begins again.
+    /// Sometimes treats a starting member's disk as corrupt and starts a rebuild, if the cluster
+    /// can spare the member.
     fn damage_disk(&mut self, member: usize) -> Checked {
         if !self.misfortune.chance(self.plan.faults.damaged_disk) || !self.can_be_spared(member) {
             return Ok(());
@@ -422,19 +426,19 @@ impl Simulation {
         let rebuild = Rebuild { metadata, term: remains.term, contacts: Vec::new() };
         match rebuild.begin(&disk, &data_dir()) {
             Ok(()) => self.members[member].shadow.emptied(),
-            // The machine stops in the middle. Either all of it is found at the next start, or
-            // nothing but that the member begins again.
+            // The machine crashed partway. The next start finds either all the old files or only
+            // the rebuild marker.
             Err(_) if disk.stopped() => self.members[member].was_emptied = true,
             Err(error) => return Err(error.to_string().into()),
         }
         Ok(())
     }
 
-    /// Whether the other members have a leader, and a majority, without this one.
+    /// Returns whether the cluster has a leader and a majority without this member.
     fn can_be_spared(&self, member: usize) -> bool {
         let Some(leader) = self.leader() else { return false };
         let Some(process) = &self.members[leader].process else { return false };
-        // Whoever is about to be removed cannot stand for the one that is rebuilt.
+        // A member that is about to be removed cannot count toward the majority.
         if self.members_are_changing() || !self.members[leader].is_working() {
             return false;
         }
@@ -470,7 +474,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Checks that a state is, key by key, what the log up to its entry makes.
+    /// Checks every key of `view` against the model at the view's applied index.
     pub(super) fn check_content(&self, view: &quoin_store::View) -> Checked {
         let request = Workload::everything();
         let index = usize::try_from(view.applied().0).expect("a log fits in memory");
@@ -478,12 +482,12 @@ impl Simulation {
         Ok(())
     }
 
-    /// The time by the clock of a member.
+    /// Returns the member's wall clock time, in milliseconds since the Unix epoch.
     fn clock_ms(&self, member: usize) -> u64 {
         (EPOCH_MS + self.now / MS).saturating_add_signed(self.members[member].clock_ahead_ms)
     }
 
-    /// A machine that comes later is set up like one of the first.
+    /// Returns the member's local settings. Added machines reuse those of a founding member.
     fn settings(&self, member: usize) -> Settings {
         self.plan.settings[member % self.plan.members]
     }

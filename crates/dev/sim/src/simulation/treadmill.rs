@@ -1,7 +1,5 @@
-//! A member that has taken the state of a leader must not need the next one before it has caught
-//! up.
-//!
-//! Not here: a state that never arrived, which is sent again.
+//! Checks for snapshot loops: a follower that has installed a snapshot must catch up without
+//! needing another. A snapshot that never arrived may be sent again.
 
 use quoin_raft::NodeId;
 
@@ -10,24 +8,26 @@ use crate::check::{Checked, ensure};
 use crate::coverage::Mark;
 
 impl Simulation {
-    /// A leader is about to send the state at an index to another member.
+    /// Checks that leader `from` is not sending `to` another snapshot after one that it already
+    /// installed in this term.
     pub(super) fn check_state_sent(&mut self, from: usize, to: NodeId, index: u64) -> Checked {
         let process = self.process(from);
         let status = process.node.raft().status();
         let matched = status.progress.get(&to).map_or(0, |peer| peer.match_index.0);
         let before = process.states_sent.insert(to, (status.term, index));
         let before = before.filter(|(term, _)| *term == status.term);
-        // A receiver may acknowledge more than the state has in the turn that asked for the state.
-        // It does not need it, so it is on no treadmill.
+        // The follower may acknowledge entries beyond the snapshot in the turn that requested it.
+        // It then does not need the snapshot, so this is not a loop.
         let is_needed = matched < index;
         ensure(before.is_none_or(|(_, before)| matched < before || !is_needed), || {
             format!(
-                "member {from} sends {to} the state at {index}, which has {matched} from {before:?}"
+                "member {from} sends {to} a snapshot at {index}, although it reached \
+                 {matched} after snapshot {before:?}"
             )
         })
     }
 
-    /// Forgets the states of a leader whose receivers have caught up.
+    /// Stops tracking the snapshots sent to followers that have caught up.
     pub(super) fn look_for_caught_up(&mut self, member: usize) {
         let catchup = self.plan.limits.catchup_entries;
         let process = self.process(member);

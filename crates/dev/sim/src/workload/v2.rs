@@ -1,5 +1,5 @@
-//! What clients of the v2 API ask for: few files and directories, values written once, times to
-//! live of which some end within the run.
+//! Generates v2 requests over a few keys and directories, with unique values and TTLs that
+//! sometimes expire during the run.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -9,14 +9,15 @@ use quoin_store::V2Node;
 use crate::queue::{SECOND, Time};
 use crate::rng::Rng;
 
-/// When runs begin, in nanoseconds since the epoch: times before the year 2000 are none to etcd.
+/// Start time of a run, in nanoseconds since the Unix epoch. etcd treats expiration times before
+/// the year 2000 as unset.
 const BEGIN_NS: i64 = 1_800_000_000_000_000_000;
 const FILES: [&str; 6] = ["/1/a", "/1/b", "/1/dir/a", "/1/dir/b", "/1/dir/sub/a", "/1/queue/a"];
 const DIRECTORIES: [&str; 3] = ["/1/dir", "/1/dir/sub", "/1/queue"];
-/// Times to live, in seconds. A run is over before the last one is.
+/// TTLs in seconds. The last is longer than any run.
 const TTL_S: [u64; 5] = [1, 2, 3, 5, 600];
 
-/// Makes requests.
+/// A generator of random v2 requests.
 #[derive(Debug)]
 pub(crate) struct V2Workload {
     rng: Rng,
@@ -28,7 +29,7 @@ impl V2Workload {
         Self { rng, written: 0 }
     }
 
-    /// Returns the next request of a client that has seen a file.
+    /// Returns a client's next request. `seen` is the last key that the client observed.
     pub(crate) fn next(&mut self, seen: Option<&V2Node>, now: Time) -> Request {
         let mut request = match self.rng.between(0, 99) {
             0..30 => self.put(),
@@ -62,7 +63,7 @@ impl V2Workload {
         Request { method: "PUT".to_owned(), path: self.path(), val, ..Request::default() }
     }
 
-    /// Mostly a file, sometimes a directory or a path below a file.
+    /// Returns a random path: usually a file, sometimes a directory or a path below a file.
     fn path(&mut self) -> Bytes {
         match self.rng.between(0, 19) {
             0 => Bytes::from_static(self.rng.pick(&DIRECTORIES).as_bytes()),
@@ -107,18 +108,18 @@ impl V2Workload {
     }
 }
 
-/// The time as the members' clocks show it, in nanoseconds since the epoch.
+/// Converts simulated time to nanoseconds since the Unix epoch.
 pub(crate) fn unix_ns(now: Time) -> i64 {
     BEGIN_NS + i64::try_from(now).expect("a run is short") * 1000
 }
 
-/// Returns the request by which a leader ends what is due by its clock.
+/// Returns the `SYNC` request with which a leader expires v2 keys according to its own clock.
 pub(crate) fn sync(now: Time, ahead_ms: i64) -> Request {
     let time = unix_ns(now) + ahead_ms * 1_000_000;
     Request { method: "SYNC".to_owned(), time, ..Request::default() }
 }
 
-/// Returns the entry that a request makes with the ID of the member that proposes it.
+/// Encodes `request` as an entry payload with request ID `id`.
 pub(crate) fn entry(request: &Request, id: u64) -> Bytes {
     Bytes::from(Request { id, ..request.clone() }.encode_to_vec())
 }
