@@ -409,13 +409,13 @@ const V3_FLAGS: [&str; 10] = [
     "--insecure-skip-tls-verify ",
 ];
 
-/// Takes out what cannot be equal.
+/// Removes the parts of an outcome that legitimately differ between the two tools.
 fn normal(outcome: Outcome, endpoint: &str) -> Outcome {
     let address = endpoint.trim_start_matches("http://");
     let text = |text: &str| hide_times(&text.replace(address, "127.0.0.1:CLIENT"));
     let stderr = outcome.stderr.lines().filter(|line| !line.starts_with("stty: "));
     let stderr: String = stderr.map(|line| format!("{line}\n")).collect();
-    // A text without a line end, as some errors of etcd's tool are, stays one.
+    // Preserve a missing final newline, which some of upstream's errors have.
     let stderr =
         if outcome.stderr.ends_with('\n') { &stderr } else { stderr.trim_end_matches('\n') };
     Outcome {
@@ -425,7 +425,7 @@ fn normal(outcome: Outcome, endpoint: &str) -> Outcome {
     }
 }
 
-/// When keys end, in JSON.
+/// Masks key expiration times in JSON output.
 fn hide_times(text: &str) -> String {
     let marker = "\"expiration\":\"";
     let mut parts = text.split(marker);
@@ -437,7 +437,7 @@ fn hide_times(text: &str) -> String {
     result
 }
 
-/// Leaves of a help what is not words: headings, and the names of commands and flags.
+/// Reduces a help text to its structure: the headings and the names of commands and flags.
 fn without_help(text: &str) -> String {
     let Some((before, help)) = text.split_once("NAME:\n") else {
         return text.to_owned();
@@ -452,8 +452,8 @@ fn without_help(text: &str) -> String {
         match heading {
             "NAME:" => result += line.split(" - ").next().unwrap_or_default(),
             "USAGE:" => result += line.split([' ', '<']).next().unwrap_or_default(),
-            // The placeholder of --output is a word of its help.
-            // The v3 flags are quoin's addition.
+            // The v3 flags exist only in quoin's help. The placeholder of `--output` is taken from
+            // its description, so it is normalized below.
             _ if is_list && V3_FLAGS.iter().any(|it| line.trim_start().starts_with(it)) => {
                 continue;
             }
@@ -465,14 +465,14 @@ fn without_help(text: &str) -> String {
     result
 }
 
-/// What stands before the explanation of a command or a flag.
+/// Returns the part of a help line that precedes the description of the command or flag.
 fn names(line: &str) -> &str {
     let end = line.trim_start().find("  ").map(|end| end + line.len() - line.trim_start().len());
     &line[..end.unwrap_or(line.len())]
 }
 
 #[test]
-fn the_same_commands_print_the_same() {
+fn v2_command_output_matches_upstream() {
     let server = programs::reference_v2_etcd();
     let dir = TempDir::new("ctl-v2");
     let twin = Member::alone(dir.path(), "twin");
@@ -484,7 +484,7 @@ fn the_same_commands_print_the_same() {
         let (expected, found) = std::thread::scope(|scope| {
             let expected = scope.spawn(|| reference.run(case));
             let found = subject.run(case);
-            (expected.join().expect("a tool that ran"), found)
+            (expected.join().expect("the command thread does not panic"), found)
         });
         if expected != found {
             let (line, input) = (case.line, case.input);
@@ -497,8 +497,8 @@ fn the_same_commands_print_the_same() {
     assert!(differences.is_empty(), "{count} differ:\n\n{}", differences.join("\n\n"));
 }
 
-/// Compares both tools on servers that they share, for commands that change nothing, all at once:
-/// most of them wait for a timeout.
+/// Compares both tools against shared servers, so `lines` must not change any state. Runs all lines
+/// concurrently, because most of them wait for a timeout.
 fn compare(lines: &[String], env: &[(&str, &str)]) {
     let run = |tool: &Path, line: &str| {
         let ctl = env.iter().fold(v2(tool), |ctl, (name, value)| ctl.env(name, value));
@@ -513,14 +513,14 @@ fn compare(lines: &[String], env: &[(&str, &str)]) {
             .map(|line| (line, scope.spawn(|| (run(&official, line), run(&ours, line)))))
             .collect();
         for (line, thread) in running {
-            let (expected, found) = thread.join().expect("a tool that ran");
+            let (expected, found) = thread.join().expect("the command thread does not panic");
             assert_eq!(expected, found, "{line}");
         }
     });
 }
 
 #[test]
-fn without_a_leader_reads_succeed_and_the_rest_fails_alike() {
+fn leaderless_reads_succeed_and_other_commands_fail_as_upstream() {
     let server = programs::reference_v2_etcd();
     let settings = [("enable-v2", "true")];
     let mut cluster = Cluster::start_with(&server, 2, "ctl-v2-leaderless", &settings);
@@ -529,7 +529,7 @@ fn without_a_leader_reads_succeed_and_the_rest_fails_alike() {
     assert_eq!(ctl.ok(&["set", "/ts/test/name", "ts1"]), "ts1\n");
     cluster.kill(1);
     let lost = Duration::from_secs(10);
-    cluster.server(0).wait_log("lost leader", lost).expect("a member that is alone notices");
+    cluster.server(0).wait_log("lost leader", lost).expect("the remaining member loses its leader");
     let lines = [
         "get /ts/test/name",
         "get -q /ts/test/name",
@@ -548,7 +548,7 @@ fn without_a_leader_reads_succeed_and_the_rest_fails_alike() {
         "--timeout 10s --total-timeout 1s set a 1",
         "--timeout 8s --total-timeout 9s set a 1",
     ];
-    // Without asking for the members, which may be told in another order, one server is asked.
+    // `--no-sync` pins the tools to one server; a synced member list could be in a different order.
     let lines = lines.map(|line| match line {
         "cluster-health" => line.to_owned(),
         line => format!("--no-sync {line}"),
@@ -563,7 +563,7 @@ fn without_a_leader_reads_succeed_and_the_rest_fails_alike() {
 }
 
 #[test]
-fn variables_name_the_servers() {
+fn environment_variables_select_the_endpoints() {
     let nowhere =
         [free_port(), free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
     let [endpoints, endpoint, peers] = &nowhere;
@@ -583,7 +583,7 @@ fn variables_name_the_servers() {
 }
 
 #[test]
-fn own_verbs_need_no_variable_and_the_rest_stays_v3() {
+fn v2_only_commands_work_without_etcdctl_api() {
     let ours = Etcdctl::bare(&programs::subject_etcdctl());
     let nobody = format!("--endpoints=http://127.0.0.1:{}", free_port());
     for verb in ["set a 1", "mk a 1", "mkdir a", "rm a", "rmdir a", "setdir a", "update a 1"] {
@@ -603,7 +603,7 @@ fn own_verbs_need_no_variable_and_the_rest_stays_v3() {
 }
 
 #[test]
-fn only_words_are_taken_out_of_help() {
+fn help_normalization_removes_only_descriptions() {
     let help = "x\n\nNAME:\n   a b - words\n\nUSAGE:\n   a b <k>\n\nDESCRIPTION:\n   words\n\n\
                 OPTIONS:\n   --c value, -d value  words  words\n   \
                 -e                   words\n   \n";

@@ -1,6 +1,6 @@
-//! Files of a member are damaged while it is down, or while it runs. It must get back what it has
-//! lost from the other members, without a command, and serve nothing wrong meanwhile. `chaos` does
-//! that at random.
+//! Corrupts a member's files while it is stopped or running. The member must rebuild itself from
+//! its peers without operator action, and must not serve wrong data in the meantime. The `chaos`
+//! test injects corruption at random.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -13,11 +13,11 @@ use quoin_tests::{programs, rpc};
 
 const MEMBERS: usize = 3;
 const KEYS: usize = 120;
-/// A member waits for an election before it is sent anything.
+/// Generous, because a rebuilding member waits for an election before it receives any data.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(90);
 const REBUILT: &str = "this member was rebuilt from the others";
 
-/// Members with all kinds of files.
+/// Starts a cluster and writes enough data to create WAL, checkpoint and segment files.
 fn start(label: &str, settings: &[(&'static str, &str)]) -> Cluster {
     let mut all = vec![("snapshot-count", "50")];
     all.extend(settings);
@@ -29,12 +29,12 @@ fn start(label: &str, settings: &[(&'static str, &str)]) -> Cluster {
         let outcome = ctl.run_with_input(&["txn", "--interactive=false"], &format!("\n{puts}\n\n"));
         assert_eq!(outcome.code, 0, "{outcome:?}");
     }
-    // So many more entries that there is a checkpoint.
+    // Append enough entries to trigger a checkpoint.
     (0..60).for_each(|_| drop(ctl.ok(&["put", "last", "one"])));
     cluster
 }
 
-/// A member has everything, itself.
+/// Asserts that the member has all keys locally, using a serializable read.
 fn check(cluster: &Cluster, position: usize) {
     let endpoint = [cluster.members[position].client_url.clone()];
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &endpoint);
@@ -53,7 +53,7 @@ fn file(cluster: &Cluster, position: usize, dir: &str, prefix: &str) -> PathBuf 
     dir.join(name.unwrap_or_else(|| panic!("no {prefix} among {names:?}")))
 }
 
-/// Changes one byte in the middle of what is written in a file.
+/// Flips one bit in the middle of a file's written data.
 fn damage(path: &Path) {
     let bytes = std::fs::read(path).expect("the file can be read");
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("the file is not empty");
@@ -62,7 +62,7 @@ fn damage(path: &Path) {
 }
 
 #[test]
-fn a_damaged_member_is_rebuilt_from_the_others() {
+fn corrupted_member_is_rebuilt_from_peers() {
     let mut cluster = start("rebuilt", &[]);
     for (position, (dir, prefix)) in [("wal", "0"), ("store", "checkpoint")].into_iter().enumerate()
     {
@@ -73,7 +73,7 @@ fn a_damaged_member_is_rebuilt_from_the_others() {
         server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
         server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
         check(&cluster, position);
-        // It votes again: with one of the others down it is needed.
+        // The rebuilt member votes again: with another member down, the quorum depends on it.
         let other = (position + 1) % MEMBERS;
         cluster.kill(other);
         let endpoint = [cluster.members[position].client_url.clone()];
@@ -85,7 +85,7 @@ fn a_damaged_member_is_rebuilt_from_the_others() {
 }
 
 #[test]
-fn a_scrub_finds_what_nobody_reads() {
+fn scrub_detects_corruption_in_unread_data() {
     let mut cluster = start("scrub", &[("scrub-interval", "2000000000")]);
     damage(&file(&cluster, 1, "store", "segment"));
     let server = cluster.server(1);
@@ -95,10 +95,10 @@ fn a_scrub_finds_what_nobody_reads() {
     check(&cluster, 1);
 }
 
-/// The first scrub was a day after the start. Files of two members that had been damaged while they
-/// were down were found only when the third one needed them, and neither could give it everything.
+/// The first scrub must run soon after startup, not a full interval later. Otherwise, corruption on
+/// two members could go unnoticed until the third needs their data and neither has a complete copy.
 #[test]
-fn what_was_damaged_while_a_member_was_down_is_found_soon_after_its_start() {
+fn offline_corruption_is_detected_soon_after_startup() {
     let mut cluster = start("scrub-first", &[]);
     cluster.kill(1);
     damage(&file(&cluster, 1, "store", "segment"));
@@ -109,9 +109,10 @@ fn what_was_damaged_while_a_member_was_down_is_found_soon_after_its_start() {
     check(&cluster, 1);
 }
 
-/// Two members cannot elect a leader without the one that is damaged.
+/// With one other member down, no leader can be elected without the corrupted member, so it must
+/// not discard its files.
 #[test]
-fn a_member_that_the_others_need_keeps_its_files() {
+fn corrupted_member_needed_for_quorum_keeps_its_files() {
     let mut cluster = start("needed", &[]);
     cluster.kill(0);
     cluster.kill(1);
@@ -121,17 +122,18 @@ fn a_member_that_the_others_need_keeps_its_files() {
     cluster.spawn(0);
     let text = "the other members cannot do without this one yet";
     cluster.server(0).wait_log(text, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    assert!(std::fs::read(&log).expect("it is where it was") == damaged, "it was changed");
-    // With the other one back, it is rebuilt.
+    assert!(std::fs::read(&log).expect("the log still exists") == damaged, "the log was modified");
+    // Once the other member is back, the rebuild proceeds.
     cluster.spawn(1);
     cluster.server(0).wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
     check(&cluster, 0);
 }
 
-/// A member that had found damage, but was needed, said again and again that it was about to go. So
-/// the one that was down did not count on it, and neither came back.
+/// A member that has detected corruption but is needed for the quorum must not keep announcing that
+/// it is about to rebuild. Otherwise, a second corrupted member cannot count on it, and neither
+/// recovers.
 #[test]
-fn two_damaged_members_come_back_one_after_the_other() {
+fn two_corrupted_members_are_rebuilt_in_turn() {
     let mut cluster = start("two", &[("scrub-interval", "2000000000")]);
     cluster.kill(2);
     damage(&file(&cluster, 1, "store", "segment"));
@@ -147,10 +149,10 @@ fn two_damaged_members_come_back_one_after_the_other() {
     (0..MEMBERS).for_each(|position| check(&cluster, position));
 }
 
-/// One member is restored from an older snapshot than the others. Its log is the same as theirs,
-/// but its data is not: it raises the alarm CORRUPT, and is rebuilt from the others.
+/// One member is restored from an older snapshot than the others, so its log matches theirs but its
+/// data does not. It raises the CORRUPT alarm and is rebuilt from its peers.
 #[test]
-fn a_member_with_another_state_is_rebuilt() {
+fn diverged_member_is_rebuilt() {
     let mut cluster = start("states", &[("state-check-interval", "300000000")]);
     let endpoint = [cluster.members[0].client_url.clone()];
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &endpoint);
@@ -173,7 +175,7 @@ fn a_member_with_another_state_is_rebuilt() {
         ]);
     }
     cluster.start_all().unwrap_or_else(|text| panic!("{text}"));
-    // They compare their states after some entries more.
+    // The members compare their states only after more entries are applied.
     write(&endpoint[0], 300);
     let server = cluster.server(1);
     server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
@@ -183,7 +185,7 @@ fn a_member_with_another_state_is_rebuilt() {
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
     check(&cluster, 1);
-    // It has the key that it lacked, and stays as it is.
+    // The member has the missing key, and further writes raise no new alarm.
     let own = Etcdctl::new(&programs::subject_etcdctl(), &[cluster.members[1].client_url.clone()]);
     assert_eq!(own.ok(&["get", "newer", "--consistency=s"]), "newer\nthan the old snapshot\n");
     write(&cluster.members[1].client_url, 300);
@@ -191,7 +193,7 @@ fn a_member_with_another_state_is_rebuilt() {
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
 }
 
-/// Writes so many entries. While the members are found to differ, writes are refused.
+/// Sends `entries` puts, ignoring errors: writes are rejected while the CORRUPT alarm is active.
 fn write(url: &str, entries: usize) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     runtime.block_on(async {

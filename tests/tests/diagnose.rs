@@ -1,4 +1,5 @@
-//! `etcdctl diagnose`: real faults, each named first, in less than ten seconds.
+//! Injects real faults and checks that `etcdctl diagnose` reports each one as its first finding,
+//! within ten seconds.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -19,13 +20,13 @@ use quoin_tests::{links, load, programs, rpc};
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// How long a diagnosis may take, whatever the members do.
+/// Time limit of a diagnosis, even if members hang.
 const LIMIT: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Puts of 64 KiB after which a quota of one megabyte must have been reached.
+/// Number of 64 KiB puts after which a 1 MiB quota must be exceeded.
 const PUTS_MAX: usize = 40;
 
-/// Runs a diagnosis, and returns the kinds of its findings, its exit code and all that it said.
+/// Runs `etcdctl diagnose`. Returns the kinds of its findings, its exit code and the full report.
 fn diagnose(endpoints: &[String], flags: &[&str]) -> (Vec<String>, i32, String) {
     let tool = Etcdctl::new(&programs::subject_etcdctl(), endpoints);
     let begun = Instant::now();
@@ -41,7 +42,7 @@ fn diagnose(endpoints: &[String], flags: &[&str]) -> (Vec<String>, i32, String) 
     (kinds, outcome.code, format!("{said:#}"))
 }
 
-/// Asserts which faults are told first, and that somebody must act.
+/// Asserts that the first findings are `expected` and that the exit code is 1. Returns the report.
 #[track_caller]
 fn check(endpoints: &[String], flags: &[&str], expected: &[&str]) -> String {
     let (kinds, code, said) = diagnose(endpoints, flags);
@@ -58,7 +59,7 @@ fn check_healthy(endpoints: &[String]) {
     assert!(said.contains("\"gaps\": []"), "{said}");
 }
 
-/// Returns the arguments of `unshare` with which a command succeeds in a new namespace.
+/// Returns the `unshare` arguments with which `probe` succeeds in a new namespace.
 fn unshare_args(namespace: &'static str, probe: &[&str]) -> Vec<&'static str> {
     let mut refusal = String::new();
     for args in [vec![namespace], vec!["--user", "--map-root-user", namespace]] {
@@ -72,7 +73,7 @@ fn unshare_args(namespace: &'static str, probe: &[&str]) -> Vec<&'static str> {
     panic!("this machine does not allow {probe:?}: {refusal}");
 }
 
-/// Clients that write without a pause, until this value goes.
+/// Clients that write continuously until dropped.
 struct Writers {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -113,12 +114,12 @@ impl Drop for Writers {
 }
 
 #[test]
-fn members_that_hang_or_are_gone() {
+fn reports_hung_and_stopped_members() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 3, "diagnose-members");
     let urls = cluster.endpoints();
     check_healthy(&urls);
     cluster.server(2).signal(Signal::STOP);
-    // If it has led, the others may still be looking for another leader.
+    // If it was the leader, the others may still be electing a new one.
     let said = check(&urls, &[], &["member-down"]);
     assert!(said.contains("m3 does not answer") && said.contains("no-redundancy"), "{said}");
     cluster.kill(2);
@@ -131,7 +132,7 @@ fn members_that_hang_or_are_gone() {
 }
 
 #[test]
-fn a_database_that_becomes_full() {
+fn reports_near_and_exceeded_quota() {
     let settings = [("quota-backend-bytes", "1048576")];
     let cluster = Cluster::start_with(&programs::subject_etcd(), 1, "diagnose-quota", &settings);
     let urls = cluster.endpoints();
@@ -147,7 +148,7 @@ fn a_database_that_becomes_full() {
 }
 
 #[test]
-fn large_values_and_hot_keys() {
+fn reports_large_values_and_hot_keys() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "diagnose-keys");
     let urls = cluster.endpoints();
     let tool = Etcdctl::new(&programs::subject_etcdctl(), &urls);
@@ -171,7 +172,7 @@ fn large_values_and_hot_keys() {
 }
 
 #[test]
-fn disks_that_are_slow_or_hang() {
+fn reports_slow_and_hung_disks() {
     let mut cluster = Cluster::start(&programs::subject_etcd(), 1, "diagnose-disk");
     let urls = cluster.endpoints();
     for sync in [Duration::from_millis(150), LIMIT * 2] {
@@ -179,7 +180,7 @@ fn disks_that_are_slow_or_hang() {
         let writers = Writers::start(&urls[0], 1);
         let began = Instant::now();
         while page(&urls[0]).value("etcd_server_proposals_pending", &[]) < 1.0 {
-            assert!(began.elapsed() < CALL_TIMEOUT, "no write waits");
+            assert!(began.elapsed() < CALL_TIMEOUT, "no write is pending");
             std::thread::sleep(Duration::from_millis(10));
         }
         check(&urls, &[], &["slow-disk"]);
@@ -189,7 +190,7 @@ fn disks_that_are_slow_or_hang() {
 }
 
 #[test]
-fn a_disk_that_another_program_fills() {
+fn reports_disk_filled_by_another_process() {
     let unshare = unshare_args("--mount", &["mount", "-t", "tmpfs", "none", "/tmp"]);
     let dir = TempDir::new("diagnose-full");
     let member = Member::alone(dir.path(), "m1");
@@ -203,20 +204,20 @@ fn a_disk_that_another_program_fills() {
     let urls = [member.client_url];
     check_healthy(&urls);
 
-    // Only the member sees the mount.
+    // The mount exists only in the member's namespace, so reach it through `/proc`.
     let other = format!("/proc/{}/root{disk}/other", server.pid().as_raw_nonzero());
     let mut file = std::fs::File::create(other).expect("a new file");
-    let full = std::io::copy(&mut std::io::repeat(0), &mut file).expect_err("the disk has an end");
+    let full = std::io::copy(&mut std::io::repeat(0), &mut file).expect_err("the disk fills up");
     assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
     let said = check(&urls, &[], &["disk-full"]);
     assert!(said.contains("m1 has 0 B free in its --data-dir"), "{said}");
 }
 
 #[test]
-fn packets_that_are_lost_between_members() {
+fn reports_packet_loss_between_members() {
     if !links::is_inside() {
         unshare_args("--net", &["nft", "add table ip probe"]);
-        assert!(links::run_inside("packets_that_are_lost_between_members"));
+        assert!(links::run_inside("reports_packet_loss_between_members"));
         return;
     }
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "diagnose-loss");
@@ -226,19 +227,21 @@ fn packets_that_are_lost_between_members() {
     let leader = load::runtime().block_on(leader_known_to(&urls, 0)).expect("a leader");
     let follower = (leader + 1) % 3;
     links::lose_packets(follower, 30);
-    // The loss is random, and about one diagnosis in twenty sees only what follows from it.
+    // Retry, because the loss is random: about one diagnosis in twenty sees only its symptoms.
     let mut diagnoses = (0..6).map(|_| diagnose(&urls, &[]));
     let named =
         diagnoses.find(|(kinds, _, _)| kinds.first().is_some_and(|it| it == "slow-network"));
-    let (_, _, said) = named.expect("the network is named first");
+    let (_, _, said) = named.expect("slow-network is the first finding");
     assert!(said.contains(&format!("m{}: reads", follower + 1)), "{said}");
 }
 
 #[test]
-fn a_clock_that_is_ahead() {
-    // The program `faketime` would stay as the member's parent, so it only names its library.
+fn reports_clock_skew() {
+    // Preload the library directly, because the `faketime` wrapper would stay as the member's
+    // parent process.
     let library = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
-    let library = String::from_utf8(library.expect("the package faketime").stdout).expect("a path");
+    let library =
+        String::from_utf8(library.expect("faketime is installed").stdout).expect("a path");
     let etcd = programs::subject_etcd();
     let mut cluster = Cluster::start(&etcd, 3, "diagnose-clock");
     cluster.kill(2);
@@ -250,7 +253,7 @@ fn a_clock_that_is_ahead() {
 }
 
 #[test]
-fn a_watcher_that_does_not_read() {
+fn reports_watcher_that_does_not_read() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "diagnose-watcher");
     let (urls, runtime) = (cluster.endpoints(), load::runtime());
     let _unread = runtime.block_on(async {
@@ -269,7 +272,7 @@ fn a_watcher_that_does_not_read() {
 }
 
 #[test]
-fn certificates_that_end() {
+fn reports_expiring_and_expired_certificates() {
     let dir = TempDir::new("diagnose-certificates");
     let authority = Authority::new(&dir.join("ca"));
     authority.sign_for_days(3, "ending", "IP:127.0.0.1");
@@ -292,7 +295,7 @@ fn certificates_that_end() {
 }
 
 #[test]
-fn a_real_etcd_is_healthy_too() {
+fn reports_nothing_for_healthy_upstream_etcd() {
     let cluster = Cluster::start(&programs::reference_etcd(), 1, "diagnose-reference");
     check_healthy(&cluster.endpoints());
 }

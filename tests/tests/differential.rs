@@ -1,8 +1,8 @@
-//! The same random requests to a real etcd and to the subject: equal replies, errors, revisions,
-//! and the same hash of the whole history now and then; and the same events to watchers from random
-//! revisions.
+//! Sends the same random requests to upstream etcd and to quoin, and compares responses, errors and
+//! revisions. It also periodically compares the hash of the whole history, and the events of
+//! watchers that start at random revisions.
 //!
-//! `DIFFERENTIAL_REQUESTS` sets how many requests are sent.
+//! `DIFFERENTIAL_REQUESTS` sets the number of requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -19,29 +19,28 @@ use quoin_tests::server::Server;
 use quoin_tests::temp_dir::TempDir;
 use quoin_tests::watching::{self, Watching};
 
-/// Requests between two comparisons of the hash.
+/// Number of requests between hash comparisons.
 const HASH_INTERVAL: u64 = 1_000;
-/// Watchers opened between two of these comparisons, with everything from now or before.
+/// Number of watchers, starting at the current or a past revision, opened in each hash interval.
 const WATCHERS: usize = 8;
-/// Those that begin in the future.
+/// Number of additional watchers that start at a future revision.
 const WATCHERS_AHEAD: i64 = 2;
-/// Requests shown before the one that differed.
+/// Number of preceding requests to include in a mismatch report.
 const SHOWN: usize = 5;
-/// The first version, of those compared with, that speaks of progress only when its watchers know
-/// all of the past.
+/// The oldest tested etcd version that sends a progress notification only when all watchers are
+/// synced.
 const PROGRESS_IN_ORDER: Version = Version { major: 3, minor: 5 };
-/// How long an older one may still read the past, which it does every 100 ms. A compaction would
-/// end a watcher that it has not read for, also one that there is nothing to tell.
+/// Time for an older etcd to sync its watchers, which it does every 100 ms. A compaction would
+/// cancel an unsynced watcher, even one without pending events.
 const READS_PAST: Duration = Duration::from_millis(500);
 
-/// How long a change may take until etcd has committed it to its database, which it does every
-/// 100 ms.
+/// Time for etcd to commit a change to its backend, which it does every 100 ms.
 const COMMITS: Duration = Duration::from_millis(500);
 
-/// Both servers are given the same name and advertise the same peer URL, so that even the cluster
-/// and member IDs in the headers are equal.
+/// Both servers use the same name and advertised peer URL, so that even the cluster and member IDs
+/// in the headers are equal.
 #[test]
-fn random_requests_get_equal_replies() {
+fn random_requests_match_etcd() {
     let requests = number_of_requests();
     let seed = Rng::seed_of_run("differential");
     let reference = programs::reference_etcd();
@@ -49,12 +48,13 @@ fn random_requests_get_equal_replies() {
     let dir = TempDir::new("differential");
     let member = Member::alone(dir.path(), "twin");
     let (_reference, reference) = start(&reference, &member, &dir, "reference", &[]);
-    // Its checkpoints come often, and all values that they have put into files are read from there.
+    // Checkpoint often and keep no checkpointed values in memory, so that reads come from the
+    // files.
     let files = ["--snapshot-count=100", "--memory-budget-bytes=0"];
     let subject = programs::subject_etcd();
     let (mut process, subject) = start(&subject, &member, &dir, "subject", &files);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime of one thread");
+    let runtime = runtime.expect("a current-thread runtime can be built");
     let started = Instant::now();
     let mut run = runtime.block_on(async {
         let reference = connect(&reference);
@@ -63,20 +63,20 @@ fn random_requests_get_equal_replies() {
     });
     let outcome = runtime.block_on(run.requests(requests));
     println!("{requests} requests in {:.1} s", started.elapsed().as_secs_f64());
-    println!("{} events told to watchers", run.events);
+    println!("{} events delivered to watchers", run.events);
     for (text, count) in &run.refused {
         println!("{count} refused: {text}");
     }
     for (reason, count) in &run.explained {
-        println!("{count} answers differ as expected: {reason}");
+        println!("{count} responses differ as expected: {reason}");
     }
     if let Err(difference) = outcome {
         let ended = process.try_exit();
-        panic!("QUOIN_SEED={seed}\n{difference}\nsubject ended: {ended:?}");
+        panic!("QUOIN_SEED={seed}\n{difference}\nsubject exit status: {ended:?}");
     }
     let refused: u64 = run.refused.values().sum();
-    assert!(refused < requests / 2, "mostly bad requests say little");
-    assert!(run.events > 0 || requests < HASH_INTERVAL, "nobody was told anything");
+    assert!(refused < requests / 2, "too many requests were rejected");
+    assert!(run.events > 0 || requests < HASH_INTERVAL, "no watcher received an event");
 }
 
 fn number_of_requests() -> u64 {
@@ -112,11 +112,11 @@ struct Run {
     explained: BTreeMap<&'static str, u64>,
     refused: BTreeMap<String, u64>,
     recent: VecDeque<String>,
-    /// Events that watchers were told.
+    /// Number of events delivered to watchers.
     events: usize,
 }
 
-/// The same watchers on both servers.
+/// Identical watchers on both servers.
 struct Watchers {
     reference: Watching,
     subject: Watching,
@@ -183,7 +183,7 @@ impl Run {
         Ok(())
     }
 
-    /// Opens watchers on both servers, waits until they know all of the past, and compares it.
+    /// Opens watchers on both servers, waits until they are synced, and compares their events.
     async fn open_watchers(&mut self) -> Result<Watchers, String> {
         let first = self.generator.watch();
         let reference = Watching::open(self.reference.streams.clone(), first.clone()).await?;
@@ -207,8 +207,8 @@ impl Run {
     async fn one(&mut self, request: &Request) -> Result<(), String> {
         let calls = tokio::join!(self.reference.call(request), self.subject.call(request));
         let (mut reference, mut subject) = calls;
-        // What a compaction removed is hashed by etcd until it has committed that, if no key is
-        // left that would make it leave out the rest.
+        // Retry a hash mismatch: until etcd commits a compaction, its hash includes the removed
+        // revisions if no remaining key makes it skip them.
         if matches!(request, Request::HashKv(_)) && reference != subject {
             tokio::time::sleep(COMMITS).await;
             (reference, subject) =
@@ -221,7 +221,7 @@ impl Run {
             Verdict::Different => {
                 let recent = Vec::from(std::mem::take(&mut self.recent)).join("\n");
                 return Err(format!(
-                    "the answers differ\nbefore:\n{recent}\nrequest: {request:?}\n\
+                    "the responses differ\nbefore:\n{recent}\nrequest: {request:?}\n\
                      reference: {reference:?}\nsubject:   {subject:?}"
                 ));
             }

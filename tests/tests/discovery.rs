@@ -1,4 +1,4 @@
-//! Members that know a discovery service and not each other.
+//! Tests cluster bootstrap through a discovery service.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const TOKEN: &str = "8a591fab";
 const SIZE_KEY: &str = "/_etcd/registry/8a591fab/_config/size";
 
-/// A member that is told where the service is, and further settings.
+/// Configures a member that uses the discovery service at `service`, with additional `settings`.
 fn member(dir: &TempDir, name: &str, service: &str, settings: &[(&'static str, &str)]) -> Member {
     let mut member = Member::alone(dir.path(), name);
     let asks =
@@ -29,9 +29,9 @@ fn wait_ready(servers: &mut [Server]) {
     }
 }
 
-/// The service is a real etcd, whose tool says how many members there will be.
+/// The discovery service is an upstream etcd, in which `etcdctl` sets the expected cluster size.
 #[test]
-fn members_find_each_other_by_a_token() {
+fn members_discover_each_other_by_token() {
     let dir = TempDir::new("discovery");
     let (etcd, program) = (programs::reference_etcd(), programs::subject_etcd());
     let service = Member::alone(dir.path(), "service");
@@ -41,7 +41,7 @@ fn members_find_each_other_by_a_token() {
     let start = |member: &Member| Server::spawn(&member.launch_by_flags(&program, dir.path()));
     let members = ["a", "b", "c", "d"].map(|name| member(&dir, name, &service.client_url, &[]));
 
-    // Without a size there is no such cluster.
+    // Discovery fails while the size key is missing.
     let mut early = start(&members[3]);
     assert_eq!(early.wait_exit(PATIENCE).and_then(|status| status.code()), Some(1));
     let log = early.log_text();
@@ -63,7 +63,7 @@ fn members_find_each_other_by_a_token() {
     let log = late.log_text();
     assert!(log.contains("discovery: cluster is full"), "{log}");
 
-    // A member that has a log needs no service any more.
+    // A member that already has a WAL skips discovery.
     servers[0].kill();
     servers[0] = start(&members[0]);
     wait_ready(&mut servers[..1]);
@@ -76,7 +76,7 @@ fn from(member: &Member) -> &[String] {
 }
 
 #[test]
-fn a_service_with_tls_and_users_is_asked() {
+fn discovery_supports_tls_and_authentication() {
     let dir = TempDir::new("discovery-tls");
     let authority = Authority::new(&dir.join("ca"));
     authority.sign("server", "DNS:localhost,IP:127.0.0.1");
@@ -91,7 +91,8 @@ fn a_service_with_tls_and_users_is_asked() {
         ("key-file", file("server.key")),
         ("trusted-ca-file", file("ca.pem")),
         ("client-cert-auth", "true".to_owned()),
-        // A member gives up after two seconds, which a debug build takes for two usual hashes.
+        // Discovery requests time out after two seconds, which a debug build needs for two hashes
+        // at the default cost.
         ("bcrypt-cost", "4".to_owned()),
     ];
     let _service = Server::start(&service.launch_by_flags(&program, dir.path()))
@@ -118,7 +119,7 @@ fn a_service_with_tls_and_users_is_asked() {
         ("discovery-user", "root"),
         ("discovery-password", "secret"),
     ];
-    // An address without a scheme leaves it to the flags whether TLS is spoken.
+    // For an address without a scheme, the flags decide whether to use TLS.
     let address = service.client_url.replace("https://", "");
     let members = [
         member(&dir, "a", &service.client_url, &[&shown[..], &by_name].concat()),

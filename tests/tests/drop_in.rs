@@ -1,4 +1,5 @@
-//! quoin in etcd's place: on real hosts, with real certificates, terminals and HTTP clients.
+//! Tests quoin as a drop-in replacement for etcd, with realistic hosts, certificates, terminals and
+//! HTTP clients.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 #[path = "drop_in/commands.rs"]
@@ -29,14 +30,14 @@ fn bash(dir: &Path, script: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs the calling test again in network and mount namespaces of its own, where it runs `test`.
+/// Re-executes the calling test in its own network and mount namespaces, and runs `test` there.
 fn isolated(test: impl FnOnce()) {
     if links::is_inside() {
         bash(Path::new("/"), "ip link set lo up");
         test();
     } else {
         let name = std::thread::current().name().expect("the test's name").to_owned();
-        assert!(links::run_inside(&name), "this machine allows no namespaces");
+        assert!(links::run_inside(&name), "this machine does not allow namespaces");
     }
 }
 

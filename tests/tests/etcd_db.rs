@@ -1,5 +1,5 @@
-//! `member/snap/db` and the locks of a data directory, as etcd, restore tools and installers see
-//! them.
+//! Tests `member/snap/db` and the data directory locks, as seen by etcd, restore tools and
+//! installers.
 
 #[path = "etcd_db/rollback.rs"]
 mod rollback;
@@ -30,7 +30,7 @@ fn stop(server: &mut Server) {
     server.terminate(START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
 }
 
-/// Waits for a server to exit without having served, and returns its log.
+/// Asserts that a server exits with an error before it becomes ready, and returns its log.
 #[track_caller]
 fn refusal(mut server: Server) -> String {
     let status = server.wait_exit(START_TIMEOUT);
@@ -83,7 +83,7 @@ fn wait_until_current(member: &Member) {
 fn first_segment(member: &Member) -> Vec<u8> {
     let path = member.data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
     let mut bytes = std::fs::read(path).expect("the log is there");
-    // These tests write far less; preallocated zeros follow.
+    // Compare only the first MiB: these tests write far less, and the rest is preallocated zeros.
     bytes.resize(1 << 20, 0);
     bytes
 }
@@ -102,9 +102,9 @@ fn restore_tools() -> [PathBuf; 2] {
     [subject_etcdutl(), reference_etcdutl()]
 }
 
-/// Two containers share a volume. Both used to serve, and destroyed the log.
+/// Two containers share a volume. If both served, they would destroy the log.
 #[test]
-fn quoin_does_not_start_beside_etcd() {
+fn quoin_refuses_a_data_dir_locked_by_etcd() {
     for etcd in [reference_etcd(), reference_v2_etcd()] {
         let dir = TempDir::new("beside-etcd");
         let member = Member::alone(dir.path(), "m1");
@@ -116,10 +116,10 @@ fn quoin_does_not_start_beside_etcd() {
     }
 }
 
-/// etcd waits for the lock of the file that it has opened. It gets that lock when quoin replaces
-/// the file, and must not serve from the obsolete one, even though quoin then exits.
+/// etcd blocks on the lock of the database file that it has opened, and acquires it when quoin
+/// replaces the file. etcd must not serve from that obsolete file, even after quoin exits.
 #[test]
-fn etcd_does_not_start_beside_quoin() {
+fn etcd_refuses_a_data_dir_locked_by_quoin() {
     for etcd in [reference_etcd(), reference_v2_etcd()] {
         let dir = TempDir::new("beside-quoin");
         let member = Member::alone(dir.path(), "m1");
@@ -147,9 +147,10 @@ fn etcd_does_not_start_beside_quoin() {
     }
 }
 
-/// The database is behind after a kill. etcd replays the log if no checkpoint came since.
+/// After a kill, the database is stale. etcd can catch up by replaying the log, unless quoin has
+/// written a checkpoint since.
 #[test]
-fn etcd_has_every_write_or_refuses() {
+fn etcd_sees_every_write_or_refuses_to_start() {
     for snapshot_count in ["10000", "5"] {
         let dir = TempDir::new("etcd-after");
         let member = with(&Member::alone(dir.path(), "m1"), "snapshot-count", snapshot_count);
@@ -184,9 +185,10 @@ fn etcd_has_every_write_or_refuses() {
     }
 }
 
-/// After a takeover, a copy of the file used to hold the data of the day of the move.
+/// After a takeover, `member/snap/db` must keep up with new writes, or a copy of it would silently
+/// hold only etcd's old data.
 #[test]
-fn a_copy_of_the_database_has_the_writes_since_the_takeover() {
+fn database_copy_includes_writes_since_the_takeover() {
     let dir = TempDir::new("copy");
     let member = Member::alone(dir.path(), "m1");
     let mut etcd = start(&reference_etcd(), &member, dir.path());
@@ -202,7 +204,10 @@ fn a_copy_of_the_database_has_the_writes_since_the_takeover() {
     {
         let restored = Member::alone(dir.path(), name);
         restore(tool, &copy, &restored).expect("the copy is a database");
-        assert!(database(&restored).is_file(), "an installer would take it for empty");
+        assert!(
+            database(&restored).is_file(),
+            "an installer would treat the data directory as empty"
+        );
         let _server = start(&program, &restored, dir.path());
         assert_eq!(key_count(&ctl(&restored)), 6);
     }
@@ -224,7 +229,8 @@ fn every_reader_rejects_the_marker() {
     assert!(before == (std::fs::read(database(&member)).ok(), first_segment(&member)));
     for (tool, expected) in restore_tools().iter().zip(["is a marker", "invalid database"]) {
         let restored = Member::alone(dir.path(), &expected.replace(' ', "-"));
-        let error = restore(tool, &database(&member), &restored).expect_err("it has no data");
+        let error =
+            restore(tool, &database(&member), &restored).expect_err("the marker has no data");
         assert!(error.contains(expected), "{error}");
     }
     let _quoin = start(&subject_etcd(), &with(&member, "snap-db-max-age", "1s"), dir.path());
@@ -233,10 +239,11 @@ fn every_reader_rejects_the_marker() {
     assert!(gauge(&member, "quoin_snap_db_is_marker") <= 0.0);
 }
 
-/// HyperShift and k0s test for `member/snap/db` before each start. Without it they remove the
-/// member and join again. The database is rewritten all the time here, so kills can hit a refresh.
+/// HyperShift and k0s check for `member/snap/db` before each start; if it is missing, they remove
+/// the member and rejoin. This test refreshes the database continuously, so that kills can
+/// interrupt a refresh.
 #[test]
-fn installers_remove_no_member_in_twenty_restarts() {
+fn database_file_exists_across_twenty_restarts() {
     let settings =
         [("snap-db-max-age", "1"), ("election-timeout", "500"), ("snapshot-count", "10")];
     let mut cluster = Cluster::start_with(&subject_etcd(), 3, "installers", &settings);
@@ -260,7 +267,8 @@ fn installers_remove_no_member_in_twenty_restarts() {
     cluster.members.iter().for_each(|member| assert_eq!(key_count(&ctl(member)), 20));
 }
 
-/// etcd 3.7 replays the log from its last snapshot record, and used to panic at a v2 request there.
+/// etcd 3.7 replays the log from its last snapshot record and panics on a v2 request, so a clean
+/// stop must leave no v2 request after that record.
 #[test]
 fn etcd_starts_after_v2_requests_and_a_clean_stop() {
     let dir = TempDir::new("after-v2");

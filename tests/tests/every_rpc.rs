@@ -1,9 +1,10 @@
-//! Every field of every method with bad values: one at a time against etcd's responses, and many
-//! at once against a member that must survive them.
+//! Sends edge-case values in every field of every RPC. One test changes a single field at a time
+//! and compares with etcd's recorded responses; a fuzz test combines them and checks that the
+//! member survives.
 //!
-//! `every_rpc/table.txt` holds what etcd 3.7.1 says, and `json.txt` what its gateway says.
-//! `RPC_TABLE=write` writes them again, from the reference. `RPC_FUZZ_SECONDS` says for how long
-//! random requests are sent.
+//! `every_rpc/table.txt` holds the gRPC responses of etcd 3.7.1, and `json.txt` those of its JSON
+//! gateway. `RPC_TABLE=write` regenerates them from the reference. `RPC_FUZZ_SECONDS` sets the
+//! duration of the fuzz test.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,11 +24,11 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// How long a stream is listened to that is expected to stay silent.
+/// How long to wait on a stream that is expected to stay silent.
 const SILENCE: Duration = Duration::from_millis(300);
 const NO_RESPONSE: &str = "no response";
 
-/// Fields that depend on the time, the ports or the files of a member.
+/// Fields whose values depend on a member's timing, ports or files.
 const VARYING: &[&str] = &[
     "cluster_id",
     "member_id",
@@ -41,10 +42,10 @@ const VARYING: &[&str] = &[
     "SnapshotResponse.",
     "LeaseTimeToLiveResponse.TTL",
 ];
-/// Methods after whose success the member is of no use for the next case.
+/// Methods whose success changes the member so that the next case needs a fresh one.
 const LASTING: [&str; 4] = ["MemberAdd", "Alarm", "Downgrade", "AuthEnable"];
-/// Cases that differ on purpose, by a part of their names, and a part of our refusal. Each is in
-/// `docs/differences.md`.
+/// Intentional differences from etcd, as (part of the case name, part of quoin's error). Each is
+/// listed in `docs/differences.md`.
 const INTENDED: &[(&str, &str)] = &[
     ("MemberUpdate empty", BAD_URLS),
     ("MemberUpdate peerURLs=''", BAD_URLS),
@@ -71,13 +72,15 @@ fn json_path(method: &MethodDescriptor) -> Option<String> {
     routes.find(|(_, it)| it.grpc_path() == grpc_path(method)).map(|(path, _)| path)
 }
 
-/// Whether the member chooses a lease for this request.
+/// Returns whether the member picks a lease ID for this request, which makes the response
+/// unpredictable.
 fn is_random(method: &MethodDescriptor, case: &Case) -> bool {
     matches!(method.name(), "LeaseGrant" | "Lock" | "Campaign")
         && matches!(case.name.as_str(), "empty" | "ID=0" | "lease=0")
 }
 
-/// Returns the status and the first line of a response of the gateway, if they come in time.
+/// Sends a gateway request. Returns the status and the first line of the body, or `None` on timeout
+/// or failure.
 fn post(url: &str, request: &http::Request, within: Duration) -> Option<(u16, Vec<u8>)> {
     let (mut connection, deadline) = (http::Connection::new(url), Instant::now() + within);
     let head = connection.open(request, deadline).ok()?;
@@ -91,7 +94,7 @@ fn post(url: &str, request: &http::Request, within: Duration) -> Option<(u16, Ve
     Some((head.status, body.split(|byte| *byte == b'\n').next()?.to_vec()))
 }
 
-/// A member that is alone.
+/// A single-member cluster under test.
 struct Subject {
     cluster: Cluster,
     channel: Channel,
@@ -107,7 +110,8 @@ impl Subject {
         Self { channel: rpc::streams(url), script: Script::new(url), cluster }
     }
 
-    /// Creates what plain requests name, whatever the case before has done to it.
+    /// Recreates the keys, lease, user and role that the baseline requests refer to, undoing the
+    /// previous case.
     async fn reset(&mut self) {
         let keys = ["delete \0 *", &format!("lease {LEASE}"), "put a v", "put b v"];
         let users = ["user-add a a", "role-add a", "grant-role a a", "allow a READ a"];
@@ -116,7 +120,7 @@ impl Subject {
         }
     }
 
-    /// Returns the first response, if there is one in time.
+    /// Sends a gRPC request. Returns the first response, or `None` on timeout.
     async fn call(
         &self,
         method: &MethodDescriptor,
@@ -124,7 +128,7 @@ impl Subject {
         within: Duration,
     ) -> Result<Option<Bytes>, Status> {
         let path = grpc_path(method);
-        // A stream of requests stays open.
+        // Keep the request stream open for client-streaming methods.
         let rest = tokio_stream::pending().take(usize::from(method.is_client_streaming()));
         let request = Request::new(tokio_stream::once(request).chain(rest));
         let response = async {
@@ -185,7 +189,7 @@ fn intended(name: &str) -> Option<&'static str> {
     INTENDED.iter().find(|(part, _)| name.contains(part)).map(|(_, ours)| *ours)
 }
 
-/// Returns a line for each case of etcd's methods: its name, a tab and its outcome.
+/// Runs every case of etcd's RPCs. Returns one line per case: its name, a tab and its outcome.
 async fn table_of(program: &Path, protocol: Protocol, expected: &str) -> String {
     let mut table = String::new();
     for method in methods().iter().filter(|it| !it.full_name().starts_with("quoinpb")) {
@@ -216,12 +220,12 @@ async fn table_of(program: &Path, protocol: Protocol, expected: &str) -> String 
 }
 
 #[test]
-fn bad_values_are_answered_as_by_etcd() {
+fn edge_case_values_match_etcd_over_grpc() {
     compare(Protocol::Grpc);
 }
 
 #[test]
-fn bad_values_in_json_are_answered_as_by_etcd() {
+fn edge_case_values_match_etcd_over_json() {
     compare(Protocol::Json);
 }
 
@@ -251,7 +255,7 @@ fn compare(protocol: Protocol) {
 
 #[test]
 fn no_request_makes_a_member_panic() {
-    /// Requests for one member, after which alarms or users may refuse most others.
+    /// Requests per member. After that many, alarms or authentication may reject most further ones.
     const ROUND: usize = 500;
     let seconds = std::env::var("RPC_FUZZ_SECONDS").map_or(15, |it| it.parse().expect("seconds"));
     let seed = Rng::seed_of_run("every rpc");
@@ -264,16 +268,17 @@ fn no_request_makes_a_member_panic() {
             subject.reset().await;
             for _ in 0..ROUND {
                 let (cases, method) = rng.choice(&all).expect("there are methods");
-                // Messages that follow each other are read as one with the fields of all.
+                // Concatenated protobuf messages decode as one message with all their fields
+                // merged.
                 let parts = (0..rng.usize(1..5)).filter_map(|_| rng.choice(cases));
                 let mut request: Vec<u8> = parts.flat_map(Case::bytes).collect();
                 if let Some(byte) = rng.choice(&mut request).filter(|_| rng.u8(..4) == 0) {
                     *byte = rng.u8(..);
                 }
-                // Many wait for ever, and giving them up is tested too.
+                // Many requests block indefinitely; the short timeout also exercises cancellation.
                 let response = subject.call(method, request.into(), SILENCE / 30).await;
                 sent += 1;
-                // The new member never starts, so there is no quorum any more.
+                // The added member never starts, so the cluster has lost its quorum.
                 if method.name() == "MemberAdd" && response.is_ok() {
                     break;
                 }
@@ -286,7 +291,7 @@ fn no_request_makes_a_member_panic() {
 }
 
 #[test]
-fn a_client_version_that_is_no_text_is_refused() {
+fn non_utf8_client_api_version_is_rejected() {
     load::runtime().block_on(async {
         let subject = Subject::start(&programs::subject_etcd());
         let mut request = Request::new(quoin_api::etcdserverpb::RangeRequest::default());

@@ -1,5 +1,6 @@
-//! What an operator gets wrong, or a disk does: one clear error each, etcd's exit code, and
-//! nothing damaged. Every test ends with the cause removed and all acknowledged data served.
+//! Tests operator mistakes and disk failures. Each must produce one clear error and etcd's exit
+//! code, without corrupting data. Every test then removes the cause and checks that all
+//! acknowledged data is served.
 
 use std::net::TcpListener;
 use std::os::unix::fs::FileExt;
@@ -13,13 +14,13 @@ use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
-/// How long a start that cannot succeed may take to say so.
+/// Timeout for a failing start to exit.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
 const KEYS: usize = 30;
-/// Where the disk ends for a process whose files are limited.
+/// The file size limit that simulates a full disk.
 const FULL_AT_BYTES: usize = 8192;
 
-/// A member of its own with a directory.
+/// A single member with its own temporary directory.
 struct Victim {
     member: Member,
     dir: TempDir,
@@ -51,35 +52,36 @@ impl Victim {
         }
     }
 
-    /// All keys that [`Self::fill`] wrote are there.
+    /// Asserts that all keys written by [`Self::fill`] exist.
     fn has_everything(&self) {
         let found = self.ctl().ok(&["get", "key", "--prefix", "--print-value-only"]);
         assert_eq!(found, "acknowledged\n".repeat(KEYS));
     }
 }
 
-/// The start fails with exit code 1 and a log that holds all of `texts`.
+/// Asserts that startup fails with exit code 1, without a panic, and that the log contains all of
+/// `texts`.
 #[track_caller]
 fn refuses(launch: &Launch, texts: &[&str]) {
     let mut server = Server::spawn(launch);
     let status = server.wait_exit(REFUSAL_TIMEOUT);
     let log = server.log_tail();
-    let status = status.unwrap_or_else(|| panic!("still runs after {REFUSAL_TIMEOUT:?}\n{log}"));
+    let status = status.unwrap_or_else(|| panic!("still running after {REFUSAL_TIMEOUT:?}\n{log}"));
     assert_eq!(status.code(), Some(1), "{status}\n{log}");
     for text in texts {
-        assert!(server.log_text().contains(text), "nothing about {text:?}\n{log}");
+        assert!(server.log_text().contains(text), "the log does not contain {text:?}\n{log}");
     }
-    assert!(!server.log_text().contains("panicked"), "a panic is no clear error\n{log}");
+    assert!(!server.log_text().contains("panicked"), "the member panicked\n{log}");
 }
 
 #[test]
-fn a_taken_port_is_named() {
+fn port_conflict_error_names_the_address() {
     let victim = Victim::new("port");
     let mut server = victim.start();
     victim.fill();
     server.kill();
     for url in [&victim.member.client_url, &victim.member.peer_url] {
-        let address = url.strip_prefix("http://").expect("a plain URL");
+        let address = url.strip_prefix("http://").expect("an http:// URL");
         let holder = TcpListener::bind(address).expect("the port is free again");
         refuses(&victim.launch(), &["address already in use", address]);
         drop(holder);
@@ -88,10 +90,10 @@ fn a_taken_port_is_named() {
     victim.has_everything();
 }
 
-/// etcd itself waits without end for the lock and says so after ten seconds; ours says so at
-/// once and ends. Neither touches the files of the first process.
+/// etcd waits for the lock indefinitely and logs a message after ten seconds; quoin reports the
+/// conflict immediately and exits. Neither modifies the first process's files.
 #[test]
-fn a_second_process_leaves_the_data_alone() {
+fn second_process_does_not_touch_the_data_dir() {
     let victim = Victim::new("second");
     let _first = victim.start();
     victim.fill();
@@ -115,7 +117,7 @@ fn a_second_process_leaves_the_data_alone() {
 }
 
 #[test]
-fn an_initial_cluster_without_the_own_name_is_refused() {
+fn initial_cluster_without_own_name_is_rejected() {
     let mut victim = Victim::new("name");
     let right = victim.member.initial_cluster.clone();
     victim.member.initial_cluster = right.replace("m1=", "other=");
@@ -128,7 +130,7 @@ fn an_initial_cluster_without_the_own_name_is_refused() {
 }
 
 #[test]
-fn an_initial_cluster_with_another_url_is_refused() {
+fn initial_cluster_with_mismatched_url_is_rejected() {
     let mut victim = Victim::new("url");
     let right = victim.member.initial_cluster.clone();
     victim.member.initial_cluster = "m1=http://127.0.0.1:1".to_owned();
@@ -140,10 +142,11 @@ fn an_initial_cluster_with_another_url_is_refused() {
     victim.has_everything();
 }
 
-/// One byte in the middle of the log is wrong: the member must not start on half of its log, and
-/// must not repair what is no torn tail. With the right byte back everything is there.
+/// One byte in the middle of the WAL is corrupted. The member must not start from a partial log,
+/// and must not repair the corruption as if it were a torn tail. Restoring the byte recovers all
+/// data.
 #[test]
-fn a_damaged_log_is_refused_and_left_as_it_is() {
+fn corrupted_wal_is_rejected_and_left_unmodified() {
     let victim = Victim::new("wal");
     let mut server = victim.start();
     victim.fill();
@@ -151,7 +154,8 @@ fn a_damaged_log_is_refused_and_left_as_it_is() {
     let wal = only_segment(&victim.member.data_dir.join("member/wal"));
     let before = std::fs::read(&wal).expect("the log can be read");
     let end = before.iter().rposition(|&byte| byte != 0).expect("the log is not empty");
-    let key = before.windows(5).position(|bytes| bytes == b"key15").expect("the key is in there");
+    let key =
+        before.windows(5).position(|bytes| bytes == b"key15").expect("the log contains the key");
     assert!(key < end);
     let file = std::fs::File::options().write(true).open(&wal).expect("the log can be opened");
     let position = u64::try_from(key).expect("an offset");
@@ -160,7 +164,7 @@ fn a_damaged_log_is_refused_and_left_as_it_is() {
     if programs::is_original(&programs::subject_etcd()) {
         refuses(&victim.launch(), &["crc mismatch"]);
     } else {
-        // Which file, and what is wrong with it.
+        // The error names the file and the problem.
         refuses(&victim.launch(), &[&wal.display().to_string(), "checksum"]);
     }
     assert!(std::fs::read(&wal).expect("the log can be read") == damaged, "the log was changed");
@@ -178,16 +182,16 @@ fn only_segment(dir: &Path) -> PathBuf {
     segments.remove(0)
 }
 
-/// A limit on the size of files stands for a full disk: a write beyond it fails, as on a disk
-/// without space, and it can be set and lifted without being root.
+/// A file size limit simulates a full disk: writes past it fail, and it can be set and lifted
+/// without root.
 #[test]
-fn a_disk_that_fills_up_ends_the_member_with_an_error() {
+fn full_disk_stops_the_member_with_an_error() {
     let victim = Victim::new("full");
     let mut launch = victim.launch();
     launch.ignore_file_size_signal = true;
     let mut server = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
     victim.fill();
-    // Everything that is appended from now on lies behind the limit.
+    // Grow the log so that every further append is past the limit.
     let filler = "x".repeat(2 * FULL_AT_BYTES);
     assert_eq!(victim.ctl().ok(&["put", "filler", &filler]), "OK\n");
     let maximum = getrlimit(Resource::Fsize).maximum;
@@ -197,7 +201,7 @@ fn a_disk_that_fills_up_ends_the_member_with_an_error() {
     assert_ne!(outcome.code, 0, "a write to a full disk was acknowledged: {outcome:?}");
     let status = server.wait_exit(REFUSAL_TIMEOUT);
     let log = server.log_tail();
-    let status = status.unwrap_or_else(|| panic!("runs on a full disk\n{log}"));
+    let status = status.unwrap_or_else(|| panic!("still running on a full disk\n{log}"));
     if !programs::is_original(&programs::subject_etcd()) {
         assert_eq!(status.code(), Some(1), "{status}\n{log}");
         assert!(log.contains("File too large"), "{log}");
@@ -207,10 +211,10 @@ fn a_disk_that_fills_up_ends_the_member_with_an_error() {
     victim.has_everything();
 }
 
-/// The first start fails half-way. etcd leaves a database that it cannot open behind; ours must
-/// start as if nothing had been tried.
+/// The first start fails partway. etcd leaves behind a database that it cannot open; quoin must
+/// then start as if the directory were new.
 #[test]
-fn a_disk_that_is_full_at_the_first_start_leaves_nothing_in_the_way() {
+fn full_disk_at_first_start_does_not_block_the_next_start() {
     let victim = Victim::new("full-start");
     let mut launch = victim.launch();
     let script = "trap '' XFSZ; ulimit -f 8; exec \"$@\"";
@@ -220,7 +224,7 @@ fn a_disk_that_is_full_at_the_first_start_leaves_nothing_in_the_way() {
     if programs::is_original(&programs::subject_etcd()) {
         let mut server = Server::spawn(&launch);
         assert!(server.wait_exit(REFUSAL_TIMEOUT).is_some(), "{}", server.log_tail());
-        println!("etcd does not start again on what it leaves behind: nothing more to check");
+        println!("etcd cannot restart on its leftover files: nothing more to check");
         return;
     }
     refuses(&launch, &["File too large"]);

@@ -1,4 +1,4 @@
-//! Commands as a new user types them, and errors that name their cause.
+//! Tests commands as a new user types them, and checks that errors name their cause.
 
 use std::net::TcpStream;
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn assert_fails(outcome: &Outcome, texts: &[&str]) {
 }
 
 #[test]
-fn the_walkthrough_needs_no_variable() {
+fn walkthrough_works_without_etcdctl_api() {
     let mut cluster = Cluster::start(&subject_etcd(), 2, "as-typed");
     let endpoint = cluster.endpoints()[0].replace("http://127.0.0.1", "localhost");
     let ctl = Etcdctl::bare(&subject_etcdctl()).env("ETCDCTL_ENDPOINTS", &endpoint);
@@ -80,7 +80,7 @@ fn tls_errors_name_the_flag_that_fixes_them() {
 }
 
 #[test]
-fn a_member_without_a_quorum_reports_its_status_also_after_a_restart() {
+fn member_without_quorum_reports_status_across_restarts() {
     let mut cluster = Cluster::start_with(&subject_etcd(), 2, "alone", &[("bcrypt-cost", "4")]);
     let url = cluster.endpoints().remove(0);
     let anonymous = Etcdctl::new(&subject_etcdctl(), std::slice::from_ref(&url));
@@ -90,7 +90,8 @@ fn a_member_without_a_quorum_reports_its_status_also_after_a_restart() {
     let root = anonymous.clone().env("ETCDCTL_USER", "root:pw");
     cluster.kill(1);
     for _ in 0..2 {
-        // The socket is bound first, and a request waits there until the port opens.
+        // The socket is bound early, and a request waits in its backlog until the member starts
+        // accepting.
         wait_until("the port is bound", || TcpStream::connect(&url["http://".len()..]).is_ok());
         wait_until("there is no leader", || http_get(&url, "/health").1.contains("RAFT NO LEADER"));
         assert!(root.ok(&["endpoint", "status"]).contains("etcdserver: no leader"));
@@ -103,11 +104,13 @@ fn a_member_without_a_quorum_reports_its_status_also_after_a_restart() {
         cluster.kill(0);
         cluster.spawn(0);
     }
-    // Until the member is ready it serves no data, which its startup checks have not seen yet.
+    // Until it is ready, the member serves no data, because its startup checks have not verified
+    // it.
     let read = root.run(&["--command-timeout=1s", "get", "--consistency=s", "k"]);
     assert!(read.code != 0 && read.stdout.is_empty(), "{read:?}");
     assert_eq!(http_get(&url, "/readyz?exclude=linearizable_read").0, 503);
-    // gRPC clients keep to their other endpoints until they are greeted.
+    // The member withholds its SETTINGS frame until it is ready, so gRPC clients keep using their
+    // other endpoints.
     let mut connection = RawConnection::open(&url);
     assert!(!matches!(connection.next(Duration::from_millis(300)), Ok(Some(_))));
     cluster.spawn(1);
@@ -140,7 +143,7 @@ async fn history_finds_a_deletion_after_thousands_of_revisions_in_etcd_3_4() {
 }
 
 #[test]
-fn v2_data_is_backed_up_while_running_and_found_before_v2_is_turned_off() {
+fn v2_data_is_backed_up_live_and_detected_before_v2_deprecation() {
     let dir = TempDir::new("v2-stages");
     let utl = Etcdctl::bare(&subject_etcdutl());
     for (name, program) in [("etcd", reference_v2_etcd()), ("quoin", subject_etcd())] {

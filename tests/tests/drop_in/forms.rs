@@ -1,7 +1,8 @@
-//! Keys, certificates and PEM forms from openssl, keytool and Go, compared with etcd 3.7.
+//! Checks that quoin accepts the same keys, certificates and PEM encodings as etcd 3.7. The files
+//! come from openssl, keytool and Go.
 //!
-//! A combination is accepted if the server starts with it, and its etcdctl connects with the same
-//! files. That covers loading, signing and verification on both sides.
+//! A combination counts as accepted if the server starts with it and the matching `etcdctl`
+//! connects with the same files. That covers loading, signing and verification on both sides.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,17 +17,18 @@ use quoin_tests::temp_dir::TempDir;
 
 use super::bash;
 
-/// Tests that run at once. Most of their time is spent waiting.
+/// Number of combinations tested concurrently; each spends most of its time waiting.
 const WORKERS: usize = 4;
 
-/// What only etcd accepts: a part of the combination's name, a part of quoin's error, and the words
-/// of `docs/differences.md`.
+/// Combinations that only etcd accepts, as (part of the name, part of quoin's error, text in
+/// `docs/differences.md`).
 const DIFFERENCES: [(&str, &str, &str); 2] = [
     ("rsa1024+", "unsupported RSA key of 1024 bits", "RSA keys below 2,048"),
     ("rsa-3-primes+", "key", "more than two primes"),
 ];
 
-/// Returns why a combination is rejected.
+/// Starts a server and connects with the files in `case`. Returns the error if either side rejects
+/// them.
 fn attempt(case: &Path, etcd: &Path, etcdctl: &Path) -> Result<(), String> {
     let home = TempDir::new("form");
     let [crt, key, ca] = ["crt", "key", "ca"].map(|file| case.join(file).display().to_string());
@@ -41,7 +43,7 @@ fn attempt(case: &Path, etcd: &Path, etcdctl: &Path) -> Result<(), String> {
     let ctl = Etcdctl::new(etcdctl, &[member.client_url]);
     let ctl = ctl.env("ETCDCTL_CERT", &crt).env("ETCDCTL_KEY", &key).env("ETCDCTL_CACERT", &ca);
     let mut outcome = ctl.run(&["--command-timeout=500ms", "put", "k", "v"]);
-    // A slow machine looks like a rejection, unless the error names TLS.
+    // A timeout on a slow machine looks like a rejection, so retry unless the error mentions TLS.
     if outcome.code == 1 && !["x509:", "tls:"].iter().any(|it| outcome.stderr.contains(it)) {
         outcome = ctl.run(&["put", "k", "v"]);
     }
@@ -49,7 +51,7 @@ fn attempt(case: &Path, etcd: &Path, etcdctl: &Path) -> Result<(), String> {
     if outcome.code == 0 { Ok(()) } else { Err(outcome.stderr) }
 }
 
-/// Returns whether etcd accepts a combination, or how quoin differs without being documented.
+/// Returns whether etcd accepts a combination, or an error if quoin differs in an undocumented way.
 fn compare(case: &Path) -> Result<bool, String> {
     let name = case.file_name().unwrap().to_string_lossy();
     let theirs = attempt(case, &programs::reference_etcd(), &programs::reference_etcdctl());
@@ -73,7 +75,7 @@ fn compare(case: &Path) -> Result<bool, String> {
 }
 
 #[test]
-fn keys_certificates_and_pem_forms_are_accepted_as_by_etcd() {
+fn accepts_the_same_keys_and_certificates_as_etcd() {
     let (tests, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")), TempDir::new("forms"));
     let mut go = Command::new("go");
     go.env("CGO_ENABLED", "0").current_dir(tests.join("go")).args(["build", "-o"]);
@@ -104,15 +106,15 @@ fn keys_certificates_and_pem_forms_are_accepted_as_by_etcd() {
     DIFFERENCES.iter().for_each(|(.., words)| assert!(page.contains(words), "{words}"));
 }
 
-/// pyOpenSSL writes such certificates, and some clients send `host:port` as their SNI.
+/// pyOpenSSL generates such certificates, and some clients send `host:port` as the SNI name.
 #[test]
-fn a_version_1_certificate_with_extensions_is_served_under_any_sni() {
+fn version_1_certificate_with_extensions_is_served_for_any_sni() {
     let dir = TempDir::new("version-1");
     let request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=s -keyout key -outform DER";
     bash(dir.path(), &format!("{request} -out der"));
     let mut der = std::fs::read(dir.join("der")).unwrap();
-    // Drops the version, and corrects the lengths of the two sequences around it. No one checks the
-    // signature of a server's own certificate.
+    // Remove the version field and fix the lengths of the two enclosing sequences. This breaks the
+    // signature, but a server does not verify its own certificate.
     assert_eq!(der.drain(8..13).as_slice(), [0xa0, 3, 2, 1, 2]);
     for at in [2, 6] {
         let length = u16::from_be_bytes([der[at], der[at + 1]]) - 5;

@@ -1,4 +1,5 @@
-//! A three-member TLS cluster in the environments of containers. Each test also runs on etcd 3.7.
+//! Runs a three-member TLS cluster in environments typical of containers. Each test also runs
+//! against etcd 3.7.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -16,19 +17,20 @@ use super::{bash, isolated};
 const LOCALHOST: &str = "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n";
 const NAMES: &str = "DNS:localhost,DNS:*.etcd,IP:127.0.0.1,IP:::1,IP:10.9.0.1,IP:2001:db8::1";
 
-/// An environment. All members share one address, and differ in their ports.
+/// A host environment. All members share one address and use different ports.
 #[derive(Clone, Copy)]
 struct Host {
-    /// Shell commands that set the network up.
+    /// Shell commands that configure the network.
     setup: &'static str,
-    /// The line of `/etc/hosts` for the members.
+    /// The members' entries in `/etc/hosts`.
     hosts: &'static str,
     listen: &'static str,
-    /// The host in `--initial-cluster`, the advertised one, and the one that clients use.
+    /// The host name in `--initial-cluster`. `advertised` is the advertised peer host, and
+    /// `endpoint` the host that clients use.
     name: &'static str,
     advertised: &'static str,
     endpoint: &'static str,
-    /// The command that starts the program.
+    /// Command prefix that launches the server.
     wrapper: &'static [&'static str],
     is_dns_late: bool,
     idle_connections: usize,
@@ -91,7 +93,7 @@ impl Host {
         ctl(1).ok(&["put", "k", "first"]);
         drop(idle);
         assert_eq!(ctl(2).ok(&["get", "k"]), "k\nfirst\n");
-        // A wrapper either executes the program, or has it as its only child.
+        // A wrapper either execs the server or runs it as its only child.
         let pid = servers[2].pid().as_raw_nonzero();
         let child = format!("$(cat /proc/{pid}/task/{pid}/children)");
         bash(dir, &format!("child={child}; kill -TERM ${{child:-{pid}}}"));
@@ -152,14 +154,14 @@ fn pid_1() {
 }
 
 #[test]
-fn a_soft_limit_of_1024_files() {
+fn soft_limit_of_1024_open_files() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     Host { wrapper: &["prlimit", "--nofile=1024:4096"], idle_connections: 1200, ..PLAIN }.check();
 }
 
 #[test]
-fn an_unprivileged_user_with_a_read_only_root() {
+fn unprivileged_user_with_read_only_root() {
     const SCRIPT: &str = r#"mount --bind . . && cd "$PWD" && mount -o remount,bind,ro / &&
         ! test -w /etc && exec unshare --user --map-user=65534 --map-group=65534 "$@""#;
     Host { wrapper: &["unshare", "--mount", "sh", "-c", SCRIPT, "sh"], ..PLAIN }.check();

@@ -1,4 +1,4 @@
-//! Requests that Go's HTTP server accepts.
+//! Tests unusual HTTP requests that Go's HTTP server accepts.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -21,7 +21,7 @@ fn connect(url: &str, request: &[u8]) -> TcpStream {
 }
 
 #[test]
-fn raw_characters_in_a_url_and_a_line_end_after_a_body_are_accepted() {
+fn accepts_unescaped_url_and_crlf_after_body() {
     let cluster = Cluster::start(&subject_etcd(), 1, "lenient");
     let requests = "POST /v3/kv/range HTTP/1.1\r\nHost: h\r\nContent-Length: 14\r\n\r\n\
         {\"key\":\"YQ==\"}\r\n\
@@ -34,7 +34,7 @@ fn raw_characters_in_a_url_and_a_line_end_after_a_body_are_accepted() {
 }
 
 #[test]
-fn a_deadline_cancels_a_watch_that_is_not_read() {
+fn deadline_cancels_an_unread_watch() {
     let cluster = Cluster::start(&subject_etcd(), 1, "unread");
     let url = &cluster.endpoints()[0];
     let watchers = || page(url).value("etcd_debugging_mvcc_watcher_total", &[]);
@@ -46,7 +46,7 @@ fn a_deadline_cancels_a_watch_that_is_not_read() {
     call.payload.extend(b"\0\x0cgrpc-timeout\x024S");
     grpc.send(&call).unwrap();
     grpc.send(&Frame::new(DATA, 1, b"\0\0\0\0\x05\x0a\x03\x0a\x01w")).unwrap();
-    wait_until("both watch", || watchers() > 1.5);
+    wait_until("both watchers are registered", || watchers() > 1.5);
     let ctl = Etcdctl::new(&subject_etcdctl(), &cluster.endpoints());
     for _ in 0..12 {
         assert_eq!(ctl.run_with_input(&["put", "w"], &"x".repeat(900_000)).code, 0);
@@ -54,15 +54,16 @@ fn a_deadline_cancels_a_watch_that_is_not_read() {
     wait_until("both watchers are gone", || watchers() < 0.5);
 }
 
-/// curl 7.88 drops a response that is followed by `RST_STREAM`.
+/// curl 7.88 discards a response that is followed by `RST_STREAM`.
 #[test]
-fn an_early_error_does_not_reset_a_request_that_ends_soon() {
+fn early_error_does_not_reset_a_nearly_complete_request() {
     let cluster = Cluster::start(&subject_etcd(), 1, "early");
     let mut connection = RawConnection::open(&cluster.endpoints()[0]);
-    // POST, http, and a literal path, in HPACK.
+    // HPACK for `:method: POST`, `:scheme: http` and a literal path.
     let head =
         |stream| Frame { payload: b"\x83\x86\x04\x02/x".to_vec(), ..Frame::call(stream, "/") };
-    // The wait is bounded, so a stalled machine may miss it. It does not miss it every time.
+    // The server waits only briefly for the rest of the request, and a stalled machine can miss
+    // that window, so try several times.
     let is_clean = (1..20).step_by(2).any(|stream| {
         connection.send(&head(stream)).unwrap();
         std::thread::sleep(Duration::from_millis(20));

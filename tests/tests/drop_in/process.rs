@@ -1,4 +1,4 @@
-//! Signals, paths and proxy variables.
+//! Tests signal handling, directory paths and proxy environment variables.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -44,7 +44,7 @@ fn long_running_commands_exit_on_signals_as_pid_1() {
 }
 
 #[test]
-fn a_wal_dir_may_have_a_slash_or_be_a_link_or_a_mount_point() {
+fn wal_dir_may_be_a_symlink_mount_point_or_end_with_a_slash() {
     isolated(|| {
         let dir = TempDir::new("wal-dirs");
         let mount = "mkdir $1; mount -t tmpfs none $1; mkdir $1/lost+found";
@@ -72,7 +72,8 @@ fn a_wal_dir_may_have_a_slash_or_be_a_link_or_a_mount_point() {
         let restore = "snapshot restore saved.db --data-dir=data --wal-dir=log/";
         bash(dir.path(), &format!("{} {restore}", subject_etcdutl().display()));
         assert_eq!(run(&member, &["get", "k"]), "k\nmounted\n");
-        // A failed restore removes neither a member nor a link to a disk that is not mounted.
+        // A failed restore must remove neither an existing member nor a symlink to an unmounted
+        // disk.
         bash(dir.path(), "ln -s nowhere dangling; truncate -s 0 m0.etcd/member/snap/db");
         for target in ["missing/../m0.etcd", "dangling"] {
             let restore = format!("snapshot restore saved.db --data-dir={target}");
@@ -83,7 +84,8 @@ fn a_wal_dir_may_have_a_slash_or_be_a_link_or_a_mount_point() {
     });
 }
 
-/// Connects one client to `target`, and returns its request line.
+/// Acts as an HTTP CONNECT proxy that tunnels one client to `target`. Returns the client's request
+/// line.
 fn tunnel(listener: &TcpListener, target: &str) -> String {
     let (mut client, _) = listener.accept().unwrap();
     let head = BufReader::with_capacity(1, &client).lines().map(Result::unwrap);
@@ -98,7 +100,7 @@ fn tunnel(listener: &TcpListener, target: &str) -> String {
 }
 
 #[test]
-fn etcdctl_connects_through_the_proxy_of_the_environment() {
+fn etcdctl_honors_proxy_environment_variables() {
     isolated(|| {
         let cluster = Cluster::start(&subject_etcd(), 1, "proxied");
         let target = cluster.endpoints()[0].replace("http://", "");
@@ -116,7 +118,7 @@ fn etcdctl_connects_through_the_proxy_of_the_environment() {
 }
 
 #[test]
-fn a_write_in_flight_survives_sigterm() {
+fn in_flight_write_survives_sigterm() {
     let mut cluster =
         Cluster::start_with(&subject_etcd(), 2, "drain", &[("election-timeout", "4000")]);
     let url = cluster.endpoints().remove(0);

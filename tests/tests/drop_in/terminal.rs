@@ -1,4 +1,5 @@
-//! Arbitrary bytes in keys, values and names never reach a terminal as control characters.
+//! Checks that arbitrary bytes in keys, values and names never reach a terminal as control
+//! characters.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -13,7 +14,8 @@ use quoin_tests::server::{START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 
 const KEYS: usize = 40;
-/// Sequences that terminals obey: erase, title, carriage return, C1 controls, backspace, bell.
+/// Sequences that terminals interpret: erase, set title, carriage return, C1 controls, backspace
+/// and bell.
 const HOSTILE: [&[u8]; 10] = [
     b"\x1b[2J",
     b"\x1b]0;t\x07",
@@ -27,7 +29,7 @@ const HOSTILE: [&[u8]; 10] = [
     b"/",
 ];
 
-/// Each command shows the marker `<>`, which is part of every generated text. The offline
+/// Each command's output contains the marker `<>`, which starts every generated string. The offline
 /// `snapshot` commands run `etcdutl`.
 const COMMANDS: [&str; 28] = [
     "ls /t",
@@ -60,7 +62,8 @@ const COMMANDS: [&str; 28] = [
     "snapshot save \"$NAME\"; ctl snapshot restore \"$NAME\"; ctl snapshot status \"x$NAME\"",
 ];
 
-/// Returns random bytes without NUL, which no argument can hold.
+/// Returns the marker followed by random bytes. Excludes NUL, which a command-line argument cannot
+/// contain.
 fn text(rng: &mut Rng) -> Vec<u8> {
     let mut bytes = b"<>".to_vec();
     for _ in 0..rng.between(2, 12) {
@@ -79,7 +82,7 @@ fn on_terminal(dir: &TempDir, url: &str, line: &str, key: &[u8], name: &str) -> 
     script.envs([("ETCDCTL_ENDPOINTS", url), ("EDITOR", "true"), ("NAME", name)]);
     script.current_dir(dir.path()).env("PATH", "/usr/bin:/bin").env("KEY", OsStr::from_bytes(key));
     let mut child = script.stdout(Stdio::piped()).spawn().unwrap();
-    // Kept open, or the terminal would echo the end of its input.
+    // Keep stdin open, or the terminal would echo the EOF character.
     let _input = child.stdin.take();
     let screen = String::from_utf8(child.wait_with_output().unwrap().stdout);
     screen.unwrap_or_else(|error| panic!("{line}: {error}")).replace("\r\n", "\n")

@@ -1,4 +1,4 @@
-//! The procedures of `docs/guides/moving.md`, with TLS and passwords.
+//! Tests the rollback procedures of `docs/guides/moving.md`, with TLS and passwords.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,7 +16,7 @@ use quoin_tests::temp_dir::TempDir;
 
 use super::{key_count, put_keys, restore, restore_tools, spawn, stop, wait_until};
 
-/// A cluster with TLS on both ports and authentication on.
+/// A cluster with client and peer TLS and authentication enabled.
 struct Secured {
     members: Vec<Member>,
     servers: Vec<Server>,
@@ -74,7 +74,7 @@ impl Secured {
         self.write_and_check(position);
     }
 
-    /// Exports a stopped member, whose next start uses the new directory.
+    /// Exports a stopped member's data, and points the member at the exported directory.
     fn export(&mut self, position: usize, extra: &[&str]) {
         let member = &mut self.members[position];
         let source = member.data_dir.display().to_string();
@@ -111,7 +111,8 @@ impl Secured {
         wait_until("the cluster has the version", || self.members.iter().all(shows));
     }
 
-    /// Writes enough for a checkpoint, and checks the keys and the need for a password.
+    /// Writes enough to trigger a checkpoint, then checks that all keys exist and that reads
+    /// require the password.
     fn write_and_check(&mut self, position: usize) {
         let root = self.root(position);
         wait_until("a write succeeds", || root.run(&["put", "probe", "1"]).code == 0);
@@ -128,7 +129,7 @@ fn ready(server: &mut Server) {
 }
 
 #[test]
-fn members_return_to_etcd_3_4() {
+fn members_roll_back_to_etcd_3_4() {
     let (old, quoin) = (reference_v2_etcd(), subject_etcd());
     let mut cluster = Secured::start(&old, 3, &[("enable-v2", "true")]);
 
@@ -143,7 +144,7 @@ fn members_return_to_etcd_3_4() {
     cluster.export(0, &[]);
     cluster.swap(0, &old);
 
-    // After the version has risen, all members are exported together.
+    // Once the cluster version is upgraded, all members must be exported together.
     (0..3).for_each(|position| cluster.swap(position, &quoin));
     cluster.wait_for_version("3.7");
     cluster.servers.iter_mut().for_each(stop);
@@ -154,14 +155,14 @@ fn members_return_to_etcd_3_4() {
 }
 
 #[test]
-fn a_member_returns_to_etcd_3_7() {
+fn member_rolls_back_to_etcd_3_7() {
     let (etcd, quoin) = (reference_etcd(), subject_etcd());
     let mut cluster = Secured::start(&etcd, 1, &[]);
     cluster.swap(0, &quoin);
     cluster.swap(0, &etcd);
     cluster.swap(0, &quoin);
 
-    // After a kill, a start and a clean stop bring the database up to date.
+    // After a kill, restarting quoin and stopping it cleanly brings the database up to date.
     cluster.write_and_check(0);
     cluster.servers[0].kill();
     cluster.swap(0, &quoin);
@@ -177,7 +178,7 @@ fn a_member_returns_to_etcd_3_7() {
 }
 
 #[test]
-fn a_downgraded_cluster_returns_to_etcd_3_6() {
+fn downgraded_cluster_rolls_back_to_etcd_3_6() {
     let (etcd, quoin) = (previous_etcd(), subject_etcd());
     let mut cluster = Secured::start(&quoin, 3, &[]);
     cluster.wait_for_version("3.7");
