@@ -1,7 +1,7 @@
-//! `cargo xtask ci`: the steps that every change passes, cheapest first.
+//! `cargo xtask ci`: runs the checks that every change must pass, cheapest first.
 //!
-//! Each step is announced, timed and run with our own standard streams, so that cargo's test
-//! summaries reach whoever reads the log. The first failure ends the run.
+//! Each step is timed and inherits the standard streams, so cargo's test summaries appear in the
+//! log. The run stops at the first failure.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::{codegen, fuzz, tidy};
 
 struct Step {
     name: &'static str,
-    /// Takes more arguments for `cargo test`.
+    /// Runs the step. The parameter holds extra arguments for `cargo test`.
     run: fn(&[&str]) -> Result<(), String>,
 }
 
@@ -24,7 +24,7 @@ const STEPS: &[Step] = &[
     Step { name: "doc", run: |_| doc() },
 ];
 
-/// Runs all steps and stops at the first that fails. `test_args` are for `cargo test`.
+/// Runs all steps, stopping at the first failure. `test_args` are passed to `cargo test`.
 pub(crate) fn run(test_args: &[&str]) -> Result<(), String> {
     let mut timings = Vec::new();
     let outcome = run_steps(STEPS, test_args, &mut timings);
@@ -62,13 +62,13 @@ fn clippy() -> Result<(), String> {
     succeed(cargo(&scope).args(["--", "-D", "warnings"]))
 }
 
-/// Without the black-box tests: they need optimised programs and a real etcd, which
-/// `.ci/run` provides.
+/// Runs all tests except the black-box tests, which need the optimized binaries and the real etcd
+/// that `.ci/run` provides.
 fn test(args: &[&str]) -> Result<(), String> {
     succeed(cargo(&["test", "--workspace", "--exclude", "quoin-tests"]).args(args))
 }
 
-/// Private modules have docs too, and public pages may point into them.
+/// Builds the docs, including private items. Public docs may link to private items.
 fn doc() -> Result<(), String> {
     let mut command = cargo(&["doc", "--no-deps", "--workspace", "--document-private-items"]);
     succeed(command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private-intra-doc-links"))
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_failure_ends_the_run() {
+    fn run_stops_at_first_failure() {
         let steps = [
             Step { name: "good", run: |_| Ok(()) },
             Step { name: "bad", run: |_| Err("broken".to_owned()) },

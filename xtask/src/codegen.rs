@@ -1,13 +1,13 @@
-//! `cargo xtask codegen`: Rust from the `.proto` files of `quoin-api`, without protoc.
+//! `cargo xtask codegen`: generates Rust from the `.proto` files of `quoin-api`, without protoc.
 //!
-//! The result is committed, so that a build needs no generator and a change of the wire shows in
-//! review. With `check` nothing is written: the run fails if the committed files differ.
+//! The output is committed, so builds need no generator and wire format changes show up in review.
+//! With `--check`, the command writes nothing and fails if the committed files are stale.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Every file of the schema, relative to the proto directory.
+/// All schema files, relative to the proto directory.
 const PROTOS: [&str; 14] = [
     "authpb/auth.proto",
     "etcdserverpb/etcdserver.proto",
@@ -25,11 +25,11 @@ const PROTOS: [&str; 14] = [
     "walpb/record.proto",
 ];
 
-/// The files of what clients call. Their descriptors are committed, too: the JSON gateway has to
-/// know the names of fields when it runs.
+/// Schema files of the client-facing services. Their descriptors are committed too, because the
+/// JSON gateway needs the field names at run time.
 const SERVICES: [&str; 3] =
     ["etcdserverpb/rpc.proto", "v3electionpb/v3election.proto", "v3lockpb/v3lock.proto"];
-/// Where the descriptors are.
+/// Name of the generated file that holds the service descriptors.
 const DESCRIPTORS: &str = "services.bin";
 
 /// Generates the messages and services of `quoin-api`, or checks that they are up to date.
@@ -86,7 +86,7 @@ fn generate(protos: &Path, out: &Path) -> Result<(), String> {
     fs::write(&path, describe_services(protos)?).map_err(|error| describe(&path, &error))
 }
 
-/// Returns the descriptors of what clients call, without comments.
+/// Returns the encoded descriptors of the client-facing services, without source comments.
 fn describe_services(protos: &Path) -> Result<Vec<u8>, String> {
     let mut compiler = protox::Compiler::new([protos]).map_err(|error| format!("{error:?}"))?;
     compiler.include_imports(true).include_source_info(false);
@@ -94,7 +94,7 @@ fn describe_services(protos: &Path) -> Result<Vec<u8>, String> {
     Ok(compiler.encode_file_descriptor_set())
 }
 
-/// The names that are in only one of the two sets, or whose text differs.
+/// Returns the names of the files that are missing from either set or whose contents differ.
 fn differing(
     fresh: &BTreeMap<String, Vec<u8>>,
     committed: &BTreeMap<String, Vec<u8>>,
@@ -109,7 +109,7 @@ fn differing(
     names
 }
 
-/// Reads the generated files of a directory; a directory that does not exist has none.
+/// Reads the generated files in `dir`. Returns an empty map if the directory does not exist.
 fn read_all(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, String> {
     let mut files = BTreeMap::new();
     if !dir.exists() {
@@ -133,7 +133,7 @@ fn describe(path: &Path, error: &std::io::Error) -> String {
     format!("{}: {error}", path.display())
 }
 
-/// A directory that is gone when the run ends, however it ends.
+/// A temporary directory that is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -157,7 +157,7 @@ mod tests {
     use super::{BTreeMap, differing};
 
     #[test]
-    fn a_changed_a_new_and_a_leftover_file_differ() {
+    fn changed_new_and_leftover_files_are_stale() {
         let files = |list: &[(&str, &str)]| -> BTreeMap<String, Vec<u8>> {
             list.iter().map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec())).collect()
         };

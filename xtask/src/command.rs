@@ -1,9 +1,9 @@
-//! Running other programs, cargo above all.
+//! Helpers for running cargo and other subprocesses.
 
 use std::path::Path;
 use std::process::Command;
 
-/// A cargo command in the root of the work tree, with the cargo that started this program.
+/// Returns a cargo command that runs in the workspace root, using the cargo that launched xtask.
 pub(crate) fn cargo(args: &[&str]) -> Command {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(program);
@@ -11,13 +11,13 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
     command
 }
 
-/// The root of the work tree: the directory above this crate's.
+/// Returns the workspace root, which is the parent of this crate's directory.
 pub(crate) fn root() -> &'static Path {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.parent().expect("the crate lies inside the work tree")
+    here.parent().expect("xtask is inside the workspace")
 }
 
-/// Runs `command` with our own standard streams and fails unless it exits with success.
+/// Runs `command` with inherited standard streams. Returns an error unless it exits successfully.
 pub(crate) fn succeed(command: &mut Command) -> Result<(), String> {
     match command.status() {
         Ok(status) if status.success() => Ok(()),
@@ -26,7 +26,7 @@ pub(crate) fn succeed(command: &mut Command) -> Result<(), String> {
     }
 }
 
-/// Runs `command` and returns what it printed, or what it complained about.
+/// Runs `command` and returns its stdout. On failure, the error includes its stderr.
 pub(crate) fn capture(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
     if !output.status.success() {

@@ -1,12 +1,12 @@
-//! `cargo xtask fuzz`: the targets in `fuzz/`, which are a workspace of their own.
+//! `cargo xtask fuzz`: builds and runs the targets in `fuzz/`, a separate workspace.
 //!
-//! They run on the stable compiler, without a sanitizer: there is no unsafe code of ours to
-//! sanitize, and overflows and assertions are checked. libFuzzer is C++ and needs a compiler of
-//! that, so `cargo xtask ci` only runs the targets over their seeds; `.ci/run` fuzzes.
+//! The targets use the stable compiler and no sanitizer: quoin has no unsafe code, and overflow
+//! checks and assertions are enabled. libFuzzer needs a C++ compiler, so `cargo xtask ci` only runs
+//! the targets on their seeds, and `.ci/run` does the fuzzing.
 //!
-//! cargo-fuzz does not replace this: it would save the flags below, which are its own, while the
-//! seeds and the check of CI stayed ours and one more program had to be installed. `fuzz/` is laid
-//! out as it expects, for those who want its sanitizers, its coverage or smaller inputs.
+//! cargo-fuzz would replace only the instrumentation flags below, not the seeds or the CI check,
+//! and would be one more tool to install. `fuzz/` follows its layout, so it still works for
+//! sanitizers, coverage and input minimization.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,27 +15,28 @@ use std::process::Command;
 use crate::command::{capture, cargo, root, succeed};
 
 const MANIFEST: &[&str] = &["--manifest-path", "fuzz/Cargo.toml"];
-/// The targets as plain functions, built beside the workspace, with which they share much.
+/// Cargo arguments that build the targets as plain functions, without libFuzzer. They use the main
+/// target directory to share compiled dependencies.
 const WITHOUT_LIBFUZZER: &[&str] = &["--locked", "--no-default-features", "--target-dir", "target"];
 
-/// What makes the compiler count branches and note comparisons for libFuzzer.
+/// Compiler flags that add libFuzzer's coverage counters and comparison tracing.
 const INSTRUMENTATION: &str = "--cfg fuzzing -Cpasses=sancov-module \
     -Cllvm-args=-sanitizer-coverage-level=4 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
     -Cllvm-args=-sanitizer-coverage-pc-table \
     -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1";
 
-/// Where inputs are kept that reached something new, and those that failed.
+/// Directory for inputs that reached new coverage. Failing inputs go to `ARTIFACTS`.
 const CORPUS: &str = "fuzz/corpus";
 const ARTIFACTS: &str = "fuzz/artifacts";
-/// What is committed of the corpus: an archive for each target, because there are thousands of
-/// inputs.
+/// Directory of the committed corpus. It holds one archive per target, because there are thousands
+/// of inputs.
 const KEPT: &str = "fuzz/kept";
-/// The longest input: room for a few pages of a database.
+/// Maximum input length, large enough for a few database pages.
 const MAX_LEN: &str = "-max_len=65536";
 
-/// Runs a target from its corpus on, until it fails or is stopped; or over the files that `args`
-/// name.
+/// Fuzzes `target` from its corpus until it fails or is stopped. If `args` names files, runs the
+/// target on those instead.
 pub(crate) fn run(target: &str, args: &[&str]) -> Result<(), String> {
     let fuzzers = Fuzzers::build()?;
     if !fuzzers.targets.iter().any(|known| known == target) {
@@ -45,7 +46,8 @@ pub(crate) fn run(target: &str, args: &[&str]) -> Result<(), String> {
     succeed(fuzzers.command(target).args((!names_files).then(|| corpus_of(target))).args(args))
 }
 
-/// Runs every target with `args`, which must end it, as many at a time as there are cores.
+/// Fuzzes all targets, one per core at a time. `args` must limit each run, for example with
+/// `-max_total_time`.
 pub(crate) fn run_all(args: &[&str]) -> Result<(), String> {
     let fuzzers = &Fuzzers::build()?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -53,16 +55,17 @@ pub(crate) fn run_all(args: &[&str]) -> Result<(), String> {
         std::thread::scope(|scope| {
             let runs: Vec<_> =
                 targets.iter().map(|it| scope.spawn(move || fuzzers.summarize(it, args))).collect();
-            runs.into_iter().try_for_each(|run| run.join().expect("it does not panic"))
+            runs.into_iter()
+                .try_for_each(|run| run.join().expect("the fuzzer thread does not panic"))
         })?;
     }
     Ok(())
 }
 
-/// Archives few inputs of each corpus that together reach all of its branches.
+/// Minimizes each corpus to a small set of inputs with the same coverage, and archives that set.
 pub(crate) fn keep() -> Result<(), String> {
     const MERGE: [&str; 2] = ["-set_cover_merge=1", "-use_counters=0"];
-    // The same inputs make the same archive.
+    // These tar flags make the archive reproducible.
     const PLAIN: [&str; 5] =
         ["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner"];
     let fuzzers = Fuzzers::build()?;
@@ -76,14 +79,14 @@ pub(crate) fn keep() -> Result<(), String> {
     Ok(())
 }
 
-/// The programs of all targets.
+/// The built fuzz target binaries.
 struct Fuzzers {
     dir: PathBuf,
     targets: Vec<String>,
 }
 
 impl Fuzzers {
-    /// Builds them, and adds the seeds and the kept inputs to each corpus.
+    /// Builds all targets, and adds the seeds and the archived inputs to each corpus.
     fn build() -> Result<Self, String> {
         let mut seeds = cargo(&["run", "--quiet", "--example", "seeds"]);
         let names = capture(seeds.args(MANIFEST).args(WITHOUT_LIBFUZZER).args(["--", CORPUS]))?;
@@ -106,7 +109,8 @@ impl Fuzzers {
         command
     }
 
-    /// Runs a target and prints one line; of one that fails, the error has all that it printed.
+    /// Runs a target and prints a one-line summary. On failure, the error holds the target's
+    /// stderr.
     fn summarize(&self, target: &str, args: &[&str]) -> Result<(), String> {
         let output = self.command(target).arg(corpus_of(target)).args(args).output();
         let output = output.map_err(|error| format!("{target}: {error}"))?;
@@ -137,7 +141,8 @@ fn make_dir(path: &str) -> Result<(), String> {
     fs::create_dir_all(root().join(path)).map_err(|error| format!("{path}: {error}"))
 }
 
-/// Checks the format and all code but libFuzzer's, and runs the targets over their seeds.
+/// Checks formatting, lints the code that builds without libFuzzer, and runs the targets on their
+/// seeds.
 pub(crate) fn check(test_args: &[&str]) -> Result<(), String> {
     succeed(cargo(&["fmt"]).args(MANIFEST).arg("--check"))?;
     let lints = ["--lib", "--", "-D", "warnings"];
@@ -145,10 +150,11 @@ pub(crate) fn check(test_args: &[&str]) -> Result<(), String> {
     succeed(cargo(&["test"]).args(MANIFEST).args(WITHOUT_LIBFUZZER).args(test_args))
 }
 
-/// The name of the machine that this runs on, as the compiler has it. Naming it keeps the
-/// instrumentation out of build scripts.
+/// Returns rustc's host triple. Passing it as `--target` keeps the instrumentation out of build
+/// scripts.
 fn host() -> Result<String, String> {
     let version = capture(Command::new("rustc").arg("-vV"))?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: "));
-    host.map(str::to_owned).ok_or_else(|| format!("rustc does not tell its host: {version}"))
+    host.map(str::to_owned)
+        .ok_or_else(|| format!("no host triple in the output of `rustc -vV`: {version}"))
 }

@@ -1,12 +1,12 @@
-//! The project's own commands, so that a person and CI run the same thing:
+//! Development tasks, shared by developers and CI:
 //!
-//! - `cargo xtask ci`: everything that must hold before a change lands.
-//! - `cargo xtask tidy`: the house rules that no compiler knows.
-//! - `cargo xtask codegen [--check]`: the code generated from the protocol files.
-//! - `cargo xtask bench ...`: the load generator, built for release.
-//! - `cargo xtask sim ...`: the simulator, built for release.
-//! - `cargo xtask fuzz TARGET ...`: a fuzz target, or all of them, from its corpus on.
-//! - `cargo xtask kubernetes`: the table of the fields that Kubernetes stores.
+//! - `cargo xtask ci`: runs all checks that a change must pass.
+//! - `cargo xtask tidy`: checks project conventions that the compiler and clippy do not cover.
+//! - `cargo xtask codegen [--check]`: generates code from the `.proto` files.
+//! - `cargo xtask bench ...`: runs a release build of the load generator.
+//! - `cargo xtask sim ...`: runs a release build of the simulator.
+//! - `cargo xtask fuzz TARGET ...`: runs one or all fuzz targets.
+//! - `cargo xtask kubernetes`: regenerates the table of Kubernetes types and their fields.
 
 mod ci;
 mod codegen;
@@ -19,16 +19,15 @@ use std::process::{Command, ExitCode};
 use command::{capture, cargo, root, succeed};
 
 const USAGE: &str = "usage: cargo xtask <command>
-
-  ci [ARGS]          run all checks, stop at the first failure; ARGS are for cargo test
-  tidy               check the house rules over all files of the work tree
-  codegen [--check]  write the generated code, or only compare it
+  ci [ARGS]          run all checks, stop at the first failure; ARGS go to cargo test
+  tidy               check project conventions in all files of the working tree
+  codegen [--check]  regenerate code, or only check that it is up to date
   bench [ARGS]       build quoin-bench for release and run it with ARGS
   sim [ARGS]         build quoin-sim for release and run it with ARGS
-  fuzz TARGET [ARGS] build a fuzz target and run it with ARGS for libFuzzer
-  fuzz all ARGS      the same for every target, as with -max_total_time=15
-  fuzz keep          archive the best inputs that were found, to be committed
-  kubernetes         write the table of the fields that Kubernetes stores (needs Go)";
+  fuzz TARGET [ARGS] build a fuzz target and run it; ARGS go to libFuzzer
+  fuzz all ARGS      run every target; ARGS must set a limit, such as -max_total_time=15
+  fuzz keep          minimize and archive each corpus, to be committed
+  kubernetes         regenerate the table of Kubernetes types (needs Go)";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -55,7 +54,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Has Kubernetes' own types say which fields they have.
+/// Regenerates the table of Kubernetes types and fields from Kubernetes' Go types.
 fn kubernetes() -> Result<(), String> {
     let mut go = Command::new("go");
     let table = capture(
@@ -65,7 +64,7 @@ fn kubernetes() -> Result<(), String> {
     std::fs::write(&path, table).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Runs a program of ours that is not shipped.
+/// Builds a development tool of this workspace in release mode and runs it.
 fn release(program: &str, args: &[&str]) -> Result<(), String> {
     let mut command = cargo(&["run", "--release", "--quiet", "--package", program, "--"]);
     command.args(args);

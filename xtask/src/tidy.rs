@@ -1,9 +1,9 @@
-//! `cargo xtask tidy`: the house rules that no compiler knows.
+//! `cargo xtask tidy`: checks project conventions that the compiler and clippy do not cover.
 //!
-//! Every rule is a pure function from text to findings and has tests that show it failing. This
-//! file collects the input: the files that git would keep, and what cargo says about packages.
+//! Each rule is a pure function from text to findings, with tests that trigger it. This module
+//! collects the input: the files that git does not ignore, and cargo's package metadata.
 //!
-//! Not here: function length and `unwrap` (clippy), stale generated code (`codegen --check`).
+//! Clippy checks function length and `unwrap`, and `codegen --check` detects stale generated code.
 
 mod architecture;
 mod cycles;
@@ -26,7 +26,7 @@ use ratchet::{Counted, Rule};
 
 use crate::command::{capture, cargo, root};
 
-/// Applies all rules to the work tree; fails when any of them finds something.
+/// Applies all rules to the working tree. Returns an error if there are any findings.
 pub(crate) fn run() -> Result<(), String> {
     let paths = tracked_files()?;
     let mut findings = Vec::new();
@@ -62,7 +62,7 @@ pub(crate) fn run() -> Result<(), String> {
     }
 }
 
-/// Files that git has or would take: tracked ones, and new ones that are not ignored.
+/// Returns the tracked files, and the untracked files that git does not ignore.
 fn tracked_files() -> Result<Vec<String>, String> {
     let mut git = Command::new("git");
     git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
@@ -70,7 +70,7 @@ fn tracked_files() -> Result<Vec<String>, String> {
     let mut paths: Vec<String> = list.split_terminator('\0').map(str::to_owned).collect();
     paths.sort();
     paths.dedup();
-    // A file that is deleted but not yet committed is still listed.
+    // Git still lists files whose deletion is not staged.
     paths.retain(|path| root().join(path).is_file());
     Ok(paths)
 }
@@ -93,7 +93,7 @@ fn check_logs(texts: &BTreeMap<String, String>) -> Vec<Finding> {
     logs::check(texts.get(logs::PAGE).map_or("", String::as_str), &sources)
 }
 
-/// Applies the rules whose findings are counted for each crate to all Rust files.
+/// Applies the rules with per-crate allowances (see `ratchet`) to all Rust files.
 fn check_code(texts: &BTreeMap<String, String>) -> Result<Vec<Counted>, String> {
     let mut counted = Vec::new();
     let mut count = |rule, figure, finding: Finding| {
@@ -125,7 +125,7 @@ fn is_crate_root(path: &str) -> bool {
     path.ends_with("src/lib.rs") || path.ends_with("src/main.rs")
 }
 
-/// The name of the directory that holds a file's crate.
+/// Returns the directory name of the crate that contains `path`.
 fn crate_of(path: &str) -> &str {
     let depth = if path.starts_with("crates/") { 2 } else { 0 };
     path.split('/').nth(depth).unwrap_or(path)

@@ -1,39 +1,40 @@
-//! The table of crates in ARCHITECTURE.md: which crates exist, and which of ours each may use.
+//! Parses and checks the crate table in ARCHITECTURE.md.
 //!
-//! The page is the only place that says it. Its columns are found by their headings.
+//! The table is the only definition of which workspace crates each crate may depend on. Columns are
+//! located by their headings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::Finding;
 
-/// The page, relative to the root of the work tree.
+/// Path of the page, relative to the workspace root.
 pub(super) const ARCHITECTURE: &str = "ARCHITECTURE.md";
 
-/// Headings of the columns that are read.
+/// Heading of the crate name column.
 const CRATE: &str = "crate";
 const MAY_USE: &str = "may use";
 
 /// Crates outside `crates/` that the table may list.
 const OUTSIDE: &[&str] = &["tests"];
 
-/// What a crate may use of ours.
+/// The workspace crates that a crate may depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum MayUse {
     Only(BTreeSet<String>),
     Anything,
 }
 
-/// One row of the table.
+/// A row of the crate table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     line: usize,
     pub(super) may_use: MayUse,
 }
 
-/// The rows by the name of their crate, without the prefix that all our packages share.
+/// Rows of the crate table, keyed by crate name without the `quoin-` prefix.
 pub(super) type Table = BTreeMap<String, Row>;
 
-/// The names of the directories below `crates/` that hold a manifest.
+/// Returns the names of the directories in `crates/` that contain a `Cargo.toml`.
 pub(super) fn crates_of(paths: &[String]) -> BTreeSet<String> {
     let manifest = |path: &String| {
         let directory = path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml")?;
@@ -43,10 +44,11 @@ pub(super) fn crates_of(paths: &[String]) -> BTreeSet<String> {
     paths.iter().filter_map(manifest).collect()
 }
 
-/// Reads the table whose first column is headed `crate`. Without it nothing is allowed.
+/// Parses the table whose first column has the heading `crate`. Returns an empty table if there is
+/// none.
 pub(super) fn read_table(prose: &str) -> Table {
     let mut table = Table::new();
-    // The column of what a crate may use, while the lines belong to the table.
+    // Index of the "may use" column, or `None` outside the crate table.
     let mut may_use_column = None;
     for (index, line) in prose.lines().enumerate() {
         let Some(row) = line.trim().strip_prefix('|') else {
@@ -64,7 +66,7 @@ pub(super) fn read_table(prose: &str) -> Table {
     table
 }
 
-/// Reads a cell like `node, store (views), api`; a dash stands for nothing.
+/// Parses a cell such as `node, store (views), api`. A dash means no dependencies.
 fn read_may_use(cell: &str) -> MayUse {
     if cell == "anything" {
         return MayUse::Anything;
@@ -74,7 +76,7 @@ fn read_may_use(cell: &str) -> MayUse {
     MayUse::Only(names.filter(|name| !matches!(*name, "" | "-")).map(str::to_owned).collect())
 }
 
-/// Finds crates without a row, rows without a crate, and names in a row that no row explains.
+/// Reports crates without a row, rows without a crate, and allowed dependencies that have no row.
 pub(super) fn check(table: &Table, crates: &BTreeSet<String>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for name in crates.iter().filter(|name| !table.contains_key(*name)) {
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_read_by_its_headings() {
+    fn columns_are_located_by_heading() {
         let row = |line, may_use| Row { line, may_use };
         let expected = [
             ("raft", row(5, MayUse::Only(names(&[])))),
@@ -123,26 +125,26 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_agrees_passes() {
+    fn consistent_table_passes() {
         assert_eq!(check(&read_table(PROSE), &names(&["api", "raft", "server"])), []);
     }
 
     #[test]
-    fn a_crate_without_its_row_is_found() {
+    fn crate_without_row_is_reported() {
         let found = check(&read_table(PROSE), &names(&["api", "raft", "server", "wal"]));
         let message = "has no row for `wal` in its table of crates";
         assert_eq!(found, [Finding::new(ARCHITECTURE, 0, message)]);
     }
 
     #[test]
-    fn a_row_without_its_crate_is_found() {
+    fn row_without_crate_is_reported() {
         let found = check(&read_table(PROSE), &names(&["api", "server"]));
         let message = "names the crate `raft`, which does not exist";
         assert_eq!(found, [Finding::new(ARCHITECTURE, 5, message)]);
     }
 
     #[test]
-    fn an_edge_to_nowhere_is_found() {
+    fn unknown_dependency_is_reported() {
         let prose = PROSE.replace("raft (messages)", "rafts");
         let found = check(&read_table(&prose), &names(&["api", "raft", "server"]));
         let message = "`server` may use `rafts`, which has no row";
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn crates_are_directories_with_a_manifest() {
+    fn crates_are_directories_with_manifest() {
         let paths = [
             "crates/core/api/Cargo.toml",
             "crates/core/api/src/lib.rs",

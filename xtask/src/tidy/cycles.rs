@@ -1,7 +1,7 @@
-//! Modules that use each other in a circle.
+//! Detects dependency cycles between modules.
 //!
-//! Two or three modules that know each other are one thought in several files. More of them can
-//! only be understood, moved and tested together.
+//! A cycle of two or three modules is allowed, as one concept split across files. Larger cycles are
+//! reported, because their modules cannot be understood, moved or tested separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +11,20 @@ use petgraph::graph::DiGraph;
 use super::finding::Finding;
 use super::modules::Use;
 
-/// The largest circle that needs no excuse.
+/// Maximum number of modules in an allowed cycle.
 const MAX_MODULES: usize = 3;
 
-/// Finds circles of more than three modules, each with its size and with uses whose removal opens
-/// it.
+/// Returns the size and a finding for each cycle of more than `MAX_MODULES` modules. The finding
+/// lists the uses to remove to break the cycle.
 pub(super) fn check(uses: &BTreeSet<Use>) -> Vec<(usize, Finding)> {
     let mut findings = Vec::new();
     for cycle in cycles(uses) {
         let inside = |file: &String| cycle.contains(file.as_str());
         let inner = uses.iter().filter(|one| inside(&one.from) && inside(&one.to));
         let names: Vec<&str> = cycle.iter().copied().collect();
-        let mut message = format!("{} modules use each other: {}", names.len(), names.join(", "));
-        message.push_str("; the circle opens without");
+        let mut message =
+            format!("dependency cycle of {} modules: {}", names.len(), names.join(", "));
+        message.push_str("; to break it, remove");
         for ((from, to), uses) in cuts(inner) {
             let (first, others) = (uses[0], uses.len() - 1);
             let more = if others == 0 { String::new() } else { format!(" and {others} more") };
@@ -35,14 +36,14 @@ pub(super) fn check(uses: &BTreeSet<Use>) -> Vec<(usize, Finding)> {
     findings
 }
 
-/// The sets of files in which each reaches every other, when they are too large.
+/// Returns the strongly connected components that have more than `MAX_MODULES` files.
 fn cycles(uses: &BTreeSet<Use>) -> Vec<BTreeSet<&str>> {
     let graph = graph(uses.iter());
     let large = tarjan_scc(&graph).into_iter().filter(|files| files.len() > MAX_MODULES);
     large.map(|files| files.into_iter().map(|file| graph[file]).collect()).collect()
 }
 
-/// A small set of uses without which the others make no circle, by who uses whom.
+/// Returns a small set of uses whose removal breaks all cycles, grouped by source and target file.
 fn cuts<'a>(uses: impl Iterator<Item = &'a Use>) -> BTreeMap<(&'a str, &'a str), Vec<&'a Use>> {
     let mut cuts: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for edge in greedy_feedback_arc_set(&graph(uses)) {
@@ -67,7 +68,8 @@ fn graph<'a>(uses: impl Iterator<Item = &'a Use>) -> DiGraph<&'a str, &'a Use> {
 mod tests {
     use super::*;
 
-    /// Asserts the size of each circle that is found in `uses`, written as pairs of letters.
+    /// Asserts the sizes of the reported cycles. Each use is two letters: `"ab"` means that `a`
+    /// uses `b`.
     fn check_sizes(uses: &[&str], expected: &[usize]) {
         let one = |(line, pair): (usize, &&str)| {
             let (from, to) = pair.split_at(1);
@@ -79,18 +81,18 @@ mod tests {
     }
 
     #[test]
-    fn small_circles_and_long_chains_pass() {
+    fn small_cycles_and_long_chains_pass() {
         check_sizes(&["ab", "ba", "bc", "ca", "cd", "de", "ef", "af"], &[]);
     }
 
     #[test]
-    fn a_circle_of_four_is_found() {
+    fn cycle_of_four_is_reported() {
         check_sizes(&["ab", "bc", "cd", "da"], &[4]);
         check_sizes(&["ab", "ba", "bc", "cb", "cd", "dc", "xy"], &[4]);
     }
 
     #[test]
-    fn the_finding_names_a_use_that_opens_the_circle() {
+    fn finding_names_use_that_breaks_cycle() {
         let uses = ["ab", "bc", "cd", "da"].map(|pair| {
             let (from, to) = pair.split_at(1);
             Use { from: from.to_owned(), to: to.to_owned(), line: 7, path: format!("{to}::f") }

@@ -1,7 +1,6 @@
-//! Who depends on whom, as cargo says it, held against the table in ARCHITECTURE.md.
+//! Checks the dependencies between crates against the table in ARCHITECTURE.md.
 //!
-//! Normal dependencies only: tests may use what they like. An edge that the table does not have
-//! needs a decision note before it needs its place there.
+//! Only normal dependencies count; dev and build dependencies are unrestricted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +9,14 @@ use serde_json::Value;
 use super::architecture::{ARCHITECTURE, MayUse, Table};
 use super::finding::Finding;
 
-/// Package names, each with the names of its normal dependencies.
+/// Maps each package name to the names of its normal dependencies.
 pub(super) type Packages = BTreeMap<String, BTreeSet<String>>;
 
-/// What the names of our packages begin with.
+/// Name prefix of the workspace's packages.
 const PREFIX: &str = "quoin-";
 
-/// Crates that may reach the network, themselves or through another crate. All others are plain
-/// functions of their inputs, which tests and the simulator can drive.
+/// Crates that may depend on networking, directly or transitively. All other crates are free of
+/// network I/O, so tests and the simulator can drive them.
 const NETWORKED: &[&str] = &[
     "api-v2",
     "auth",
@@ -42,10 +41,10 @@ const NETWORKED: &[&str] = &[
     "utl",
 ];
 
-/// External crates that bring a network or a runtime.
+/// External crates that provide networking or an async runtime.
 const IMPURE: &[&str] = &["hyper", "tokio", "tonic"];
 
-/// Reads the output of `cargo metadata --no-deps`.
+/// Parses the output of `cargo metadata --no-deps`.
 pub(super) fn packages(metadata: &str) -> Result<Packages, String> {
     let root: Value = serde_json::from_str(metadata).map_err(|error| error.to_string())?;
     let list = root["packages"].as_array().ok_or("cargo metadata has no packages")?;
@@ -53,7 +52,7 @@ pub(super) fn packages(metadata: &str) -> Result<Packages, String> {
     for package in list {
         let name = package["name"].as_str().ok_or("a package has no name")?;
         let edges = package["dependencies"].as_array().ok_or("a package has no dependencies")?;
-        // The kind of a normal dependency is null; others say `dev` or `build`.
+        // `kind` is null for a normal dependency, and `dev` or `build` otherwise.
         let normal = edges.iter().filter(|edge| edge["kind"].is_null());
         let targets = normal.filter_map(|edge| edge["name"].as_str().map(str::to_owned));
         packages.insert(name.to_owned(), targets.collect());
@@ -61,7 +60,7 @@ pub(super) fn packages(metadata: &str) -> Result<Packages, String> {
     Ok(packages)
 }
 
-/// Finds edges between our crates that the table does not have.
+/// Reports dependencies between workspace crates that the table does not allow.
 pub(super) fn check_edges(packages: &Packages, table: &Table) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (package, edges) in packages {
@@ -86,7 +85,7 @@ fn crate_name(package: &str) -> Option<&str> {
     })
 }
 
-/// Our packages that must not reach the network.
+/// Returns the workspace packages that must not depend on networking.
 pub(super) fn offline(packages: &Packages) -> impl Iterator<Item = &str> {
     let is_offline = |package: &&String| {
         package.strip_prefix(PREFIX).is_some_and(|name| !NETWORKED.contains(&name))
@@ -94,7 +93,8 @@ pub(super) fn offline(packages: &Packages) -> impl Iterator<Item = &str> {
     packages.keys().filter(is_offline).map(String::as_str)
 }
 
-/// Finds forbidden crates in the output of `cargo tree --prefix none --format {p}` for one crate.
+/// Reports the networking crates in `tree`, the output of `cargo tree --prefix none --format {p}`
+/// for `package`.
 pub(super) fn check_reach(package: &str, tree: &str) -> Vec<Finding> {
     let reached = tree.lines().filter_map(|line| line.split_whitespace().next());
     let reached: BTreeSet<&str> = reached.filter(|name| IMPURE.contains(name)).collect();
@@ -116,7 +116,7 @@ mod tests {
         | `tests` | anything |\n";
 
     #[test]
-    fn edges_of_the_table_pass() {
+    fn allowed_dependencies_pass() {
         let good = graph(&[
             ("quoin-store", &["quoin-api", "quoin-bolt", "quoin-vfs", "bytes"]),
             ("quoin-tests", &["quoin-server"]),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_outside_the_table_is_found() {
+    fn unlisted_dependency_is_reported() {
         let bad = graph(&[("quoin-store", &["quoin-raft"])]);
         let message = "must not depend on quoin-raft: see ARCHITECTURE.md";
         let expected = Finding::new("quoin-store", 0, message);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_crate_is_offline_until_it_is_listed() {
+    fn unlisted_crate_must_be_offline() {
         let packages = graph(&[("quoin-new", &[]), ("quoin-server", &[]), ("xtask", &[])]);
         assert_eq!(offline(&packages).collect::<Vec<_>>(), ["quoin-new"]);
     }
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forbidden_crate_is_found_at_any_depth() {
+    fn transitive_forbidden_crate_is_reported() {
         let good = "quoin-wal v0.1.0 (/src/wal)\nbytes v1.11.0\ntokio-like v0.1.0\n";
         assert_eq!(check_reach("quoin-wal", good), []);
         let bad = "quoin-wal v0.1.0 (/src/wal)\nbytes v1.11.0\ntonic v0.14.0\ntokio v1.48.0 (*)\n";

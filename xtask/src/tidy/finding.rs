@@ -1,12 +1,12 @@
-//! What a rule reports.
+//! The report type shared by all tidy rules.
 
 use std::fmt;
 
-/// A rule that is broken, and where.
+/// A rule violation and its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) path: String,
-    /// The line, counted from one; zero when the whole file is meant.
+    /// One-based line number, or zero if the finding applies to the whole file.
     pub(super) line: usize,
     pub(super) message: String,
 }

@@ -1,36 +1,37 @@
-//! The page about logs and the code agree: what the server says is explained there, or listed there
-//! as etcd's, and nothing stands there that is never said.
+//! Checks that the log reference page matches the code.
 //!
-//! Only texts are looked at that stand in the call that logs them, and only from level info on.
+//! Every message that the server logs must be on the page, either explained or listed as etcd's.
+//! Every message on the page must occur in the code. Only string literals passed directly to a
+//! logging call at level info or above are checked.
 
 use std::collections::BTreeMap;
 
 use super::finding::Finding;
 use super::text::lines_without_tests;
 
-/// The page, relative to the root of the work tree.
+/// Path of the log reference, relative to the workspace root.
 pub(super) const PAGE: &str = "docs/reference/logs.md";
 
-/// The first column of the tables whose rows begin with a message.
+/// Heading of the first column in tables that list log messages.
 const COLUMN: &str = "message";
-/// The kind of the block that lists messages of etcd, one a line.
+/// Opening fence of the code block that lists etcd's messages, one per line.
 const BLOCK: &str = "```messages";
-/// What a message, or first its level, follows.
+/// Prefixes of logging calls. The message follows, optionally after a level.
 const CALLS: &[&str] =
     &["log::info!(", "log::warn!(", "log::error!(", "log::fatal!(", "record!(", "die("];
 const LEVELS: &[&str] = &["Info", "Warn", "Error", "Fatal"];
 
-/// The programs that write to a terminal and not to a log.
+/// Directories of the command-line tools, whose output is not part of the server log.
 const TOOLS: &[&str] = &["crates/tools/etcdctl/", "crates/tools/etcdutl/"];
 
-/// Returns true for files whose messages are looked at.
+/// Returns true if the log messages in the file at `path` are checked.
 pub(super) fn is_source(path: &str) -> bool {
     let is_code = path.starts_with("crates/") && path.ends_with(".rs") && path.contains("/src/");
     let is_tool = TOOLS.iter().any(|tool| path.starts_with(tool));
     is_code && !is_tool && !path.ends_with("/tests.rs") && !path.contains("/tests/")
 }
 
-/// Compares the page with the sources, by path.
+/// Reports messages that are in only one of `page` and `sources`, which maps paths to source text.
 pub(super) fn check(page: &str, sources: &BTreeMap<String, String>) -> Vec<Finding> {
     let listed = listed(page);
     let mut findings = Vec::new();
@@ -39,19 +40,19 @@ pub(super) fn check(page: &str, sources: &BTreeMap<String, String>) -> Vec<Findi
         let text = without_tests(text);
         for (line, message) in logged(&text) {
             if !listed.iter().any(|(_, listed)| *listed == message) {
-                let finding = format!("{PAGE} does not have the log line {message:?}");
+                let finding = format!("{PAGE} does not list the log message {message:?}");
                 findings.push(Finding::new(path, line, finding));
             }
         }
         code.push_str(&joined(&text));
     }
     for (line, message) in listed.iter().filter(|(_, message)| !code.contains(message)) {
-        findings.push(Finding::new(PAGE, *line, format!("nothing logs {message:?}")));
+        findings.push(Finding::new(PAGE, *line, format!("no source file logs {message:?}")));
     }
     findings
 }
 
-/// The messages of the page and their lines.
+/// Returns the messages listed on the page, with their line numbers.
 fn listed(page: &str) -> Vec<(usize, &str)> {
     let mut found = Vec::new();
     let (mut in_table, mut in_block) = (false, false);
@@ -79,7 +80,7 @@ fn without_tests(text: &str) -> String {
     lines.flat_map(|line| [line, "\n"]).collect()
 }
 
-/// The messages that stand in calls that log, and the lines of the calls.
+/// Returns the literal message of each logging call in `code`, with the call's line number.
 fn logged(code: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for call in CALLS {
@@ -96,14 +97,14 @@ fn logged(code: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// The text that begins here in quotes.
+/// Returns the contents of the string literal at the start of `code`, if there is one.
 fn literal(code: &str) -> Option<String> {
     let text = code.strip_prefix('"')?;
     let end = text.match_indices('"').find(|(at, _)| !text[..*at].ends_with('\\'))?.0;
     Some(joined(&text[..end]).trim_end().to_owned())
 }
 
-/// Puts together texts that go on in the next line.
+/// Joins lines that are split by a backslash string continuation.
 fn joined(code: &str) -> String {
     let mut lines = code.split("\\\n");
     let first = lines.next().unwrap_or_default().to_owned();
@@ -133,7 +134,7 @@ mod tests {
 }
 "#;
 
-    /// Asserts what is found, as `path:line`.
+    /// Asserts the `path:line` locations of the findings for `page`.
     fn check(page: &str, expected: &[&str]) {
         let sources = BTreeMap::from([("a.rs".to_owned(), SOURCE.to_owned())]);
         let found = super::check(page, &sources);
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_and_the_code_agree() {
+    fn page_must_match_code() {
         let all = "| message | level |\n|---|---|\n| `one` | warn |\n| `three` | fatal |\n\n\
                    ```messages\ntwo, over two lines\n```\n";
         check(all, &[]);
@@ -151,12 +152,12 @@ mod tests {
         check(&all.replace("two, over two lines\n", ""), &["a.rs:4"]);
         check(&all.replace("`three`", "`four`"), &["a.rs:12", "docs/reference/logs.md:4"]);
         check(&all.replace("```\n", "five\n```\n"), &["docs/reference/logs.md:8"]);
-        // Other tables and blocks say other things.
+        // Tables with another first column do not list messages.
         check(&format!("{all}\n| field | meaning |\n|---|---|\n| `six` | |\n"), &[]);
     }
 
     #[test]
-    fn only_the_server_speaks() {
+    fn only_server_sources_are_checked() {
         assert!(is_source("crates/server/server/src/boot.rs"));
         for other in [
             "crates/tools/etcdctl/src/log.rs",

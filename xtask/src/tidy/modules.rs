@@ -1,10 +1,10 @@
-//! The modules of a crate and which of them use each other, read from its source.
+//! Builds the dependency graph between a crate's modules from its source.
 //!
-//! A module uses another when its code names an item that the other defines. Re-exports are
-//! followed to the definition and are no use by themselves, nor is `mod child;`. Tests are left
-//! out. What macros generate counts as defined where the macro is called.
+//! A module uses another if its code names an item that the other defines. Re-exports are resolved
+//! to the definition. Neither a re-export nor `mod child;` counts as a use, and test code is
+//! ignored. A macro-generated item belongs to the module that invokes the macro.
 //!
-//! Not here: how many uses are too many (`cycles`).
+//! See `cycles` for the rule that checks the graph.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,23 +12,23 @@ use proc_macro2::{TokenStream, TokenTree};
 use syn::visit::{self, Visit};
 use syn::{Attribute, Item, UseTree, Visibility};
 
-/// The parsed files of the work tree by their path.
+/// Parsed source files, keyed by path.
 pub(super) type Sources = BTreeMap<String, syn::File>;
 
-/// How many re-exports are followed from a name to its definition.
+/// Maximum length of a re-export chain that name resolution follows.
 const MAX_REEXPORTS: usize = 8;
 
-/// One file names an item that another file defines.
+/// A reference from one file to an item defined in another file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Use {
     pub(super) from: String,
     pub(super) to: String,
     pub(super) line: usize,
-    /// The path as the source spells it, without generic arguments.
+    /// The item's path as written in the source, without generic arguments.
     pub(super) path: String,
 }
 
-/// Finds the uses between the files of the crate whose root is the file `root`.
+/// Returns the references between the files of the crate whose root file is `root`.
 pub(super) fn uses(root: &str, sources: &Sources) -> BTreeSet<Use> {
     let mut tree = Tree { modules: Vec::new(), sources };
     let directory = root.rsplit_once('/').map_or("", |(directory, _)| directory);
@@ -48,7 +48,7 @@ pub(super) fn uses(root: &str, sources: &Sources) -> BTreeSet<Use> {
     uses
 }
 
-/// Whether an item is compiled for tests only.
+/// Returns true if `attributes` contains `#[cfg(test)]`.
 pub(super) fn is_test(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         let condition = attribute.parse_args::<syn::Path>();
@@ -56,7 +56,7 @@ pub(super) fn is_test(attributes: &[Attribute]) -> bool {
     })
 }
 
-/// The attributes of the kinds of items that can be for tests only.
+/// Returns the attributes of `item`, or an empty slice for item kinds that tidy does not inspect.
 pub(super) fn attributes(item: &Item) -> &[Attribute] {
     match item {
         Item::Const(item) => &item.attrs,
@@ -74,40 +74,41 @@ pub(super) fn attributes(item: &Item) -> &[Attribute] {
     }
 }
 
-/// What a path leads to: a module, or an item that a module defines.
+/// The target of a resolved path: a module, or an item. Both variants hold a module index.
 #[derive(Clone, Copy)]
 enum Place {
     Module(usize),
     Item(usize),
 }
 
-/// The modules of one crate; the first is its root.
+/// The modules of one crate, with the crate root at index 0.
 struct Tree<'a> {
     modules: Vec<Module>,
     sources: &'a Sources,
 }
 
-/// What one module declares and which names its code contains.
+/// A module's declarations and imports, and the paths that its code references.
 #[derive(Default)]
 struct Module {
     file: String,
     parent: Option<usize>,
     children: BTreeMap<String, usize>,
     items: BTreeSet<String>,
-    /// Names that `use` binds, with the path that they stand for.
+    /// Maps each name bound by `use` to the imported path.
     imports: BTreeMap<String, Vec<String>>,
     globs: Vec<Vec<String>>,
     names: Vec<Name>,
 }
 
-/// A path in the code.
+/// A path referenced in the source, with its line number.
 struct Name {
     path: Vec<String>,
     line: usize,
 }
 
 impl Tree<'_> {
-    /// Adds the module in `file` with all modules below it, whose files lie in `directory`.
+    /// Adds the module in `file` and its submodules, whose files are in `directory`. Returns the
+    /// module's index, or `None` if the file is unknown.
     fn add_file(&mut self, file: &str, directory: &str, parent: Option<usize>) -> Option<usize> {
         let source = self.sources.get(file)?;
         Some(self.add_module(file, directory, parent, &source.items))
@@ -139,8 +140,8 @@ impl Tree<'_> {
         id
     }
 
-    /// Follows `path` from the module whose code contains it. `None` is another crate's item, or a
-    /// name inside a function.
+    /// Resolves `path` as written in the module `from`. Returns `None` for items of other crates
+    /// and for local names.
     fn find(&self, from: usize, path: &[String], reexports: usize) -> Option<Place> {
         let mut at = from;
         let mut is_known = false;
@@ -151,7 +152,8 @@ impl Tree<'_> {
                 "crate" => at = 0,
                 "self" => {}
                 "super" => at = module.parent?,
-                // A module and a function may share a name; only a module has something behind it.
+                // A module and a function may share a name. Only the module can precede another
+                // segment.
                 name if module.items.contains(name) && is_last => return Some(Place::Item(at)),
                 name if module.children.contains_key(name) => at = module.children[name],
                 name if module.items.contains(name) => return Some(Place::Item(at)),
@@ -167,7 +169,7 @@ impl Tree<'_> {
         Some(Place::Module(at))
     }
 
-    /// Looks for `name` among what the module `at` imports.
+    /// Resolves `name` through the explicit and glob imports of the module `at`.
     fn find_import(&self, at: usize, name: &str, reexports: usize) -> Import {
         let Some(reexports) = reexports.checked_sub(1) else { return Import::Unknown };
         let module = &self.modules[at];
@@ -196,8 +198,8 @@ impl Module {
         self.names.push(Name { path, line });
     }
 
-    /// Binds the names of a `use`. A private one exists because the code needs it, also when it is
-    /// a trait that no path names.
+    /// Records the names that a `use` binds. A private import also counts as a reference, which
+    /// covers traits that no other path names.
     fn import(&mut self, tree: &UseTree, prefix: &[String], is_private: bool) {
         let below = |name: &syn::Ident| [prefix, &[name.to_string()]].concat();
         let (name, path, line) = match tree {
@@ -221,13 +223,14 @@ impl Module {
         if is_private {
             self.name(path.clone(), line);
         }
-        // `use name;` for a macro of this module would stand for itself.
+        // Skip `use name;` of a local macro, which would resolve to itself.
         if path.len() > 1 || path[0] != name {
             self.imports.insert(name, path);
         }
     }
 
-    /// Paths inside the arguments of a macro, which nobody parses: identifiers joined by `::`.
+    /// Records the paths in a macro's unparsed arguments, treating identifiers joined by `::` as a
+    /// path.
     fn name_tokens(&mut self, tokens: TokenStream) {
         let mut path = Vec::new();
         let mut line = 0;
@@ -287,13 +290,13 @@ impl<'ast> Visit<'ast> for Module {
         self.name_tokens(call.tokens.clone());
     }
 
-    /// `pub(super)` names a module and uses nothing of it.
+    /// Skips visibilities: `pub(super)` names a module but does not depend on it.
     fn visit_visibility(&mut self, _: &'ast Visibility) {}
 
     fn visit_attribute(&mut self, _: &'ast Attribute) {}
 }
 
-/// The name under which other modules find an item.
+/// Returns the name that `item` defines, if any.
 fn defined_name(item: &Item) -> Option<String> {
     let ident = match item {
         Item::Const(item) => &item.ident,
@@ -328,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_to_name_an_item_counts() {
+    fn all_path_forms_count_as_uses() {
         let b = "use crate::c::C; use super::c; fn b() { c::f(); super::c::g(); }";
         let c = "pub struct C; pub fn f() {} pub fn g() { assert!(crate::b::b() == 1); }";
         check(
@@ -344,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reexport_is_followed_and_is_no_use() {
+    fn reexport_is_resolved_but_not_counted() {
         let root = "mod a; mod b; pub use a::*; pub use b::{B as Renamed, B};";
         let a = "pub struct A; use crate::Renamed;";
         let b = "pub struct B; impl B { fn b(a: crate::A, other: crate::Bytes) {} }";
@@ -355,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn declarations_visibility_tests_and_other_crates_are_no_use() {
+    fn declarations_visibility_tests_and_other_crates_are_ignored() {
         let root = "mod a; mod b; use std::fmt; fn f() {}";
         let a = "pub(super) struct A; pub(in crate::b) struct B; use super::fmt;
             #[cfg(test)] fn only() { super::f() } #[cfg(test)] mod tests { use super::super::f; }";
@@ -363,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn modules_in_directories_and_inside_files_are_followed() {
+    fn nested_and_inline_modules_are_resolved() {
         let a = "mod inner { pub fn f() { super::b::B::new() } } pub mod b; fn g() { inner::f() }";
         check(
             &[("lib", "mod a;"), ("a", a), ("a/b", "pub struct B; use super::super::a::g;")],

@@ -1,21 +1,23 @@
-//! Rules that are younger than the code: where a crate still breaks one, the figure may only fall.
+//! Per-crate allowances for existing rule violations. A crate's count may decrease but never
+//! increase.
 
 use std::collections::BTreeMap;
 
 use super::finding::Finding;
 
-/// A rule whose findings are counted for each crate.
+/// A rule whose violations are counted per crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
-    /// Modules in circles that are too large.
+    /// Modules in oversized dependency cycles.
     Cycles,
     /// Lines that are too long.
     Columns,
-    /// Parameters that are tuples.
+    /// Function parameters of tuple type.
     Tuples,
 }
 
-/// What is still accepted. Take a line away when its figure reaches zero; add none.
+/// Allowed violation counts by rule and crate. Remove an entry when its count reaches zero, and
+/// never add one.
 const ACCEPTED: &[(Rule, &str, usize)] = &[
     (Rule::Columns, "bbolt", 2),
     (Rule::Columns, "config", 26),
@@ -26,7 +28,7 @@ const ACCEPTED: &[(Rule, &str, usize)] = &[
     (Rule::Columns, "wal", 2),
 ];
 
-/// A finding of a counted rule, and by how much it raises the figure of its crate.
+/// A finding, and the amount that it adds to its crate's violation count.
 #[derive(Clone, Debug)]
 pub(super) struct Counted {
     pub(super) rule: Rule,
@@ -35,7 +37,8 @@ pub(super) struct Counted {
     pub(super) finding: Finding,
 }
 
-/// The findings that count, and remarks on figures that can be lowered.
+/// Returns the findings of crates that exceed their allowance, and notes about allowances that can
+/// be lowered.
 pub(super) fn check(counted: Vec<Counted>) -> (Vec<Finding>, Vec<String>) {
     check_against(ACCEPTED, counted)
 }
@@ -56,10 +59,10 @@ fn check_against(
     for &(rule, name, limit) in accepted {
         let figure = figures.get(&(rule, name)).copied().unwrap_or(0);
         if figure < limit {
-            remarks.push(format!("{rule:?} of {name}: {figure}, lower the accepted {limit}"));
+            remarks.push(format!("{rule:?} in {name}: {figure} left, lower the limit of {limit}"));
         }
     }
-    // All findings of the crate are shown: nobody knows which of them is the new one.
+    // Report all of the crate's findings, because the new one cannot be identified.
     let is_over = |one: &&Counted| {
         figures[&(one.rule, one.crate_name.as_str())] > limit(one.rule, &one.crate_name)
     };
@@ -70,7 +73,7 @@ fn check_against(
 mod tests {
     use super::*;
 
-    /// Findings of one rule in the crate `raft` with these figures.
+    /// Returns one `Rule::Tuples` finding in the crate `raft` for each count in `figures`.
     fn found(figures: &[usize]) -> Vec<Counted> {
         let one = |&figure: &usize| Counted {
             rule: Rule::Tuples,
@@ -82,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_may_fall_but_not_rise() {
+    fn count_may_decrease_but_not_increase() {
         let accepted = [(Rule::Tuples, "raft", 3)];
         let check = |figures: &[usize]| {
             let (findings, remarks) = check_against(&accepted, found(figures));
@@ -95,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exception_is_for_one_rule_and_one_crate() {
+    fn allowance_applies_to_one_rule_and_crate() {
         for accepted in [(Rule::Cycles, "raft", 9), (Rule::Tuples, "store", 9)] {
             assert_eq!(check_against(&[accepted], found(&[1])).0.len(), 1);
         }

@@ -1,6 +1,6 @@
-//! Functions whose parameter is a tuple: the caller reads `f((1, 2))` and learns no name.
+//! Reports function parameters of tuple type, because a call such as `f((1, 2))` names no field.
 //!
-//! Methods that another crate's trait demands, and tests, may have them.
+//! Trait implementations and tests are exempt.
 
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
@@ -9,7 +9,7 @@ use syn::{FnArg, Item, Type};
 use super::finding::Finding;
 use super::modules::{attributes, is_test};
 
-/// Finds the parameters of `file` that are tuples or references to tuples.
+/// Reports the parameters in `file` that are tuples or references to tuples.
 pub(super) fn check(path: &str, file: &syn::File) -> Vec<Finding> {
     let mut signatures = Signatures { path, findings: Vec::new() };
     signatures.visit_file(file);
@@ -33,7 +33,7 @@ impl<'ast> Visit<'ast> for Signatures<'_> {
         for input in &signature.inputs {
             let FnArg::Typed(input) = input else { continue };
             if is_tuple(&input.ty) {
-                let message = format!("`{}` takes a tuple: name its parts", signature.ident);
+                let message = format!("`{}` takes a tuple: use named fields", signature.ident);
                 let line = input.span().start().line;
                 self.findings.push(Finding::new(self.path, line, message));
             }
@@ -54,7 +54,7 @@ fn is_tuple(parameter: &Type) -> bool {
 mod tests {
     use super::*;
 
-    /// Asserts in which lines of `text` a parameter is found.
+    /// Asserts the line numbers of the findings in `text`.
     fn check_lines(text: &str, expected: &[usize]) {
         let findings = check("a.rs", &syn::parse_file(text).unwrap());
         let lines: Vec<usize> = findings.iter().map(|finding| finding.line).collect();
@@ -62,14 +62,14 @@ mod tests {
     }
 
     #[test]
-    fn tuples_are_found_in_functions_methods_and_traits() {
+    fn tuples_are_reported_in_functions_methods_and_traits() {
         check_lines("fn f(\n    a: u8,\n    (b, c): (u8, u8),\n) {}", &[3]);
         check_lines("struct A;\nimpl A {\n    fn f(&self, a: &(u8, u8)) {}\n}", &[3]);
         check_lines("trait A {\n    fn f(a: (u8,));\n}", &[2]);
     }
 
     #[test]
-    fn names_lists_units_and_tests_pass() {
+    fn non_tuples_tests_and_trait_impls_pass() {
         check_lines("fn f(a: u8, b: &[(u8, u8)], c: (), d: impl Fn((u8, u8))) -> (u8, u8) {}", &[]);
         check_lines("#[cfg(test)]\nmod tests { fn f(a: (u8, u8)) {} }", &[]);
         check_lines("impl Service<(u8, u8)> for A { fn call(&self, a: (u8, u8)) {} }", &[]);

@@ -1,46 +1,47 @@
-//! Rules about one file at a time, each a function of its path and its text.
+//! Per-file rules, each a function of a file's path and contents.
 //!
-//! Files under a `generated` directory answer to the generator, not to these rules. The words that
-//! are banned are spelled in halves here, so that this file passes its own check.
+//! Files in a `generated` directory are exempt from the content rules. Banned words are split with
+//! `concat!`, so that this file passes its own check.
 
 use super::finding::Finding;
 
-/// Lines of one file, without its tests.
+/// Maximum lines per file, excluding tests.
 const MAX_LINES: usize = 800;
-/// Columns of one line, as rustfmt has it.
+/// Maximum line width, matching the rustfmt setting.
 const MAX_COLUMNS: usize = 100;
-/// Bytes of one file in the repository.
+/// Maximum size of a file in the repository.
 const MAX_BYTES: usize = 1 << 20;
 
-/// Markers that say "not finished"; they have no place on the main branch.
+/// Markers of unfinished work, which are not allowed on the main branch.
 const MARKERS: &[&str] = &[concat!("FIX", "ME"), concat!("X", "XX"), concat!("HA", "CK")];
-/// The one marker that may stay, with the condition that ends it on the same line.
+/// The only allowed marker. The same line must state when to resolve it, using the word in
+/// `CONDITION`.
 const POSTPONED: &str = concat!("TO", "DO");
 const CONDITION: &str = "until";
 
-/// Attributes that hide a problem instead of stating it, and what to write instead.
+/// Banned attributes that hide problems, each with the suggested alternative.
 const ATTRIBUTES: &[(&str, &str)] = &[
     (concat!("#[al", "low("), "use #[expect(.., reason = \"..\")]"),
     (concat!("#![al", "low("), "use #![expect(.., reason = \"..\")]"),
     (concat!("#[ig", "nore"), "gate a slow test on SLOW_TESTS instead"),
 ];
 
-/// Extensions of the files we write by hand.
+/// Extensions of hand-written files, to which the content rules apply.
 const HAND_WRITTEN: &[&str] = &["md", "rs", "sh", "toml", "yaml", "yml"];
 
-/// Finds files that must not exist under their name.
+/// Reports a file named `mod.rs`.
 pub(super) fn check_path(path: &str) -> Option<Finding> {
     let banned = path == "mod.rs" || path.ends_with("/mod.rs");
-    banned.then(|| Finding::new(path, 0, "name the room: `foo.rs` beside `foo/`"))
+    banned.then(|| Finding::new(path, 0, "use `foo.rs` instead of `foo/mod.rs`"))
 }
 
-/// Finds files too large for a repository of source code.
+/// Reports a file larger than `MAX_BYTES`.
 pub(super) fn check_size(path: &str, bytes: usize) -> Option<Finding> {
     let message = || format!("has {bytes} bytes, more than {MAX_BYTES}");
     (bytes > MAX_BYTES).then(|| Finding::new(path, 0, message()))
 }
 
-/// Applies every rule about content to one file.
+/// Applies the content rules to one file.
 pub(super) fn check_text(path: &str, text: &str) -> Vec<Finding> {
     if is_generated(path) || !HAND_WRITTEN.contains(&extension(path)) {
         return Vec::new();
@@ -69,15 +70,14 @@ fn numbered(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines().enumerate().map(|(index, line)| (index + 1, line))
 }
 
-/// Finds lines that do not fit beside each other on a screen. rustfmt leaves long comments and
-/// texts as they are.
+/// Reports lines longer than `MAX_COLUMNS`. rustfmt does not wrap long comments or strings.
 pub(super) fn check_columns(path: &str, text: &str) -> Vec<Finding> {
     let too_long = numbered(text).filter(|(_, line)| line.len() > MAX_COLUMNS);
     let message = |line: &str| format!("has {} columns, more than {MAX_COLUMNS}", line.len());
     too_long.map(|(number, line)| Finding::new(path, number, message(line))).collect()
 }
 
-/// Whether a file holds nothing but tests.
+/// Returns true if the file at `path` contains only tests.
 pub(super) fn is_test_file(path: &str) -> bool {
     path.ends_with("/tests.rs") || path.contains("/tests/")
 }
@@ -91,7 +91,7 @@ fn length(path: &str, text: &str) -> Option<Finding> {
     (lines > MAX_LINES).then(|| Finding::new(path, 0, message()))
 }
 
-/// Lines before the module of tests that ends a file.
+/// Returns the number of lines before the file's inline `tests` module.
 pub(super) fn lines_without_tests(text: &str) -> usize {
     let lines: Vec<&str> = text.lines().collect();
     let is_tests = |pair: &[&str]| pair[0] == "#[cfg(test)]" && pair[1].starts_with("mod tests {");
@@ -103,10 +103,14 @@ fn markers(path: &str, text: &str) -> Vec<Finding> {
     for (number, line) in numbered(text) {
         let words = || line.split(|c: char| !(c.is_alphanumeric() || c == '_'));
         for marker in MARKERS.iter().filter(|marker| words().any(|word| word == **marker)) {
-            findings.push(Finding::new(path, number, format!("{marker}: finish it or file it")));
+            findings.push(Finding::new(
+                path,
+                number,
+                format!("{marker}: resolve it or file an issue"),
+            ));
         }
         if words().any(|word| word == POSTPONED) && !line.contains(CONDITION) {
-            let message = format!("{POSTPONED} without `{CONDITION}` and what ends it");
+            let message = format!("{POSTPONED} needs `{CONDITION}` and a condition");
             findings.push(Finding::new(path, number, message));
         }
     }
@@ -137,7 +141,7 @@ fn non_ascii(path: &str, text: &str) -> Vec<Finding> {
 fn trailing_space(path: &str, text: &str) -> Vec<Finding> {
     let ends_in_space = |line: &str| line.ends_with([' ', '\t', '\r']);
     let lines = text.split('\n').enumerate().filter(|(_, line)| ends_in_space(line));
-    lines.map(|(index, _)| Finding::new(path, index + 1, "space at the end of the line")).collect()
+    lines.map(|(index, _)| Finding::new(path, index + 1, "trailing whitespace")).collect()
 }
 
 fn opening(path: &str, text: &str) -> Option<Finding> {
@@ -150,7 +154,7 @@ fn opening(path: &str, text: &str) -> Option<Finding> {
 mod tests {
     use super::*;
 
-    /// Asserts which lines of `text` are found when it lies at `path`.
+    /// Asserts the line numbers of the findings for a file with the given path and contents.
     fn check(path: &str, text: &str, expected: &[usize]) {
         let findings = check_text(path, text);
         let lines: Vec<usize> = findings.iter().map(|finding| finding.line).collect();
@@ -158,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn markers_are_found_as_words() {
+    fn markers_match_whole_words() {
         check("a.rs", &format!("let a = 1;\n// {}: odd\n", MARKERS[0]), &[2]);
         check("a.md", MARKERS[1], &[1]);
         check("a.toml", &format!("# {} here", MARKERS[2]), &[1]);
@@ -168,13 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn a_postponed_thing_names_its_end() {
+    fn postponed_marker_needs_condition() {
         check("a.rs", &format!("// {POSTPONED}: some day\n"), &[1]);
         check("a.rs", &format!("// {POSTPONED}: keep until 3.8 is out\n"), &[]);
     }
 
     #[test]
-    fn hiding_attributes_are_found() {
+    fn banned_attributes_are_reported() {
         for (attribute, _) in ATTRIBUTES {
             check("a.rs", &format!("fn a() {{}}\n{attribute}\n"), &[2]);
             check("a.md", attribute, &[]);
@@ -189,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_end_where_they_seem_to() {
+    fn trailing_whitespace_is_reported() {
         check("a.rs", "let a = 1; \n", &[1]);
         check("a.md", "one\ntwo\t\n", &[2]);
         check("a.toml", "a = 1\r\n", &[1]);
@@ -198,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_opens_with_its_purpose() {
+    fn crate_root_needs_doc_comment() {
         check("crates/a/src/lib.rs", "pub mod a;\n", &[1]);
         check("xtask/src/main.rs", "// Purpose.\n", &[1]);
         check("crates/a/src/lib.rs", "//! Purpose.\npub mod a;\n", &[]);
@@ -206,11 +210,11 @@ mod tests {
     }
 
     #[test]
-    fn long_files_are_found_without_their_tests() {
+    fn length_limit_excludes_tests() {
         let code = "fn a() {}\n".repeat(MAX_LINES);
         let tests = "\n#[cfg(test)]\nmod tests {\n    fn b() {}\n}\n";
         check("a.rs", &code, &[]);
-        // The blank line before the tests is one too many only if it counts as code.
+        // With the blank line before the tests, this file is exactly at the limit.
         check("a.rs", &format!("{}{tests}", "fn a() {}\n".repeat(MAX_LINES - 1)), &[]);
         check("a.rs", &format!("{code}fn b() {{}}\n"), &[0]);
         check("a.rs", &format!("{code}fn b() {{}}\n{tests}"), &[0]);
@@ -219,27 +223,27 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_are_found() {
+    fn long_lines_are_reported() {
         let line = "a".repeat(MAX_COLUMNS);
         assert_eq!(check_columns("a.rs", &format!("{line}\n")), []);
         assert_eq!(check_columns("a.rs", &format!("\n{line}a\n")).len(), 1);
     }
 
     #[test]
-    fn an_attribute_for_tests_alone_does_not_end_the_count() {
+    fn cfg_test_function_does_not_stop_line_count() {
         let code = format!("#[cfg(test)]\nfn only() {{}}\n{}", "fn a() {}\n".repeat(MAX_LINES));
         check("a.rs", &code, &[0]);
     }
 
     #[test]
-    fn rooms_have_names() {
+    fn mod_rs_is_reported() {
         assert!(check_path("crates/a/src/b/mod.rs").is_some());
         assert!(check_path("crates/a/src/model.rs").is_none());
         assert!(check_path("crates/a/src/amod.rs").is_none());
     }
 
     #[test]
-    fn large_files_are_found() {
+    fn large_files_are_reported() {
         assert!(check_size("a.bin", MAX_BYTES + 1).is_some());
         assert!(check_size("a.bin", MAX_BYTES).is_none());
     }
