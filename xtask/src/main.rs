@@ -19,6 +19,7 @@ use std::process::{Command, ExitCode};
 use command::{capture, cargo, root, succeed};
 
 const USAGE: &str = "usage: cargo xtask <command>
+
   ci [ARGS]          run all checks, stop at the first failure; ARGS go to cargo test
   tidy               check project conventions in all files of the working tree
   codegen [--check]  regenerate code, or only check that it is up to date
