@@ -53,7 +53,7 @@ fn is_rejection(guard: Guard, response: &str) -> bool {
 }
 
 fn is_not_offered(response: &str) -> bool {
-    ["Unimplemented", "does not pass this call on", "page not found"]
+    ["Unimplemented", "does not forward this call", "page not found"]
         .iter()
         .any(|text| response.contains(text))
 }

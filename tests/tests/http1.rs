@@ -11,8 +11,8 @@ use quoin_tests::programs::{reference_v2_etcd, subject_etcd};
 use quoin_tests::server::{Launch, Server};
 use quoin_tests::temp_dir::TempDir;
 
-/// Raw requests. Each is followed by `LAST`, so the response also shows where the server thinks the
-/// first request ends, and whether it keeps the connection open.
+/// Raw requests. Each is followed by `LAST`, so the response also shows how the server delimited
+/// the first request, and whether it keeps the connection open.
 const REQUESTS: &[&str] = &[
     "GET /v2/keys/no HTTP/1.1\r\nHost: x\r\n\r\n",
     "GET /v2/keys/no HTTP/1.1\r\n\r\n",

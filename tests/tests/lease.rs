@@ -133,7 +133,7 @@ fn lease_lasts_its_ttl_and_expires_with_its_keys() {
         let (left, revision) = keys(&url, "a").await.expect("a count");
         assert_eq!((left, revision), (2, before + 1), "all keys are deleted in one revision");
         assert_eq!(time(&url, id).await.expect("a response").ttl, -1);
-        assert_eq!(renew(&url, &[id, other, id]).await.expect("answers"), [0, 600, 0]);
+        assert_eq!(renew(&url, &[id, other, id]).await.expect("responses"), [0, 600, 0]);
         revoke(&url, other).await.expect("the lease exists");
         let again = revoke(&url, other).await.expect_err("the lease is already revoked");
         assert_eq!(again.message(), "etcdserver: requested lease not found");
@@ -193,7 +193,7 @@ fn all_members_serve_leases(programs: &[PathBuf], label: &str) {
             for round in 0..4 {
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 for url in &urls {
-                    let times = renew(url, &[long, short, 999]).await.expect("answers");
+                    let times = renew(url, &[long, short, 999]).await.expect("responses");
                     assert_eq!(times, [300, 3, 0], "{leads} leads, round {round}, {url}");
                     let left = time(url, long).await.expect("a response");
                     let answer = (left.granted_ttl, left.keys.len());

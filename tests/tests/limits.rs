@@ -70,7 +70,10 @@ fn limits_are_set_listed_and_removed() {
         ("limit set user bob --rate=0", "--rate needs an amount of at least 1"),
         ("limit set bob --rate=1", "needs `user <name>`"),
         (r#"put __quoin/limits/user/bob {"rat":1}"#, "invalid limit: unknown field `rat`"),
-        ("put __quoin/limits/user/bob {} --lease=1", "invalid limit: it cannot have a lease"),
+        (
+            "put __quoin/limits/user/bob {} --lease=1",
+            "invalid limit: a limit cannot be attached to a lease",
+        ),
     ] {
         let outcome = ctl.run(&line.split(' ').collect::<Vec<_>>());
         assert!(outcome.code != 0 && outcome.stderr.contains(complaint), "{line}: {outcome:?}");

@@ -137,7 +137,7 @@ fn truncated_corrupt_or_missing_object_is_reported() {
     ] {
         let is_idle = |path: &str| folder == "/log/" && path.ends_with("-1");
         let path = objects.iter().find(|path| path.contains(folder) && !is_idle(path)).unwrap();
-        let named = format!("{} is cut off or damaged", path.split_once("bucket/").unwrap().1);
+        let named = format!("{} is truncated or corrupt", path.split_once("bucket/").unwrap().1);
         let assert_named = |text: &str| {
             assert_refused(&backup, "latest", text);
             let outcome = backup.run(&["backup", "verify"]);
@@ -293,12 +293,12 @@ fn same_member_id_with_a_new_history_starts_a_timeline() {
     cluster.kill(0);
     cluster.members[0].settings = settings;
     cluster.start_all().unwrap();
-    cluster.server(0).wait_log("the member has another log now", PATIENCE).unwrap();
+    cluster.server(0).wait_log("the member's WAL does not match the timeline", PATIENCE).unwrap();
     backup.wait_for(new.revision(), 1);
     assert_eq!(metric(url, "gaps_total"), 1.0);
     assert_revisions(&backup, &mut new, 0);
     assert_eq!(backup.assert_restores("10", &old).0, 10);
-    assert_refused(&backup, &(old.revision() + 1).to_string(), "GAP: no timeline has");
+    assert_refused(&backup, &(old.revision() + 1).to_string(), "GAP: no timeline covers");
 }
 
 #[test]
@@ -380,7 +380,7 @@ fn outage_longer_than_wal_retention_is_reported_as_a_gap() {
     cluster.server(0).signal(Signal::CONT);
     cluster.server(0).wait_log(GAP, PATIENCE).unwrap();
     backup.wait_for(3, 1);
-    assert_refused(&backup, "2", "GAP: no timeline has what came between revision 1 ");
+    assert_refused(&backup, "2", "GAP: no timeline covers the range from revision 1 ");
 }
 
 #[test]

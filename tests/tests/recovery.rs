@@ -14,7 +14,7 @@ use quoin_tests::server::Server;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const KEYS: usize = 12;
-const REBUILT: &str = "this member was rebuilt from the others";
+const REBUILT: &str = "rebuilt this member from its peers";
 const FORCE: &str = "force-new-cluster";
 const STATE: &str = "initial-cluster-state";
 
@@ -262,7 +262,7 @@ fn member_with_a_stuck_rebuild_can_revert_to_its_old_files() {
         secure.set(position, "scrub-interval", "1000000000");
         secure.cluster.spawn(position);
     }
-    secure.wait_log(0, "put the damaged files aside");
+    secure.wait_log(0, "moved the corrupt files aside");
     [1, 2, 0].into_iter().for_each(|position| secure.cluster.kill(position));
 
     secure.set(0, FORCE, "true");
@@ -345,7 +345,7 @@ fn outvoted_member_raises_corrupt_and_keeps_its_files() {
     // alarm rejects these writes.
     wait("the rebuild", || {
         secure.root(1).run(&["put", "filler", "value"]);
-        secure.cluster.server(0).log_text().contains("put the damaged files aside")
+        secure.cluster.server(0).log_text().contains("moved the corrupt files aside")
     });
     secure.wait_log(0, REBUILT);
     secure.wait_log(0, "cleared the alarm for a member that was rebuilt");

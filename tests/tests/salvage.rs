@@ -129,7 +129,7 @@ fn salvage_recovers_a_member_that_cannot_start() {
          corrupt 'second value' m1/member/wal/*.wal
          files() { find $1 -type f | sort | xargs sha256sum; }; files m1 > before
          etcdutl salvage --data-dir=m1 --output=salvaged.db; echo $?; files m1 | cmp - before",
-        "OK\nOK\nOK\nnote: ~segment-~ is damaged at byte ~\nloss: log entry ~ is lost\n\
+        "OK\nOK\nOK\nnote: ~segment-~ is corrupt at byte ~\nloss: log entry ~ is lost\n\
          loss: writes after log entry ~ may be missing: ~\nuncertain key: \"second\"\n\
          lost key: \"victim\"\n\
          Recovered 4 keys at revision ~, without history; 1 lost, 1 uncertain\n\

@@ -65,7 +65,7 @@ const WRITTEN_BYTES_PER_S: u64 = 290_000_000;
 /// The number of keys that each range delete removes.
 const DELETED: usize = 10_000;
 
-/// Starts a load, which runs until the soak ends.
+/// Starts a load, which runs until the test stops it.
 type Load = fn(&Arc<Soak>);
 
 const LOADS: [(&str, Load); 7] = [
@@ -224,7 +224,7 @@ fn ask(url: &str, path: &str, request: &impl Message) -> RawConnection {
     connection
 }
 
-/// Calls `work` repeatedly on a new thread until the soak ends.
+/// Calls `work` repeatedly on a new thread until the loads are stopped.
 fn repeat(soak: &Arc<Soak>, mut work: impl FnMut(&Soak) + Send + 'static) {
     let soak = Arc::clone(soak);
     thread::spawn(move || {

@@ -108,7 +108,7 @@ fn auto_disarm_clears_nospace_when_space_is_freed() {
     });
     cluster
         .server(0)
-        .wait_log("disarmed the alarm NOSPACE", PATIENCE)
+        .wait_log("disarmed the NOSPACE alarm", PATIENCE)
         .expect("the alarm is disarmed");
     assert_eq!(ctl.ok(&["put", "key", &value]), "OK\n");
     assert_eq!(complaint(&manual_ctl, &["put", "key", "v"]).as_deref(), Some(NO_SPACE));

@@ -25,7 +25,8 @@ enum End {
 
 use End::{Code, Serves};
 
-/// One startup case. `DIR`, `CLIENT` and `PEER` stand for its directory, client URL and peer URL.
+/// One startup case. `DIR`, `CLIENT` and `PEER` are placeholders for its directory, client URL and
+/// peer URL.
 struct Start {
     /// Overrides of the default flags: `--name=value` replaces one, and `--name` omits it.
     flags: &'static [&'static str],

@@ -193,7 +193,7 @@ fn truncated_database_is_rejected_and_left_unchanged() {
     let status = server.wait_exit(START_TIMEOUT);
     let log = server.log_tail();
     assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
-    assert!(log.contains("member/snap/db") && log.contains("is cut off"), "{log}");
+    assert!(log.contains("member/snap/db") && log.contains("is truncated"), "{log}");
     let after =
         (files(database.parent().expect("a parent")), files(&member.data_dir.join("member/wal")));
     assert!(before == after, "files were changed");
@@ -368,7 +368,7 @@ fn member_follows_a_leader_that_joined_while_it_was_down() {
 
     servers[2] = Server::spawn(&members[2].launch(&subject, dir.path()));
     servers[2]
-        .wait_log("listening to a sender that a member lists", START_TIMEOUT)
+        .wait_log("accepted a sender that a peer lists as a member", START_TIMEOUT)
         .unwrap_or_else(|error| panic!("{error}"));
     ready(&mut servers[2]);
     let everyone = [members[0].clone(), members[1].clone(), joined, members[2].clone()];

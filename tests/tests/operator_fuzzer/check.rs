@@ -15,9 +15,10 @@ use crate::world::{PATIENCE, POLL, Program, World};
 /// Tolerance for TTL checks, because both reported TTLs and lease checkpoints are in whole seconds.
 const LEASE_ROUNDING: Duration = Duration::from_secs(3);
 /// Fragments of exit messages that explain their cause without naming a path or a flag.
-const CAUSES: &[&str] = &["is not the one it acknowledged", "has already been bootstrapped"];
+const CAUSES: &[&str] =
+    &["conflicts with the entries that it acknowledged", "has already been bootstrapped"];
 /// A corrupted member logs this while it waits for a healthy majority.
-const WAITING: &str = "the other members cannot do without this one";
+const WAITING: &str = "the other members have no quorum without this member";
 
 /// The reason why a member does not serve.
 #[derive(Clone, Debug)]
