@@ -208,7 +208,7 @@ fn full_disk_drops_records_but_not_requests() {
     let dir = TempDir::new("audit-files");
     std::os::unix::fs::symlink("/dev/full", dir.join("audit.log")).expect("a link");
     let (mut cluster, url) = start(&dir, &[]);
-    cluster.server(0).wait_log("lost records of the audit log", PATIENCE).expect("a warning");
+    cluster.server(0).wait_log("lost audit log records", PATIENCE).expect("a warning");
     assert!(page(&url).value("quoin_audit_records_lost_total", &[]) > 0.0);
     let said = load::runtime().block_on(async { Script::new(&url).run("- put a b").await });
     assert!(said.contains("header"), "{said}");

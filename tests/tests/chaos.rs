@@ -32,8 +32,7 @@ const SNAPSHOT_COUNT: &str = "300";
 const SCRUB_INTERVAL: &str = "2000000000";
 /// Log messages that show a member is intact: a scrub found no corruption, or the member was
 /// rebuilt.
-const IS_WHOLE: [&str; 2] =
-    ["read all stored data; no damage", "this member was rebuilt from the others"];
+const IS_WHOLE: [&str; 2] = ["scrub found no corruption", "rebuilt this member from its peers"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Misfortune {

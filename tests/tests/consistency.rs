@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-/// What a member needs in order to serve an RPC.
+/// The state that a member needs in order to serve an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Needs {
     /// Only its own applied state.

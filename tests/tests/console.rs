@@ -193,7 +193,7 @@ fn etcdctl_console_uses_credentials_only_for_its_own_reads() {
     let delete = r#"{"success":[{"request_delete_range":{"key":"YQ=="}}]}"#;
     tool.check("/v3/kv/txn", &["-d", delete], 403, "--writable");
     for path in ["/v3/kv/put", "/v3/kv/%74xn", "/v3beta/kv/put", "/v3/auth/disable", "/v2/keys/a"] {
-        tool.check(path, &RANGE, 403, "does not pass");
+        tool.check(path, &RANGE, 403, "does not forward");
     }
     tool.check("/v3/kv/range", &["-d", "{"], 400, "JSON");
 

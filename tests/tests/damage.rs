@@ -15,7 +15,7 @@ const MEMBERS: usize = 3;
 const KEYS: usize = 120;
 /// Generous, because a rebuilding member waits for an election before it receives any data.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(90);
-const REBUILT: &str = "this member was rebuilt from the others";
+const REBUILT: &str = "rebuilt this member from its peers";
 
 /// Starts a cluster and writes enough data to create WAL, checkpoint and segment files.
 fn start(label: &str, settings: &[(&'static str, &str)]) -> Cluster {
@@ -91,7 +91,7 @@ fn scrub_detects_corruption_in_unread_data() {
     let server = cluster.server(1);
     server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
     server.wait_ready(REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    assert!(server.log_text().contains("is damaged at byte"), "{}", server.log_tail());
+    assert!(server.log_text().contains("is corrupt at byte"), "{}", server.log_tail());
     check(&cluster, 1);
 }
 
@@ -120,7 +120,7 @@ fn corrupted_member_needed_for_quorum_keeps_its_files() {
     damage(&log);
     let damaged = std::fs::read(&log).expect("the log can be read");
     cluster.spawn(0);
-    let text = "the other members cannot do without this one yet";
+    let text = "waiting to rebuild: the other members have no quorum without this member";
     cluster.server(0).wait_log(text, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
     assert!(std::fs::read(&log).expect("the log still exists") == damaged, "the log was modified");
     // Once the other member is back, the rebuild proceeds.
@@ -137,7 +137,7 @@ fn two_corrupted_members_are_rebuilt_in_turn() {
     let mut cluster = start("two", &[("scrub-interval", "2000000000")]);
     cluster.kill(2);
     damage(&file(&cluster, 1, "store", "segment"));
-    let text = "the other members cannot do without this one";
+    let text = "the other members have no quorum without this member";
     cluster.server(1).wait_log(text, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
     damage(&file(&cluster, 2, "wal", "0"));
     cluster.spawn(2);
@@ -181,7 +181,7 @@ fn diverged_member_is_rebuilt() {
     server.wait_log(REBUILT, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
     let cleared = "cleared the alarm for a member that was rebuilt";
     server.wait_log(cleared, REBUILD_TIMEOUT).unwrap_or_else(|text| panic!("{text}"));
-    assert!(server.log_text().contains("is not the one that a majority of the members has"));
+    assert!(server.log_text().contains("differs from that of the majority of members"));
     let ctl = Etcdctl::new(&programs::subject_etcdctl(), &cluster.endpoints());
     assert_eq!(ctl.ok(&["alarm", "list"]), "");
     check(&cluster, 1);

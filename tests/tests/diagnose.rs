@@ -121,7 +121,7 @@ fn reports_hung_and_stopped_members() {
     cluster.server(2).signal(Signal::STOP);
     // If it was the leader, the others may still be electing a new one.
     let said = check(&urls, &[], &["member-down"]);
-    assert!(said.contains("m3 does not answer") && said.contains("no-redundancy"), "{said}");
+    assert!(said.contains("m3 is not responding") && said.contains("no-redundancy"), "{said}");
     cluster.kill(2);
     let said = check(&urls, &[], &["member-down"]);
     assert!(said.contains("m3 is down") && said.contains("no-redundancy"), "{said}");
@@ -249,7 +249,7 @@ fn reports_clock_skew() {
     let launch = launch.env("FAKETIME", "+30").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
     let _ahead = Server::start(&launch).unwrap_or_else(|error| panic!("{error}"));
     let said = check(&cluster.endpoints(), &[], &["clock-skew"]);
-    assert!(said.contains("that of m3 is at least"), "{said}");
+    assert!(said.contains("the clock of m3 is at least"), "{said}");
 }
 
 #[test]
