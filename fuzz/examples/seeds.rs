@@ -1,5 +1,5 @@
-//! Writes the seeds of all targets: `seeds DIRECTORY` makes a directory below for each target,
-//! and prints its name.
+//! Writes the seed corpus. `seeds DIRECTORY` creates a subdirectory for each fuzz target and prints
+//! the target's name.
 
 use std::path::Path;
 use std::process::ExitCode;

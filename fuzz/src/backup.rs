@@ -1,11 +1,11 @@
-//! What a restore finds in an object store: names, envelopes, batches and manifests. The parts of
-//! a snapshot are a database, which has a target of its own.
+//! Fuzzes the backup formats that a restore reads from an object store: names, envelopes, batches
+//! and manifests. Snapshot parts are databases, which have their own target.
 
 use quoin_backup::fuzzing::{check_envelope, check_name, check_payload};
 use quoin_raft::{Entry, Index, Term};
 use quoin_store::STATE_HASH_VERSION;
 
-/// Gives bytes to the decoders that the first of them chooses.
+/// Feeds the input to the backup decoder selected by its first byte.
 pub fn backup(data: &[u8]) {
     let [decoder, bytes @ ..] = data else { return };
     match decoder % 3 {
@@ -15,9 +15,9 @@ pub fn backup(data: &[u8]) {
     }
 }
 
-/// Where fuzzing begins.
+/// Returns the seed corpus.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    // With the ID of the key that `check_envelope` has.
+    // Includes the ID of the key that `check_envelope` uses.
     let encrypted = b"QUOINBAK\x01\x01\xe1\x58\x18\x27\xe5\xcf\xcf\x00";
     let compressed = b"\x0a\0\0\0\x10a\x01\0\x50bcdef";
     let manifest = b"\x08\x80\x20\x10\x02\x1a\x01d\x22\x02{}\x28\x01";
@@ -38,7 +38,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     seeds.map(|(decoder, bytes)| [&[decoder], bytes].concat()).into()
 }
 
-/// An anchor, two marks and an entry.
+/// Encodes a batch with an anchor, two marks and one entry.
 fn batch() -> Vec<u8> {
     let entry = Entry { index: Index(3), term: Term(2), data: "x".into(), ..Entry::default() };
     let mut encoded = Vec::new();

@@ -1,4 +1,4 @@
-//! Files of bbolt: as such, and as etcd's database.
+//! Fuzzes bbolt files, both as generic files and as etcd databases.
 
 use std::path::Path;
 
@@ -12,15 +12,15 @@ use crate::input::Input;
 use crate::state::State;
 
 const NAME: &str = "db";
-/// Where the checksum of a meta page is, and what it covers.
+/// Offsets within a meta page of the checksum and of the first byte that it covers.
 const CHECKSUM_AT: usize = 72;
 const COVERED_FROM: usize = 16;
 
-/// A bucket: its name and its pairs.
+/// The name and key-value pairs of each bucket.
 type Content = Vec<(Bytes, Vec<Pair>)>;
 
-/// Reads bytes as a file of bbolt. If all of it can be read, keys ascend, each is found by itself
-/// and from itself on, and the writer makes a file of the pairs that reads the same.
+/// Reads the input as a bbolt file. If the whole file is readable, checks that keys ascend, that
+/// lookups and seeks find every key, and that the pairs round-trip through the writer.
 pub fn bolt_open(data: &[u8]) {
     let fs = file(data);
     let Ok(db) = Db::open(&fs, Path::new(NAME)) else { return };
@@ -28,41 +28,44 @@ pub fn bolt_open(data: &[u8]) {
     for (name, pairs) in &content {
         let ascend = pairs.windows(2).all(|pair| pair[0].key < pair[1].key);
         assert!(ascend, "the keys of {name:?} do not ascend");
-        let bucket = db.bucket(name).expect("it was just read").expect("it was just found");
+        let bucket = db
+            .bucket(name)
+            .expect("the bucket was readable before")
+            .expect("the bucket was found before");
         for pair in pairs {
-            let from = bucket.pairs_from(&pair.key).next().expect("it was just found");
-            assert_eq!(&from.expect("it was just read"), pair);
-            let value = bucket.get(&pair.key).expect("it was just read");
+            let from = bucket.pairs_from(&pair.key).next().expect("the key was found before");
+            assert_eq!(&from.expect("the pair was readable before"), pair);
+            let value = bucket.get(&pair.key).expect("the value was readable before");
             assert_eq!(value, (!pair.is_bucket).then(|| pair.value.clone()));
         }
     }
     write_again(&content);
 }
 
-/// Reads bytes as etcd's database. What it shows is the same after it was written and read again.
+/// Imports the input as an etcd database and checks that the state survives an export and reimport.
 pub fn database(data: &[u8]) {
     let fs = file(data);
     let Ok(import) = DbImport::read(&fs, Path::new(NAME)) else { return };
     let term = import.term().unwrap_or(1);
     let mut loaded = import.into_loaded(term);
-    let state = State::of(&loaded.store.view()).expect("all of it was just read");
+    let state = State::of(&loaded.store.view()).expect("an imported store is readable");
     let checkpoint = loaded.store.checkpoint(loaded.conf.clone());
-    // The writer refuses what bbolt would.
+    // The writer rejects data that bbolt would reject.
     let Some(bytes) = exported(&checkpoint) else { return };
     let fs = with_files(Path::new(""), [(NAME, &bytes[..])]);
-    let again = DbImport::read(&fs, Path::new(NAME)).expect("it was just written");
+    let again = DbImport::read(&fs, Path::new(NAME)).expect("an export can be imported");
     let again = again.into_loaded(term);
-    assert_eq!(State::of(&again.store.view()).expect("all of it was just read"), state);
+    assert_eq!(State::of(&again.store.view()).expect("an imported store is readable"), state);
 }
 
-/// A state as etcd's database; none if the writer refuses it.
+/// Exports a checkpoint as an etcd database, or returns `None` if the writer rejects it.
 pub(crate) fn exported(checkpoint: &Checkpoint) -> Option<Vec<u8>> {
     let chunks: Result<Vec<Bytes>, _> = DbExport::collect(checkpoint.export().ok()?);
-    Some(chunks.expect("all of it can be read").concat())
+    Some(chunks.expect("the checkpoint is readable").concat())
 }
 
-/// The file that an input describes. If the first byte is odd, the checksums of the two meta pages
-/// are made right.
+/// Creates the database file from the input. If the first byte is odd, fixes up the checksums of
+/// both meta pages.
 fn file(data: &[u8]) -> MemFs {
     let mut input = Input::new(data);
     let seals = input.u8() % 2 == 1;
@@ -95,7 +98,8 @@ fn walk(db: &Db) -> Result<Content, BoltError> {
     Ok(content)
 }
 
-/// Writes what was read, as far as the writer can: it has no buckets in buckets.
+/// Checks that `content` round-trips through the writer. Skips nested buckets, which the writer
+/// does not support.
 fn write_again(content: &Content) {
     let names: Option<Vec<&str>> =
         content.iter().map(|(name, _)| std::str::from_utf8(name).ok()).collect();
@@ -113,11 +117,11 @@ fn write_again(content: &Content) {
     };
     let Ok(layout) = Layout::of::<_, WriteError>(&names, rows()) else { return };
     let chunks: Result<Vec<Bytes>, WriteError> = layout.write(rows()).collect();
-    let bytes = chunks.expect("the layout was made of these").concat();
+    let bytes = chunks.expect("the layout was computed from these rows").concat();
     let fs: Box<dyn FileSystem> = Box::new(with_files(Path::new(""), [(NAME, &bytes[..])]));
-    let db = Db::open(&*fs, Path::new(NAME)).expect("it was just written");
-    let again = walk(&db).expect("it was just written");
-    // Where a value lies is up to the writer.
+    let db = Db::open(&*fs, Path::new(NAME)).expect("a written file can be opened");
+    let again = walk(&db).expect("a written file is readable");
+    // Ignore the positions of values, which the writer chooses.
     let again = again.iter().flat_map(|(name, pairs)| {
         pairs.iter().map(move |pair| (&name[..], &pair.key, &pair.value))
     });

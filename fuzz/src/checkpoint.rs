@@ -1,4 +1,4 @@
-//! A checkpoint: bytes as its file, beside segments that are as they should be.
+//! Fuzzes the checkpoint file, alongside intact history segments.
 
 use std::path::Path;
 
@@ -12,15 +12,15 @@ use crate::sample::Sample;
 use crate::state::State;
 
 pub(crate) const DIR: &str = "/store";
-/// The longest payload of a block, and the version of a whole state.
+/// Maximum payload of a block. `WHOLE` is the format version of a self-contained checkpoint.
 const BLOCK_BYTES: usize = 64 * 1024;
 const WHOLE: u8 = 1;
 
-/// Reads bytes as a checkpoint. What it shows can be looked at, and may turn out to be unreadable.
-/// A whole state that loads is the same after it was sent to another member.
+/// Loads the input as a checkpoint and reads from it, which may fail but must not panic. A
+/// self-contained checkpoint that loads must be unchanged after a transfer to another member.
 ///
-/// If the first byte is odd, the rest is the content, and the blocks with their checksums are made
-/// by the target.
+/// If the first byte is odd, the rest is the payload, and the target adds block framing and
+/// checksums.
 pub fn checkpoint(data: &[u8]) {
     let mut input = Input::new(data);
     let seals = input.u8() % 2 == 1;
@@ -35,7 +35,7 @@ pub fn checkpoint(data: &[u8]) {
     };
     drop(view.range(&all));
     view.events_from(view.compact_revision().max(0))
-        .expect("from the compacted one on")
+        .expect("the start revision is not compacted")
         .for_each(drop);
     let state = State::of(&view);
     let sent: Result<Vec<Bytes>, _> =
@@ -44,20 +44,21 @@ pub fn checkpoint(data: &[u8]) {
     if !is_whole {
         return;
     }
-    let sent = sent.expect("all of it is in memory").concat();
+    let sent = sent.expect("the state is in memory").concat();
     let mut again = received(&sent);
     assert_eq!(State::of(&again.store.view()), state);
     assert_eq!(again.conf, loaded.conf);
     let sent_again = again.store.checkpoint(again.conf.clone()).stream();
-    let sent_again: Vec<Bytes> = sent_again.map(|piece| piece.expect("it is in memory")).collect();
+    let sent_again: Vec<Bytes> =
+        sent_again.map(|piece| piece.expect("the state is in memory")).collect();
     assert_eq!(sent_again.concat(), sent);
 }
 
-/// What another member makes of a state that was sent to it.
+/// Loads a streamed checkpoint as the receiving member would.
 pub(crate) fn received(sent: &[u8]) -> Loaded {
     let id = ReceivedId { index: 1, term: 1 };
     let fs = with_files(Path::new(DIR), [(&id.to_string()[..], sent)]);
-    id.load(&fs, Path::new(DIR)).expect("it was just sent")
+    id.load(&fs, Path::new(DIR)).expect("a streamed checkpoint can be loaded")
 }
 
 fn load(bytes: &[u8]) -> Result<Loaded, quoin_store::CheckpointError> {
@@ -69,7 +70,7 @@ fn load(bytes: &[u8]) -> Result<Loaded, quoin_store::CheckpointError> {
     Checkpoint::load(&with_files(Path::new(DIR), files), Path::new(DIR), id)
 }
 
-/// Puts content into blocks.
+/// Frames `content` as checksummed blocks.
 fn blocks(content: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     for payload in content.chunks(BLOCK_BYTES) {
@@ -88,7 +89,7 @@ fn put_block(out: &mut Vec<u8>, length: usize, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// Takes the content out of blocks.
+/// Strips the block framing from a checkpoint file.
 pub(crate) fn content_of(mut file: &[u8]) -> Vec<u8> {
     let mut content = Vec::new();
     while let Some((head, rest)) = file.split_first_chunk::<8>() {

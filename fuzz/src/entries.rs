@@ -1,4 +1,4 @@
-//! Entries of the log, and apply.
+//! Fuzzes applying log entries to the store.
 
 use bytes::Bytes;
 use quoin_api::error::Error;
@@ -9,17 +9,17 @@ use crate::checkpoint::received;
 use crate::input::Input;
 use crate::state::State;
 
-/// After how many entries one of the two members starts again from a checkpoint.
+/// Number of entries after which one of the two stores restarts from a checkpoint.
 const ENTRIES_PER_RESTART: u64 = 8;
-/// Records that are looked at in one step of collecting garbage.
+/// Records examined per garbage collection step.
 const COLLECT_STEP: usize = 64;
 
-/// Applies bytes as entries on two members, of which one collects garbage at once and starts
-/// again from a checkpoint now and then. They give the same answers, stop at the same entry for
-/// the same reason, and have the same state in the end.
+/// Applies the input as entries to two stores, one of which collects garbage eagerly and
+/// periodically restarts from a checkpoint. Both must return the same replies and fatal errors, and
+/// finish in the same state.
 ///
-/// An entry is a byte, a length and so many bytes; every fourth value of the byte makes it a change
-/// of members.
+/// Each entry is a kind byte followed by a length-prefixed payload. The entry is a membership
+/// change if `kind % 4 == 3`.
 pub fn apply(data: &[u8]) {
     let mut input = Input::new(data);
     let (mut steady, mut restless) = (Store::new(), Store::new());
@@ -30,7 +30,7 @@ pub fn apply(data: &[u8]) {
         assert_eq!(one, other);
         let (one, other) = (steady.take_compaction(), restless.take_compaction());
         let hash = |compaction: Option<quoin_store::CompactionHash>| {
-            compaction.map(|compaction| compaction.compute().expect("it is in memory"))
+            compaction.map(|compaction| compaction.compute().expect("the state is in memory"))
         };
         assert_eq!(hash(one), hash(other));
         while restless.collect(COLLECT_STEP) {}
@@ -42,17 +42,17 @@ pub fn apply(data: &[u8]) {
     assert_eq!(State::of(&one).expect("in memory"), State::of(&other).expect("in memory"));
 }
 
-/// What an entry did, with its reply made.
+/// The effects of applying an entry, including its reply.
 #[derive(Debug, PartialEq)]
 struct Did {
-    /// What a member waits for is part of the answer.
+    /// The ID that matches the reply to its waiting request.
     request_id: u64,
     reply: Result<EntryReply, Error>,
     conf_change: Option<Box<ConfChange>>,
     lease_change: Option<LeaseChange>,
 }
 
-/// Applies an entry as the next one.
+/// Applies `entry` at the next index.
 fn apply_next(store: &mut Store, kind: u8, entry: &Bytes) -> Result<Did, Fatal> {
     let index = store.applied().0 + 1;
     let data = match kind % 4 {
@@ -68,6 +68,6 @@ fn apply_next(store: &mut Store, kind: u8, entry: &Bytes) -> Result<Did, Fatal> 
 fn restarted(store: &mut Store) -> Store {
     let conf = store.view().conf();
     let pieces = store.checkpoint(conf).stream();
-    let sent: Vec<Bytes> = pieces.map(|piece| piece.expect("it is in memory")).collect();
+    let sent: Vec<Bytes> = pieces.map(|piece| piece.expect("the state is in memory")).collect();
     received(&sent.concat()).store
 }

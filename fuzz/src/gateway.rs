@@ -1,4 +1,4 @@
-//! JSON of the gateway, both ways.
+//! Fuzzes the JSON gateway's request decoding and response encoding.
 
 use std::sync::LazyLock;
 
@@ -7,26 +7,28 @@ use quoin_api::SERVICES;
 use quoin_gocompat::{JsonEnd, JsonScanner};
 use quoin_json_gateway::{Method, Refused, RequestReader, ResponseWriter};
 
-/// How deep a response is nested at most, and more.
+/// JSON nesting limit, greater than the depth of any response.
 const DEPTH_MAX: usize = 1000;
-/// Bytes of the prefix that gRPC has before each message.
+/// Length of the gRPC message prefix.
 const PREFIX_BYTES: usize = 5;
 
-/// Every call that has a path, and the type of its request.
+/// Every gateway method, with its request type.
 static CALLS: LazyLock<Vec<(&Method, MessageDescriptor)>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(SERVICES).expect("the generator writes what can be read");
+    let pool = DescriptorPool::decode(SERVICES).expect("the generated descriptors are valid");
     let request_of = |method: &Method| {
         let (service, name) = method.grpc_path()[1..].split_once('/')?;
         let found = pool.get_service_by_name(service)?.methods().find(|it| it.name() == name);
         Some(found?.input())
     };
-    Method::all().map(|(_, method)| (method, request_of(method).expect("it is a call"))).collect()
+    Method::all()
+        .map(|(_, method)| (method, request_of(method).expect("the method has a descriptor")))
+        .collect()
 });
 
-/// Reads bytes as JSON, in pieces, and as a response. What is read as a request can be decoded, and
-/// what is written of a response is JSON.
+/// Feeds the input in fragments to the gateway, both as a JSON request and as a gRPC response.
+/// Accepted requests must decode as protobuf, and written responses must be valid JSON.
 ///
-/// The first byte chooses the path, the second the length of the pieces.
+/// The first byte selects the method and the second the fragment size.
 pub fn gateway(data: &[u8]) {
     let [path, piece, text @ ..] = data else { return };
     let (method, request_type) = &CALLS[usize::from(*path) % CALLS.len()];
@@ -54,7 +56,7 @@ pub fn gateway(data: &[u8]) {
         let mut rest = &json[..];
         while !rest.is_empty() {
             let mut scanner = JsonScanner::new(DEPTH_MAX);
-            match scanner.scan(rest).expect("what is written is JSON") {
+            match scanner.scan(rest).expect("the response is valid JSON") {
                 Some(length) => rest = &rest[length..],
                 None => {
                     assert_eq!(scanner.end(), JsonEnd::Blank);
@@ -65,7 +67,7 @@ pub fn gateway(data: &[u8]) {
     }
 }
 
-/// Where fuzzing begins.
+/// Returns the seed corpus.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let number = |path: &str| Method::all().position(|(it, _)| it == path).expect("a path") as u8;
     let requests = [
@@ -90,11 +92,11 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         ("/v3/watch", "\"\\ud83d\\ude00\\ud800\""),
     ];
     let requests = requests.map(|(path, text)| [&[number(path), 6], text.as_bytes()].concat());
-    // A header, a key with its value, and a count.
+    // A range response with a header, one key-value pair and a count.
     let message = b"\x0a\x04\x08\x05\x18\x07\x12\x0a\x0a\x01a\x10\x04\x18\x04\x2a\x01b\x20\x01";
     let response =
         [&[number("/v3/kv/range"), 2, 0, 0, 0, 0, message.len() as u8], &message[..]].concat();
-    // The names of all fields, which a fuzzer would take long to guess.
+    // Seed all field names, which a fuzzer would take long to guess.
     let named = CALLS.iter().zip(0..).map(|((_, request_type), path)| {
         let fields: Vec<String> =
             request_type.fields().map(|field| format!("{:?}:null", field.name())).collect();

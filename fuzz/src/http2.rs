@@ -1,4 +1,4 @@
-//! Bytes of a client on a connection of HTTP/2.
+//! Fuzzes the server side of an HTTP/2 connection.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
@@ -21,15 +21,15 @@ const LIMITS: Limits = Limits {
 };
 const TIMES: KeepAliveTimes =
     KeepAliveTimes { interval_ms: Some(10_000), timeout_ms: 1_000, min_time_ms: 10 };
-/// The client said that it opens the connection as it must.
+/// Input flag that prepends a valid client preface and SETTINGS frame.
 const OPENS_WELL: u8 = 1;
 
-/// Gives bytes to a connection. What happens does not depend on how they are cut, what the
-/// application is shown fits into the windows, and what is sent are whole frames of a bounded
-/// number of bytes.
+/// Feeds the input to an HTTP/2 server connection. Checks that events do not depend on
+/// fragmentation, that delivered data fits the flow control windows, and that the output consists
+/// of complete frames.
 ///
-/// The first byte chooses the opening, the second the length of a piece; the rest is what the
-/// client sends.
+/// The first byte selects the preface and the second the fragment size. The rest is the client's
+/// data.
 pub fn http2(data: &[u8]) {
     let mut input = Input::new(data);
     let opens_well = input.u8() & OPENS_WELL != 0;
@@ -41,11 +41,11 @@ pub fn http2(data: &[u8]) {
     }
     bytes.extend_from_slice(input.rest());
     let whole = listen(&bytes, bytes.len().max(1));
-    assert_eq!(whole, listen(&bytes, piece), "it matters how the bytes are cut");
+    assert_eq!(whole, listen(&bytes, piece), "events depend on fragmentation");
     answer(&bytes, piece);
 }
 
-/// Returns what a connection says of bytes to an application that never answers.
+/// Returns the events that `bytes` produce when the application never responds.
 fn listen(bytes: &[u8], piece: usize) -> Vec<String> {
     let mut connection = Connection::new(LIMITS, TIMES, 0);
     let mut buffer = Vec::new();
@@ -77,7 +77,7 @@ fn push(said: &mut Vec<String>, event: &Event<'_>) {
     });
 }
 
-/// Answers what is asked, and reads what the connection sends now and then.
+/// Responds to every request, and periodically drains the connection's output.
 fn answer(bytes: &[u8], piece: usize) {
     let mut connection = Connection::new(LIMITS, TIMES, 0);
     let mut buffer = Vec::new();
@@ -120,13 +120,13 @@ fn answer(bytes: &[u8], piece: usize) {
 
 fn check_frames(mut output: &[u8]) {
     while !output.is_empty() {
-        let header = FrameHeader::parse(output).expect("frames are sent whole");
+        let header = FrameHeader::parse(output).expect("output consists of complete frames");
         let end = HEADER_LEN + header.length as usize;
-        output = output.get(end..).expect("frames are sent whole");
+        output = output.get(end..).expect("output consists of complete frames");
     }
 }
 
-/// Where fuzzing begins.
+/// Returns the seed corpus.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut block = vec![0x83, 0x86];
     hpack::write_literal(&mut block, true, 4, "", "/etcdserverpb.KV/Put");

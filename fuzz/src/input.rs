@@ -1,7 +1,7 @@
-//! Cutting the bytes of an input into the parts that a target asks for. Whatever the bytes are,
-//! there are parts; what is missing at the end reads as zeros.
+//! Splits a fuzz input into fields. Splitting never fails: integers past the end read as zero, and
+//! byte strings are truncated.
 
-/// The rest of an input.
+/// The unread part of a fuzz input.
 pub(crate) struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -25,7 +25,7 @@ impl<'a> Input<'a> {
         u32::from_le_bytes(self.array())
     }
 
-    /// A length and so many bytes, or what there is of them.
+    /// Reads a byte string with a `u16` length prefix, truncated to the remaining input.
     pub(crate) fn bytes(&mut self) -> &'a [u8] {
         let length = usize::from(self.u16());
         self.take(length)
@@ -49,8 +49,8 @@ impl<'a> Input<'a> {
     }
 }
 
-/// What [`Input::bytes`] reads as these bytes.
+/// Adds the length prefix that [`Input::bytes`] expects.
 pub(crate) fn with_length(bytes: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(bytes.len()).expect("parts of seeds are short");
+    let length = u16::try_from(bytes.len()).expect("seed fields are short");
     [&length.to_le_bytes(), bytes].concat()
 }

@@ -1,10 +1,10 @@
-//! Values that somebody else has stored, as objects of Kubernetes.
+//! Fuzzes the decoding of untrusted values as Kubernetes objects.
 
 use quoin_gocompat::yaml::Node;
 use quoin_kubernetes::{Content, open, replace};
 
-/// Opens a value. An object that was not changed is written back as it is, and one that lost a
-/// field is refused or can be read again.
+/// Decodes the input as a Kubernetes value. An unmodified object must re-encode to the same bytes.
+/// After a field is removed, encoding must either fail or produce a decodable value.
 pub fn kubernetes(data: &[u8]) {
     let Ok(Content::Object { node, .. }) = open(data) else { return };
     assert_eq!(replace(data, &node).as_deref(), Ok(data));
@@ -15,7 +15,7 @@ pub fn kubernetes(data: &[u8]) {
     }
 }
 
-/// Where fuzzing begins: a pod with a name and a container, and a custom resource.
+/// Returns the seed corpus: a pod with a name and a container, and a custom resource.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let pod =
         b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x10\x0a\x05\x0a\x03web\x12\x07\x12\x05\x0a\x03app";

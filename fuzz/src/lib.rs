@@ -1,14 +1,12 @@
-//! What every decoder must do with bytes that nobody vouches for, and apply with entries.
+//! Fuzz targets for every decoder of untrusted bytes, and for apply.
 //!
-//! A target is a function of bytes. It panics if the code it drives does, and if a property does
-//! not hold that is stronger than "no panic"; each says which. Most formats have checksums, which
-//! a fuzzer does not guess, so the first byte of an input often chooses whether the target makes
-//! the checksums right before it hands the bytes on.
+//! A target is a function of a byte slice. It panics if the code under test panics, or if a
+//! property documented on the target is violated. A fuzzer cannot guess checksums, so the first
+//! input byte often selects whether the target fixes them up before decoding.
 //!
-//! In reading order: `input` (cutting bytes up), `files` (files in memory), a room for each target
-//! or two, `sample` (a small state with a bit of everything), [`seeds`] (where fuzzing begins).
-//!
-//! Not here: libFuzzer. The programs in `fuzz_targets` join it to the functions.
+//! In reading order: `input` (splitting the input), `files` (in-memory files), one module per
+//! target or pair of targets, `sample` (a small store that uses most features), [`seeds`] (the seed
+//! corpus). The binaries in `fuzz_targets` connect the targets to libFuzzer.
 
 mod backup;
 mod bolt;
@@ -51,10 +49,10 @@ pub use token::token;
 pub use v2::v2_store;
 pub use v2_request::v2_request;
 
-/// A target and its name.
+/// A fuzz target's name and function.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All targets.
+/// All fuzz targets.
 pub const TARGETS: &[Target] = &[
     ("apply", apply),
     ("backup", backup),

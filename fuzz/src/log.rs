@@ -1,4 +1,4 @@
-//! A log: bytes as its segments.
+//! Fuzzes WAL segments.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,15 +15,16 @@ use crate::input::Input;
 const DIR: &str = "/wal";
 const OPTIONS: Options = Options { segment_bytes: 4096, fill_bytes: 1024 };
 
-/// The kinds of records that begin a segment, and the one that this target takes for the
-/// beginning of the next segment.
+/// WAL record types. A segment starts with `CHECKSUM` and `METADATA`. `CUT` is not a real type: it
+/// makes the target start a new segment.
 const METADATA: u8 = 1;
 pub(crate) const CHECKSUM: u8 = 4;
 pub(crate) const CUT: u8 = 6;
 
-/// Reads bytes as a log. What can be read can be opened, with the same content; what was opened
-/// can be opened again, with nothing to repair; and a log that was opened goes on: what is appended
-/// and synced is there the next time.
+/// Reads the input as a WAL, and checks that:
+/// - reading and opening it give the same result;
+/// - reopening it needs no repair;
+/// - an entry appended and synced after opening is recovered.
 pub fn wal_replay(data: &[u8]) {
     let fs = segments(data);
     let dir = Path::new(DIR);
@@ -39,7 +40,7 @@ pub fn wal_replay(data: &[u8]) {
     assert_eq!(replay, first);
     let last = wal.last_index();
     drop(opened);
-    let (mut wal, second) = open(&fs).expect("it was opened before");
+    let (mut wal, second) = open(&fs).expect("the WAL opened before");
     assert_eq!(second, Replay { repaired: None, ..replay.clone() });
     let term = Term(replay.entries.last().map_or(1, |entry| entry.term.0));
     if last.0 == u64::MAX {
@@ -47,10 +48,10 @@ pub fn wal_replay(data: &[u8]) {
     }
     let entry = Entry { kind: EntryKind::Normal, term, index: last.next(), data: Bytes::new() };
     let state = HardState { term, vote: NodeId(0), commit: replay.hard_state.commit };
-    wal.append(Some(&state), std::slice::from_ref(&entry)).expect("memory has room");
-    wal.sync().expect("memory can be synced");
+    wal.append(Some(&state), std::slice::from_ref(&entry)).expect("in-memory I/O succeeds");
+    wal.sync().expect("in-memory I/O succeeds");
     drop(wal);
-    let (_, third) = open(&fs).expect("it was just written");
+    let (_, third) = open(&fs).expect("the WAL reopens after an append");
     assert_eq!(third.hard_state, state);
     assert_eq!(third.entries, [&second.entries[..], &[entry]].concat());
 }
@@ -59,9 +60,9 @@ fn open(fs: &MemFs) -> Result<(Wal, Replay), WalError> {
     Wal::open(Arc::new(fs.clone()), Path::new(DIR), None, &OPTIONS)
 }
 
-/// The log that an input describes. If the first byte is even the rest is the only segment.
-/// Otherwise it is records: the kind of each, a length and so many bytes of payload, for which the
-/// target makes frames and checksums.
+/// Creates WAL segments from the input. If the first byte is even, the rest is the only segment.
+/// Otherwise the rest is a list of records, each a type byte and a length-prefixed payload, to
+/// which the target adds framing and checksums.
 fn segments(data: &[u8]) -> MemFs {
     let mut input = Input::new(data);
     let mut segments = Vec::new();
@@ -94,7 +95,7 @@ fn name(sequence: usize, first: u32) -> String {
     format!("{sequence:016x}-{first:016x}.wal")
 }
 
-/// Appends a record in its frame.
+/// Appends a framed record to `segment` and updates the running checksum.
 fn put_record(segment: &mut Vec<u8>, checksum: &mut u32, kind: u8, payload: &[u8]) {
     *checksum = crc32c::crc32c_append(*checksum, payload);
     let mut record = vec![1 << 3, kind & 0x7f, 2 << 3];

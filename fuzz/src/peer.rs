@@ -1,4 +1,4 @@
-//! What arrives from another member.
+//! Fuzzes the peer protocol's decoders.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
@@ -10,10 +10,10 @@ use crate::input::Input;
 const LOCAL: u64 = 1;
 const REMOTE: u64 = 2;
 
-/// Reads bytes as a stream of frames, or as the body of a POST. It does not matter in which pieces
-/// they arrive, and the frames that they are can be sent on and mean the same.
+/// Decodes the input as a peer stream or a POST body. A stream's frames must not depend on
+/// fragmentation, and must round-trip through the encoder.
 ///
-/// The first byte chooses the stream, the second how long the pieces are.
+/// The first byte selects the stream type and the second the fragment size.
 pub fn peer_codec(data: &[u8]) {
     let mut input = Input::new(data);
     let kind = match input.u8() % 3 {
@@ -44,7 +44,7 @@ pub fn peer_codec(data: &[u8]) {
     assert_eq!(frames, sent);
 }
 
-/// The frames in bytes that arrive in pieces, and whether an error ended them.
+/// Decodes `bytes` in fragments of `piece` bytes. Returns the frames and whether decoding failed.
 fn decode(kind: StreamKind, bytes: &[u8], piece: usize) -> (Vec<Frame>, bool) {
     let mut decoder = Decoder::new(kind, LOCAL, REMOTE);
     let mut frames = Vec::new();
@@ -61,8 +61,8 @@ fn decode(kind: StreamKind, bytes: &[u8], piece: usize) -> (Vec<Frame>, bool) {
     (frames, false)
 }
 
-/// Whether a frame is one that a member sends. What the short form of an append leaves out must be
-/// what the receiver puts there: anything else in an append comes from nobody.
+/// Returns whether a member could have sent `frame`. The compact append encoding omits fields, so
+/// they must have the values that the decoder fills in.
 fn can_be_sent(frame: &Frame) -> bool {
     let Frame::Message(message) = frame else { return true };
     if message.r#type != i32::from(MessageType::MsgApp) {
@@ -85,7 +85,7 @@ fn can_be_sent(frame: &Frame) -> bool {
     *message == plain && message.entries.iter().enumerate().all(follows)
 }
 
-/// Streams of messages and of appends, and a message alone.
+/// Returns the seed corpus: a message stream, an append stream and a single message.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let message = |kind: MessageType, index, entries| Message {
         r#type: kind.into(),

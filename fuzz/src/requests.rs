@@ -1,4 +1,4 @@
-//! Requests of clients, from the checks to apply.
+//! Fuzzes client requests through validation and apply.
 
 use bytes::Bytes;
 use prost::Message;
@@ -13,14 +13,14 @@ use quoin_store::{
 use crate::input::Input;
 use crate::sample::Sample;
 
-/// How long a list in a transaction may be, as a server has it unless told otherwise.
+/// The server's default limit on operations per transaction.
 const MAX_OPS: usize = 128;
 
-/// Puts bytes as a request through the checks. What passes is an entry that every member
-/// understands: it may be refused, and never ends a member. What only reads is answered from a view
-/// as from apply.
+/// Validates the input as a client request and applies it. A valid request may fail, but must never
+/// cause a fatal apply error. A read-only request must give the same result from a view as from
+/// apply.
 ///
-/// The first byte says which request it is.
+/// The first byte selects the request type.
 pub fn txn_check(data: &[u8]) {
     let mut input = Input::new(data);
     let kind = input.u8() % 8;
@@ -67,7 +67,7 @@ pub fn txn_check(data: &[u8]) {
     let entry = Bytes::from(request.encode_to_vec());
     let index = store.applied().0 + 1;
     let applied = store.apply_for(index, 1, EntryData::Normal(&entry), |_| true);
-    let applied = applied.expect("what was checked is understood");
+    let applied = applied.expect("a validated request is never fatal");
     if let Some(read) = read {
         assert_eq!(read, applied.reply());
         assert_eq!(store.view().revision(), view.revision());

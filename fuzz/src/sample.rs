@@ -1,5 +1,5 @@
-//! A small state with a bit of everything: versions, deletions, leases, members, an alarm, a
-//! compaction, segments.
+//! A small sample store that has key versions, deletions, leases, members, an alarm, a compaction
+//! and history segments.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -19,26 +19,26 @@ use crate::checkpoint::DIR;
 use crate::files::{files_of, with_files};
 use crate::segment::all_at;
 
-/// An entry: its bytes, and whether it changes the members.
+/// An entry's payload, and whether it is a membership change.
 pub(crate) type SampleEntry = (Bytes, bool);
 
-/// The state and its files.
+/// The sample store's files and expected contents.
 pub(crate) struct Sample {
-    /// The checkpoint and its segments by name.
+    /// The name and content of the checkpoint and its segments.
     pub(crate) files: Vec<(String, Vec<u8>)>,
     pub(crate) checkpoint: CheckpointId,
-    /// All keys at each revision that can be read.
+    /// The expected response to a range over all keys, at each uncompacted revision.
     pub(crate) ranges: Vec<(i64, RangeResponse)>,
 }
 
 impl Sample {
-    /// The sample, which is made once.
+    /// Returns the sample, building it on first use.
     pub(crate) fn shared() -> &'static Self {
         static SAMPLE: OnceLock<Sample> = OnceLock::new();
         SAMPLE.get_or_init(Self::make)
     }
 
-    /// A store with the sample, all of it in memory.
+    /// Returns a new in-memory store with the sample entries applied.
     pub(crate) fn store() -> Store {
         let mut store = Store::new();
         for (entry, changes_members) in entries() {
@@ -49,9 +49,9 @@ impl Sample {
             };
             store
                 .apply(index, 1, data)
-                .expect("the sample is understood")
+                .expect("sample entries are valid")
                 .result
-                .expect("it works");
+                .expect("sample requests succeed");
         }
         store
     }
@@ -60,18 +60,19 @@ impl Sample {
         let mut store = Self::store();
         let view = store.view();
         let readable = view.compact_revision()..=view.revision();
-        let ranges = readable.map(|at| (at, view.range(&all_at(at)).expect("it is in memory")));
+        let ranges =
+            readable.map(|at| (at, view.range(&all_at(at)).expect("the state is in memory")));
         let ranges = ranges.collect();
         let fs = with_files(Path::new(DIR), []);
         let checkpoint = store.checkpoint(view.conf());
         let options = WriteOptions { segment_bytes: 400 };
         let written = checkpoint.write_paced(&fs, Path::new(DIR), &options, &mut |_| ());
-        let checkpoint = written.expect("memory has room").id;
+        let checkpoint = written.expect("in-memory I/O succeeds").id;
         Self { files: files_of(&fs, Path::new(DIR)), checkpoint, ranges }
     }
 }
 
-/// The entries that make the sample.
+/// Returns the entries that build the sample store.
 pub(crate) fn entries() -> Vec<SampleEntry> {
     let mut entries = vec![(Bytes::new(), false)];
     for id in [0xa, 0xb] {
@@ -106,7 +107,7 @@ pub(crate) fn entries() -> Vec<SampleEntry> {
     entries
 }
 
-/// What the members say about themselves.
+/// Returns requests that publish a member's attributes and set the cluster version.
 fn members() -> Vec<InternalRaftRequest> {
     let (name, client_urls) = ("m10".to_owned(), vec!["http://127.0.0.10:2379".to_owned()]);
     let member_attributes = Some(Attributes { name, client_urls });
@@ -139,7 +140,7 @@ fn delete(key: &str, end: &str) -> DeleteRangeRequest {
     DeleteRangeRequest { key, range_end, prev_kv: true }
 }
 
-/// A transaction that writes, with another inside.
+/// Returns a write transaction that contains a nested transaction.
 pub(crate) fn txn() -> TxnRequest {
     let op = |request| RequestOp { request: Some(request) };
     let inner = TxnRequest {

@@ -1,4 +1,4 @@
-//! Where fuzzing begins: for each target some inputs that go deep.
+//! The seed corpus: inputs that reach deep into each target.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::log::CUT;
 use crate::sample::{Sample, entries, txn};
 use crate::segment::all_at;
 
-/// The seeds of a target; none if there is no such target.
+/// Returns the seeds of `target`, or an empty list if there is no such target.
 pub fn of(target: &str) -> Vec<Vec<u8>> {
     match target {
         "apply" => vec![apply(), users_and_roles()],
@@ -44,7 +44,7 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
     }
 }
 
-/// Inputs with and without checksums to be made right.
+/// Returns each file twice: with and without the flag that fixes up checksums.
 fn both_ways(files: &[Vec<u8>]) -> Vec<Vec<u8>> {
     files.iter().flat_map(|file| [0, 1].map(|seals| [&[seals], &file[..]].concat())).collect()
 }
@@ -57,11 +57,12 @@ fn apply() -> Vec<u8> {
     parts.collect::<Vec<_>>().concat()
 }
 
-/// Each request of the auth service: its field in an entry, and its own fields.
+/// Returns an input with one entry per auth request type, built from field numbers and encoded
+/// bodies.
 fn users_and_roles() -> Vec<u8> {
     const ROOT: &[u8] = b"\x0a\x04root";
     const ROOT_ROOT: &[u8] = b"\x0a\x04root\x12\x04root";
-    /// The header of an entry that root has asked for.
+    /// An encoded request header for the `root` user.
     const HEADER: &[u8] = b"\xa2\x06\x0a\x08\x01\x12\x04root\x18\x7f";
     let requests: [(u32, &[u8]); 17] = [
         (1100, b"\x0a\x04root\x22\x04YQ=="),
@@ -96,7 +97,7 @@ fn database() -> Vec<u8> {
     exported(&store.checkpoint(conf)).expect("the sample fits into a database")
 }
 
-/// A file with a branch and an overflow.
+/// Returns a bbolt file that has a branch page and an overflow page.
 fn small_file() -> Vec<u8> {
     let rows = || {
         (0..90_u8).map(|n| {
@@ -104,16 +105,20 @@ fn small_file() -> Vec<u8> {
             Ok(Row { bucket: "key", key: vec![n; 30].into(), value: vec![n; length].into() })
         })
     };
-    let layout = Layout::of::<_, WriteError>(&["key"], rows()).expect("bbolt takes these");
+    let layout =
+        Layout::of::<_, WriteError>(&["key"], rows()).expect("the rows are valid for bbolt");
     let chunks: Result<Vec<Bytes>, WriteError> = layout.write(rows()).collect();
-    chunks.expect("the layout was made of these").concat()
+    chunks.expect("the layout was computed from these rows").concat()
 }
 
 fn checkpoint() -> Vec<Vec<u8>> {
     let mut store = Sample::store();
     let conf = store.view().conf();
-    let whole: Vec<Bytes> =
-        store.checkpoint(conf).stream().map(|piece| piece.expect("it is in memory")).collect();
+    let whole: Vec<Bytes> = store
+        .checkpoint(conf)
+        .stream()
+        .map(|piece| piece.expect("the state is in memory"))
+        .collect();
     let name = Sample::shared().checkpoint.to_string();
     let index = Sample::shared().files.iter().find(|(other, _)| *other == name);
     let (_, index) = index.expect("the sample has a checkpoint");
@@ -139,34 +144,34 @@ fn txn_check() -> Vec<Vec<u8>> {
     ]
 }
 
-/// A real log, and the records of one.
+/// Returns two WAL seeds: a raw segment and a list of records.
 fn wal_replay() -> Vec<Vec<u8>> {
     let fs = MemFs::new();
     let (dir, handle): (_, Arc<dyn FileSystem>) = (Path::new("/wal"), Arc::new(fs.clone()));
     let metadata = Metadata { node: NodeId(0xa), cluster: 0xc };
     let options = Options { segment_bytes: 1 << 16, fill_bytes: 512 };
-    let mut wal = Wal::create(handle, dir, &metadata, &options).expect("memory has room");
+    let mut wal = Wal::create(handle, dir, &metadata, &options).expect("in-memory I/O succeeds");
     let mut payloads = Vec::new();
     for index in 1..=5 {
         let (term, data) = (Term(1 + index / 4), Bytes::from(vec![b'e'; 40]));
         let entry = Entry { kind: EntryKind::Normal, term, index: Index(index), data };
         let state = HardState { term, vote: NodeId(0xa), commit: Index(index - 1) };
-        wal.append(Some(&state), std::slice::from_ref(&entry)).expect("memory has room");
+        wal.append(Some(&state), std::slice::from_ref(&entry)).expect("in-memory I/O succeeds");
         payloads.push((2, encoded(|out| quoin_wal::encode_entry(out, &entry))));
         let (term, commit) = (term.0 as u8, index as u8);
         payloads.push((3, vec![1 << 3, term, 2 << 3, 0xa, 3 << 3, commit]));
     }
     let conf = ConfState { voters: vec![NodeId(0xa)], learners: Vec::new() };
     let snapshot = SnapshotMeta { index: Index(3), term: Term(1), conf };
-    wal.append_snapshot(&snapshot).expect("memory has room");
-    wal.sync().expect("memory can be synced");
+    wal.append_snapshot(&snapshot).expect("in-memory I/O succeeds");
+    wal.sync().expect("in-memory I/O succeeds");
     drop(wal);
     let segment = files_of(&fs, dir).into_iter().find(|(name, _)| name.ends_with(".wal"));
     let (_, segment) = segment.expect("the log has a segment");
     let mut records = vec![1, 4, 0, 0, 1];
     records.extend([&[1], &with_length(&[1 << 3, 0xa, 2 << 3, 0xc])[..]].concat());
     records.extend([&[5], &with_length(&[1 << 3, 0, 2 << 3, 0])[..]].concat());
-    // The kind and no payload of a checksum come first.
+    // The first record is a checksum record with an empty payload.
     records.splice(1..5, [4, 0, 0]);
     for (position, (kind, payload)) in payloads.iter().enumerate() {
         if position == 6 {

@@ -1,4 +1,4 @@
-//! A segment of the history: damage in it, seen through its checkpoint.
+//! Fuzzes corruption of a history segment, read through its checkpoint.
 
 use std::path::Path;
 
@@ -12,14 +12,14 @@ use crate::files::with_files;
 use crate::input::Input;
 use crate::sample::Sample;
 
-/// Changes a segment as the input says: positions, and bytes to put there. A change is found by a
-/// scrub, always; and no reader is given anything else than what was stored, whatever the change.
+/// Patches or truncates a sample segment at the offsets in the input. A scrub must detect every
+/// change, and reads must return either the stored data or a corruption error.
 pub fn segment(data: &[u8]) {
     let sample = Sample::shared();
     let mut input = Input::new(data);
     let segments = || sample.files.iter().filter(|(name, _)| name.starts_with("segment"));
     let which = usize::from(input.u8()) % segments().count();
-    let (name, intact) = segments().nth(which).expect("there are as many");
+    let (name, intact) = segments().nth(which).expect("the index is below the count");
     let mut bytes = intact.clone();
     while !input.is_empty() {
         let at = usize::from(input.u16()) % (bytes.len() + 1);
@@ -45,7 +45,7 @@ pub fn segment(data: &[u8]) {
     }
 }
 
-/// A range over all keys at a revision.
+/// Returns a range request for all keys at `revision`.
 pub(crate) fn all_at(revision: i64) -> RangeRequest {
     let all = Bytes::from_static(&[0]);
     RangeRequest { key: all.clone(), range_end: all, revision, ..RangeRequest::default() }

@@ -1,13 +1,13 @@
-//! Everything that can be seen of a state, to be compared with another.
+//! A summary of a store's observable state, for comparisons.
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{AlarmMember, AlarmType};
 use quoin_store::{HashKv, Membership, View};
 
-/// A lease: its ID, its time to live, and the keys attached to it.
+/// A lease's ID, TTL and attached keys.
 type LeaseState = (i64, i64, Vec<Vec<u8>>);
 
-/// What a state shows.
+/// The observable state of a store.
 #[derive(Debug, PartialEq)]
 pub(crate) struct State {
     applied: (u64, u64),
@@ -21,7 +21,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Looks at all of a state.
+    /// Captures the state of `view`.
     pub(crate) fn of(view: &View) -> Result<Self, Error> {
         Ok(Self {
             applied: view.applied(),

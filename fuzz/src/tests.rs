@@ -1,4 +1,4 @@
-//! Every target over its seeds, as they are and a little damaged.
+//! Runs every target on its seeds, both intact and slightly corrupted.
 
 use crate::{TARGETS, seeds};
 
@@ -13,12 +13,12 @@ fn seeds_pass() {
 }
 
 #[test]
-fn damaged_seeds_pass() {
+fn corrupted_seeds_pass() {
     for &(name, target) in TARGETS {
         for (number, seed) in seeds::of(name).iter().enumerate() {
             let step = (seed.len() / 60).max(1);
             for at in (0..seed.len()).step_by(step) {
-                println!("{name}: seed {number}, damaged or cut at {at}");
+                println!("{name}: seed {number}, corrupted or truncated at {at}");
                 let mut damaged = seed.clone();
                 damaged[at] ^= 1 << (at % 8);
                 target(&damaged);

@@ -1,4 +1,4 @@
-//! The small decoders of text: HTTP/1, YAML and JSON, Go's notations, the rules of limits.
+//! Fuzzes the small text decoders: HTTP/1, YAML and JSON, Go syntax, and limit rules.
 
 use bytes::Bytes;
 use quoin_gocompat::yaml::Node;
@@ -6,7 +6,7 @@ use quoin_gocompat::{Base, GoDuration, Url, parse_int, parse_size, quote, split_
 use quoin_http_codec::http1::{RequestHead, head_length};
 use quoin_limits::Rule;
 
-/// Gives bytes to the decoder that the first of them chooses.
+/// Feeds the input to the text decoder selected by its first byte.
 pub fn text(data: &[u8]) {
     let [decoder, text @ ..] = data else { return };
     match decoder % 4 {
@@ -17,7 +17,7 @@ pub fn text(data: &[u8]) {
     }
 }
 
-/// Where a request ends does not depend on how its bytes arrive.
+/// Checks that HTTP/1 request framing does not depend on fragmentation.
 fn http1(bytes: &[u8]) {
     let length = head_length(bytes, 0);
     assert_eq!(length, (0..bytes.len()).find_map(|seen| head_length(&bytes[..=seen], seen)));
@@ -35,7 +35,8 @@ fn http1(bytes: &[u8]) {
     assert_eq!(read(usize::MAX), read(3));
 }
 
-/// What `etcdctl edit` shows of a string is read back as that string.
+/// Checks that JSON documents round-trip, and that strings round-trip through the YAML that
+/// `etcdctl edit` shows.
 fn document(bytes: &[u8]) {
     if let Ok(file) = quoin_gocompat::yaml::read(bytes) {
         file.root.to_yaml();
@@ -52,7 +53,7 @@ fn document(bytes: &[u8]) {
     }
 }
 
-/// What is written is read back as the same.
+/// Checks that Go quoted strings and durations round-trip, and that other Go parsers do not panic.
 fn notation(bytes: &[u8]) {
     split_quoted(bytes);
     let unquoted = split_quoted(quote(bytes).as_bytes()).map(|quoted| quoted.value);
@@ -69,14 +70,14 @@ fn notation(bytes: &[u8]) {
     parse_size(text);
 }
 
-/// A key and a value, with a blank between them.
+/// Parses a limit rule from a key and a value separated by a space.
 fn rule(bytes: &[u8]) {
     let Some(blank) = bytes.iter().position(|byte| *byte == b' ') else { return };
     let Ok(rule) = Rule::parse(&bytes[..blank], &bytes[blank..]) else { return };
     assert_eq!(rule.subject.key(), bytes[..blank]);
 }
 
-/// Where fuzzing begins.
+/// Returns the seed corpus.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let seeds = [
         (0, "PUT /v2/keys/a?ttl=5 HTTP/1.1\r\nHost: h\r\nContent-Length: 7\r\n\r\nvalue=1GET"),

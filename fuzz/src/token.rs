@@ -1,5 +1,5 @@
-//! The tokens that clients show: simple ones, and JWT. Of its methods only HS256 is here; the
-//! others differ in the library that checks the signature.
+//! Fuzzes simple and JWT auth tokens. Only HS256 is covered, since other signing methods differ
+//! only in the library that verifies the signature.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quoin_auth::{Authenticator, Settings};
 use quoin_store::{AuthChange, RequestUser, Store};
 
-/// The beginning of the only simple token that was given out.
+/// The prefix of the only simple token that has been issued.
 const PREFIX: &str = "abcdefghABCDEFGH";
 const SECRET: &[u8] = include_bytes!("../samples/secret");
 const SECRET_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/samples/secret");
@@ -22,8 +22,8 @@ static SIGNED: LazyLock<Authenticator> = LazyLock::new(|| {
     authenticator(&format!("jwt,sign-method=HS256,ttl=24h,priv-key={SECRET_FILE}"))
 });
 
-/// The first byte chooses what the rest is: a simple token, a JWT, or the header or the claims of a
-/// JWT that is signed here.
+/// Validates the input as an auth token. The first byte selects whether the rest is a simple token,
+/// a JWT, or the header or claims of a JWT that the target signs.
 pub fn token(data: &[u8]) {
     let [kind, bytes @ ..] = data else { return };
     match kind % 4 {
@@ -34,7 +34,7 @@ pub fn token(data: &[u8]) {
     }
 }
 
-/// A token counts if it has the beginning that was given out and names an entry, and only then.
+/// Checks that a simple token is accepted if and only if it has the issued prefix and a log index.
 fn simple(token: &str) {
     let (user, token_prefix) = ("alice".to_owned(), PREFIX.to_owned());
     SIMPLE.changed(AuthChange::Authenticated { user, token_prefix, index: 9 });
@@ -44,12 +44,13 @@ fn simple(token: &str) {
     assert_eq!(SIMPLE.knows(token), is_given || !names_entry);
 }
 
-/// A token counts only with its signature, and one that is made for its user names the same.
+/// Checks that an accepted JWT has a valid signature, and that a token reissued for its user
+/// identifies the same user.
 fn jwt(token: &str) {
     let Some(user) = user_of(&SIGNED, token) else { return };
-    let (content, _) = token.rsplit_once('.').expect("it has a signature");
+    let (content, _) = token.rsplit_once('.').expect("an accepted token has a signature");
     assert_eq!(token, with_signature(content));
-    let made = SIGNED.token(&user.name, "", 0, user.auth_revision).expect("there is a key");
+    let made = SIGNED.token(&user.name, "", 0, user.auth_revision).expect("there is a signing key");
     assert_eq!(user_of(&SIGNED, &made), Some(user));
 }
 
@@ -60,7 +61,7 @@ fn user_of(authenticator: &Authenticator, token: &str) -> Option<RequestUser> {
 
 fn authenticator(tokens: &str) -> Authenticator {
     let settings = Settings { tokens, token_ttl: Duration::from_secs(86_400), bcrypt_cost: 4 };
-    Authenticator::new(settings).expect("the settings are right")
+    Authenticator::new(settings).expect("the settings are valid")
 }
 
 fn signed(parts: [&[u8]; 2]) -> String {
@@ -72,7 +73,7 @@ fn with_signature(content: &str) -> String {
     format!("{content}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
-/// Where fuzzing begins.
+/// Returns the seed corpus.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let (simple, jwt) = (format!("{PREFIX}.8"), signed([HEADER, CLAIMS].map(str::as_bytes)));
     assert!(user_of(&SIGNED, &jwt).is_some(), "the seed passes every check");

@@ -1,4 +1,4 @@
-//! The store of the v2 API: snapshots as JSON, requests, watchers.
+//! Fuzzes the v2 store: JSON snapshots, requests and watchers.
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb::Request;
@@ -8,18 +8,18 @@ use quoin_store::{
 
 use crate::input::{Input, with_length};
 
-/// After how many requests one of the two stores is put together again from its rows.
+/// Number of requests after which one of the two stores is restored from its rows.
 const REQUESTS_PER_RESTART: usize = 4;
 const METHODS: &[&str] = &["PUT", "PUT", "POST", "DELETE", "SYNC", "QGET", "GET"];
-/// Times are so many nanoseconds after this one: a time that a new node can have.
+/// Base for request times, recent enough to be a valid expiration time.
 const FIRST_TIME_NS: i64 = 1_700_000_000_000_000_000;
 
-/// Reads bytes as a store in JSON, or begins with an empty one, and applies requests on two of
-/// them, of which one is put together again from its rows now and then. They do the same, what they
-/// notify reaches watchers, and what they write as JSON reads as a store that writes the same.
+/// Loads a v2 store from JSON, or starts with an empty one, and applies requests to two copies, one
+/// of which is periodically restored from its rows. Both must behave identically, their events must
+/// reach watchers, and their JSON must round-trip.
 ///
-/// A length and so many bytes are the JSON. A request is a byte for the method, one of flags, one
-/// of time and one of the former index, then path, value and former value, each with its length.
+/// The input starts with length-prefixed JSON. Each request has one byte each for method, flags,
+/// time and previous index, followed by a length-prefixed path, value and previous value.
 pub fn v2_store(data: &[u8]) {
     let mut input = Input::new(data);
     let json = input.bytes();
@@ -76,7 +76,7 @@ fn next_request(input: &mut Input<'_>) -> Request {
     }
 }
 
-/// Watches a path from the start or from now on.
+/// Starts a watch on `path`, from index 1 or from the current index.
 fn watch(hub: &mut V2WatchHub, store: &V2Store, path: Bytes, number: usize) {
     let since = if number.is_multiple_of(3) { 1 } else { 0 };
     let (recursive, stream) = (number.is_multiple_of(2), number.is_multiple_of(5));
@@ -89,7 +89,7 @@ fn watch(hub: &mut V2WatchHub, store: &V2Store, path: Bytes, number: usize) {
     }
 }
 
-/// Applies a request and notifies the watchers, who wait until they are notified.
+/// Applies a request and notifies watchers. Checks that no watcher is removed without a delivery.
 fn apply(
     store: &mut V2Store,
     request: &Request,
@@ -112,19 +112,21 @@ fn restarted(store: &V2Store) -> V2Store {
     let view = store.view();
     let rows: Vec<V2Row> = view.rows(None).collect();
     let history: Vec<V2Event> = view.history().map(|event| (**event).clone()).collect();
-    V2Store::restored(view.index(), view.stats(), rows, history).expect("a store wrote it")
+    V2Store::restored(view.index(), view.stats(), rows, history)
+        .expect("the rows come from a valid store")
 }
 
-/// What is not UTF-8 is lost at the first time, and nothing at the second.
+/// Checks that the store's JSON is stable after one round trip, which may lose non-UTF-8 bytes.
 fn check_json(store: &V2Store) {
-    let read = V2Store::from_json(&store.view().to_json()).expect("a store wrote it");
+    let read =
+        V2Store::from_json(&store.view().to_json()).expect("the JSON comes from a valid store");
     let json = read.view().to_json();
-    let again = V2Store::from_json(&json).expect("a store wrote it");
+    let again = V2Store::from_json(&json).expect("the JSON comes from a valid store");
     assert_eq!(again.view().to_json(), json);
     assert_eq!(again.has_expiring(), read.has_expiring());
 }
 
-/// Requests on an empty store, and on one that was read.
+/// Returns the seed corpus: requests on an empty store and on one loaded from JSON.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let request = |method: u8, flags: u8, time: u8, index: u8, texts: [&str; 3]| {
         let texts = texts.map(|text| with_length(text.as_bytes())).concat();

@@ -1,4 +1,4 @@
-//! Requests of the v2 API as they come over HTTP.
+//! Fuzzes the parsing of v2 HTTP requests.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,13 +10,13 @@ use crate::input::{Input, with_length};
 
 const METHODS: &[&str] = &["GET", "PUT", "POST", "DELETE", "HEAD", "PATCH"];
 const NOW_NS: i64 = 1_700_000_000_000_000_000;
-/// Requests of an input that go to the same store.
+/// Maximum number of requests per input, all applied to one store.
 const REQUESTS_MAX: usize = 64;
 
-/// Reads bytes as requests for keys, with their forms, paths and JSON. What one would propose is
-/// the same after it was in the log, and the store carries it out or refuses it.
+/// Parses the input as v2 HTTP requests, including their forms, paths and JSON. Each resulting
+/// proposal must round-trip through its log encoding and apply without panicking.
 ///
-/// A request is a byte for the method, then target, content type and body, each with its length.
+/// Each request is a method byte followed by a length-prefixed target, content type and body.
 pub fn v2_request(data: &[u8]) {
     let mut input = Input::new(data);
     let mut store = V2Store::new();
@@ -28,7 +28,7 @@ pub fn v2_request(data: &[u8]) {
         let target = String::from_utf8_lossy(input.bytes()).into_owned();
         let content_type = String::from_utf8_lossy(input.bytes()).into_owned();
         let body = input.bytes();
-        let method = method.parse().expect("it is a method");
+        let method = method.parse().expect("the method is valid");
         let Some(request) = read_request(&method, &target, &content_type, body, NOW_NS) else {
             continue;
         };
@@ -39,7 +39,7 @@ pub fn v2_request(data: &[u8]) {
     }
 }
 
-/// Where fuzzing begins.
+/// Returns the seed corpus.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let form = "application/x-www-form-urlencoded";
     let requests: [(u8, &str, &str, &str); 8] = [

@@ -1,25 +1,25 @@
-//! A file system in memory that can be crashed.
+//! An in-memory file system that simulates crashes.
 //!
-//! Every file knows its synced content and, in blocks of 512 bytes, each version written since;
-//! every directory knows its synced names and the changes since. [`MemFs::crash`] builds a new
-//! file system from what a power cut may leave:
+//! Each file tracks its synced content and every version of each 512-byte block written since. Each
+//! directory tracks its synced entries and the changes since. [`MemFs::crash`] builds a new file
+//! system in a state that a power loss could leave:
 //!
-//! - synced bytes and names are always there;
-//! - each unsynced block is there in any of its versions, independently of other blocks: a
-//!   sector is written whole or not at all, and in no order;
-//! - an unsynced length is any of those that the file had since its last sync. Cut bytes never
-//!   come back as part of a later, greater length;
-//! - of the unsynced changes to one directory a prefix is there, as with a journal. A file that
-//!   moves between directories is never lost, but may be seen in both.
+//! - Synced data and directory entries always survive.
+//! - Each unsynced block survives in any one of its versions, independently of other blocks. Sector
+//!   writes are atomic but unordered.
+//! - The length is any that the file has had since its last sync. Truncated bytes never reappear
+//!   when a later, greater length survives.
+//! - A prefix of each directory's unsynced changes survives, as with a journal. A file moved
+//!   between directories is never lost, but may appear in both.
 //!
-//! A new file is not found after a crash until its directory is synced, however often the file
-//! was. Real file systems are often kinder, which nobody should rely on.
+//! A new file may be missing after a crash until its directory is synced, even if the file itself
+//! was synced. Real file systems are often more forgiving, but callers must not rely on that.
 //!
-//! [`MemFs::fail_sync`] makes a sync fail as Linux does: what was to be written can still be read,
-//! is taken for written, and is gone after a crash even if a later sync succeeds.
+//! [`MemFs::fail_sync`] fails a sync the way Linux does: the dirty data stays readable and is
+//! marked clean, so a crash loses it even if a later sync succeeds.
 //!
-//! [`MemFs::stop_after`] stops the world after a number of operations, so that a test can crash
-//! a script at each of its steps. Only operations that change something are counted.
+//! [`MemFs::stop_after`] halts the file system after a number of mutating operations, so that a
+//! test can crash a scenario at each of its steps.
 
 mod content;
 mod directory;
@@ -36,42 +36,45 @@ use crate::{File, FileSystem, Lock, OpenMode};
 use content::Content;
 use directory::{Directory, Node};
 
-/// What survives of the bytes, lengths and names that were not synced.
+/// Selects which unsynced data, lengths and directory entries survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashMode {
-    /// Nothing.
+    /// No unsynced changes survive.
     KeepSynced,
-    /// Everything, as if only the process had died.
+    /// All unsynced changes survive, as if only the process had crashed.
     KeepAll,
-    /// A part chosen by the seed, within the limits in the module's description.
+    /// A random subset survives, following the rules in the module documentation.
     Subset {
-        /// Decides what survives; the same seed decides the same for the same history.
+        /// Seed for the choice. The same seed and operations give the same result.
         seed: u64,
     },
 }
 
-/// A file system in memory. Clones are handles to the same files.
+/// An in-memory file system that can simulate crashes. Clones share the same files.
 #[derive(Clone)]
 pub struct MemFs {
     state: Arc<Mutex<State>>,
 }
 
-/// The tree is only walked and changed under the lock of the state; files have their own locks.
+/// The shared state. Its lock guards traversal and modification of the tree; each file has its own
+/// lock.
 struct State {
     root: Arc<Mutex<Directory>>,
-    /// Identities of the locked nodes. A lock keeps its node alive, so they are unambiguous.
+    /// Identities of the locked nodes. A lock keeps its node alive, so its identity cannot be
+    /// reused.
     locked: BTreeSet<usize>,
-    /// Numbers the changes to names, so that the two halves of a move find each other.
+    /// Counter that numbers directory changes, linking the two halves of a move between
+    /// directories.
     changes: u64,
     ops: u64,
     stop_after: Option<u64>,
     stopped: bool,
-    /// How many syncs of files remain until one fails.
+    /// Countdown of file syncs until an injected failure.
     failing_sync: Option<u64>,
 }
 
 impl MemFs {
-    /// Creates an empty file system. Its root directory is `/`, and relative paths begin there.
+    /// Creates an empty file system. Relative paths are resolved from the root, `/`.
     #[must_use]
     pub fn new() -> Self {
         Self::with_root(Directory::default())
@@ -90,32 +93,33 @@ impl MemFs {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Returns the file system as it is found after a crash at this moment. This one and its
-    /// open files stay as they are. The new one has no locks, and counts operations from 0.
+    /// Returns the file system as it would be after a crash at this moment. `self` and its open
+    /// files are unaffected. The new file system has no locks and an operation count of 0.
     #[must_use]
     pub fn crash(&self, mode: CrashMode) -> Self {
         Self::with_root(directory::after_crash(&self.state().root, mode))
     }
 
-    /// Returns how many operations have changed something so far.
+    /// Returns the number of mutating operations so far.
     #[must_use]
     pub fn ops(&self) -> u64 {
         self.state().ops
     }
 
-    /// Stops the world after `ops` changing operations, counted from the start: the next one
-    /// has no effect and fails, and so does every operation after it.
+    /// Halts the file system once it has performed `ops` mutating operations in total. The next
+    /// mutating operation, and every operation after it, fails with no effect.
     pub fn stop_after(&self, ops: u64) {
         self.state().stop_after = Some(ops);
     }
 
-    /// Returns true if an operation was refused because of [`MemFs::stop_after`].
+    /// Returns true if the file system has halted because of [`MemFs::stop_after`].
     #[must_use]
     pub fn stopped(&self) -> bool {
         self.state().stopped
     }
 
-    /// Makes the `n`-th sync of a file from now fail (1 is the next), and lose what it was for.
+    /// Fails the `n`-th file sync from now, where 1 is the next. The data it should have synced is
+    /// never made durable.
     pub fn fail_sync(&self, n: u64) {
         self.state().failing_sync = Some(n);
     }
@@ -145,10 +149,9 @@ impl State {
         Ok(())
     }
 
-    /// Counts a changing operation, or refuses it.
+    /// Counts a mutating operation, or fails if the file system has halted.
     fn count_op(&mut self) -> io::Result<()> {
-        // This comes before the operation does anything: the one at which the world stops must
-        // leave no trace.
+        // This runs before the operation, so the operation that triggers the halt has no effect.
         if self.stop_after.is_some_and(|limit| self.ops >= limit) {
             self.stopped = true;
         }
@@ -157,7 +160,7 @@ impl State {
         Ok(())
     }
 
-    /// Returns true if this sync must fail.
+    /// Advances the sync failure countdown and returns true if this sync must fail.
     fn sync_fails(&mut self) -> bool {
         self.failing_sync = self.failing_sync.map(|remaining| remaining.saturating_sub(1));
         self.failing_sync.take_if(|remaining| *remaining == 0).is_some()
@@ -168,7 +171,7 @@ impl State {
         self.changes
     }
 
-    /// Finds the node at a path.
+    /// Returns the file or directory at `path`.
     fn find(&self, path: &Path) -> io::Result<Node> {
         let mut node = Node::Directory(Arc::clone(&self.root));
         for name in names_of(path)? {
@@ -178,7 +181,7 @@ impl State {
         Ok(node)
     }
 
-    /// Finds the directory that holds a path, and the path's last name.
+    /// Returns the parent directory and the final component of `path`.
     fn find_parent<'a>(&self, path: &'a Path) -> io::Result<(Arc<Mutex<Directory>>, &'a str)> {
         let names = names_of(path)?;
         let name = names.last().copied().ok_or(io::ErrorKind::InvalidInput)?;
@@ -188,8 +191,7 @@ impl State {
 
     fn create_file(&mut self, path: &Path) -> io::Result<Arc<Mutex<Content>>> {
         let (parent, name) = self.find_parent(path)?;
-        // A file that exists stays the same file, and those who have it open see it emptied, as
-        // with O_TRUNC.
+        // Reuse an existing file, so that open handles see it truncated, as with `O_TRUNC`.
         let existing = lock(&parent).get(name).cloned();
         if let Some(node) = existing {
             return Ok(Arc::clone(node.file()?));
@@ -205,7 +207,7 @@ impl State {
         let (new_parent, new_name) = self.find_parent(to)?;
         let node = lock(&old_parent).get(old_name).cloned().ok_or(io::ErrorKind::NotFound)?;
         if names_of(to)?.starts_with(&names_of(from)?) {
-            // A file renamed to itself stays; a directory cannot move into itself.
+            // Renaming a path to itself is a no-op. Moving a directory into itself is an error.
             return if names_of(to)?.len() == names_of(from)?.len() {
                 Ok(())
             } else {
@@ -225,11 +227,11 @@ impl State {
                 }
             }
         }
-        // Both halves of a move carry one number, by which a crash finds a file whose new name was
-        // lost and gives it back the old one.
+        // Both halves of a move share a number, so a crash that loses the new name can keep the old
+        // one.
         let change = self.next_change();
-        // Within one directory a journal holds the move as a single change. Between two, each
-        // directory has its own changes, and a crash may keep those of one and not of the other.
+        // A rename within a directory is one atomic change. Across directories it is two, and a
+        // crash may keep only one of them.
         if Arc::ptr_eq(&old_parent, &new_parent) {
             lock(&old_parent).rename(change, old_name, new_name, node);
         } else {
@@ -240,7 +242,7 @@ impl State {
     }
 }
 
-/// Splits a path into names. `..` is refused: no caller needs it, and it hides mistakes.
+/// Splits a path into components. Rejects `..`, which no caller needs and which can hide mistakes.
 fn names_of(path: &Path) -> io::Result<Vec<&str>> {
     let mut names = Vec::new();
     for component in path.components() {
@@ -258,7 +260,7 @@ fn names_of(path: &Path) -> io::Result<Vec<&str>> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing panics while it holds a lock of the file system")
+    mutex.lock().expect("the file system mutex is not poisoned")
 }
 
 impl FileSystem for MemFs {
@@ -337,7 +339,7 @@ impl FileSystem for MemFs {
         state.check_running()?;
         match state.find(path) {
             Ok(_) => Ok(true),
-            // As in the real file system, "not there" is an answer and everything else is an error.
+            // As in `OsFs`, only `NotFound` means that the path does not exist.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         }
@@ -347,7 +349,7 @@ impl FileSystem for MemFs {
         let mut state = self.state();
         state.check_running()?;
         let node = match state.find(path) {
-            // Locking changes the disk only where it creates the file, so only that is counted.
+            // Locking counts as a mutating operation only if it creates the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 state.count_op()?;
                 Node::File(state.create_file(path)?)
@@ -361,7 +363,7 @@ impl FileSystem for MemFs {
     }
 }
 
-/// An open file. It outlives its name, as files do.
+/// An open file. It remains usable after the file is unlinked.
 #[derive(Debug)]
 struct MemFile {
     fs: MemFs,
@@ -370,20 +372,19 @@ struct MemFile {
 }
 
 impl MemFile {
-    /// Counts a change, and returns the content to make it on.
+    /// Counts a mutating operation and locks the content for it.
     fn change(&self) -> io::Result<MutexGuard<'_, Content>> {
         if self.mode == OpenMode::Read {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        // The lock of the state ends with this line. A sync holds it while it takes the lock of a
-        // content, so taking both here in the other order could block for ever.
+        // The state lock is released at the end of this statement. A sync takes the content lock
+        // while holding the state lock, so the opposite order could deadlock.
         self.fs.state().count_op()?;
         Ok(lock(&self.content))
     }
 
     fn look(&self) -> io::Result<MutexGuard<'_, Content>> {
-        // A machine that has stopped reads nothing either: a script must not continue from what it
-        // finds.
+        // Reads also fail after a halt, so that the code under test cannot continue.
         self.fs.state().check_running()?;
         Ok(lock(&self.content))
     }
@@ -401,7 +402,8 @@ impl File for MemFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.fs.state();
         state.count_op()?;
-        // This comes after the count: a machine that has stopped begins no sync, so none can fail.
+        // Check after `count_op`, so that a halted file system does not consume the injected
+        // failure.
         if state.sync_fails() {
             lock(&self.content).lose_unsynced();
             return Err(io::Error::other("the simulated device failed"));
@@ -411,7 +413,7 @@ impl File for MemFile {
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        // Times and permissions are not simulated.
+        // Timestamps and permissions are not simulated.
         self.sync_data()
     }
 

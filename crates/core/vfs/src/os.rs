@@ -1,4 +1,4 @@
-//! The file system of the operating system.
+//! The real file system.
 
 use std::fs;
 use std::io;
@@ -9,18 +9,17 @@ use crate::{File, FileSystem, Lock, OpenMode};
 
 mod lock;
 
-/// Only the owner may look into the directories and files of a member.
+/// Only the owner may access a member's directories and files.
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// The file system of the operating system. Its locks exclude etcd as well.
+/// The operating system's file system. Its locks also exclude etcd.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsFs;
 
 impl FileSystem for OsFs {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        // The mode is for new directories. One that exists keeps its own, which the operator may
-        // have chosen.
+        // The mode applies only to new directories. Existing ones keep the mode the operator chose.
         fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)
     }
 
@@ -43,7 +42,7 @@ impl FileSystem for OsFs {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        // A link is removed itself, never the directory that it points to.
+        // Do not follow symlinks: remove the link, not the directory that it points to.
         if fs::symlink_metadata(path)?.is_dir() {
             fs::remove_dir(path)
         } else {
@@ -54,9 +53,8 @@ impl FileSystem for OsFs {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
-            // No file of ours has a name that is not UTF-8. Such a name is changed here and so
-            // matches none that a caller looks for, which is better than a member that does not
-            // start.
+            // quoin's file names are all UTF-8. Convert other names lossily, so that a stray file
+            // matches nothing instead of preventing startup.
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort_unstable();
@@ -64,13 +62,13 @@ impl FileSystem for OsFs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        // Linux syncs a directory through a descriptor that is open for reading.
+        // Linux syncs a directory through a read-only descriptor.
         fs::File::open(dir)?.sync_all()
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        // A path that cannot be looked up is an error, not a missing file: the caller would create
-        // a new log or state in its place.
+        // A failed lookup must be an error rather than `false`, or the caller would create a new
+        // log or store in place of the existing one.
         path.try_exists()
     }
 
@@ -88,7 +86,7 @@ impl File for OsFile {
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        // A plain write may stop early, for example at a signal or when the disk is nearly full.
+        // A single `pwrite` may be short, for example after a signal or on a nearly full disk.
         self.0.write_all_at(data, offset)
     }
 

@@ -1,4 +1,4 @@
-//! What every file system must do, checked on each of them, and the faults.
+//! Contract tests run against every file system implementation, and fault injection tests.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::{Fault, FaultFs, FileSystem, MemFs, OpKind, OpenMode, OsFs};
 
-/// A directory of the operating system that is removed at the end of a test.
+/// A temporary directory that is removed on drop.
 pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
@@ -79,7 +79,7 @@ fn check_names(fs: &dyn FileSystem, dir: &Path) {
     fs.rename(&dir.join("from"), &dir.join("to")).unwrap();
     assert_eq!(fs.list(dir).unwrap(), ["file", "to"]);
     assert_eq!(fs.open(&dir.join("to"), OpenMode::Read).unwrap().len().unwrap(), 1);
-    // The replaced file has lost its name, and lives on for who has it open.
+    // The replaced file is unlinked but remains usable through open handles.
     replaced.write_at(b"22", 0).unwrap();
     assert_eq!(replaced.len().unwrap(), 2);
 
@@ -126,7 +126,7 @@ fn check_locks(fs: &dyn FileSystem, dir: &Path) {
 }
 
 #[test]
-fn every_file_system_keeps_the_contract() {
+fn every_file_system_satisfies_the_contract() {
     let scratch = Scratch::new("contract");
     check_contract(&OsFs, &scratch.0);
     check_contract(&MemFs::new(), Path::new("/"));
@@ -134,7 +134,7 @@ fn every_file_system_keeps_the_contract() {
 }
 
 #[test]
-fn files_and_directories_belong_to_the_owner_alone() {
+fn files_and_directories_are_private_to_the_owner() {
     use std::os::unix::fs::PermissionsExt;
     let scratch = Scratch::new("modes");
     OsFs.create_dir_all(&scratch.0.join("x/y")).unwrap();
@@ -148,7 +148,7 @@ fn files_and_directories_belong_to_the_owner_alone() {
 }
 
 #[test]
-fn faults_hit_the_chosen_operation_and_change_nothing() {
+fn injected_fault_fails_one_operation_without_effect() {
     let fs = FaultFs::new(Arc::new(MemFs::new()));
     let file = fs.create(Path::new("f")).unwrap();
     assert_eq!(fs.count(), 1);

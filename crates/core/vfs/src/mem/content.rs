@@ -1,4 +1,5 @@
-//! The bytes of one file: what is synced, what is seen, and every version in between.
+//! The content of one in-memory file: the synced bytes, the current bytes, and every version in
+//! between.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,10 +8,10 @@ use fastrand::Rng;
 
 use super::CrashMode;
 
-/// What a disk writes whole or not at all.
+/// The sector size: the unit of atomic writes.
 const BLOCK: usize = 512;
 
-/// More than any test wants to keep in memory; also keeps offsets within `usize`.
+/// Maximum file length. Larger than any test needs, and keeps offsets within `usize`.
 const MAX_LEN: u64 = 1 << 36;
 
 #[derive(Debug, Default)]
@@ -19,13 +20,13 @@ pub(super) struct Content {
     current: Vec<u8>,
     /// The versions of each block written since the last sync, oldest first.
     versions: BTreeMap<usize, Vec<Version>>,
-    /// The lengths that the file was given since the last sync, oldest first.
+    /// The lengths that the file has had since the last sync, oldest first.
     lengths: Vec<usize>,
 }
 
 #[derive(Debug)]
 struct Version {
-    /// How many of `lengths` came before this version or with it.
+    /// Number of length changes made up to and including this write.
     lengths: usize,
     bytes: Box<[u8; BLOCK]>,
 }
@@ -53,13 +54,12 @@ impl Content {
         let start = end - data.len();
         if end > self.current.len() {
             self.current.resize(end, 0);
-            // This comes before the versions below, which record the lengths that they were written
-            // under.
+            // Record the length first, because each version below stores the number of length
+            // changes.
             self.lengths.push(end);
         }
         self.current[start..end].copy_from_slice(data);
-        // A disk writes whole sectors, so a block is recorded whole even if the data covers a part
-        // of it.
+        // A disk writes whole sectors, so record the whole block even for a partial write.
         for block in start / BLOCK..=(end - 1) / BLOCK {
             let version = Version { lengths: self.lengths.len(), bytes: self.block(block) };
             self.versions.entry(block).or_default().push(version);
@@ -68,7 +68,7 @@ impl Content {
     }
 
     pub(super) fn set_len(&mut self, len: u64) {
-        let len = usize::try_from(len.min(MAX_LEN)).expect("the greatest length fits a usize");
+        let len = usize::try_from(len.min(MAX_LEN)).expect("MAX_LEN fits in a usize");
         if len != self.current.len() {
             self.current.resize(len, 0);
             self.lengths.push(len);
@@ -76,8 +76,8 @@ impl Content {
     }
 
     pub(super) fn sync(&mut self) {
-        // A cut may have put zeros where no block was written. Without one, only written blocks
-        // differ; copying no more keeps tests fast that sync a long file after each small write.
+        // A truncation may have zeroed blocks that were never written, so it needs a full copy.
+        // Otherwise copy only the written blocks, which keeps frequent syncs of a long file fast.
         if self.lengths.iter().any(|len| *len < self.synced.len()) {
             self.synced.clone_from(&self.current);
         } else {
@@ -92,14 +92,14 @@ impl Content {
         self.lengths.clear();
     }
 
-    /// Takes unsynced blocks for synced, although they are not.
+    /// Marks unsynced blocks as clean without making them durable.
     pub(super) fn lose_unsynced(&mut self) {
-        // Linux marks the pages of a failed write as clean, so that no later sync writes them. The
-        // new lengths stay: they are in the journal of the file system.
+        // Linux marks pages clean after a failed writeback, so no later sync writes them. Length
+        // changes are kept, because they are in the file system's journal.
         self.versions.clear();
     }
 
-    /// Returns the content as a crash leaves it.
+    /// Returns the content that survives a crash.
     pub(super) fn after_crash(&self, mode: CrashMode, random: &mut Rng) -> Self {
         let bytes = match mode {
             CrashMode::KeepSynced => self.synced.clone(),
@@ -110,17 +110,17 @@ impl Content {
     }
 
     fn subset(&self, random: &mut Rng) -> Vec<u8> {
-        // Lengths survive in order, as from a journal. Blocks below survive in any order.
+        // A prefix of the length changes survives, as with a journal. Blocks survive independently.
         let kept_lengths = random.usize(..=self.lengths.len());
         let len = match kept_lengths {
             0 => self.synced.len(),
             kept => self.lengths[kept - 1],
         };
         let mut bytes = self.synced.clone();
-        // The bytes are cut first and extended later, so that those after a cut come back as zeros.
+        // Truncate before extending, so that truncated bytes come back as zeros.
         bytes.truncate(self.least_length(0, kept_lengths));
         bytes.resize(len, 0);
-        // Some crashes lose nearly all blocks, some nearly none.
+        // Bias some crashes to lose almost all blocks, and others to lose almost none.
         let taste = random.usize(..=3);
         for (block, versions) in &self.versions {
             let kept = match (taste, random.usize(..=7)) {
@@ -133,7 +133,7 @@ impl Content {
             }
             let version = &versions[kept - 1];
             let start = block * BLOCK;
-            // A later cut also ends what this version wrote.
+            // A later truncation also discards the bytes that this version wrote.
             let valid = self.least_length(version.lengths, kept_lengths).saturating_sub(start);
             for (at, byte) in version.bytes.iter().enumerate() {
                 if let Some(target) = bytes.get_mut(start + at) {
@@ -144,8 +144,8 @@ impl Content {
         bytes
     }
 
-    /// Returns the least of the lengths from the `from`-th up to the first `kept`: bytes written
-    /// before those changes are cut there.
+    /// Returns the smallest length in `lengths[from..kept]`. Bytes written before those changes are
+    /// truncated to it.
     fn least_length(&self, from: usize, kept: usize) -> usize {
         let range = self.lengths.get(from..kept).unwrap_or(&[]);
         range.iter().copied().min().unwrap_or(usize::MAX)

@@ -1,4 +1,5 @@
-//! The names in one directory: what is synced, what is seen, and the changes in between.
+//! The entries of one in-memory directory: the synced entries, the current entries, and the changes
+//! in between.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,7 +10,7 @@ use fastrand::Rng;
 use super::content::Content;
 use super::{CrashMode, lock};
 
-/// What a name stands for.
+/// The file or directory that a directory entry refers to.
 #[derive(Clone)]
 pub(super) enum Node {
     File(Arc<Mutex<Content>>),
@@ -31,7 +32,7 @@ impl Node {
         }
     }
 
-    /// Tells nodes apart, whatever their names, while they are alive.
+    /// Returns an ID that is independent of the node's names and unique while the node is alive.
     pub(super) fn identity(&self) -> usize {
         match self {
             Self::File(content) => Arc::as_ptr(content).addr(),
@@ -44,13 +45,13 @@ impl Node {
 pub(super) struct Directory {
     names: BTreeMap<String, Node>,
     synced: BTreeMap<String, Node>,
-    /// What was done since the last sync, oldest first.
+    /// Changes since the last sync, oldest first.
     changes: Vec<Change>,
 }
 
-/// One step that happens whole or not at all: a name goes, then a name comes.
+/// An atomic directory change: an optional removal followed by an optional insertion.
 struct Change {
-    /// A move between directories has the same number in both.
+    /// Sequence number. Both halves of a move between directories have the same one.
     number: u64,
     remove: Option<String>,
     insert: Option<(String, Node)>,
@@ -104,7 +105,7 @@ impl Change {
     }
 }
 
-/// Returns the tree under `root` as a crash leaves it.
+/// Returns the tree under `root` that survives a crash.
 pub(super) fn after_crash(root: &Arc<Mutex<Directory>>, mode: CrashMode) -> Directory {
     let seed = match mode {
         CrashMode::KeepSynced | CrashMode::KeepAll => 0,
@@ -117,9 +118,9 @@ pub(super) fn after_crash(root: &Arc<Mutex<Directory>>, mode: CrashMode) -> Dire
     copy.directory(root)
 }
 
-/// Which changes of each directory survive: a prefix.
+/// The length of the prefix of changes that survives in each directory.
 struct Survivors {
-    /// In the order of a walk, so that choices do not depend on addresses.
+    /// In traversal order, so that random choices do not depend on memory addresses.
     directories: Vec<Arc<Mutex<Directory>>>,
     kept: BTreeMap<usize, usize>,
 }
@@ -140,8 +141,7 @@ impl Survivors {
             found.kept.insert(Arc::as_ptr(&current).addr(), kept);
             let inserted = directory.changes.iter().filter_map(|change| change.insert.as_ref());
             let inserted = inserted.map(|(_, node)| node);
-            // Directories that were removed since are walked, too: the removal may be what the
-            // crash loses.
+            // Also visit removed directories, because the crash may undo their removal.
             for node in directory.synced.values().chain(inserted) {
                 if let Node::Directory(child) = node
                     && seen.insert(node.identity())
@@ -154,8 +154,8 @@ impl Survivors {
         found
     }
 
-    /// Takes back removals whose other half, the insertion elsewhere, was lost. Taking one back
-    /// takes back later changes of that directory, so this repeats until nothing changes.
+    /// Undoes the removal half of each move whose insertion was lost. That also undoes later
+    /// changes to the same directory, so this iterates to a fixed point.
     fn keep_moved_files(&mut self) {
         loop {
             let mut lost = BTreeSet::new();
@@ -163,8 +163,8 @@ impl Survivors {
                 let kept = self.kept_of(directory);
                 let changes = &lock(directory).changes;
                 let dropped = changes[kept..].iter().filter(|change| change.insert.is_some());
-                // A move within a directory is one change, so its number cannot be kept and lost at
-                // once.
+                // A rename within a directory is a single change, so it is never both kept and
+                // lost.
                 lost.extend(dropped.map(|change| change.number));
             }
             let mut changed = false;
@@ -192,14 +192,14 @@ struct Copy {
     survivors: Survivors,
     mode: CrashMode,
     random: Rng,
-    /// Copies by the identity of their original, for nodes with two names.
+    /// Copies keyed by the original's identity, for nodes that have two names.
     made: BTreeMap<usize, Node>,
 }
 
 impl Copy {
     fn directory(&mut self, original: &Arc<Mutex<Directory>>) -> Directory {
         let kept = self.survivors.kept_of(original);
-        // The lock ends with this block: copying the children takes other locks.
+        // Release the lock before copying the children, which takes other locks.
         let names = {
             let original = lock(original);
             let mut names = original.synced.clone();
@@ -212,12 +212,12 @@ impl Copy {
         for (name, node) in names {
             copied.insert(name, self.node(&node));
         }
-        // What is found after a crash was read from the disk, so it is synced.
+        // Everything that survives a crash is on disk, so it counts as synced.
         Directory { synced: copied.clone(), names: copied, changes: Vec::new() }
     }
 
     fn node(&mut self, original: &Node) -> Node {
-        // A file that a crash left in two directories is still one file.
+        // A file that the crash left in two directories is still a single file.
         if let Some(node) = self.made.get(&original.identity()) {
             return node.clone();
         }

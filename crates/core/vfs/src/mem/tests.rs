@@ -1,4 +1,4 @@
-//! What a crash may and may not leave.
+//! Tests of what survives a simulated crash.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,7 +18,7 @@ fn create(fs: &MemFs, path: &str, content: &[u8]) -> Box<dyn File> {
     file
 }
 
-/// A file of three blocks of 'a', durable with its name.
+/// Creates a fully durable file `/f` with three blocks of `a`.
 fn synced_file(fs: &MemFs) -> Box<dyn File> {
     let file = create(fs, "/f", &[b'a'; 1536]);
     file.sync_data().unwrap();
@@ -26,7 +26,7 @@ fn synced_file(fs: &MemFs) -> Box<dyn File> {
     file
 }
 
-/// Every content of `/f` that some seed leaves.
+/// Returns the distinct contents of `/f` after crashes with many seeds.
 fn outcomes(fs: &MemFs) -> BTreeSet<Option<Vec<u8>>> {
     (0..500).map(|seed| read(&fs.crash(CrashMode::Subset { seed }), "/f")).collect()
 }
@@ -44,13 +44,13 @@ fn synced_bytes_survive_and_blocks_tear_independently() {
     for bytes in outcomes.into_iter().flatten() {
         assert!(bytes[..300].iter().chain(&bytes[1300..]).all(|byte| *byte == b'a'));
         for block in [&bytes[300..512], &bytes[512..1024], &bytes[1024..1300]] {
-            assert!(block.iter().all(|byte| *byte == block[0]), "a block is whole");
+            assert!(block.iter().all(|byte| *byte == block[0]), "a block is written atomically");
         }
     }
 }
 
 #[test]
-fn a_block_survives_in_any_of_its_versions() {
+fn block_survives_in_any_of_its_versions() {
     let fs = MemFs::new();
     let file = synced_file(&fs);
     file.write_at(b"1", 0).unwrap();
@@ -61,7 +61,7 @@ fn a_block_survives_in_any_of_its_versions() {
 }
 
 #[test]
-fn after_a_sync_only_later_writes_are_in_doubt() {
+fn only_writes_after_the_last_sync_can_be_lost() {
     let fs = MemFs::new();
     let file = synced_file(&fs);
     file.write_at(b"1", 0).unwrap();
@@ -77,7 +77,7 @@ fn after_a_sync_only_later_writes_are_in_doubt() {
 }
 
 #[test]
-fn an_unsynced_length_is_one_of_those_in_between_and_cut_bytes_stay_cut() {
+fn any_unsynced_length_survives_but_truncated_bytes_do_not() {
     let fs = MemFs::new();
     let file = synced_file(&fs);
     file.set_len(100).unwrap();
@@ -97,7 +97,7 @@ fn an_unsynced_length_is_one_of_those_in_between_and_cut_bytes_stay_cut() {
 }
 
 #[test]
-fn names_count_only_after_their_directory_is_synced() {
+fn entries_are_durable_only_after_directory_sync() {
     let fs = MemFs::new();
     fs.create_dir_all(Path::new("/d")).unwrap();
     let file = create(&fs, "/d/1", b"one");
@@ -115,12 +115,12 @@ fn names_count_only_after_their_directory_is_synced() {
         .collect();
     let expected = [vec!["1"], vec!["2"], vec!["2", "3"], vec!["3"]];
     let expected = expected.map(|names| names.into_iter().map(str::to_owned).collect::<Vec<_>>());
-    assert_eq!(seen, BTreeSet::from(expected), "a prefix of what was done");
+    assert_eq!(seen, BTreeSet::from(expected), "a prefix of the changes survives");
     assert_eq!(fs.crash(CrashMode::KeepSynced).list(Path::new("/d")).unwrap(), ["1"]);
 }
 
 #[test]
-fn a_file_that_moves_between_directories_is_never_lost() {
+fn file_moved_between_directories_is_never_lost() {
     let fs = MemFs::new();
     fs.create_dir_all(Path::new("/x")).unwrap();
     fs.create_dir_all(Path::new("/y")).unwrap();
@@ -136,11 +136,11 @@ fn a_file_that_moves_between_directories_is_never_lost() {
             seen.insert(places);
         }
     }
-    assert!(seen.len() > 3, "the choices differ: {seen:?}");
+    assert!(seen.len() > 3, "outcomes vary by seed: {seen:?}");
 }
 
 #[test]
-fn a_crash_depends_on_history_and_seed_alone() {
+fn crash_is_deterministic_for_a_seed() {
     let build = || {
         let fs = MemFs::new();
         let file = synced_file(&fs);
@@ -160,7 +160,7 @@ fn a_crash_depends_on_history_and_seed_alone() {
 }
 
 #[test]
-fn the_world_stops_after_the_given_number_of_changes() {
+fn stop_after_halts_all_operations() {
     let fs = MemFs::new();
     let file = synced_file(&fs);
     let before = fs.ops();
@@ -178,7 +178,7 @@ fn the_world_stops_after_the_given_number_of_changes() {
 }
 
 #[test]
-fn what_a_failed_sync_lost_is_seen_until_the_crash() {
+fn data_lost_by_a_failed_sync_is_readable_until_the_crash() {
     let fs = MemFs::new();
     let file = synced_file(&fs);
     file.write_at(b"lost", 0).unwrap();
@@ -194,7 +194,7 @@ fn what_a_failed_sync_lost_is_seen_until_the_crash() {
 }
 
 #[test]
-fn locks_end_with_the_machine_and_old_handles_do_not_reach_the_new_one() {
+fn crash_releases_locks_and_detaches_old_handles() {
     let fs = MemFs::new();
     let file = synced_file(&fs);
     let _lock = fs.lock(Path::new("/f")).unwrap();

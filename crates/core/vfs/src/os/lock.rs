@@ -1,9 +1,10 @@
 //! File locks that exclude both quoin and etcd.
 //!
 //! etcd locks its database with `flock`, and its WAL segments with open file description (OFD)
-//! locks, or with `flock` where those are missing. On a local file system the two kinds do not see
-//! each other, so a regular file gets both. NFS grants them only on a file that is open for
-//! writing. The kernel releases both with the last descriptor, so a kill leaves no stale lock.
+//! locks, falling back to `flock` where those are unsupported. On a local file system the two kinds
+//! do not conflict, so a regular file gets both. NFS grants them only on a file that is open for
+//! writing. The kernel releases both when the last descriptor closes, so a killed process leaves no
+//! stale lock.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -13,7 +14,7 @@ use std::path::Path;
 use super::FILE_MODE;
 use crate::Lock;
 
-/// Closing the file releases the lock.
+/// An exclusive file lock, released when the file is closed.
 #[derive(Debug)]
 pub(super) struct OsLock(fs::File);
 
@@ -27,20 +28,20 @@ impl OsLock {
                 lock_description(&file)?;
                 file
             }
-            // Tools also read from read-only mounts.
+            // Directories cannot be opened for writing, and tools also run on read-only mounts.
             Err(error) if is_only_readable(&error) && path.exists() => {
                 let file = fs::File::open(path)?;
                 match file.try_lock() {
                     Err(fs::TryLockError::WouldBlock) => return Err(ErrorKind::WouldBlock.into()),
-                    // NFS rejects this lock. A directory is protected by the locks of its files
-                    // there, and a caller that cannot write the file does no harm.
+                    // NFS rejects this lock. That is safe: the locks on a directory's files protect
+                    // it, and a caller without write access cannot modify the file.
                     Ok(()) | Err(fs::TryLockError::Error(_)) => file,
                 }
             }
             Err(error) => return Err(error),
         };
-        // The holder may have replaced the file between the open and the lock. It then holds the
-        // lock of the new file.
+        // The previous holder may have replaced the file between our open and our lock, in which
+        // case it holds the lock on the new file.
         let (locked, named) = (file.metadata()?, fs::metadata(path)?);
         if (locked.dev(), locked.ino()) != (named.dev(), named.ino()) {
             return Err(ErrorKind::WouldBlock.into());
@@ -51,7 +52,7 @@ impl OsLock {
 
 impl Lock for OsLock {
     fn invalidate_if_unlinked(&self, head: &[u8]) -> io::Result<()> {
-        // A remaining name may be a hard-linked backup.
+        // A remaining link may be a hard-linked backup, which must stay intact.
         if self.0.metadata()?.nlink() == 0 { self.0.write_all_at(head, 0) } else { Ok(()) }
     }
 }
@@ -76,14 +77,14 @@ fn lock_description(file: &fs::File) -> io::Result<()> {
         l_pid: 0,
     };
     match fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file)) {
-        // EINVAL means that the kernel has no OFD locks. etcd uses `flock` then.
+        // EINVAL means that the kernel has no OFD locks, in which case etcd uses `flock`.
         Ok(_) | Err(Errno::EINVAL) => Ok(()),
         Err(Errno::EAGAIN | Errno::EACCES) => Err(ErrorKind::WouldBlock.into()),
         Err(errno) => Err(errno.into()),
     }
 }
 
-/// etcd uses only `flock` on other systems.
+/// Does nothing, because etcd uses only `flock` on other systems.
 #[cfg(not(target_os = "linux"))]
 fn lock_description(_: &fs::File) -> io::Result<()> {
     Ok(())
@@ -96,7 +97,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_lock_conflicts_with_both_kinds_that_etcd_takes() {
+    fn lock_conflicts_with_flock_and_ofd_locks() {
         let scratch = Scratch::new("kinds");
         let path = scratch.0.join("file");
         drop(OsLock::acquire(&path).unwrap());
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_file_without_a_name_is_invalidated() {
+    fn only_an_unlinked_file_is_invalidated() {
         let scratch = Scratch::new("unlinked");
         let (path, link) = (scratch.0.join("file"), scratch.0.join("link"));
         fs::write(&path, "data").unwrap();

@@ -2,8 +2,8 @@
 //!
 //! | edit | why it is not detected | still checked |
 //! |---|---|---|
-//! | all data files are deleted | looks like a new member; the server asks its peers | |
-//! | WAL segments and the `synced` mark both change | looks like an older or other member | no mix |
+//! | all data files are deleted | like a new member; the server asks its peers | |
+//! | WAL segments and the `synced` mark both change | like an older or other member | no mix |
 //! | a sibling history's segment with etcd's database | etcd ignores the mark | no mix |
 //! | a foreign checkpoint has the same index and term | the lineage covers only the log | |
 //! | etcd's files are corrupt or mixed before an import | etcd has no checksum or lineage | |
