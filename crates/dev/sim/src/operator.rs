@@ -19,7 +19,7 @@
 //!
 //! In reading order: `actions`, `tamper` (edits to the files of stopped members), `files`, `start`
 //! (recovery and its checks), `histories`, `cluster` (time, messages and clients), `environment`
-//! (one node's I/O), `corruption`, `etcd` (a stand-in for etcd), `planted`.
+//! (one node's I/O), `corruption`, `etcd` (a fake etcd), `planted`.
 
 mod actions;
 mod cluster;

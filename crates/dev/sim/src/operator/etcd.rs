@@ -1,4 +1,4 @@
-//! A stand-in for etcd that runs on the data directories of a stopped cluster.
+//! A fake etcd that runs on the data directories of a stopped cluster.
 //!
 //! Like etcd, it reads and writes only the WAL segments and `member/snap`, and leaves all other
 //! files untouched.
