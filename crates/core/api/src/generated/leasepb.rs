@@ -4,14 +4,14 @@
 pub struct Lease {
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// The granted time to live in seconds.
+    /// The granted TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
-    /// The checkpointed remainder in seconds, or 0 if there is no checkpoint.
+    /// The remaining TTL in seconds at the last checkpoint, or 0 if there is none.
     #[prost(int64, tag = "3")]
     pub remaining_ttl: i64,
 }
-/// Asks the leader for the remaining time of a lease.
+/// A time-to-live request that a member forwards to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseInternalRequest {
     #[prost(message, optional, tag = "1")]
@@ -19,7 +19,7 @@ pub struct LeaseInternalRequest {
         super::etcdserverpb::LeaseTimeToLiveRequest,
     >,
 }
-/// Answers a LeaseInternalRequest.
+/// The leader's response to a `LeaseInternalRequest`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseInternalResponse {
     #[prost(message, optional, tag = "1")]
