@@ -28,6 +28,10 @@ pub fn is_inside() -> bool {
 /// If the re-executed test fails.
 pub fn run_inside(test: &str) -> bool {
     let program = std::env::current_exe().expect("the test binary has a path");
+    // The test harness succeeds if a filter matches nothing.
+    let listed = Command::new(&program).args([test, "--exact", "--list"]).output();
+    let listed = listed.expect("the test binary can be started").stdout;
+    assert!(listed.starts_with(test.as_bytes()), "no test is named {test}");
     for own_network in
         [&["--net", "--mount"][..], &["--user", "--map-root-user", "--net", "--mount"]]
     {

@@ -1,4 +1,4 @@
-//! Regression tests for the etcd security advisories that no other test covers. CONTRIBUTING.md
+//! Regression tests for the etcd security advisories that no other test covers. SECURITY.md
 //! lists all advisories.
 
 use std::fs::File;

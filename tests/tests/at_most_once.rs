@@ -169,7 +169,9 @@ fn expire(url: &str, method: &str, message: &[u8]) -> String {
 
 #[test]
 fn timed_out_write_returns_a_non_retryable_code() {
-    let mut cluster = Cluster::start(&subject_etcd(), 2, "expiry");
+    // Without keepalive pings, the deadline is the only timer that can flush the response.
+    let settings = [("grpc-keepalive-interval", "0")];
+    let mut cluster = Cluster::start_with(&subject_etcd(), 2, "expiry", &settings);
     let url = cluster.endpoints().remove(0);
     cluster.server(1).signal(Signal::STOP);
     let (key, number) = (&b"\x0a\x01k"[..], &b"\x08\x3c"[..]);

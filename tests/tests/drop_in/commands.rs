@@ -100,10 +100,7 @@ fn member_without_quorum_reports_status_across_restarts() {
         assert_fails(&wrong, &["authentication failed"]);
         let report = root.run(&["diagnose"]).stdout;
         assert!(report.contains("has lost its quorum") && report.contains("1 of 2"), "{report}");
-        assert!(
-            !report.contains("systemctl restart") && !report.contains("member remove"),
-            "{report}"
-        );
+        assert!(!report.contains("restart") && !report.contains("member remove"), "{report}");
         cluster.kill(0);
         cluster.spawn(0);
     }

@@ -339,7 +339,7 @@ fn corrupt_database_leaves_no_checkpoint() {
         let mut flipped = right.clone();
         flipped[page * PAGE] ^= 1;
         for (wrong, what) in
-            [(&flipped[..], "is damaged at page"), (&right[..page * PAGE], "is cut off")]
+            [(&flipped[..], "is corrupt at page"), (&right[..page * PAGE], "is truncated")]
         {
             let fs: Arc<dyn FileSystem> = Arc::new(prepared.crash(CrashMode::KeepAll));
             write(fs.as_ref(), &database(), wrong);

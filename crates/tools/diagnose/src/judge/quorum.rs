@@ -38,7 +38,7 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
             "only if the other members are permanently lost: run on one member with intact data";
         return vec![
             Finding::new(Kind::QuorumLost, what, why)
-                .fix("", format!("restart {}", count(needed - alive, "member", "members")))
+                .fix("", format!("start {}", count(needed - alive, "member", "members")))
                 .fix("etcd --force-new-cluster ...", note),
         ];
     }
