@@ -11,16 +11,16 @@ use bytes::Bytes;
 use quoin_vfs::{File, FileSystem, OpenMode};
 
 use crate::format::{
-    BUCKET_BYTES, HEADER_BYTES, Header, META_BYTES, META_PAGES, Meta, PAGE_BYTES_MAX,
-    PAGE_BYTES_MIN, u64_at,
+    BUCKET_BYTES, HEADER_BYTES, META_BYTES, META_PAGES, Meta, PAGE_BYTES_MAX, PAGE_BYTES_MIN,
+    PageHeader, u64_at,
 };
-use crate::page::{Kind, Page};
+use crate::page::{Page, PageKind};
 use crate::pairs::{Pair, Pairs};
 use crate::{BoltError, Origin};
 
 /// Size limit for a page with its overflow pages, which are read into memory together. The largest
 /// page that bbolt writes for etcd holds a few maximum-size requests.
-const RUN_BYTES_MAX: u64 = 1 << 30;
+const PAGE_SPAN_BYTES_MAX: u64 = 1 << 30;
 
 /// A bbolt file opened for reading. The file must not change while it is open.
 #[derive(Debug)]
@@ -35,13 +35,13 @@ pub struct Db {
 #[derive(Clone, Debug)]
 pub struct Bucket<'a> {
     db: &'a Db,
-    root: Root,
+    root: BucketRoot,
     sequence: u64,
 }
 
 /// The location of a bucket's root page.
 #[derive(Clone, Debug)]
-enum Root {
+enum BucketRoot {
     Page(u64),
     /// An inline bucket: its only page, embedded in the bucket's value, and the number of the page
     /// that contains that value.
@@ -68,7 +68,7 @@ impl Db {
         // an incomplete copy.
         let expected = meta.pages.saturating_mul(u64::from(meta.page_bytes));
         if expected > bytes {
-            return Err(BoltError::CutOff { path: path.to_owned(), bytes, expected });
+            return Err(BoltError::Truncated { path: path.to_owned(), bytes, expected });
         }
         // Report a corrupt root page on open instead of on the first key lookup.
         db.load(meta.root)?;
@@ -133,13 +133,13 @@ impl Db {
 
     /// Returns the root bucket, which contains the top-level buckets.
     fn root(&self) -> Bucket<'_> {
-        Bucket { db: self, root: Root::Page(self.meta.root), sequence: 0 }
+        Bucket { db: self, root: BucketRoot::Page(self.meta.root), sequence: 0 }
     }
 
     /// Decodes the bucket header in the value of `pair`, an element of page number `page`.
     fn bucket_in(&self, pair: &Pair, page: u64) -> Result<Bucket<'_>, BoltError> {
         let value = &pair.value;
-        let short = || self.damaged(page, "a bucket has no header");
+        let short = || self.corrupt(page, "a bucket has no header");
         let root = u64_at(value, 0).ok_or_else(short)?;
         let sequence = u64_at(value, 8).ok_or_else(short)?;
         // Root page 0 marks an inline bucket. bbolt only inlines a bucket that is a single leaf
@@ -147,13 +147,13 @@ impl Db {
         let root = if root == 0 {
             let start = pair.value_at.saturating_add(BUCKET_BYTES as u64);
             let inline = Page::new(value.slice(BUCKET_BYTES..), start);
-            let inline = inline.map_err(|_| self.damaged(page, "an inline bucket is corrupt"))?;
-            if inline.kind == Kind::Branch {
-                return Err(self.damaged(page, "an inline bucket is not a leaf"));
+            let inline = inline.map_err(|_| self.corrupt(page, "an inline bucket is corrupt"))?;
+            if inline.kind == PageKind::Branch {
+                return Err(self.corrupt(page, "an inline bucket is not a leaf"));
             }
-            Root::Inline(inline, page)
+            BucketRoot::Inline(inline, page)
         } else {
-            Root::Page(root)
+            BucketRoot::Page(root)
         };
         Ok(Bucket { db: self, root, sequence })
     }
@@ -163,33 +163,33 @@ impl Db {
         let page_bytes = u64::from(self.meta.page_bytes);
         // The page number comes from another page, which may be corrupt.
         if number < META_PAGES || number >= self.meta.pages {
-            return Err(self.damaged(number, "the page number is out of range"));
+            return Err(self.corrupt(number, "the page number is out of range"));
         }
         // `open` verified that all pages fit in the file, so the multiplications cannot overflow.
         let start = number * page_bytes;
         let mut bytes = vec![0; self.meta.page_bytes as usize];
         self.read(&mut bytes, start)?;
-        let header = Header::read(&bytes).ok_or_else(|| self.damaged(number, "no header"))?;
+        let header = PageHeader::read(&bytes).ok_or_else(|| self.corrupt(number, "no header"))?;
         // Detect misdirected writes: such a page is well formed, but has the wrong page number.
         if header.page != number {
-            return Err(self.damaged(number, "the header has a different page number"));
+            return Err(self.corrupt(number, "the header has a different page number"));
         }
         // The overflow count is untrusted, so validate it before allocating memory.
         if header.overflow > 0 {
             let pages = u64::from(header.overflow) + 1;
             if pages > self.meta.pages - number {
-                return Err(self.damaged(number, "the overflow extends past the last page"));
+                return Err(self.corrupt(number, "the overflow extends past the last page"));
             }
             let length = pages * page_bytes;
-            if length > RUN_BYTES_MAX {
-                return Err(self.damaged(number, "the page exceeds the maximum size"));
+            if length > PAGE_SPAN_BYTES_MAX {
+                return Err(self.corrupt(number, "the page exceeds the maximum size"));
             }
             let length = usize::try_from(length).expect("RUN_BYTES_MAX fits in usize");
             let first = bytes.len();
             bytes.resize(length, 0);
             self.read(&mut bytes[first..], start + page_bytes)?;
         }
-        Page::new(Bytes::from(bytes), start).map_err(|reason| self.damaged(number, reason))
+        Page::new(Bytes::from(bytes), start).map_err(|reason| self.corrupt(number, reason))
     }
 
     fn read(&self, buf: &mut [u8], offset: u64) -> Result<(), BoltError> {
@@ -197,8 +197,8 @@ impl Db {
         read.map_err(|source| BoltError::Io { action: "read", path: self.path.clone(), source })
     }
 
-    pub(crate) fn damaged(&self, page: u64, reason: &'static str) -> BoltError {
-        BoltError::Damaged { path: self.path.clone(), page, reason }
+    pub(crate) fn corrupt(&self, page: u64, reason: &'static str) -> BoltError {
+        BoltError::Corrupt { path: self.path.clone(), page, reason }
     }
 }
 
@@ -244,8 +244,10 @@ impl<'a> Bucket<'a> {
     #[must_use]
     pub fn pairs_from(&self, start: &[u8]) -> Pairs<'a> {
         match &self.root {
-            Root::Page(page) => Pairs::new(self.db, *page, start),
-            Root::Inline(page, number) => Pairs::inline(self.db, page.clone(), *number, start),
+            BucketRoot::Page(page) => Pairs::new(self.db, *page, start),
+            BucketRoot::Inline(page, number) => {
+                Pairs::inline(self.db, page.clone(), *number, start)
+            }
         }
     }
 }

@@ -35,7 +35,7 @@ pub enum BoltError {
     },
     /// The file is truncated.
     #[error("{path:?} is truncated: it has {bytes} bytes, but should have at least {expected}")]
-    CutOff {
+    Truncated {
         /// Path of the file.
         path: PathBuf,
         /// Actual file size.
@@ -45,7 +45,7 @@ pub enum BoltError {
     },
     /// A page is corrupt.
     #[error("{path:?} is corrupt at page {page}: {reason}")]
-    Damaged {
+    Corrupt {
         /// Path of the file.
         path: PathBuf,
         /// Number of the corrupt page.
@@ -72,5 +72,5 @@ pub enum WriteError {
     Value(usize),
     /// The written pairs differ in number or size from the pairs used to compute the layout.
     #[error("the pairs do not match the planned layout")]
-    NotAsPlanned,
+    LayoutMismatch,
 }

@@ -52,14 +52,14 @@ pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
 
 /// The header of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Header {
+pub(crate) struct PageHeader {
     pub(crate) page: u64,
     pub(crate) flags: u16,
     pub(crate) count: u16,
     pub(crate) overflow: u32,
 }
 
-impl Header {
+impl PageHeader {
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
         Some(Self {
             page: u64_at(bytes, 0)?,

@@ -7,11 +7,11 @@ use bytes::{BufMut, Bytes};
 
 use crate::WriteError;
 use crate::format::{
-    BUCKET_BYTES, FLAG_LEAF, HEADER_BYTES, Header, KEY_BYTES_MAX, META_PAGES, PAGE_BYTES,
+    BUCKET_BYTES, FLAG_LEAF, HEADER_BYTES, KEY_BYTES_MAX, META_PAGES, PAGE_BYTES, PageHeader,
     VALUE_BYTES_MAX,
 };
-use crate::page::Kind;
-use crate::tree::{Below, Element, Extent, Sink, Tree};
+use crate::page::PageKind;
+use crate::tree::{Element, ElementPayload, Extent, PageSink, TreeBuilder};
 use crate::writer::Writer;
 
 /// A key-value pair to write, with its destination bucket.
@@ -106,8 +106,8 @@ impl Layout {
 /// Computes a `Layout` incrementally, one pair at a time.
 #[derive(Debug)]
 pub struct Planner {
-    assembly: Assembly<usize>,
-    sink: Count,
+    builder: BucketsBuilder<usize>,
+    sink: PageCounter,
 }
 
 impl Planner {
@@ -122,7 +122,7 @@ impl Planner {
         if !names.is_sorted_by(|left, right| left < right) {
             return Err(WriteError::Order);
         }
-        Ok(Self { assembly: Assembly::new(names), sink: Count { pages: META_PAGES } })
+        Ok(Self { builder: BucketsBuilder::new(names), sink: PageCounter { pages: META_PAGES } })
     }
 
     /// Adds a pair with the given lengths to `bucket`. Buckets must be filled in ascending order.
@@ -135,14 +135,14 @@ impl Planner {
         key_len: usize,
         value_len: usize,
     ) -> Result<(), WriteError> {
-        self.assembly.pair(bucket, key_len, value_len, &mut self.sink)
+        self.builder.pair(bucket, key_len, value_len, &mut self.sink)
     }
 
     /// Closes the remaining buckets and returns the layout.
     #[must_use]
     pub fn finish(mut self) -> Layout {
-        let root = self.assembly.finish(&mut self.sink);
-        Layout { names: self.assembly.names, root, pages: self.sink.pages }
+        let root = self.builder.finish(&mut self.sink);
+        Layout { names: self.builder.names, root, pages: self.sink.pages }
     }
 }
 
@@ -153,12 +153,12 @@ pub(crate) fn pages_for(bytes: usize) -> u64 {
 
 /// A sink that assigns page numbers without encoding the pages.
 #[derive(Debug)]
-struct Count {
+struct PageCounter {
     pages: u64,
 }
 
-impl Sink<usize> for Count {
-    fn page(&mut self, _: Kind, _: &[Element<usize>], bytes: usize) -> u64 {
+impl PageSink<usize> for PageCounter {
+    fn page(&mut self, _: PageKind, _: &[Element<usize>], bytes: usize) -> u64 {
         let number = self.pages;
         self.pages += pages_for(bytes);
         number
@@ -167,16 +167,16 @@ impl Sink<usize> for Count {
 
 /// Builds the tree of each bucket in name order, then the tree of the root bucket.
 #[derive(Debug)]
-pub(crate) struct Assembly<T> {
+pub(crate) struct BucketsBuilder<T> {
     pub(crate) names: Vec<Bytes>,
     /// Root page of each closed bucket, or `None` for an empty bucket.
     roots: Vec<Option<u64>>,
-    tree: Tree<T>,
+    tree: TreeBuilder<T>,
 }
 
-impl<T: Extent> Assembly<T> {
+impl<T: Extent> BucketsBuilder<T> {
     pub(crate) fn new(names: Vec<Bytes>) -> Self {
-        Self { names, roots: Vec::new(), tree: Tree::new() }
+        Self { names, roots: Vec::new(), tree: TreeBuilder::new() }
     }
 
     pub(crate) fn pair(
@@ -184,7 +184,7 @@ impl<T: Extent> Assembly<T> {
         bucket: &[u8],
         key: T,
         value: T,
-        sink: &mut impl Sink<T>,
+        sink: &mut impl PageSink<T>,
     ) -> Result<(), WriteError> {
         check_key(key.extent())?;
         if value.extent() > VALUE_BYTES_MAX {
@@ -198,25 +198,25 @@ impl<T: Extent> Assembly<T> {
             }
             self.close(sink);
         }
-        self.tree.push(Element { key, below: Below::Value(value) }, sink);
+        self.tree.push(Element { key, payload: ElementPayload::Value(value) }, sink);
         Ok(())
     }
 
     /// Closes all buckets, builds the root bucket and returns its root page number.
-    pub(crate) fn finish(&mut self, sink: &mut impl Sink<T>) -> u64 {
+    pub(crate) fn finish(&mut self, sink: &mut impl PageSink<T>) -> u64 {
         while self.current().is_some() {
             self.close(sink);
         }
-        let mut tree = Tree::new();
+        let mut tree = TreeBuilder::new();
         // The root bucket comes last because it contains the root page numbers of the others.
         for (name, root) in self.names.iter().zip(&self.roots) {
-            let below = Below::Bucket(T::of(bucket_value(*root)));
-            tree.push(Element { key: T::of(name.clone()), below }, sink);
+            let below = ElementPayload::Bucket(T::of(bucket_value(*root)));
+            tree.push(Element { key: T::of(name.clone()), payload: below }, sink);
         }
         match tree.finish(sink) {
             Some(root) => root,
             // The meta must reference a root page even if the file has no buckets.
-            None => sink.page(Kind::Leaf, &[], HEADER_BYTES),
+            None => sink.page(PageKind::Leaf, &[], HEADER_BYTES),
         }
     }
 
@@ -225,8 +225,8 @@ impl<T: Extent> Assembly<T> {
         self.names.get(self.roots.len()).map(AsRef::as_ref)
     }
 
-    fn close(&mut self, sink: &mut impl Sink<T>) {
-        let tree = std::mem::replace(&mut self.tree, Tree::new());
+    fn close(&mut self, sink: &mut impl PageSink<T>) {
+        let tree = std::mem::replace(&mut self.tree, TreeBuilder::new());
         self.roots.push(tree.finish(sink));
     }
 }
@@ -238,7 +238,7 @@ fn bucket_value(root: Option<u64>) -> Bytes {
     // The bucket's sequence number, which etcd does not use.
     value.put_u64_le(0);
     if root.is_none() {
-        Header { page: 0, flags: FLAG_LEAF, count: 0, overflow: 0 }.write(&mut value);
+        PageHeader { page: 0, flags: FLAG_LEAF, count: 0, overflow: 0 }.write(&mut value);
     }
     value.into()
 }

@@ -9,12 +9,13 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::format::{
-    ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_LEAF, HEADER_BYTES, Header, u32_at, u64_at,
+    ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_LEAF, HEADER_BYTES, PageHeader, u32_at,
+    u64_at,
 };
 
 /// The type of a tree page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum PageKind {
     Branch,
     Leaf,
 }
@@ -25,7 +26,7 @@ pub(crate) struct Page {
     bytes: Bytes,
     /// File offset of the first byte.
     start: u64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: PageKind,
     pub(crate) count: usize,
 }
 
@@ -39,15 +40,15 @@ pub(crate) struct LeafElement {
     pub(crate) is_bucket: bool,
 }
 
-const OUTSIDE: &str = "an element points outside the page";
+const OUT_OF_BOUNDS: &str = "an element points outside the page";
 
 impl Page {
     /// Validates the header of a page that was read, with its overflow, from file offset `start`.
     pub(crate) fn new(bytes: Bytes, start: u64) -> Result<Self, &'static str> {
-        let header = Header::read(&bytes).ok_or("the page has no header")?;
+        let header = PageHeader::read(&bytes).ok_or("the page has no header")?;
         let kind = match header.flags {
-            FLAG_BRANCH => Kind::Branch,
-            FLAG_LEAF => Kind::Leaf,
+            FLAG_BRANCH => PageKind::Branch,
+            FLAG_LEAF => PageKind::Leaf,
             _ => return Err("the page is neither a branch nor a leaf"),
         };
         let count = usize::from(header.count);
@@ -55,7 +56,7 @@ impl Page {
         if HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
             return Err("the element table exceeds the page");
         }
-        if kind == Kind::Branch && count == 0 {
+        if kind == PageKind::Branch && count == 0 {
             return Err("the branch has no children");
         }
         Ok(Self { bytes, start, kind, count })
@@ -66,7 +67,7 @@ impl Page {
         let at = HEADER_BYTES + index * ELEMENT_BYTES;
         // The key offset is relative to the element, not to the page.
         let key = self.range(at, self.word(at)?, 0, self.word(at + 4)?)?;
-        Ok((self.bytes.slice(key), u64_at(&self.bytes, at + 8).ok_or(OUTSIDE)?))
+        Ok((self.bytes.slice(key), u64_at(&self.bytes, at + 8).ok_or(OUT_OF_BOUNDS)?))
     }
 
     /// Decodes leaf element `index`.
@@ -76,24 +77,24 @@ impl Page {
         let is_bucket = self.word(at)? & ELEMENT_IS_BUCKET as usize != 0;
         let key = self.range(at, position, 0, key_len)?;
         let value = self.range(at, position, key_len, self.word(at + 12)?)?;
-        let value_at = self.start.checked_add(value.start as u64).ok_or(OUTSIDE)?;
+        let value_at = self.start.checked_add(value.start as u64).ok_or(OUT_OF_BOUNDS)?;
         let (key, value) = (self.bytes.slice(key), self.bytes.slice(value));
         Ok(LeafElement { key, value, value_at, is_bucket })
     }
 
     /// Returns the number of elements with keys less than `key`, or less than or equal to `key` if
     /// `including` is set.
-    pub(crate) fn rank(&self, key: &[u8], including: bool) -> Result<usize, &'static str> {
+    pub(crate) fn rank(&self, key: &[u8], inclusive: bool) -> Result<usize, &'static str> {
         // Key order is not validated yet. On an unsorted page the binary search still terminates,
         // at an arbitrary element, and the iterator then reports the corruption.
         let (mut low, mut high) = (0, self.count);
         while low < high {
             let middle = low.midpoint(high);
             let found = match self.kind {
-                Kind::Branch => self.branch(middle)?.0,
-                Kind::Leaf => self.leaf(middle)?.key,
+                PageKind::Branch => self.branch(middle)?.0,
+                PageKind::Leaf => self.leaf(middle)?.key,
             };
-            if found < key || (including && found == key) {
+            if found < key || (inclusive && found == key) {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -103,20 +104,20 @@ impl Page {
     }
 
     fn word(&self, offset: usize) -> Result<usize, &'static str> {
-        let word = u32_at(&self.bytes, offset).ok_or(OUTSIDE)?;
-        usize::try_from(word).map_err(|_| OUTSIDE)
+        let word = u32_at(&self.bytes, offset).ok_or(OUT_OF_BOUNDS)?;
+        usize::try_from(word).map_err(|_| OUT_OF_BOUNDS)
     }
 
     /// Returns the range of `len` bytes at `at + position + skip`, if it lies within the page.
-    fn range(&self, at: usize, position: usize, skip: usize, len: usize) -> Part {
+    fn range(&self, at: usize, position: usize, skip: usize, len: usize) -> RangeResult {
         let start =
-            at.checked_add(position).and_then(|sum| sum.checked_add(skip)).ok_or(OUTSIDE)?;
-        let end = start.checked_add(len).ok_or(OUTSIDE)?;
+            at.checked_add(position).and_then(|sum| sum.checked_add(skip)).ok_or(OUT_OF_BOUNDS)?;
+        let end = start.checked_add(len).ok_or(OUT_OF_BOUNDS)?;
         if end > self.bytes.len() {
-            return Err(OUTSIDE);
+            return Err(OUT_OF_BOUNDS);
         }
         Ok(start..end)
     }
 }
 
-type Part = Result<Range<usize>, &'static str>;
+type RangeResult = Result<Range<usize>, &'static str>;

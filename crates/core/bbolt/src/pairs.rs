@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::db::Db;
-use crate::page::{Kind, LeafElement, Page};
+use crate::page::{LeafElement, Page, PageKind};
 use crate::{BoltError, KEY_BYTES_MAX};
 
 /// Maximum tree depth. With at least two children per branch, no valid file can exceed it.
@@ -30,9 +30,9 @@ pub struct Pair {
 #[derive(Debug)]
 pub struct Pairs<'a> {
     db: &'a Db,
-    stack: Vec<Frame>,
+    stack: Vec<CursorFrame>,
     /// The root page, until the first step loads it.
-    entry: Option<u64>,
+    pending_root: Option<u64>,
     /// Inclusive lower bound of the iteration.
     start: Bytes,
     pages_left: u64,
@@ -42,7 +42,7 @@ pub struct Pairs<'a> {
 }
 
 #[derive(Debug)]
-struct Frame {
+struct CursorFrame {
     page: Page,
     number: u64,
     next: usize,
@@ -53,7 +53,7 @@ impl<'a> Pairs<'a> {
         Self {
             db,
             stack: Vec::new(),
-            entry: Some(root),
+            pending_root: Some(root),
             start: Bytes::copy_from_slice(start),
             pages_left: db.pages(),
             last: None,
@@ -64,10 +64,10 @@ impl<'a> Pairs<'a> {
     /// Iterates over an inline bucket, whose `page` is embedded in a value on page `number`.
     pub(crate) fn inline(db: &'a Db, page: Page, number: u64, start: &[u8]) -> Self {
         let mut pairs = Self::new(db, number, start);
-        pairs.entry = None;
+        pairs.pending_root = None;
         // If the search hits a corrupt element, start at 0: the iteration will report the error.
         let next = page.rank(start, false).unwrap_or(0);
-        pairs.stack.push(Frame { page, number, next });
+        pairs.stack.push(CursorFrame { page, number, next });
         pairs
     }
 
@@ -77,7 +77,7 @@ impl<'a> Pairs<'a> {
     }
 
     fn step(&mut self) -> Result<Option<Pair>, BoltError> {
-        if let Some(root) = self.entry.take() {
+        if let Some(root) = self.pending_root.take() {
             self.enter(root)?;
         }
         loop {
@@ -89,20 +89,20 @@ impl<'a> Pairs<'a> {
             let (index, number) = (frame.next, frame.number);
             frame.next += 1;
             match frame.page.kind {
-                Kind::Branch => {
+                PageKind::Branch => {
                     let element = frame.page.branch(index);
-                    let (key, child) = element.map_err(|why| self.db.damaged(number, why))?;
+                    let (key, child) = element.map_err(|why| self.db.corrupt(number, why))?;
                     if self.last.as_ref().is_some_and(|last| *last >= key) {
-                        return Err(self.db.damaged(number, "keys are out of order"));
+                        return Err(self.db.corrupt(number, "keys are out of order"));
                     }
                     // After deletions, a page's first key may be greater than its separator key,
                     // but never smaller.
                     self.floor = key;
                     self.enter(child)?;
                 }
-                Kind::Leaf => {
+                PageKind::Leaf => {
                     let element = frame.page.leaf(index);
-                    let element = element.map_err(|why| self.db.damaged(number, why))?;
+                    let element = element.map_err(|why| self.db.corrupt(number, why))?;
                     return self.accept(element, number).map(Some);
                 }
             }
@@ -112,11 +112,11 @@ impl<'a> Pairs<'a> {
     fn accept(&mut self, element: LeafElement, number: u64) -> Result<Pair, BoltError> {
         let LeafElement { key, value, value_at, is_bucket } = element;
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
-            return Err(self.db.damaged(number, "a key is empty or too long"));
+            return Err(self.db.corrupt(number, "a key is empty or too long"));
         }
         let ascends = self.last.as_ref().is_none_or(|last| *last < key);
         if !ascends || key < self.floor || key < self.start {
-            return Err(self.db.damaged(number, "keys are out of order"));
+            return Err(self.db.corrupt(number, "keys are out of order"));
         }
         self.last = Some(key.clone());
         Ok(Pair { key, value, value_at, is_bucket })
@@ -126,19 +126,19 @@ impl<'a> Pairs<'a> {
     fn enter(&mut self, number: u64) -> Result<(), BoltError> {
         // The page budget terminates any cycle without a set of visited pages.
         if self.stack.len() >= DEPTH_MAX || self.pages_left == 0 {
-            return Err(self.db.damaged(number, "page references form a cycle"));
+            return Err(self.db.corrupt(number, "page references form a cycle"));
         }
         self.pages_left -= 1;
         let page = self.db.load(number)?;
         // In a branch, the last child whose separator is <= `start` may contain `start`.
         let rank = match page.kind {
-            Kind::Branch => page.rank(&self.start, true).map(|rank| rank.saturating_sub(1)),
-            Kind::Leaf => page.rank(&self.start, false),
+            PageKind::Branch => page.rank(&self.start, true).map(|rank| rank.saturating_sub(1)),
+            PageKind::Leaf => page.rank(&self.start, false),
         };
         // Only the initial descent seeks. Later pages are read from their first element.
         let rank = if self.last.is_some() { Ok(0) } else { rank };
-        let next = rank.map_err(|reason| self.db.damaged(number, reason))?;
-        self.stack.push(Frame { page, number, next });
+        let next = rank.map_err(|reason| self.db.corrupt(number, reason))?;
+        self.stack.push(CursorFrame { page, number, next });
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quoin_vfs::{FileSystem, MemFs};
 
-use crate::format::{FLAG_BRANCH, Header};
+use crate::format::{FLAG_BRANCH, PageHeader};
 use crate::{BoltError, Db, Layout, Origin, PAGE_BYTES, Planner, Row, Stamp, WriteError};
 
 mod hostile;
@@ -82,7 +82,7 @@ fn content() -> impl Strategy<Value = Content> {
 fn check_branches(bytes: &[u8]) {
     let mut at = 2 * PAGE_BYTES;
     while at < bytes.len() {
-        let header = Header::read(&bytes[at..]).unwrap();
+        let header = PageHeader::read(&bytes[at..]).unwrap();
         assert_eq!(header.page, (at / PAGE_BYTES) as u64);
         assert!(header.flags != FLAG_BRANCH || header.count >= 2, "page {}", header.page);
         at += (header.overflow as usize + 1) * PAGE_BYTES;
@@ -226,7 +226,7 @@ fn writer_rejects_pairs_that_differ_from_the_layout() {
         layout.write(rows).collect::<Result<Vec<Bytes>, WriteError>>().map(|_| ())
     };
     assert_eq!(write((0..1000).map(|n| row(n, 100)).collect()), Ok(()));
-    let wrong = Err(WriteError::NotAsPlanned);
+    let wrong = Err(WriteError::LayoutMismatch);
     assert_eq!(write((0..500).map(|n| row(n, 100)).collect()), wrong);
     assert_eq!(write((0..2000).map(|n| row(n, 100)).collect()), wrong);
     assert_eq!(write((0..1000).map(|n| row(n, 300)).collect()), wrong);

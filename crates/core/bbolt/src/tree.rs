@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::format::{ELEMENT_BYTES, HEADER_BYTES, PAGE_BYTES};
-use crate::page::Kind;
+use crate::page::PageKind;
 
 /// A key or value: its bytes when writing, or only its length when planning.
 pub(crate) trait Extent: Clone {
@@ -45,12 +45,12 @@ impl Extent for usize {
 #[derive(Clone, Debug)]
 pub(crate) struct Element<T> {
     pub(crate) key: T,
-    pub(crate) below: Below<T>,
+    pub(crate) payload: ElementPayload<T>,
 }
 
 /// The payload of an element: a value, a bucket header or a child page number.
 #[derive(Clone, Debug)]
-pub(crate) enum Below<T> {
+pub(crate) enum ElementPayload<T> {
     Value(T),
     Bucket(T),
     Child(u64),
@@ -58,49 +58,49 @@ pub(crate) enum Below<T> {
 
 impl<T: Extent> Element<T> {
     fn bytes(&self) -> usize {
-        let below = match &self.below {
-            Below::Value(value) | Below::Bucket(value) => value.extent(),
-            Below::Child(_) => 0,
+        let payload = match &self.payload {
+            ElementPayload::Value(value) | ElementPayload::Bucket(value) => value.extent(),
+            ElementPayload::Child(_) => 0,
         };
-        ELEMENT_BYTES + self.key.extent() + below
+        ELEMENT_BYTES + self.key.extent() + payload
     }
 }
 
 /// Receives finished pages in file order.
-pub(crate) trait Sink<T> {
+pub(crate) trait PageSink<T> {
     /// Appends a page with `bytes` bytes of content and returns its page number.
-    fn page(&mut self, kind: Kind, elements: &[Element<T>], bytes: usize) -> u64;
+    fn page(&mut self, kind: PageKind, elements: &[Element<T>], bytes: usize) -> u64;
 }
 
 /// An append-only B+tree under construction. Level 0 contains the leaves.
 #[derive(Debug)]
-pub(crate) struct Tree<T> {
-    levels: Vec<Level<T>>,
+pub(crate) struct TreeBuilder<T> {
+    levels: Vec<TreeLevel<T>>,
 }
 
 /// The elements of one tree level that have not been emitted in a page yet.
 #[derive(Debug)]
-struct Level<T> {
-    kind: Kind,
-    waiting: VecDeque<Element<T>>,
+struct TreeLevel<T> {
+    kind: PageKind,
+    pending: VecDeque<Element<T>>,
     /// Number and size of the leading elements that will form the next page.
     fitting: usize,
     fitting_bytes: usize,
     has_pages: bool,
 }
 
-impl<T: Extent> Tree<T> {
+impl<T: Extent> TreeBuilder<T> {
     pub(crate) fn new() -> Self {
         Self { levels: Vec::new() }
     }
 
     /// Appends a leaf element, which is a pair or a bucket.
-    pub(crate) fn push(&mut self, element: Element<T>, sink: &mut impl Sink<T>) {
+    pub(crate) fn push(&mut self, element: Element<T>, sink: &mut impl PageSink<T>) {
         self.push_at(0, element, sink);
     }
 
     /// Emits the remaining pages and returns the root page number, or `None` if the tree is empty.
-    pub(crate) fn finish(mut self, sink: &mut impl Sink<T>) -> Option<u64> {
+    pub(crate) fn finish(mut self, sink: &mut impl PageSink<T>) -> Option<u64> {
         let mut depth = 0;
         while let Some(level) = self.levels.get_mut(depth) {
             // A level with a single page needs no parent: that page is the root.
@@ -109,15 +109,15 @@ impl<T: Extent> Tree<T> {
             }
             // One leftover element would form a branch with a single child, so move a second
             // element to the last page.
-            let least = level.least();
-            if level.waiting.len() > level.fitting {
-                if level.fitting > least {
+            let min_elements = level.min_elements();
+            if level.pending.len() > level.fitting {
+                if level.fitting > min_elements {
                     level.fitting -= 1;
                     let parent = level.emit(sink);
                     self.push_at(depth + 1, parent, sink);
                 } else {
                     // The page has only two children, so add the third and let it overflow.
-                    level.fitting = level.waiting.len();
+                    level.fitting = level.pending.len();
                 }
             }
             let parent = self.levels[depth].emit(sink);
@@ -127,27 +127,27 @@ impl<T: Extent> Tree<T> {
         None
     }
 
-    fn push_at(&mut self, depth: usize, element: Element<T>, sink: &mut impl Sink<T>) {
+    fn push_at(&mut self, depth: usize, element: Element<T>, sink: &mut impl PageSink<T>) {
         if depth == self.levels.len() {
-            let kind = if depth == 0 { Kind::Leaf } else { Kind::Branch };
-            self.levels.push(Level::new(kind));
+            let kind = if depth == 0 { PageKind::Leaf } else { PageKind::Branch };
+            self.levels.push(TreeLevel::new(kind));
         }
         let level = &mut self.levels[depth];
         level.push(element);
         // Emit a page only when enough elements remain for another. Otherwise the last branch could
         // be left with one child.
-        if level.waiting.len() - level.fitting >= level.least() {
+        if level.pending.len() - level.fitting >= level.min_elements() {
             let parent = level.emit(sink);
             self.push_at(depth + 1, parent, sink);
         }
     }
 }
 
-impl<T: Extent> Level<T> {
-    fn new(kind: Kind) -> Self {
+impl<T: Extent> TreeLevel<T> {
+    fn new(kind: PageKind) -> Self {
         Self {
             kind,
-            waiting: VecDeque::new(),
+            pending: VecDeque::new(),
             fitting: 0,
             fitting_bytes: HEADER_BYTES,
             has_pages: false,
@@ -155,18 +155,18 @@ impl<T: Extent> Level<T> {
     }
 
     /// Returns the minimum number of elements per page at this level.
-    fn least(&self) -> usize {
+    fn min_elements(&self) -> usize {
         match self.kind {
-            Kind::Leaf => 1,
-            Kind::Branch => 2,
+            PageKind::Leaf => 1,
+            PageKind::Branch => 2,
         }
     }
 
     /// Returns the page number of the child if this entire level has exactly one child.
     fn only_child(&self) -> Option<u64> {
-        match self.waiting.front() {
-            Some(Element { below: Below::Child(child), .. })
-                if self.waiting.len() == 1 && !self.has_pages =>
+        match self.pending.front() {
+            Some(Element { payload: ElementPayload::Child(child), .. })
+                if self.pending.len() == 1 && !self.has_pages =>
             {
                 Some(*child)
             }
@@ -175,17 +175,17 @@ impl<T: Extent> Level<T> {
     }
 
     fn push(&mut self, element: Element<T>) {
-        self.waiting.push_back(element);
+        self.pending.push_back(element);
         self.fit();
     }
 
     /// Extends the next page with waiting elements while they fit, and always up to the minimum
     /// count.
     fn fit(&mut self) {
-        while let Some(next) = self.waiting.get(self.fitting) {
+        while let Some(next) = self.pending.get(self.fitting) {
             let bytes = self.fitting_bytes + next.bytes();
             // An element larger than a page is accepted, and the page overflows.
-            if bytes > PAGE_BYTES && self.fitting >= self.least() {
+            if bytes > PAGE_BYTES && self.fitting >= self.min_elements() {
                 return;
             }
             (self.fitting, self.fitting_bytes) = (self.fitting + 1, bytes);
@@ -193,8 +193,8 @@ impl<T: Extent> Level<T> {
     }
 
     /// Emits the next page and returns the branch element that references it.
-    fn emit(&mut self, sink: &mut impl Sink<T>) -> Element<T> {
-        let elements: Vec<Element<T>> = self.waiting.drain(..self.fitting).collect();
+    fn emit(&mut self, sink: &mut impl PageSink<T>) -> Element<T> {
+        let elements: Vec<Element<T>> = self.pending.drain(..self.fitting).collect();
         let first = elements.first().expect("a page has elements");
         let bytes = HEADER_BYTES + elements.iter().map(Element::bytes).sum::<usize>();
         let key = first.key.clone();
@@ -202,6 +202,6 @@ impl<T: Extent> Level<T> {
         // Assign the remaining elements to the next page.
         (self.fitting, self.fitting_bytes, self.has_pages) = (0, HEADER_BYTES, true);
         self.fit();
-        Element { key, below: Below::Child(child) }
+        Element { key, payload: ElementPayload::Child(child) }
     }
 }

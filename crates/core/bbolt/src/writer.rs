@@ -4,12 +4,12 @@ use bytes::Bytes;
 
 use crate::WriteError;
 use crate::format::{
-    ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_LEAF, FLAG_META, Header, META_PAGES, Meta,
-    PAGE_BYTES,
+    ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_LEAF, FLAG_META, META_PAGES, Meta,
+    PAGE_BYTES, PageHeader,
 };
-use crate::layout::{Assembly, Layout, pages_for};
-use crate::page::Kind;
-use crate::tree::{Below, Element, Sink};
+use crate::layout::{BucketsBuilder, Layout, pages_for};
+use crate::page::PageKind;
+use crate::tree::{Element, ElementPayload, PageSink};
 
 /// Output is buffered until it reaches this size. A page with overflow can produce a larger chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -19,8 +19,8 @@ const CHUNK_BYTES: usize = 64 * 1024;
 #[derive(Debug)]
 pub struct Writer {
     layout: Layout,
-    assembly: Assembly<Bytes>,
-    sink: Encode,
+    builder: BucketsBuilder<Bytes>,
+    sink: PageEncoder,
     last: Bytes,
     is_finished: bool,
 }
@@ -37,13 +37,13 @@ impl Writer {
                 pages: layout.pages,
                 transaction: page,
             };
-            Header { page, flags: FLAG_META, count: 0, overflow: 0 }.write(&mut out);
+            PageHeader { page, flags: FLAG_META, count: 0, overflow: 0 }.write(&mut out);
             meta.write(&mut out);
             out.resize(out.len().next_multiple_of(PAGE_BYTES), 0);
         }
-        let assembly = Assembly::new(layout.names.clone());
-        let sink = Encode { out, pages: META_PAGES };
-        Self { layout, assembly, sink, last: Bytes::new(), is_finished: false }
+        let builder = BucketsBuilder::new(layout.names.clone());
+        let sink = PageEncoder { out, pages: META_PAGES };
+        Self { layout, builder, sink, last: Bytes::new(), is_finished: false }
     }
 
     /// Adds a pair to `bucket`.
@@ -53,13 +53,13 @@ impl Writer {
     /// must then discard the output.
     pub fn pair(&mut self, bucket: &[u8], key: Bytes, value: Bytes) -> Result<(), WriteError> {
         // Key order is only checked within a bucket.
-        if self.assembly.current() == Some(bucket) && key <= self.last {
+        if self.builder.current() == Some(bucket) && key <= self.last {
             return Err(WriteError::Order);
         }
         self.last = key.clone();
-        self.assembly.pair(bucket, key, value, &mut self.sink)?;
+        self.builder.pair(bucket, key, value, &mut self.sink)?;
         // Fail early: a receiver that was given the file size in advance must not get extra bytes.
-        if self.sink.pages > self.layout.pages { Err(WriteError::NotAsPlanned) } else { Ok(()) }
+        if self.sink.pages > self.layout.pages { Err(WriteError::LayoutMismatch) } else { Ok(()) }
     }
 
     /// Encodes the remaining pages after the last pair.
@@ -67,14 +67,14 @@ impl Writer {
     /// # Errors
     /// Fails if the pairs did not match the layout. The caller must then discard the output.
     pub fn finish(&mut self) -> Result<(), WriteError> {
-        let root = self.assembly.finish(&mut self.sink);
+        let root = self.builder.finish(&mut self.sink);
         self.is_finished = true;
         // The metas were written first, with the planned root and page count. They are invalid if
         // the actual values differ.
         if (root, self.sink.pages) == (self.layout.root, self.layout.pages) {
             Ok(())
         } else {
-            Err(WriteError::NotAsPlanned)
+            Err(WriteError::LayoutMismatch)
         }
     }
 
@@ -95,31 +95,33 @@ impl Writer {
 
 /// A sink that encodes pages into an output buffer.
 #[derive(Debug)]
-struct Encode {
+struct PageEncoder {
     out: Vec<u8>,
     pages: u64,
 }
 
-impl Sink<Bytes> for Encode {
-    fn page(&mut self, kind: Kind, elements: &[Element<Bytes>], bytes: usize) -> u64 {
+impl PageSink<Bytes> for PageEncoder {
+    fn page(&mut self, kind: PageKind, elements: &[Element<Bytes>], bytes: usize) -> u64 {
         let (number, pages) = (self.pages, pages_for(bytes));
         self.pages += pages;
         let flags = match kind {
-            Kind::Branch => FLAG_BRANCH,
-            Kind::Leaf => FLAG_LEAF,
+            PageKind::Branch => FLAG_BRANCH,
+            PageKind::Leaf => FLAG_LEAF,
         };
         let count = u16::try_from(elements.len()).expect("a page has fewer than 65536 elements");
         let overflow = u32::try_from(pages - 1).expect("the overflow count fits in u32");
         let out = &mut self.out;
         let start = out.len();
         out.reserve((overflow as usize + 1) * PAGE_BYTES);
-        Header { page: number, flags, count, overflow }.write(out);
+        PageHeader { page: number, flags, count, overflow }.write(out);
         put_table(out, elements);
-        for Element { key, below } in elements {
+        for Element { key, payload: below } in elements {
             out.extend_from_slice(key);
             match below {
-                Below::Value(value) | Below::Bucket(value) => out.extend_from_slice(value),
-                Below::Child(_) => {}
+                ElementPayload::Value(value) | ElementPayload::Bucket(value) => {
+                    out.extend_from_slice(value)
+                }
+                ElementPayload::Child(_) => {}
             }
         }
         debug_assert_eq!(out.len() - start, bytes);
@@ -133,15 +135,15 @@ impl Sink<Bytes> for Encode {
 fn put_table(out: &mut Vec<u8>, elements: &[Element<Bytes>]) {
     let word = |length: usize| u32::try_from(length).expect("a page is shorter than 4 GiB");
     let mut content = elements.len() * ELEMENT_BYTES;
-    for (index, Element { key, below }) in elements.iter().enumerate() {
+    for (index, Element { key, payload: below }) in elements.iter().enumerate() {
         // Offsets are relative to the element, so subtract the preceding elements.
         let position = word(content - index * ELEMENT_BYTES).to_le_bytes();
         let key_len = word(key.len()).to_le_bytes();
         content += key.len();
         let (flags, value) = match below {
-            Below::Value(value) => (0, value),
-            Below::Bucket(value) => (ELEMENT_IS_BUCKET, value),
-            Below::Child(child) => {
+            ElementPayload::Value(value) => (0, value),
+            ElementPayload::Bucket(value) => (ELEMENT_IS_BUCKET, value),
+            ElementPayload::Child(child) => {
                 out.extend_from_slice([position, key_len].as_flattened());
                 out.extend_from_slice(&child.to_le_bytes());
                 continue;

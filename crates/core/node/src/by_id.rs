@@ -16,14 +16,14 @@ const VACANT_MAX: usize = 1024;
 /// Values by request ID, oldest first.
 #[derive(Debug)]
 pub(crate) struct ById<T> {
-    places: VecDeque<(u64, Option<T>)>,
+    slots: VecDeque<(u64, Option<T>)>,
     /// Number of occupied slots.
     len: usize,
 }
 
 impl<T> ById<T> {
     pub(crate) fn new() -> Self {
-        Self { places: VecDeque::new(), len: 0 }
+        Self { slots: VecDeque::new(), len: 0 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -32,13 +32,13 @@ impl<T> ById<T> {
 
     /// Inserts a value and returns the previous value for `id`, if any.
     pub(crate) fn insert(&mut self, id: u64, value: T) -> Option<T> {
-        let is_newest = self.places.back().is_none_or(|(last, _)| *last < id);
-        let at = if is_newest { Err(self.places.len()) } else { self.find(id) };
+        let is_newest = self.slots.back().is_none_or(|(last, _)| *last < id);
+        let at = if is_newest { Err(self.slots.len()) } else { self.find(id) };
         let old = match at {
-            Ok(at) => self.places[at].1.replace(value),
+            Ok(at) => self.slots[at].1.replace(value),
             // Several threads generate IDs, so IDs can arrive slightly out of order.
             Err(at) => {
-                self.places.insert(at, (id, Some(value)));
+                self.slots.insert(at, (id, Some(value)));
                 None
             }
         };
@@ -47,50 +47,50 @@ impl<T> ById<T> {
     }
 
     pub(crate) fn contains(&self, id: u64) -> bool {
-        self.find(id).is_ok_and(|at| self.places[at].1.is_some())
+        self.find(id).is_ok_and(|at| self.slots[at].1.is_some())
     }
 
     pub(crate) fn remove(&mut self, id: u64) -> Option<T> {
         let at = self.find(id).ok()?;
-        let value = self.places[at].1.take()?;
+        let value = self.slots[at].1.take()?;
         self.len -= 1;
-        while self.places.front().is_some_and(|(_, value)| value.is_none()) {
-            self.places.pop_front();
+        while self.slots.front().is_some_and(|(_, value)| value.is_none()) {
+            self.slots.pop_front();
         }
         // Otherwise a request that never completes would pin the slots of all later requests.
-        if self.places.len() > 2 * self.len + VACANT_MAX {
-            self.places.retain(|(_, value)| value.is_some());
-            self.places.shrink_to(VACANT_MAX);
+        if self.slots.len() > 2 * self.len + VACANT_MAX {
+            self.slots.retain(|(_, value)| value.is_some());
+            self.slots.shrink_to(VACANT_MAX);
         }
         Some(value)
     }
 
     /// Returns the oldest ID and its value.
     pub(crate) fn first(&self) -> Option<(u64, &T)> {
-        let (id, value) = self.places.front()?;
+        let (id, value) = self.slots.front()?;
         value.as_ref().map(|value| (*id, value))
     }
 
     /// Iterates over the values, oldest first.
     pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
-        self.places.iter().filter_map(|(_, value)| value.as_ref())
+        self.slots.iter().filter_map(|(_, value)| value.as_ref())
     }
 
     /// Removes and returns all values, oldest first.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = T> + use<T> {
-        std::mem::replace(self, Self::new()).places.into_iter().filter_map(|(_, value)| value)
+        std::mem::replace(self, Self::new()).slots.into_iter().filter_map(|(_, value)| value)
     }
 
     pub(crate) fn clear(&mut self) {
-        self.places.clear();
-        self.places.shrink_to(VACANT_MAX);
+        self.slots.clear();
+        self.slots.shrink_to(VACANT_MAX);
         self.len = 0;
     }
 
     fn find(&self, id: u64) -> Result<usize, usize> {
-        match self.places.front() {
+        match self.slots.front() {
             Some((first, _)) if *first == id => Ok(0),
-            _ => self.places.binary_search_by_key(&id, |(id, _)| *id),
+            _ => self.slots.binary_search_by_key(&id, |(id, _)| *id),
         }
     }
 }
@@ -132,7 +132,7 @@ mod tests {
         for id in 2..100_000 {
             queue.insert(id, ());
             queue.remove(id);
-            assert!(queue.places.len() <= VACANT_MAX + 3);
+            assert!(queue.slots.len() <= VACANT_MAX + 3);
         }
         assert!(queue.contains(1));
     }

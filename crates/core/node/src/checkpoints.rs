@@ -33,15 +33,15 @@ const INDEX_BYTES_PER_WORK: u64 = 16;
 const BACKLOG_MULTIPLE: usize = 8;
 /// Cooldown after a checkpoint whose index exceeds [`REST_INDEX_BYTES`]. Without it, heavy load
 /// would cause back-to-back checkpoints that each rewrite the whole index.
-const REST_TICKS: u64 = 10;
-const REST_INDEX_BYTES: u64 = 64 << 10;
+const COOLDOWN_TICKS: u64 = 10;
+const COOLDOWN_INDEX_BYTES: u64 = 64 << 10;
 /// The cooldown is cut short when the unflushed bytes reach this multiple of the checkpoint
 /// threshold. This leaves time for the next checkpoint before proposals are held back.
-const REST_MULTIPLE: usize = 3;
+const COOLDOWN_MULTIPLE: usize = 3;
 /// Segment files are rewritten only if that frees at least this many bytes, and at least `1 /
 /// DEAD_PART` of their total size.
 const DEAD_MIN: u64 = 1 << 20;
-const DEAD_PART: u64 = 16;
+const DEAD_DIVISOR: u64 = 16;
 /// Minimum delay between a checkpoint and the next checkpoint that only reclaims disk space.
 const REWRITE_TICKS: u64 = 20;
 /// Delay after a failed checkpoint before memory pressure or dead bytes can trigger another.
@@ -49,7 +49,7 @@ const RETRY_TICKS: u64 = 100;
 
 /// Schedules checkpoints.
 #[derive(Debug)]
-pub(crate) struct Checkpoints {
+pub(crate) struct CheckpointScheduler {
     snapshot_count: u64,
     unflushed_max: usize,
     /// Log index of the most recently started checkpoint, or of the state loaded at startup.
@@ -62,12 +62,12 @@ pub(crate) struct Checkpoints {
     log_bytes: u64,
     /// Value of [`Store::replay_work`] when the last checkpoint started.
     last_work: u64,
-    under_way: bool,
+    in_progress: bool,
     /// Earliest ticks at which memory pressure (this field) and reclaimable files (the next field)
     /// may trigger a checkpoint.
     memory_not_before: u64,
     files_not_before: u64,
-    rest_until: u64,
+    cooldown_until: u64,
     now: u64,
     /// Whether the segment files hold enough dead bytes to justify a rewrite.
     rewrites: bool,
@@ -84,7 +84,7 @@ pub(crate) struct Checkpoints {
     to_log: Option<SnapshotMeta>,
 }
 
-impl Checkpoints {
+impl CheckpointScheduler {
     /// Creates the scheduler for a member whose initial state is at `last_index`.
     pub(crate) fn new(last_index: Index, options: &Options) -> Self {
         Self {
@@ -95,10 +95,10 @@ impl Checkpoints {
             last_bytes: 0,
             log_bytes: 0,
             last_work: 0,
-            under_way: false,
+            in_progress: false,
             memory_not_before: 0,
             files_not_before: 0,
-            rest_until: 0,
+            cooldown_until: 0,
             now: 0,
             rewrites: false,
             has_unused_files: false,
@@ -151,21 +151,21 @@ impl Checkpoints {
     /// Advances the clock and reevaluates whether the segment files are worth rewriting. No rewrite
     /// is scheduled while `tidying`, because garbage collection is still changing the dead byte
     /// count.
-    pub(crate) fn tick(&mut self, now: u64, store: &Store, tidying: bool) {
+    pub(crate) fn tick(&mut self, now: u64, store: &Store, is_collecting: bool) {
         self.now = now;
         // The cost of a rewrite is proportional to the live bytes, so a large store waits until a
         // significant fraction is dead.
         let (all, dead) = store.file_bytes();
-        self.rewrites = !tidying && dead >= DEAD_MIN.max(all / DEAD_PART);
+        self.rewrites = !is_collecting && dead >= DEAD_MIN.max(all / DEAD_DIVISOR);
     }
 
     /// Records that a checkpoint finished. `index_bytes` is the size of its key index, or `None` if
     /// the write failed.
-    pub(crate) fn ended(&mut self, now: u64, index_bytes: Option<u64>) {
-        self.under_way = false;
+    pub(crate) fn finished(&mut self, now: u64, index_bytes: Option<u64>) {
+        self.in_progress = false;
         self.has_unused_files |= self.removes_unused_files && index_bytes.is_none();
-        if index_bytes.is_some_and(|bytes| bytes > REST_INDEX_BYTES) {
-            self.rest_until = now.saturating_add(REST_TICKS);
+        if index_bytes.is_some_and(|bytes| bytes > COOLDOWN_INDEX_BYTES) {
+            self.cooldown_until = now.saturating_add(COOLDOWN_TICKS);
         }
         // After a success, memory pressure waits only for the cooldown, because memory keeps
         // filling.
@@ -208,13 +208,14 @@ impl Checkpoints {
             || (self.is_stopping && self.last_unreplayable > self.last_index)
             || (self.now >= self.memory_not_before && is_full)
             || (self.now >= self.files_not_before && frees_files);
-        let rests = self.now < self.rest_until && self.backlog(store).factor() < REST_MULTIPLE;
+        let is_cooling_down =
+            self.now < self.cooldown_until && self.backlog(store).factor() < COOLDOWN_MULTIPLE;
         // Until the store has absorbed the previous checkpoint's record locations, it cannot tell
         // which records are already on disk.
-        if !due || rests || self.under_way || store.is_placing() {
+        if !due || is_cooling_down || self.in_progress || store.is_placing() {
             return false;
         }
-        self.under_way = true;
+        self.in_progress = true;
         self.removes_unused_files = std::mem::take(&mut self.has_unused_files);
         self.last_index = applied;
         self.log_bytes = 0;
@@ -232,8 +233,8 @@ impl Checkpoints {
     pub(crate) fn backlog(&self, store: &Store) -> Backlog {
         let (bytes, due_bytes) = (store.unflushed_bytes(), self.due_bytes());
         let max_bytes = due_bytes.saturating_mul(BACKLOG_MULTIPLE);
-        let is_being_worked_off = self.under_way || store.is_placing();
-        Backlog { bytes, due_bytes, max_bytes, is_being_worked_off }
+        let is_flushing = self.in_progress || store.is_placing();
+        Backlog { bytes, due_bytes, max_bytes, is_flushing }
     }
 }
 
@@ -247,13 +248,13 @@ pub struct Backlog {
     /// Size above which proposals are held back.
     pub max_bytes: usize,
     /// Whether a checkpoint or its follow-up work is in progress.
-    pub is_being_worked_off: bool,
+    pub is_flushing: bool,
 }
 
 impl Backlog {
     /// Returns true if proposals must wait for the backlog to shrink.
-    pub(crate) fn holds_back(self) -> bool {
-        self.is_being_worked_off && self.bytes > self.max_bytes
+    pub(crate) fn throttles_proposals(self) -> bool {
+        self.is_flushing && self.bytes > self.max_bytes
     }
 
     /// Returns the backlog as a multiple of the checkpoint threshold. Background work speeds up by

@@ -10,12 +10,12 @@ use crate::{Clients, Event, Failure, Turn};
 
 impl<C: Clients> Node<C> {
     /// Passes pending proposals and reads to Raft.
-    pub(crate) fn hand_over(&mut self) {
+    pub(crate) fn submit_pending(&mut self) {
         let leader = self.raft.leader();
         let can_propose = self.leadership.takes_proposals(leader, self.options.id);
         // Backpressure: unflushed records stay in memory, and clients can write faster than
         // checkpoints flush.
-        let is_held = self.writes.has_proposals() && self.backlog().holds_back();
+        let is_held = self.writes.has_proposals() && self.backlog().throttles_proposals();
         self.counts.held_turns += u64::from(is_held);
         if self.writes.has_proposals() && can_propose && !is_held {
             self.writes.offer(|batch| self.raft.propose(batch).is_ok());
@@ -37,13 +37,13 @@ impl<C: Clients> Node<C> {
     /// Moves Raft's `Ready` into `turn` and returns the committed entries to apply.
     pub(crate) fn consensus_turn(&mut self, turn: &mut Turn<C>) -> Vec<Entry> {
         let ready = self.raft.ready();
-        self.note_leader(turn);
+        self.check_leader_change(turn);
         // Once the WAL records a checkpoint, the segments before it can be released.
         turn.log.snapshot = self.checkpoints.take_for_log();
         turn.log.release = turn.log.snapshot.as_ref().map(|meta| meta.index);
         turn.log.must_sync = turn.log.snapshot.is_some();
         let Some(mut ready) = ready else {
-            self.discard_refused(turn);
+            self.discard_rejected(turn);
             return Vec::new();
         };
         turn.idle = false;
@@ -52,7 +52,7 @@ impl<C: Clients> Node<C> {
         if let Some(snapshot) = ready.snapshot.take() {
             self.install(snapshot, ready.number, turn);
         }
-        self.discard_refused(turn);
+        self.discard_rejected(turn);
         let Ready { number, hard_state, entries, must_sync, committed, .. } = ready;
         turn.log.ready = writes.then_some(number);
         turn.log.hard_state = hard_state;
@@ -72,7 +72,7 @@ impl<C: Clients> Node<C> {
     }
 
     /// Schedules the deletion of received snapshots that Raft did not install.
-    fn discard_refused(&mut self, turn: &mut Turn<C>) {
+    fn discard_rejected(&mut self, turn: &mut Turn<C>) {
         turn.log.discard.extend(self.received_snapshots.refuse_rest());
         if turn.log.adopt.is_some() || !turn.log.discard.is_empty() {
             self.checkpoints.snapshot_decided();
@@ -81,7 +81,7 @@ impl<C: Clients> Node<C> {
 
     /// Emits an event if the leader changed, and fails the reads that the previous leader had not
     /// confirmed.
-    fn note_leader(&mut self, turn: &mut Turn<C>) {
+    fn check_leader_change(&mut self, turn: &mut Turn<C>) {
         let leader = self.raft.leader();
         if !self.leadership.update(leader, self.now) {
             return;

@@ -21,7 +21,7 @@ use crate::{
 
 /// An input to a node.
 #[derive(Debug)]
-pub enum Input<C: Clients> {
+pub enum NodeInput<C: Clients> {
     /// The logical clock advanced by one tick.
     Tick,
     /// A client request to replicate.
@@ -77,10 +77,10 @@ pub enum Input<C: Clients> {
 
 /// The state that one turn publishes to readers and watchers.
 #[derive(Debug)]
-pub struct Published {
+pub struct PublishedView {
     /// The views from just before each compaction in this turn, oldest first. Watchers need them to
     /// see every change.
-    pub passed: Vec<View>,
+    pub pre_compaction_views: Vec<View>,
     /// The newest view.
     pub view: View,
     /// Whether the cluster membership may have changed.
@@ -96,7 +96,7 @@ pub trait Environment {
     type Clients: Clients;
     /// The reason the member stopped in the middle of a turn. An environment that exits the process
     /// instead can use an uninhabited type.
-    type End;
+    type StopReason;
 
     /// Returns the node.
     fn node(&mut self) -> &mut Node<Self::Clients>;
@@ -111,37 +111,37 @@ pub trait Environment {
     ///
     /// # Errors
     /// Returns an error to stop the member.
-    fn begin_turn(&mut self) -> Result<(), Self::End>;
+    fn begin_turn(&mut self) -> Result<(), Self::StopReason>;
 
     /// Called after the node computes a turn and before the driver executes it.
     fn end_turn(&mut self, counts: Counts, events: &[Event]);
 
     /// Logs Raft events for the operator. Correctness does not depend on this.
-    fn note(&mut self, notices: &[Notice]);
+    fn log_notices(&mut self, notices: &[Notice]);
 
     /// Sends messages to peers.
     ///
     /// # Errors
     /// Returns an error to stop the member.
-    fn send(&mut self, messages: Vec<Message>) -> Result<(), Self::End>;
+    fn send(&mut self, messages: Vec<Message>) -> Result<(), Self::StopReason>;
 
     /// Submits work to the WAL, which must process it in submission order. See [`LogWork`].
     ///
     /// # Errors
     /// Returns an error to stop the member.
-    fn write_log(&mut self, work: LogWork) -> Result<(), Self::End>;
+    fn write_log(&mut self, work: LogWork) -> Result<(), Self::StopReason>;
 
     /// Delivers changes in the v2 store to v2 watchers.
     ///
     /// # Errors
     /// Returns an error to stop the member.
-    fn publish_v2(&mut self, changes: V2Changes) -> Result<(), Self::End>;
+    fn publish_v2(&mut self, changes: V2Changes) -> Result<(), Self::StopReason>;
 
     /// Publishes a new view to readers and watchers.
     ///
     /// # Errors
     /// Returns an error to stop the member.
-    fn publish(&mut self, published: Published) -> Result<(), Self::End>;
+    fn publish(&mut self, published: PublishedView) -> Result<(), Self::StopReason>;
 
     /// Publishes the node's Raft status.
     fn publish_status(&mut self, status: Status);
@@ -150,60 +150,64 @@ pub trait Environment {
     ///
     /// # Errors
     /// Returns an error to stop the member.
-    fn handle(&mut self, event: Event) -> Result<(), Self::End>;
+    fn handle(&mut self, event: Event) -> Result<(), Self::StopReason>;
 
     /// Delivers results to waiting clients.
     ///
     /// # Errors
     /// Returns an error to stop the member.
-    fn answer(&mut self, answers: Vec<Answer<Self::Clients>>) -> Result<(), Self::End>;
+    fn complete(&mut self, completions: Vec<Answer<Self::Clients>>)
+    -> Result<(), Self::StopReason>;
 
     /// Asks the known members whether the unknown `sender` belongs to the cluster. If a member
     /// lists it, the environment must deliver [`Input::SenderConfirmed`].
-    fn ask_about(&mut self, sender: NodeId);
+    fn verify_sender(&mut self, sender: NodeId);
 
     /// Reports a nonfatal error for a peer message that the node rejected.
-    fn refused(&mut self, error: StepError);
+    fn message_rejected(&mut self, error: StepError);
 
     /// Stops the member after a fatal error. The member must send nothing afterward.
-    fn fail(&mut self, fatal: Fatal) -> Self::End;
+    fn fail(&mut self, fatal: Fatal) -> Self::StopReason;
 }
 
 /// Passes an input to the node. Its effects appear in the next turn.
 ///
 /// # Errors
 /// Returns an error if the input reveals a fatal inconsistency and the member must stop.
-pub fn react<E: Environment>(environment: &mut E, input: Input<E::Clients>) -> Result<(), E::End> {
-    match take(environment.node(), input) {
+pub fn handle_input<E: Environment>(
+    environment: &mut E,
+    input: NodeInput<E::Clients>,
+) -> Result<(), E::StopReason> {
+    match dispatch(environment.node(), input) {
         Ok(()) => {}
-        Err(StepError::UnknownSender(sender)) => environment.ask_about(sender),
+        Err(StepError::UnknownSender(sender)) => environment.verify_sender(sender),
         // Any further message could contradict this member's earlier votes or acknowledgments.
         Err(error) if error.is_fatal() => return Err(environment.fail(Fatal::Log(error))),
-        Err(error) => environment.refused(error),
+        Err(error) => environment.message_rejected(error),
     }
     Ok(())
 }
 
-fn take<C: Clients>(node: &mut Node<C>, input: Input<C>) -> Result<(), StepError> {
+fn dispatch<C: Clients>(node: &mut Node<C>, input: NodeInput<C>) -> Result<(), StepError> {
     match input {
-        Input::Tick => node.tick(),
-        Input::Propose { id, data, urgency, waiter } => node.propose(id, data, urgency, waiter),
-        Input::ChangeMembers { id, data, promotes, waiter } => {
+        NodeInput::Tick => node.tick(),
+        NodeInput::Propose { id, data, urgency, waiter } => node.propose(id, data, urgency, waiter),
+        NodeInput::ChangeMembers { id, data, promotes, waiter } => {
             node.change_members(id, data, promotes, waiter);
         }
-        Input::Read(waiter) => node.read(waiter),
-        Input::Lease(call, waiter) => node.lease(call, waiter),
-        Input::ListLeases(waiter) => node.list_leases(waiter),
-        Input::Message(message) => return node.step(message),
-        Input::Snapshot(message, store) => return node.step_snapshot(message, *store),
-        Input::SenderConfirmed(sender) => node.confirm_sender(sender),
-        Input::Unreachable(peer) => node.report_unreachable(peer),
-        Input::SnapshotSent(peer, ok) => node.report_snapshot(peer, ok),
-        Input::Backfilled(entries) => node.backfilled(entries),
-        Input::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
-        Input::TransferLeader(to) => node.transfer_leader(to),
-        Input::HastenElection(ticks) => node.hasten_election(ticks),
-        Input::Campaign => node.campaign(),
+        NodeInput::Read(waiter) => node.read(waiter),
+        NodeInput::Lease(call, waiter) => node.lease(call, waiter),
+        NodeInput::ListLeases(waiter) => node.list_leases(waiter),
+        NodeInput::Message(message) => return node.step(message),
+        NodeInput::Snapshot(message, store) => return node.step_snapshot(message, *store),
+        NodeInput::SenderConfirmed(sender) => node.confirm_sender(sender),
+        NodeInput::Unreachable(peer) => node.report_unreachable(peer),
+        NodeInput::SnapshotSent(peer, ok) => node.report_snapshot(peer, ok),
+        NodeInput::Backfilled(entries) => node.backfilled(entries),
+        NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
+        NodeInput::TransferLeader(to) => node.transfer_leader(to),
+        NodeInput::HastenElection(ticks) => node.hasten_election(ticks),
+        NodeInput::Campaign => node.campaign(),
     }
     Ok(())
 }
@@ -213,13 +217,13 @@ fn take<C: Clients>(node: &mut Node<C>, input: Input<C>) -> Result<(), StepError
 ///
 /// # Errors
 /// Returns an error if the member stops during the turn.
-pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::End> {
+pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::StopReason> {
     // Report finished syncs first, so that this turn counts the member's own entries and vote.
     let durable = environment.durable();
     environment.node().persisted(durable);
     let leader = environment.node().raft().leader();
-    let is_other = !leader.is_none() && leader != environment.node().options().id;
-    if is_other {
+    let is_remote_leader = !leader.is_none() && leader != environment.node().options().id;
+    if is_remote_leader {
         // A proposal forwarded to a dead leader is lost and its client waits for the timeout, so
         // the node holds proposals while the leader is unreachable.
         let is_reachable = environment.is_reachable(leader);
@@ -230,12 +234,15 @@ pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::End> {
     let mut turn = environment.node().turn();
     environment.end_turn(std::mem::take(&mut turn.counts), &turn.events);
     let idle = turn.idle;
-    carry_out(environment, turn)?;
+    execute(environment, turn)?;
     Ok(idle)
 }
 
-fn carry_out<E: Environment>(environment: &mut E, turn: Turn<E::Clients>) -> Result<(), E::End> {
-    environment.note(&turn.notices);
+fn execute<E: Environment>(
+    environment: &mut E,
+    turn: Turn<E::Clients>,
+) -> Result<(), E::StopReason> {
+    environment.log_notices(&turn.notices);
     // Send first, so that followers write the entries in parallel with this member's WAL write.
     if !turn.messages.is_empty() {
         environment.send(turn.messages)?;
@@ -247,7 +254,11 @@ fn carry_out<E: Environment>(environment: &mut E, turn: Turn<E::Clients>) -> Res
     environment.publish_v2(turn.v2)?;
     if let Some(view) = turn.view {
         let members_changed = turn.events.iter().any(|event| matches!(event, Event::Members));
-        environment.publish(Published { passed: turn.passed, view, members_changed })?;
+        environment.publish(PublishedView {
+            pre_compaction_views: turn.passed,
+            view,
+            members_changed,
+        })?;
     }
     environment.publish_status(turn.status);
     // Handle events before responding, because a client may immediately check for their effects.
@@ -259,5 +270,5 @@ fn carry_out<E: Environment>(environment: &mut E, turn: Turn<E::Clients>) -> Res
     if let Some(fatal) = turn.fatal {
         return Err(environment.fail(fatal));
     }
-    environment.answer(turn.answers)
+    environment.complete(turn.answers)
 }

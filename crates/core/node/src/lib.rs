@@ -61,7 +61,7 @@ pub use quoin_wal as wal;
 
 pub use checkpoints::Backlog;
 pub use data_dir::DataDir;
-pub use driver::{Environment, Input};
+pub use driver::{Environment, NodeInput};
 pub use leases::LeaseCall;
 pub use lessor::LeaseTime;
 pub use log_work::LogWork;

@@ -19,7 +19,7 @@ use quoin_raft::{
 };
 use quoin_store::{EntryData, Store, V2Changes, Written};
 
-use crate::checkpoints::{Backlog, Checkpoints};
+use crate::checkpoints::{Backlog, CheckpointScheduler};
 use crate::forwarded::Forwarded;
 use crate::leadership::Leadership;
 use crate::lessor::Clock;
@@ -75,7 +75,7 @@ pub struct Node<C: Clients> {
 
     // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
-    pub(crate) checkpoints: Checkpoints,
+    pub(crate) checkpoints: CheckpointScheduler,
     pub(crate) upkeep: Upkeep,
 
     pub(crate) counts: Counts,
@@ -106,7 +106,7 @@ impl<C: Clients> Node<C> {
             retention: Retention::new(options.catchup_entries, options.tick_ms),
             backfill: Backfill::default(),
             received_snapshots: ReceivedSnapshots::default(),
-            checkpoints: Checkpoints::new(Index(store.applied().0), &options),
+            checkpoints: CheckpointScheduler::new(Index(store.applied().0), &options),
             upkeep: Upkeep::default(),
             counts: Counts::default(),
             store,
@@ -287,7 +287,7 @@ impl<C: Clients> Node<C> {
     /// Reports that a checkpoint is durable, or that writing it failed (`None`).
     pub fn checkpointed(&mut self, written: Option<(SnapshotMeta, Written)>) {
         let index_bytes = written.as_ref().map(|(_, written)| written.index_bytes);
-        self.checkpoints.ended(self.now, index_bytes);
+        self.checkpoints.finished(self.now, index_bytes);
         if let Some((meta, written)) = written {
             self.upkeep.begin();
             self.store.placed(written);
@@ -399,7 +399,7 @@ impl<C: Clients> Node<C> {
             counts: Counts::default(),
             idle: true,
         };
-        self.hand_over();
+        self.submit_pending();
         let committed = self.consensus_turn(&mut turn);
         self.apply_turn(committed, &mut turn);
         turn.answers.append(&mut self.answers);

@@ -22,7 +22,7 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{
     Compare, InternalRaftRequest, PutRequest, RequestHeader, RequestOp, TxnRequest,
 };
-use quoin_node::driver::{self, Published};
+use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{Bootstrap, recover};
 use quoin_node::wal::{self, Metadata, Wal};
@@ -256,7 +256,7 @@ impl Consensus {
 
 impl Environment for Consensus {
     type Clients = Ids;
-    type End = Infallible;
+    type StopReason = Infallible;
 
     fn node(&mut self) -> &mut Node<Ids> {
         &mut self.node
@@ -276,7 +276,7 @@ impl Environment for Consensus {
 
     fn end_turn(&mut self, _: Counts, _: &[Event]) {}
 
-    fn note(&mut self, _: &[Notice]) {}
+    fn log_notices(&mut self, _: &[Notice]) {}
 
     fn send(&mut self, _: Vec<Message>) -> Result<(), Infallible> {
         Ok(())
@@ -291,7 +291,7 @@ impl Environment for Consensus {
         Ok(())
     }
 
-    fn publish(&mut self, published: Published) -> Result<(), Infallible> {
+    fn publish(&mut self, published: PublishedView) -> Result<(), Infallible> {
         // Holding the view forces the next turn to copy on write, as in a server.
         self.view = Some(published.view);
         Ok(())
@@ -307,16 +307,16 @@ impl Environment for Consensus {
         Ok(())
     }
 
-    fn answer(&mut self, answers: Vec<Answer<Ids>>) -> Result<(), Infallible> {
+    fn complete(&mut self, answers: Vec<Answer<Ids>>) -> Result<(), Infallible> {
         if !answers.is_empty() {
             self.to_clients.send(answers).expect("the client thread is running");
         }
         Ok(())
     }
 
-    fn ask_about(&mut self, _: NodeId) {}
+    fn verify_sender(&mut self, _: NodeId) {}
 
-    fn refused(&mut self, error: StepError) {
+    fn message_rejected(&mut self, error: StepError) {
         unreachable!("a single member receives no messages: {error}");
     }
 

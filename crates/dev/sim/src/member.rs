@@ -99,7 +99,7 @@ impl Clients for Requests {
 }
 
 /// An input to a simulated node.
-pub(crate) type Input = quoin_node::Input<Requests>;
+pub(crate) type Input = quoin_node::NodeInput<Requests>;
 
 impl Process {
     pub(crate) fn id(&self) -> NodeId {

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quoin_critical_task::AbortOnPanic;
 use quoin_log as log;
-use quoin_node::driver::{self, Published};
+use quoin_node::driver::{self, PublishedView};
 use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{rebuild, write_checkpoint};
 use quoin_node::wal::{Metadata, Span, Wal};
@@ -287,7 +287,7 @@ impl ConsensusThread {
         if matches!(&input, Input::Snapshot(..)) {
             self.parts.member.metrics.consensus.snapshots_applied_now.set(1);
         }
-        let Ok(()) = driver::react(self, input);
+        let Ok(()) = driver::handle_input(self, input);
     }
 
     fn tick(&mut self, next_tick: &mut Instant) {
@@ -444,7 +444,7 @@ impl ConsensusThread {
 impl Environment for ConsensusThread {
     type Clients = Waiters;
     /// Failures terminate the process instead of returning.
-    type End = Infallible;
+    type StopReason = Infallible;
 
     fn node(&mut self) -> &mut Node<Waiters> {
         &mut self.node
@@ -476,7 +476,7 @@ impl Environment for ConsensusThread {
         self.compacted_at = self.compacted_at.or(compacted);
     }
 
-    fn note(&mut self, notices: &[Notice]) {
+    fn log_notices(&mut self, notices: &[Notice]) {
         let id = self.node.options().id;
         notices.iter().for_each(|notice| log::write(&notice_record(id, notice)));
     }
@@ -505,8 +505,8 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
-    fn publish(&mut self, published: Published) -> Result<(), Infallible> {
-        let Published { passed, view, members_changed } = published;
+    fn publish(&mut self, published: PublishedView) -> Result<(), Infallible> {
+        let PublishedView { pre_compaction_views: passed, view, members_changed } = published;
         self.note_compaction(&view);
         self.known.update(&view, members_changed).iter().for_each(log::write);
         self.parts.member.publish_view(passed, view);
@@ -552,7 +552,7 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
-    fn answer(&mut self, answers: Vec<Answer<Waiters>>) -> Result<(), Infallible> {
+    fn complete(&mut self, answers: Vec<Answer<Waiters>>) -> Result<(), Infallible> {
         // Batch the responses so that each network thread is woken only once.
         let mut responses = ResponseBatch::default();
         for answer in answers {
@@ -565,12 +565,12 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
-    fn ask_about(&mut self, sender: NodeId) {
+    fn verify_sender(&mut self, sender: NodeId) {
         // Do not log here, as there may be many such messages; the lookup is logged instead.
         self.parts.network.unknown_sender(sender);
     }
 
-    fn refused(&mut self, error: StepError) {
+    fn message_rejected(&mut self, error: StepError) {
         log::warn!("failed to process Raft message", "error" => error.to_string());
     }
 

@@ -11,7 +11,7 @@ use crate::responses::Waiters;
 pub const INPUTS_MAX: usize = 32 * 1024;
 
 /// An input to the node.
-pub type Input = quoin_node::Input<Waiters>;
+pub type Input = quoin_node::NodeInput<Waiters>;
 
 /// An item in the consensus thread's input channel.
 #[derive(Debug)]

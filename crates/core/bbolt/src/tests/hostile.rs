@@ -33,7 +33,7 @@ fn put_u64(bytes: &mut [u8], at: usize, number: u64) {
 }
 
 /// Recomputes the checksums of both metas.
-fn seal(bytes: &mut [u8]) {
+fn fix_checksums(bytes: &mut [u8]) {
     for page in 0..2 {
         let meta = &mut bytes[page * PAGE_BYTES..][..META_CHECKSUM.end];
         let hash =
@@ -63,7 +63,7 @@ proptest! {
             bytes[at] = byte;
         }
         drop(walk(&bytes));
-        seal(&mut bytes);
+        fix_checksums(&mut bytes);
         drop(walk(&bytes));
     }
 
@@ -71,9 +71,9 @@ proptest! {
     fn truncated_files_are_rejected(length in any::<prop::sample::Index>()) {
         let bytes = sample();
         let length = length.index(bytes.len());
-        let refused = walk(&bytes[..length]).unwrap_err();
-        let told = matches!(refused, BoltError::CutOff { .. } | BoltError::NoMeta { .. });
-        prop_assert!(told, "{}", refused);
+        let error = walk(&bytes[..length]).unwrap_err();
+        let is_expected = matches!(error, BoltError::Truncated { .. } | BoltError::NoMeta { .. });
+        prop_assert!(is_expected, "{}", error);
     }
 
     #[test]
@@ -88,7 +88,7 @@ fn newest_valid_meta_is_used() {
     assert_eq!(walk(&bytes).unwrap(), 401);
     // The first meta has the older transaction ID, so its root page is ignored.
     put_u64(&mut bytes, 32, 1 << 40);
-    seal(&mut bytes);
+    fix_checksums(&mut bytes);
     assert_eq!(walk(&bytes).unwrap(), 401);
     // Corruption of the older meta is ignored too.
     bytes[20] ^= 1;
@@ -110,7 +110,7 @@ fn newest_valid_meta_is_used() {
 fn page_cycle_is_rejected() {
     let mut bytes = sample();
     let branch = (2..bytes.len() / PAGE_BYTES)
-        .find(|page| Header::read(&bytes[page * PAGE_BYTES..]).unwrap().flags == FLAG_BRANCH)
+        .find(|page| PageHeader::read(&bytes[page * PAGE_BYTES..]).unwrap().flags == FLAG_BRANCH)
         .unwrap();
     put_u64(&mut bytes, branch * PAGE_BYTES + 16 + 8, branch as u64);
     let error = walk(&bytes).unwrap_err();
@@ -123,7 +123,7 @@ fn page_cycle_is_rejected() {
 fn page_with_two_parents_is_rejected() {
     let mut bytes = sample();
     let branch = (2..bytes.len() / PAGE_BYTES)
-        .find(|page| Header::read(&bytes[page * PAGE_BYTES..]).unwrap().flags == FLAG_BRANCH)
+        .find(|page| PageHeader::read(&bytes[page * PAGE_BYTES..]).unwrap().flags == FLAG_BRANCH)
         .unwrap();
     let first = branch * PAGE_BYTES + 16 + 8;
     let child = u64::from_le_bytes(*bytes[first..].first_chunk().unwrap());

@@ -6,18 +6,18 @@ use quoin_raft::{Index, NodeId, SnapshotMeta};
 use quoin_store::{EntryData, Store};
 
 use super::{
-    Checkpoints, REPLAY_WORK_MIN, REST_INDEX_BYTES, REST_MULTIPLE, REST_TICKS, RETRY_TICKS,
-    REWRITE_TICKS, UNFLUSHED_MIN,
+    COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler, REPLAY_WORK_MIN,
+    RETRY_TICKS, REWRITE_TICKS, UNFLUSHED_MIN,
 };
 use crate::Options;
 
-struct Member {
+struct SchedulerFixture {
     store: Store,
-    checkpoints: Checkpoints,
+    checkpoints: CheckpointScheduler,
     now: u64,
 }
 
-impl Member {
+impl SchedulerFixture {
     fn new(snapshot_count: u64, memory_budget: usize) -> Self {
         let options = Options {
             id: NodeId(1),
@@ -35,7 +35,7 @@ impl Member {
             lease_checkpoint_ticks: 100,
             lease_checkpoints: true,
         };
-        let checkpoints = Checkpoints::new(Index(0), &options);
+        let checkpoints = CheckpointScheduler::new(Index(0), &options);
         Self { store: Store::new(), checkpoints, now: 0 }
     }
 
@@ -61,26 +61,26 @@ impl Member {
 
 #[test]
 fn long_log_triggers_one_checkpoint_at_a_time() {
-    let mut member = Member::new(10, 0);
+    let mut member = SchedulerFixture::new(10, 0);
     (0..9).for_each(|_| member.put(1));
     assert!(!member.begins());
     member.put(1);
     assert!(member.begins());
     (0..20).for_each(|_| member.put(1));
     assert!(!member.begins(), "a checkpoint is in progress");
-    member.checkpoints.ended(member.now, Some(100));
+    member.checkpoints.finished(member.now, Some(100));
     assert!(member.begins());
 }
 
 /// etcd 3.6 panics if it replays the entry that raised the cluster version to 3.7.
 #[test]
 fn downgrade_triggers_checkpoint_and_delays_stop() {
-    let mut member = Member::new(10, 0);
+    let mut member = SchedulerFixture::new(10, 0);
     member.put(1);
     member.checkpoints.applied_downgrade(Index(1));
     assert!(member.begins());
     assert!(!member.checkpoints.prepare_stop());
-    member.checkpoints.ended(member.now, Some(100));
+    member.checkpoints.finished(member.now, Some(100));
     member.checkpoints.announce(SnapshotMeta { index: Index(1), ..SnapshotMeta::default() });
     assert!(member.checkpoints.take_for_log().is_some() && member.checkpoints.prepare_stop());
     assert!(!member.begins());
@@ -89,10 +89,10 @@ fn downgrade_triggers_checkpoint_and_delays_stop() {
 /// A few small entries must not cause a large store to rewrite its index.
 #[test]
 fn log_threshold_scales_with_index_size() {
-    let mut member = Member::new(10, 0);
+    let mut member = SchedulerFixture::new(10, 0);
     (0..10).for_each(|_| member.put(1));
     assert!(member.begins());
-    member.checkpoints.ended(member.now, Some(40_000));
+    member.checkpoints.finished(member.now, Some(40_000));
     (0..19).for_each(|_| member.put(1000));
     assert!(!member.begins());
     member.put(1000);
@@ -103,7 +103,7 @@ fn log_threshold_scales_with_index_size() {
 #[test]
 fn expensive_entries_trigger_checkpoint() {
     const KEYS: u64 = 1001;
-    let mut member = Member::new(10_000, 0);
+    let mut member = SchedulerFixture::new(10_000, 0);
     (0..KEYS).for_each(|_| member.put(1));
     // The comparison is true for every key, because no key has version 0.
     let (key, range_end, result) = ("\0".into(), "\0".into(), CompareResult::Greater.into());
@@ -117,25 +117,25 @@ fn expensive_entries_trigger_checkpoint() {
             member.store.apply(index, 1, EntryData::Normal(&entry)).unwrap();
         }
         assert!(member.begins());
-        member.checkpoints.ended(member.now, Some(100));
+        member.checkpoints.finished(member.now, Some(100));
     }
 }
 
 #[test]
 fn unflushed_bytes_trigger_checkpoint() {
     for (budget, bytes) in [(0, UNFLUSHED_MIN), (64 << 20, 32 << 20)] {
-        let mut member = Member::new(10_000, budget);
+        let mut member = SchedulerFixture::new(10_000, budget);
         (0..bytes / (1 << 20) - 1).for_each(|_| member.put(1 << 20));
         assert!(!member.begins());
         member.put(1 << 20);
         assert!(member.begins());
         // The write fails, for example on a full disk.
-        member.checkpoints.ended(member.now, None);
+        member.checkpoints.finished(member.now, None);
         member.wait(RETRY_TICKS - 1);
         assert!(!member.begins());
         member.wait(1);
         assert!(member.begins());
-        member.checkpoints.ended(member.now, Some(1));
+        member.checkpoints.finished(member.now, Some(1));
         member.wait(REWRITE_TICKS);
         assert!(member.begins(), "the store still counts the records as unflushed");
     }
@@ -143,15 +143,15 @@ fn unflushed_bytes_trigger_checkpoint() {
 
 #[test]
 fn large_index_causes_cooldown_unless_memory_fills() {
-    let mut member = Member::new(1, 0);
-    member.checkpoints.ended(member.now, Some(REST_INDEX_BYTES + 1));
+    let mut member = SchedulerFixture::new(1, 0);
+    member.checkpoints.finished(member.now, Some(COOLDOWN_INDEX_BYTES + 1));
     member.put(UNFLUSHED_MIN);
-    member.wait(REST_TICKS - 1);
+    member.wait(COOLDOWN_TICKS - 1);
     assert!(!member.begins());
     member.wait(1);
     assert!(member.begins());
-    member.checkpoints.ended(member.now, Some(REST_INDEX_BYTES + 1));
-    for _ in 1..REST_MULTIPLE {
+    member.checkpoints.finished(member.now, Some(COOLDOWN_INDEX_BYTES + 1));
+    for _ in 1..COOLDOWN_MULTIPLE {
         assert!(!member.begins());
         member.put(UNFLUSHED_MIN);
     }
@@ -160,8 +160,8 @@ fn large_index_causes_cooldown_unless_memory_fills() {
 
 #[test]
 fn checkpoint_is_recorded_in_wal_once() {
-    let mut member = Member::new(10, 0);
-    let is_announced = |checkpoints: &mut Checkpoints, index| {
+    let mut member = SchedulerFixture::new(10, 0);
+    let is_announced = |checkpoints: &mut CheckpointScheduler, index| {
         checkpoints.announce(SnapshotMeta { index: Index(index), ..SnapshotMeta::default() });
         checkpoints.take_for_log().is_some()
     };
@@ -176,16 +176,16 @@ fn checkpoint_is_recorded_in_wal_once() {
 /// snapshot.
 #[test]
 fn received_snapshot_triggers_checkpoint_until_one_succeeds() {
-    let mut member = Member::new(10_000, 0);
+    let mut member = SchedulerFixture::new(10_000, 0);
     member.put(1);
     member.checkpoints.snapshot_decided();
     assert!(!member.begins());
     member.wait(REWRITE_TICKS);
     assert!(member.begins());
-    member.checkpoints.ended(member.now, None);
+    member.checkpoints.finished(member.now, None);
     member.wait(RETRY_TICKS);
     assert!(member.begins());
-    member.checkpoints.ended(member.now, Some(1));
+    member.checkpoints.finished(member.now, Some(1));
     member.wait(RETRY_TICKS);
     assert!(!member.begins());
 }

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 
-use quoin_node::driver::{self, Published};
+use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::{Bootstrap, recover};
 use quoin_node::wal::{self, Metadata, Wal};
 use quoin_node::{
@@ -113,7 +113,7 @@ struct World<'a, O> {
 
 impl<O: Observer> Environment for World<'_, O> {
     type Clients = ();
-    type End = Infallible;
+    type StopReason = Infallible;
 
     fn node(&mut self) -> &mut Node<()> {
         &mut self.machine.node
@@ -133,7 +133,7 @@ impl<O: Observer> Environment for World<'_, O> {
 
     fn end_turn(&mut self, _: Counts, _: &[Event]) {}
 
-    fn note(&mut self, _: &[Notice]) {}
+    fn log_notices(&mut self, _: &[Notice]) {}
 
     fn send(&mut self, _: Vec<Message>) -> Result<(), Infallible> {
         Ok(())
@@ -158,7 +158,7 @@ impl<O: Observer> Environment for World<'_, O> {
         Ok(())
     }
 
-    fn publish(&mut self, _: Published) -> Result<(), Infallible> {
+    fn publish(&mut self, _: PublishedView) -> Result<(), Infallible> {
         Ok(())
     }
 
@@ -171,16 +171,16 @@ impl<O: Observer> Environment for World<'_, O> {
         Ok(())
     }
 
-    fn answer(&mut self, answers: Vec<Answer<()>>) -> Result<(), Infallible> {
+    fn complete(&mut self, answers: Vec<Answer<()>>) -> Result<(), Infallible> {
         answers.into_iter().for_each(|answer| self.observer.answer(&self.machine.node, answer));
         Ok(())
     }
 
-    fn ask_about(&mut self, sender: NodeId) {
+    fn verify_sender(&mut self, sender: NodeId) {
         panic!("unexpected sender: {sender}");
     }
 
-    fn refused(&mut self, error: StepError) {
+    fn message_rejected(&mut self, error: StepError) {
         panic!("{error}");
     }
 

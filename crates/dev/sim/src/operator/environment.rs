@@ -1,7 +1,7 @@
 //! The environment of a node in an operator run. Log writes and checkpoints complete instantly.
 
 use bytes::Bytes;
-use quoin_node::driver::{self, Published};
+use quoin_node::driver::{self, PublishedView};
 use quoin_node::etcd_db::write_snap_file;
 use quoin_node::recover::{rebuild, write_checkpoint};
 use quoin_node::{Answer, Counts, Environment, Event, Fatal, LogWork, Node, Status};
@@ -61,7 +61,7 @@ impl World<'_> {
     fn run_until_idle(&mut self) -> Result<(), End> {
         for _ in 0..TURNS_MAX {
             while let Some(input) = self.process().inbox.pop_front() {
-                driver::react(self, input)?;
+                driver::handle_input(self, input)?;
             }
             let durable = self.process().durable;
             let is_idle = driver::turn(self)?;
@@ -81,7 +81,7 @@ impl World<'_> {
 
 impl Environment for World<'_> {
     type Clients = Requests;
-    type End = End;
+    type StopReason = End;
 
     fn node(&mut self) -> &mut Node<Requests> {
         &mut self.process().node
@@ -116,7 +116,7 @@ impl Environment for World<'_> {
 
     fn end_turn(&mut self, _: Counts, _: &[Event]) {}
 
-    fn note(&mut self, _: &[Notice]) {}
+    fn log_notices(&mut self, _: &[Notice]) {}
 
     fn send(&mut self, messages: Vec<Message>) -> Result<(), End> {
         let packets = messages.into_iter().map(|message| Packet { message, database: None });
@@ -139,7 +139,7 @@ impl Environment for World<'_> {
         Ok(())
     }
 
-    fn publish(&mut self, published: Published) -> Result<(), End> {
+    fn publish(&mut self, published: PublishedView) -> Result<(), End> {
         let view = published.view;
         self.run.trace.note(self.run.now, view.state_point().state ^ self.id.0);
         // A joining member has no state until the leader sends it one.
@@ -198,20 +198,20 @@ impl Environment for World<'_> {
         Ok(())
     }
 
-    fn answer(&mut self, answers: Vec<Answer<Requests>>) -> Result<(), End> {
+    fn complete(&mut self, answers: Vec<Answer<Requests>>) -> Result<(), End> {
         if answers.iter().any(|answer| self.run.is_fatal(answer)) {
             return Err(End::Exit("a write needs a corrupt value".to_owned()));
         }
         Ok(())
     }
 
-    fn ask_about(&mut self, sender: NodeId) {
+    fn verify_sender(&mut self, sender: NodeId) {
         if self.run.machines.contains_key(&sender) {
             self.process().inbox.push_back(Input::SenderConfirmed(sender));
         }
     }
 
-    fn refused(&mut self, _: StepError) {}
+    fn message_rejected(&mut self, _: StepError) {}
 
     fn fail(&mut self, fatal: Fatal) -> End {
         End::Exit(format!("{fatal:?}"))

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quoin_node::driver::{self, Published};
+use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::rebuild;
 use quoin_node::{Answer, Counts, Environment, Event, Fatal, LogWork, Node, Status};
 use quoin_raft::{EntryId, Index, Message, NodeId, Notice, StepError};
@@ -63,7 +63,7 @@ impl Simulation {
             if matches!(input, Input::Tick) {
                 self.before_tick(member)?;
             }
-            driver::react(&mut World::of(self, member), input)?;
+            driver::handle_input(&mut World::of(self, member), input)?;
         }
         let turns = self.rng.between(1, TURNS_AT_ONCE);
         for _ in 0..turns {
@@ -320,7 +320,7 @@ impl<'a> World<'a> {
 
 impl Environment for World<'_> {
     type Clients = Requests;
-    type End = End;
+    type StopReason = End;
 
     fn node(&mut self) -> &mut Node<Requests> {
         &mut self.simulation.process(self.member).node
@@ -345,7 +345,7 @@ impl Environment for World<'_> {
         self.reads = self.simulation.members[self.member].files.count() - self.reads;
     }
 
-    fn note(&mut self, _: &[Notice]) {}
+    fn log_notices(&mut self, _: &[Notice]) {}
 
     fn send(&mut self, messages: Vec<Message>) -> Result<(), End> {
         let mut messages = messages.into_iter();
@@ -361,8 +361,8 @@ impl Environment for World<'_> {
         Ok(self.simulation.check_v2_events(self.member, &changes)?)
     }
 
-    fn publish(&mut self, published: Published) -> Result<(), End> {
-        let Published { passed, view, members_changed: _ } = published;
+    fn publish(&mut self, published: PublishedView) -> Result<(), End> {
+        let PublishedView { pre_compaction_views: passed, view, members_changed: _ } = published;
         Ok(self.simulation.publish(self.member, passed, view)?)
     }
 
@@ -377,12 +377,12 @@ impl Environment for World<'_> {
         self.after(told)
     }
 
-    fn answer(&mut self, answers: Vec<Answer<Requests>>) -> Result<(), End> {
+    fn complete(&mut self, answers: Vec<Answer<Requests>>) -> Result<(), End> {
         let mut answers = answers.into_iter();
         Ok(answers.try_for_each(|answer| self.simulation.answered(self.member, answer))?)
     }
 
-    fn ask_about(&mut self, sender: NodeId) {
+    fn verify_sender(&mut self, sender: NodeId) {
         if self.simulation.history.model().members().is_member(sender.0) {
             self.simulation.coverage.hit(Mark::SenderConfirmed);
             let after = self.simulation.rng.between(0, 100 * MS);
@@ -392,7 +392,7 @@ impl Environment for World<'_> {
         }
     }
 
-    fn refused(&mut self, error: StepError) {
+    fn message_rejected(&mut self, error: StepError) {
         if matches!(error, StepError::Malformed(what) if what.starts_with("a proposal")) {
             self.simulation.coverage.hit(Mark::BadProposalRefused);
         }
