@@ -5,7 +5,7 @@ use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_raft::{ConfChangeKind, Entry, EntryKind, Term};
 use quoin_store::{EntryData, V2Changes};
 
-use crate::leases::Reader;
+use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
 use crate::{Answer, Clients, Event, Fatal, Turn, wire};
 
@@ -35,7 +35,7 @@ impl<C: Clients> Node<C> {
             turn.events.extend(self.store.take_auth_changes().into_iter().map(Event::Auth));
             // Collect garbage at the rate at which applying entries creates it.
             let backlog_factor = self.backlog().factor();
-            self.upkeep.slice(&mut self.store, backlog_factor);
+            self.housekeeping.slice(&mut self.store, backlog_factor);
             // Update Raft after the store, because Raft may discard applied entries.
             self.raft.set_applied(applied);
             turn.view = Some(self.store.view());
@@ -43,7 +43,7 @@ impl<C: Clients> Node<C> {
             self.raft.compact(forgotten);
         } else if self.wants_turn() {
             let backlog_factor = self.backlog().factor();
-            self.upkeep.idle_slice(&mut self.store, backlog_factor);
+            self.housekeeping.idle_slice(&mut self.store, backlog_factor);
         }
         self.check_checkpoint(turn);
         // An applied entry may have changed the leader, and only the leader may serve lease
@@ -51,9 +51,9 @@ impl<C: Clients> Node<C> {
         self.check_leadership();
         for reader in self.reads.take_ready(applied) {
             match reader {
-                Reader::Client(waiter) => turn.answers.push(Answer::Read(waiter, Ok(()))),
-                Reader::Lease(call, waiter) => self.serve_lease(call, waiter),
-                Reader::Lessor(term) => {
+                ReadIndexWaiter::Client(waiter) => turn.answers.push(Answer::Read(waiter, Ok(()))),
+                ReadIndexWaiter::Lease(call, waiter) => self.serve_lease(call, waiter),
+                ReadIndexWaiter::Lessor(term) => {
                     self.lessor_confirmed(term);
                     turn.idle = false;
                 }

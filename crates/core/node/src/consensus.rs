@@ -12,7 +12,7 @@ impl<C: Clients> Node<C> {
     /// Passes pending proposals and reads to Raft.
     pub(crate) fn submit_pending(&mut self) {
         let leader = self.raft.leader();
-        let can_propose = self.leadership.takes_proposals(leader, self.options.id);
+        let can_propose = self.leadership.accepts_proposals(leader, self.options.id);
         // Backpressure: unflushed records stay in memory, and clients can write faster than
         // checkpoints flush.
         let is_held = self.writes.has_proposals() && self.backlog().throttles_proposals();

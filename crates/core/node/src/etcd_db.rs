@@ -29,12 +29,14 @@ mod snap_files;
 #[cfg(test)]
 mod tests;
 
-pub use policy::{Action, Facts, Policy, Reason, has_space, should_release};
+pub use policy::{
+    MarkerReason, RefreshAction, RefreshInputs, RefreshPolicy, has_space, should_release,
+};
 pub use quoin_bbolt::{Origin, Stamp};
 pub use snap_files::{guard_version, write_snap_file};
 
 /// Name prefix of temporary files. etcd also removes files with this prefix.
-const DRAFT: &str = "db.tmp";
+const TEMP_PREFIX: &str = "db.tmp";
 /// Bytes written between syncs of the temporary file. This bounds the data that a WAL sync can
 /// queue behind.
 const STEP_BYTES: u64 = 2 << 20;
@@ -50,7 +52,7 @@ pub struct EtcdDb {
 
 /// The progress of a refresh.
 #[derive(Clone, Copy, Debug)]
-pub struct Progress {
+pub struct RefreshProgress {
     /// Bytes written and synced so far.
     pub written: u64,
     /// The size of the complete file.
@@ -121,10 +123,10 @@ impl EtcdDb {
     pub fn recovered(&mut self) -> Result<(), EtcdDbError> {
         let snap = self.dir.snap();
         if !self.exists(&self.path())? {
-            return self.mark(Reason::Pending);
+            return self.mark(MarkerReason::Pending);
         }
         for name in self.fs.list(&snap).map_err(failed(&snap))? {
-            if name.starts_with(DRAFT) {
+            if name.starts_with(TEMP_PREFIX) {
                 self.fs.remove(&snap.join(name)).map_err(failed(&snap))?;
             }
         }
@@ -173,7 +175,7 @@ impl EtcdDb {
         &mut self,
         view: &View,
         now_ms: u64,
-        proceed: &mut dyn FnMut(Progress) -> Result<(), EtcdDbError>,
+        proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
     ) -> Result<u64, EtcdDbError> {
         let (index, term) = view.applied();
         // A snapshot from the leader is published before the WAL records it, and keeps its
@@ -184,7 +186,7 @@ impl EtcdDb {
         }
         let export = export_of(view)?;
         let total = export.file_bytes();
-        proceed(Progress { written: 0, total })?;
+        proceed(RefreshProgress { written: 0, total })?;
         let stamp = Stamp { index, term, written_ms: now_ms };
         self.replace(|file, path| write_database(file, path, export, stamp, proceed))?;
         Ok(total)
@@ -195,7 +197,7 @@ impl EtcdDb {
     /// # Errors
     /// Fails on an I/O error. If the disk is full and the file is missing, a zero-filled file is
     /// still created.
-    pub fn mark(&mut self, reason: Reason) -> Result<(), EtcdDbError> {
+    pub fn mark(&mut self, reason: MarkerReason) -> Result<(), EtcdDbError> {
         let marker = Origin::marker(reason.text());
         match self.replace(|file, path| file.write_at(&marker, 0).map_err(failed(path))) {
             Err(EtcdDbError::NoSpace) => {}
@@ -225,7 +227,7 @@ impl EtcdDb {
     ) -> Result<(), EtcdDbError> {
         let (fs, snap) = (self.fs.as_ref(), self.dir.snap());
         create_snap_dir(fs, &self.dir)?;
-        let lock = publish(fs, &snap.join(DRAFT), &self.path(), fill)?;
+        let lock = publish(fs, &snap.join(TEMP_PREFIX), &self.path(), fill)?;
         let old = self.lock.replace(lock);
         fs.sync_dir(&snap).map_err(failed(&snap))?;
         // A waiting etcd has the old file open and acquires its lock next, so invalidate that file.
@@ -265,7 +267,7 @@ pub fn write_new(
     write_snap_file(fs, dir, view)?;
     let (snap, (index, term)) = (dir.snap(), view.applied());
     let (export, stamp) = (export_of(view)?, Stamp { index, term, written_ms: now_ms });
-    publish(fs, &snap.join(DRAFT), &snap.join("db"), |file, path| {
+    publish(fs, &snap.join(TEMP_PREFIX), &snap.join("db"), |file, path| {
         write_database(file, path, export, stamp, &mut |_| Ok(()))
     })?;
     fs.sync_dir(&snap).map_err(failed(&snap))
@@ -281,7 +283,7 @@ fn write_database(
     path: &Path,
     export: DbExport,
     stamp: Stamp,
-    proceed: &mut dyn FnMut(Progress) -> Result<(), EtcdDbError>,
+    proceed: &mut dyn FnMut(RefreshProgress) -> Result<(), EtcdDbError>,
 ) -> Result<(), EtcdDbError> {
     let (total, mut written, mut synced) = (export.file_bytes(), 0, 0);
     for chunk in export {
@@ -291,7 +293,7 @@ fn write_database(
         if written - synced >= STEP_BYTES {
             file.sync_data().map_err(failed(path))?;
             synced = written;
-            proceed(Progress { written, total })?;
+            proceed(RefreshProgress { written, total })?;
         }
     }
     file.write_at(&stamp.encode(), Stamp::OFFSET).map_err(failed(path))

@@ -97,7 +97,7 @@ pub enum ExportDirError {
          and are not known to be committed; restart the member, wait until it serves \
          requests, and stop it"
     )]
-    Unsettled {
+    UnsupportedEntries {
         /// The number of unsupported entries.
         entries: usize,
     },
@@ -124,9 +124,17 @@ pub fn export(
             return Err(ExportDirError::Exists { path: path.clone() });
         }
     }
-    let state = State::read(fs, source, version)?;
-    let State { metadata, checkpoint, meta, hard_state, entries, revision, version, is_v2_used } =
-        state;
+    let state = ExportSource::read(fs, source, version)?;
+    let ExportSource {
+        metadata,
+        checkpoint,
+        meta,
+        hard_state,
+        entries,
+        revision,
+        version,
+        is_v2_used,
+    } = state;
     // Write under a temporary name and rename last, so etcd finds a complete directory or none.
     let snap = draft.join("snap");
     fs.create_dir_all(&snap).map_err(io_error("create", &snap))?;
@@ -150,7 +158,7 @@ pub fn export(
 
 /// The committed state of a member, used to seed a new cluster. Entries not known to be committed
 /// are excluded.
-pub struct Settled {
+pub struct CommittedState {
     /// The hard state. Its commit index is the last entry applied to `view`.
     pub hard_state: HardState,
     /// The store contents.
@@ -166,9 +174,12 @@ pub struct Settled {
 ///
 /// # Errors
 /// See `ExportDirError`.
-pub fn settled(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Settled, ExportDirError> {
+pub fn committed_state(
+    fs: &Arc<dyn FileSystem>,
+    source: &DataDir,
+) -> Result<CommittedState, ExportDirError> {
     let lock = lock(fs.as_ref(), &source.wal())?;
-    Ok(State::read(fs, source, None)?.settled(Some(lock)))
+    Ok(ExportSource::read(fs, source, None)?.committed_state(Some(lock)))
 }
 
 /// Reads the committed state of a member that may be running.
@@ -178,13 +189,16 @@ pub fn settled(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Settled, Ex
 ///
 /// # Errors
 /// See `ExportDirError`.
-pub fn settled_v2(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<Settled, ExportDirError> {
+pub fn committed_v2_state(
+    fs: &Arc<dyn FileSystem>,
+    source: &DataDir,
+) -> Result<CommittedState, ExportDirError> {
     /// Reads are retried because a concurrent checkpoint can delete the files being read.
     const ATTEMPTS: usize = 5;
-    let mut read = settled(fs, source);
+    let mut read = committed_state(fs, source);
     if matches!(read, Err(ExportDirError::InUse { .. })) {
         for _ in 0..ATTEMPTS {
-            read = State::read(fs, source, None).map(|state| state.settled(None));
+            read = ExportSource::read(fs, source, None).map(|state| state.committed_state(None));
             if read.is_ok() {
                 break;
             }
@@ -203,7 +217,7 @@ fn lock(fs: &dyn FileSystem, wal: &Path) -> Result<Arc<dyn Lock>, ExportDirError
 }
 
 /// A member's state at its last entry known to be committed, plus the rest of its log.
-struct State {
+struct ExportSource {
     metadata: Metadata,
     checkpoint: Checkpoint,
     meta: SnapshotMeta,
@@ -216,10 +230,10 @@ struct State {
     is_v2_used: bool,
 }
 
-impl State {
-    fn settled(self, lock: Option<Arc<dyn Lock>>) -> Settled {
+impl ExportSource {
+    fn committed_state(self, lock: Option<Arc<dyn Lock>>) -> CommittedState {
         let (view, snap_file) = (self.checkpoint.view().clone(), self.checkpoint.snap_file());
-        Settled { hard_state: self.hard_state, view, snap_file, _lock: lock }
+        CommittedState { hard_state: self.hard_state, view, snap_file, _lock: lock }
     }
 
     fn read(
@@ -234,10 +248,10 @@ impl State {
         let mut store = loaded.map_or_else(Store::new, |(store, _)| store);
         let mut applied = 0;
         for entry in &entries {
-            let is_alone = store.view().conf().voters == [metadata.node.0];
+            let is_sole_voter = store.view().conf().voters == [metadata.node.0];
             // Another leader may overwrite uncommitted entries, so keep them in the log and do not
             // apply them. A sole voter is its own quorum, so all its entries count.
-            if entry.index > hard_state.commit && !is_alone {
+            if entry.index > hard_state.commit && !is_sole_voter {
                 break;
             }
             store.apply(entry.index.0, entry.term.0, data_of(entry)?)?;
@@ -289,7 +303,7 @@ fn lower_to(
         newer += usize::from(!Store::is_known_to(data_of(entry)?, target));
     }
     if newer > 0 {
-        return Err(ExportDirError::Unsettled { entries: newer });
+        return Err(ExportDirError::UnsupportedEntries { entries: newer });
     }
     if store.membership().version().is_some_and(|current| current > target) {
         store.lower_version(target);

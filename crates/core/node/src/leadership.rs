@@ -37,13 +37,13 @@ impl Leadership {
 
     /// Returns true if a proposal from the local member `own` can reach `leader`. The leader is a
     /// parameter because it may be newer than the last `update`.
-    pub(crate) fn takes_proposals(&self, leader: NodeId, own: NodeId) -> bool {
+    pub(crate) fn accepts_proposals(&self, leader: NodeId, own: NodeId) -> bool {
         !leader.is_none() && (leader == own || self.is_reachable)
     }
 
     /// Returns true if a new leader appeared at most `within` ticks after the tick `request`, which
     /// suggests that the previous leader lost the request.
-    pub(crate) fn came_after(&self, request: u64, within: u64) -> bool {
+    pub(crate) fn changed_after(&self, request: u64, within: u64) -> bool {
         request < self.since && self.since <= request + within
     }
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use quoin_raft::{Entry, Index, Role, Term};
 use quoin_store::{Applied, ClusterVersion, LeaseChange};
 
-use crate::lessor::{Clock, Grant, Lessor, Renewal};
+use crate::lessor::{InheritedLease, LeaseClock, Lessor, Renewal};
 use crate::{Answer, Clients, Failure, Node};
 
 mod propose;
@@ -43,7 +43,7 @@ pub enum LeaseCall {
 
 /// A request that waits for a read index round to confirm leadership.
 #[derive(Debug)]
-pub(crate) enum Reader<C: Clients> {
+pub(crate) enum ReadIndexWaiter<C: Clients> {
     /// A client's linearizable read.
     Client(C::Read),
     /// A lease renewal or TTL query.
@@ -54,7 +54,7 @@ pub(crate) enum Reader<C: Clients> {
 
 /// A renewal that waits for a log entry about its lease to be applied.
 #[derive(Debug)]
-struct Parked<W> {
+struct ParkedRenewal<W> {
     id: i64,
     deadline: u64,
     waiter: W,
@@ -62,8 +62,8 @@ struct Parked<W> {
 
 /// The node's local, unreplicated lease state.
 #[derive(Debug)]
-pub(crate) struct Leases<C: Clients> {
-    clock: Clock,
+pub(crate) struct LeaseState<C: Clients> {
+    clock: LeaseClock,
     /// The lessor and its term, while this node is the leader.
     lessor: Option<(Term, Lessor)>,
     /// Progress of the leadership confirmation that must precede revocations.
@@ -71,16 +71,16 @@ pub(crate) struct Leases<C: Clients> {
     /// After a failed attempt, lease proposals are paused until this tick.
     pause_until: u64,
     /// In-flight revocations as `(log index, lease ID, attached key count)`.
-    ends: VecDeque<(Index, i64, usize)>,
-    ending_keys: usize,
+    revokes: VecDeque<(Index, i64, usize)>,
+    revoking_keys: usize,
     /// Log index of the in-flight lease checkpoint, if any.
     checkpoint: Option<Index>,
     /// Renewals that need their lease's checkpoint cleared, for which no entry is proposed yet.
-    to_clear: Vec<Parked<C::Lease>>,
+    to_clear: Vec<ParkedRenewal<C::Lease>>,
     /// Renewals waiting for a proposed clearing entry, grouped by that entry's index.
-    clearing: VecDeque<(Index, Vec<Parked<C::Lease>>)>,
+    clearing: VecDeque<(Index, Vec<ParkedRenewal<C::Lease>>)>,
     /// Renewals of expired leases that wait for the revocation, by lease ID.
-    ending: BTreeMap<i64, Vec<Parked<C::Lease>>>,
+    awaiting_revoke: BTreeMap<i64, Vec<ParkedRenewal<C::Lease>>>,
     parked: usize,
     /// Pending list requests, which the next turn serves.
     lists: Vec<C::LeaseList>,
@@ -89,23 +89,23 @@ pub(crate) struct Leases<C: Clients> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Confirmation {
     None,
-    Asked,
-    Given,
+    Requested,
+    Confirmed,
 }
 
-impl<C: Clients> Leases<C> {
-    pub(crate) fn new(clock: Clock) -> Self {
+impl<C: Clients> LeaseState<C> {
+    pub(crate) fn new(clock: LeaseClock) -> Self {
         Self {
             clock,
             lessor: None,
             confirmation: Confirmation::None,
             pause_until: 0,
-            ends: VecDeque::new(),
-            ending_keys: 0,
+            revokes: VecDeque::new(),
+            revoking_keys: 0,
             checkpoint: None,
             to_clear: Vec::new(),
             clearing: VecDeque::new(),
-            ending: BTreeMap::new(),
+            awaiting_revoke: BTreeMap::new(),
             parked: 0,
             lists: Vec::new(),
         }
@@ -115,7 +115,7 @@ impl<C: Clients> Leases<C> {
     pub(crate) fn fail_all(&mut self, failure: Failure) -> Vec<Answer<C>> {
         let mut taken = std::mem::take(&mut self.to_clear);
         taken.extend(std::mem::take(&mut self.clearing).into_iter().flat_map(|(_, them)| them));
-        taken.extend(std::mem::take(&mut self.ending).into_values().flatten());
+        taken.extend(std::mem::take(&mut self.awaiting_revoke).into_values().flatten());
         self.parked = 0;
         let lists = std::mem::take(&mut self.lists);
         let times = taken.into_iter().map(|parked| Answer::Lease(parked.waiter, Err(failure)));
@@ -126,34 +126,34 @@ impl<C: Clients> Leases<C> {
 
     /// Removes and returns the parked renewals that have timed out.
     fn take_expired(&mut self, now: u64) -> Vec<C::Lease> {
-        let late = |parked: &mut Parked<C::Lease>| parked.deadline <= now;
-        let mut taken: Vec<Parked<C::Lease>> = self.to_clear.extract_if(.., late).collect();
+        let late = |parked: &mut ParkedRenewal<C::Lease>| parked.deadline <= now;
+        let mut taken: Vec<ParkedRenewal<C::Lease>> = self.to_clear.extract_if(.., late).collect();
         for (_, parked) in &mut self.clearing {
             taken.extend(parked.extract_if(.., late));
         }
-        for parked in self.ending.values_mut() {
+        for parked in self.awaiting_revoke.values_mut() {
             taken.extend(parked.extract_if(.., late));
         }
-        self.ending.retain(|_, parked| !parked.is_empty());
+        self.awaiting_revoke.retain(|_, parked| !parked.is_empty());
         self.parked -= taken.len();
         taken.into_iter().map(|parked| parked.waiter).collect()
     }
 
     /// Removes and returns the renewals that wait for lease `id` to be revoked.
-    fn take_ended(&mut self, id: i64) -> Vec<C::Lease> {
-        let taken = self.ending.remove(&id).unwrap_or_default();
+    fn take_revoked(&mut self, id: i64) -> Vec<C::Lease> {
+        let taken = self.awaiting_revoke.remove(&id).unwrap_or_default();
         self.parked -= taken.len();
         taken.into_iter().map(|parked| parked.waiter).collect()
     }
 
     /// Drops the lessor and its in-flight state after losing leadership. Returns a
     /// `Failure::NotLeader` result for each waiting request.
-    fn depose(&mut self) -> Vec<Answer<C>> {
+    fn step_down(&mut self) -> Vec<Answer<C>> {
         self.lessor = None;
         self.confirmation = Confirmation::None;
         self.pause_until = 0;
-        self.ends.clear();
-        self.ending_keys = 0;
+        self.revokes.clear();
+        self.revoking_keys = 0;
         self.checkpoint = None;
         self.fail_all(Failure::NotLeader)
     }
@@ -164,17 +164,17 @@ impl<C: Clients> Node<C> {
     /// the leader.
     pub fn lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         if self.leases.lessor.is_none() {
-            return self.answers.push(Answer::Lease(waiter, Err(Failure::NotLeader)));
+            return self.completions.push(Answer::Lease(waiter, Err(Failure::NotLeader)));
         }
         // Confirm leadership first: a newer leader may already have revoked the lease.
-        self.push_read(Reader::Lease(call, waiter));
+        self.push_read(ReadIndexWaiter::Lease(call, waiter));
     }
 
     /// Queues a request for all lease IDs in expiry order. Only the leader knows that order, so
     /// other nodes fail the request.
     pub fn list_leases(&mut self, waiter: C::LeaseList) {
         if self.leases.lessor.is_none() {
-            return self.answers.push(Answer::LeaseList(waiter, Err(Failure::NotLeader)));
+            return self.completions.push(Answer::LeaseList(waiter, Err(Failure::NotLeader)));
         }
         self.leases.lists.push(waiter);
     }
@@ -189,32 +189,32 @@ impl<C: Clients> Node<C> {
         let lessor = self.leases.lessor.as_ref();
         let leases: Result<Arc<[i64]>, Failure> =
             lessor.map(|(_, lessor)| lessor.by_deadline().into()).ok_or(Failure::NotLeader);
-        let answers = lists.into_iter().map(|waiter| Answer::LeaseList(waiter, leases.clone()));
-        self.answers.extend(answers);
+        let completions = lists.into_iter().map(|waiter| Answer::LeaseList(waiter, leases.clone()));
+        self.completions.extend(completions);
     }
 
     /// Serves a lease request whose read index round has confirmed leadership.
     pub(crate) fn serve_lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         let now = self.now;
         let Some((_, lessor)) = &mut self.leases.lessor else {
-            return self.answers.push(Answer::Lease(waiter, Err(Failure::NotLeader)));
+            return self.completions.push(Answer::Lease(waiter, Err(Failure::NotLeader)));
         };
         match call {
             LeaseCall::Time(id) => {
                 let time = lessor.time(id, now);
-                self.answers.push(Answer::Lease(waiter, Ok(time)));
+                self.completions.push(Answer::Lease(waiter, Ok(time)));
             }
             LeaseCall::Renew(id) => {
                 let deadline = now.saturating_add(self.options.request_timeout_ticks);
-                self.renew(Parked { id, deadline, waiter });
+                self.renew(ParkedRenewal { id, deadline, waiter });
             }
         }
     }
 
-    fn renew(&mut self, parked: Parked<C::Lease>) {
+    fn renew(&mut self, parked: ParkedRenewal<C::Lease>) {
         let Some((_, lessor)) = &mut self.leases.lessor else { return };
         let id = parked.id;
-        let answer = match lessor.renew(id, self.now) {
+        let result = match lessor.renew(id, self.now) {
             Renewal::Done(_) => Ok(lessor.time(id, self.now)),
             Renewal::Unknown => Ok(None),
             // Parked requests hold memory until their entry is applied, which a full disk can delay
@@ -226,7 +226,7 @@ impl<C: Clients> Node<C> {
             // then.
             Renewal::Expired => {
                 self.leases.parked += 1;
-                self.leases.ending.entry(id).or_default().push(parked);
+                self.leases.awaiting_revoke.entry(id).or_default().push(parked);
                 return;
             }
             // The log holds a checkpoint with a shorter TTL. Clear it before responding, or a new
@@ -237,14 +237,14 @@ impl<C: Clients> Node<C> {
                 return;
             }
         };
-        self.answers.push(Answer::Lease(parked.waiter, answer));
+        self.completions.push(Answer::Lease(parked.waiter, result));
     }
 
     /// Records that leadership was confirmed for the lessor of `term`.
     pub(crate) fn lessor_confirmed(&mut self, term: Term) {
         let of_this_term = self.leases.lessor.as_ref().is_some_and(|(of, _)| *of == term);
-        if of_this_term && self.leases.confirmation == Confirmation::Asked {
-            self.leases.confirmation = Confirmation::Given;
+        if of_this_term && self.leases.confirmation == Confirmation::Requested {
+            self.leases.confirmation = Confirmation::Confirmed;
         }
     }
 
@@ -259,7 +259,7 @@ impl<C: Clients> Node<C> {
 
     pub(crate) fn tick_leases(&mut self) {
         for waiter in self.leases.take_expired(self.now) {
-            self.answers.push(Answer::Lease(waiter, Err(Failure::Timeout)));
+            self.completions.push(Answer::Lease(waiter, Err(Failure::Timeout)));
         }
     }
 
@@ -269,8 +269,8 @@ impl<C: Clients> Node<C> {
         if self.raft.role() == Role::Leader && self.raft.term() == term {
             return;
         }
-        let answers = self.leases.depose();
-        self.answers.extend(answers);
+        let completions = self.leases.step_down();
+        self.completions.extend(completions);
     }
 
     /// Updates the lease state after `entry` was applied. `previous` is the term of the preceding
@@ -281,7 +281,7 @@ impl<C: Clients> Node<C> {
             return;
         }
         self.note_lease_change(entry.index, applied.lease_change.as_ref());
-        self.settle_proposal(entry.index, applied);
+        self.complete_proposal(entry.index, applied);
     }
 
     /// Creates the lessor once this leader applies an entry of its own term. At that point it has
@@ -295,10 +295,10 @@ impl<C: Clients> Node<C> {
         // Clients could not renew without a leader. Give them one election timeout to find this
         // one.
         let extension = u64::from(self.options.election_ticks);
-        let grants = self.store.leases().map(|lease| Grant {
+        let grants = self.store.leases().map(|lease| InheritedLease {
             id: lease.id,
             ttl_s: lease.ttl_s,
-            left_s: remaining::inherited(lease.remaining_ttl_s, previous),
+            remaining_s: remaining::inherited(lease.remaining_ttl_s, previous),
         });
         let lessor = Lessor::promoted(self.leases.clock, self.now, extension, grants);
         self.leases.lessor = Some((term, lessor));
@@ -313,8 +313,8 @@ impl<C: Clients> Node<C> {
             Some(LeaseChange::Revoked(id)) => {
                 lessor.revoked(*id);
                 // These renewals arrived after expiry. The lease is now definitely gone.
-                for waiter in self.leases.take_ended(*id) {
-                    self.answers.push(Answer::Lease(waiter, Ok(None)));
+                for waiter in self.leases.take_revoked(*id) {
+                    self.completions.push(Answer::Lease(waiter, Ok(None)));
                 }
             }
             Some(LeaseChange::Checkpointed(checkpoints)) => {

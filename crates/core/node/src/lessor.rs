@@ -19,7 +19,7 @@ mod clock;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use clock::Clock;
+pub(crate) use clock::LeaseClock;
 
 /// Sentinel tick meaning "not scheduled".
 const NEVER: u64 = u64::MAX;
@@ -32,16 +32,16 @@ pub struct LeaseTime {
     /// The granted TTL in seconds.
     pub granted_s: i64,
     /// The remaining TTL in seconds, rounded down.
-    pub left_s: i64,
+    pub remaining_s: i64,
 }
 
 /// The replicated state of a lease, used to initialize a new leader's lessor.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Grant {
+pub(crate) struct InheritedLease {
     pub(crate) id: i64,
     pub(crate) ttl_s: i64,
     /// The remaining TTL at the last checkpoint, or 0 for the full TTL.
-    pub(crate) left_s: i64,
+    pub(crate) remaining_s: i64,
 }
 
 /// The result of renewing a lease.
@@ -60,8 +60,8 @@ pub(crate) enum Renewal {
 /// The deadlines of all leases.
 #[derive(Debug)]
 pub(crate) struct Lessor {
-    clock: Clock,
-    timers: BTreeMap<i64, Timer>,
+    clock: LeaseClock,
+    timers: BTreeMap<i64, LeaseTimer>,
     /// Expiry queue of `(tick, lease ID)` pairs.
     due: BTreeSet<(u64, i64)>,
     /// Queue of `(tick, lease ID)` pairs for checkpointing remaining TTLs to the log.
@@ -70,7 +70,7 @@ pub(crate) struct Lessor {
 
 /// The leader's timing state for one lease.
 #[derive(Clone, Copy, Debug)]
-struct Timer {
+struct LeaseTimer {
     ttl_s: i64,
     deadline: u64,
     /// The lease's tick in the expiry queue, or [`NEVER`] while its revocation is in flight.
@@ -78,35 +78,38 @@ struct Timer {
     /// The lease's tick in the checkpoint queue, or [`NEVER`].
     checkpoint_at: u64,
     /// Log index of the lease's latest checkpoint, or `None` if there is none or it was cleared.
-    marked_at: Option<u64>,
+    checkpoint_index: Option<u64>,
 }
 
 impl Lessor {
     /// Creates the lessor for a new leader. Each lease gets its remaining TTL from the log, plus
     /// `extension` ticks for its holder to find the new leader.
     pub(crate) fn promoted(
-        clock: Clock,
+        clock: LeaseClock,
         now: u64,
         extension: u64,
-        leases: impl Iterator<Item = Grant>,
+        leases: impl Iterator<Item = InheritedLease>,
     ) -> Self {
-        let timer = |lease: Grant| {
+        let timer = |lease: InheritedLease| {
             let ttl_s = clock.granted(lease.ttl_s);
             // A positive `left_s` is a checkpoint. It is safe to use, because the previous leader
             // had to clear the checkpoint before acknowledging any renewal.
-            let marked = lease.left_s > 0;
-            let left_s = if marked { lease.left_s.min(ttl_s) } else { ttl_s };
-            let deadline = clock.deadline(now.saturating_add(extension), left_s);
+            let has_checkpoint = lease.remaining_s > 0;
+            let remaining_s = if has_checkpoint { lease.remaining_s.min(ttl_s) } else { ttl_s };
+            let deadline = clock.deadline(now.saturating_add(extension), remaining_s);
             // The next leader trusts only checkpoints from this term, so rewrite inherited ones
             // now.
             let checkpoint_at =
-                if marked { now } else { clock.next_checkpoint(now, ttl_s, deadline) };
-            let marked_at = marked.then_some(0);
-            (lease.id, Timer { ttl_s, deadline, due_at: deadline, checkpoint_at, marked_at })
+                if has_checkpoint { now } else { clock.next_checkpoint(now, ttl_s, deadline) };
+            let checkpoint_index = has_checkpoint.then_some(0);
+            (
+                lease.id,
+                LeaseTimer { ttl_s, deadline, due_at: deadline, checkpoint_at, checkpoint_index },
+            )
         };
         // Leases arrive sorted by ID, and collecting sorted pairs is much faster than inserting
         // them.
-        let timers: BTreeMap<i64, Timer> = leases.map(timer).collect();
+        let timers: BTreeMap<i64, LeaseTimer> = leases.map(timer).collect();
         let due = timers.iter().map(|(id, timer)| (timer.due_at, *id)).collect();
         let checkpoints = timers.iter().map(|(id, timer)| (timer.checkpoint_at, *id));
         let checkpoints = checkpoints.filter(|(at, _)| *at != NEVER).collect();
@@ -118,8 +121,13 @@ impl Lessor {
         self.forget(id);
         let ttl_s = self.clock.granted(ttl_s);
         let deadline = self.clock.deadline(now, ttl_s);
-        let mut timer =
-            Timer { ttl_s, deadline, due_at: NEVER, checkpoint_at: NEVER, marked_at: None };
+        let mut timer = LeaseTimer {
+            ttl_s,
+            deadline,
+            due_at: NEVER,
+            checkpoint_at: NEVER,
+            checkpoint_index: None,
+        };
         queue(&mut self.due, &mut timer.due_at, deadline, id);
         let first = self.clock.next_checkpoint(now, ttl_s, deadline);
         queue(&mut self.checkpoints, &mut timer.checkpoint_at, first, id);
@@ -140,17 +148,17 @@ impl Lessor {
 
     /// Records that the entry at `index` checkpointed `left_s` as the lease's remaining TTL. If the
     /// value is too low, for example because a previous leader proposed it, schedules a correction.
-    pub(crate) fn checkpointed(&mut self, id: i64, left_s: i64, index: u64, now: u64) {
+    pub(crate) fn checkpointed(&mut self, id: i64, remaining_s: i64, index: u64, now: u64) {
         let Some(timer) = self.timers.get_mut(&id) else { return };
-        if left_s <= 0 {
+        if remaining_s <= 0 {
             // A clearing entry cancels only checkpoints that precede it in the log.
-            if timer.marked_at.is_some_and(|marked_at| marked_at <= index) {
-                timer.marked_at = None;
+            if timer.checkpoint_index.is_some_and(|checkpoint_index| checkpoint_index <= index) {
+                timer.checkpoint_index = None;
             }
             return;
         }
-        timer.marked_at = timer.marked_at.max(Some(index));
-        if self.clock.left_at_most_s(timer.deadline, now) > left_s.saturating_add(1) {
+        timer.checkpoint_index = timer.checkpoint_index.max(Some(index));
+        if self.clock.remaining_ceil_s(timer.deadline, now) > remaining_s.saturating_add(1) {
             queue(&mut self.checkpoints, &mut timer.checkpoint_at, now, id);
         }
     }
@@ -167,15 +175,19 @@ impl Lessor {
         queue(&mut self.due, &mut timer.due_at, timer.deadline, id);
         let next = self.clock.checkpoint_after_renewal(now, timer.ttl_s, timer.deadline);
         queue(&mut self.checkpoints, &mut timer.checkpoint_at, next, id);
-        if timer.marked_at.is_some() { Renewal::MustClear } else { Renewal::Done(timer.ttl_s) }
+        if timer.checkpoint_index.is_some() {
+            Renewal::MustClear
+        } else {
+            Renewal::Done(timer.ttl_s)
+        }
     }
 
     /// Returns the granted and remaining TTL of a lease, or `None` if it does not exist.
     pub(crate) fn time(&self, id: i64, now: u64) -> Option<LeaseTime> {
         let timer = self.timers.get(&id)?;
         // Do not report the extension added on leader election.
-        let left_s = self.clock.left_s(timer.deadline, now).min(timer.ttl_s);
-        Some(LeaseTime { granted_s: timer.ttl_s, left_s })
+        let remaining_s = self.clock.remaining_s(timer.deadline, now).min(timer.ttl_s);
+        Some(LeaseTime { granted_s: timer.ttl_s, remaining_s })
     }
 
     /// Returns the expired leases with no revocation in flight, oldest first.
@@ -186,14 +198,14 @@ impl Lessor {
     }
 
     /// Records that the lease's revocation was proposed.
-    pub(crate) fn ending(&mut self, id: i64) {
+    pub(crate) fn revoking(&mut self, id: i64) {
         if let Some(timer) = self.timers.get_mut(&id) {
             queue(&mut self.due, &mut timer.due_at, NEVER, id);
         }
     }
 
     /// Records that the lease's revocation was rejected, and schedules a retry.
-    pub(crate) fn refused(&mut self, id: i64, now: u64) {
+    pub(crate) fn revoke_rejected(&mut self, id: i64, now: u64) {
         if let Some(timer) = self.timers.get_mut(&id) {
             let again = now.saturating_add(self.clock.ticks(RETRY_S));
             queue(&mut self.due, &mut timer.due_at, again, id);
@@ -221,15 +233,15 @@ impl Lessor {
             if timer.is_expired(now) {
                 continue;
             }
-            let left_s = self.clock.left_at_most_s(timer.deadline, now);
-            if left_s >= timer.ttl_s {
+            let remaining_s = self.clock.remaining_ceil_s(timer.deadline, now);
+            if remaining_s >= timer.ttl_s {
                 // The full TTL remains, after an election extension or a renewal. Clear any stale
                 // checkpoint.
-                if timer.marked_at.is_some() {
+                if timer.checkpoint_index.is_some() {
                     taken.push((id, 0));
                 }
-            } else if left_s > 0 {
-                taken.push((id, left_s));
+            } else if remaining_s > 0 {
+                taken.push((id, remaining_s));
             }
             let next = self.clock.next_checkpoint(now, timer.ttl_s, timer.deadline);
             queue(&mut self.checkpoints, &mut timer.checkpoint_at, next, id);
@@ -240,23 +252,23 @@ impl Lessor {
     /// Records that the checkpoints from [`Lessor::take_checkpoints`] were appended to the log at
     /// `index`.
     pub(crate) fn checkpoint_proposed(&mut self, taken: &[(i64, i64)], index: u64) {
-        for (id, left_s) in taken {
+        for (id, remaining_s) in taken {
             if let Some(timer) = self.timers.get_mut(id)
-                && *left_s > 0
+                && *remaining_s > 0
             {
-                timer.marked_at = Some(index);
+                timer.checkpoint_index = Some(index);
             }
         }
     }
 
     /// Returns all lease IDs in expiry order, starting with those being revoked.
     pub(crate) fn by_deadline(&self) -> Vec<i64> {
-        let ending = self.timers.iter().filter(|(_, timer)| timer.due_at == NEVER);
-        ending.map(|(id, _)| *id).chain(self.due.iter().map(|(_, id)| *id)).collect()
+        let revoking = self.timers.iter().filter(|(_, timer)| timer.due_at == NEVER);
+        revoking.map(|(id, _)| *id).chain(self.due.iter().map(|(_, id)| *id)).collect()
     }
 }
 
-impl Timer {
+impl LeaseTimer {
     fn is_expired(&self, now: u64) -> bool {
         self.due_at == NEVER || self.deadline <= now
     }
@@ -264,12 +276,12 @@ impl Timer {
 
 /// Reschedules lease `id` in `queue` from tick `*place` to tick `to`, and updates `place`. Either
 /// tick may be `NEVER`, meaning not queued.
-fn queue(queue: &mut BTreeSet<(u64, i64)>, place: &mut u64, to: u64, id: i64) {
-    if *place != NEVER {
-        queue.remove(&(*place, id));
+fn queue(queue: &mut BTreeSet<(u64, i64)>, queued_at: &mut u64, to: u64, id: i64) {
+    if *queued_at != NEVER {
+        queue.remove(&(*queued_at, id));
     }
     if to != NEVER {
         queue.insert((to, id));
     }
-    *place = to;
+    *queued_at = to;
 }

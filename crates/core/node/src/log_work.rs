@@ -49,9 +49,9 @@ impl LogWork {
     /// Returns true if there is nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        let news = self.ready.is_some() || self.snapshot.is_some() || self.release.is_some();
-        let settles = self.adopt.is_some() || !self.discard.is_empty();
-        !news && !settles && self.messages.is_empty()
+        let has_writes = self.ready.is_some() || self.snapshot.is_some() || self.release.is_some();
+        let has_snapshots = self.adopt.is_some() || !self.discard.is_empty();
+        !has_writes && !has_snapshots && self.messages.is_empty()
     }
 
     /// Appends the batch to the WAL without syncing.
@@ -77,7 +77,11 @@ impl LogWork {
     /// # Errors
     /// Fails on an I/O error. The WAL then records a snapshot that is not yet a checkpoint, so the
     /// member must stop. The next startup completes the adoption.
-    pub fn settle(&self, fs: &dyn FileSystem, dir: &Path) -> Result<usize, CheckpointError> {
+    pub fn resolve_snapshots(
+        &self,
+        fs: &dyn FileSystem,
+        dir: &Path,
+    ) -> Result<usize, CheckpointError> {
         self.record_lineage(fs, dir);
         // Adopt before discarding. After a crash in between, recovery discards the rest.
         if let Some(taken) = self.adopt {

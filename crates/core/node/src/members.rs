@@ -29,12 +29,12 @@ impl<C: Clients> Node<C> {
         waiter: C::Write,
     ) {
         if let Err(failure) = self.propose_change(data, promotes) {
-            self.answers.push(Answer::Write(waiter, Err(failure)));
+            self.completions.push(Answer::Write(waiter, Err(failure)));
             return;
         }
         let deadline = self.now.saturating_add(self.options.request_timeout_ticks);
         if let Some(old) = self.writes.wait(id, deadline, waiter) {
-            self.answers.push(Answer::Write(old, Err(Failure::Timeout)));
+            self.completions.push(Answer::Write(old, Err(Failure::Timeout)));
         }
     }
 
@@ -45,7 +45,7 @@ impl<C: Clients> Node<C> {
         if let Some(learner) = promotes {
             self.check_ready(learner)?;
         }
-        let has_leader = self.leadership.takes_proposals(self.raft.leader(), self.options.id);
+        let has_leader = self.leadership.accepts_proposals(self.raft.leader(), self.options.id);
         if !has_leader || self.raft.is_conf_change_pending() {
             return Err(Failure::ProposalDropped);
         }

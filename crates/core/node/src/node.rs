@@ -22,7 +22,7 @@ use quoin_store::{EntryData, Store, V2Changes, Written};
 use crate::checkpoints::{Backlog, CheckpointScheduler};
 use crate::forwarded::Forwarded;
 use crate::leadership::Leadership;
-use crate::lessor::Clock;
+use crate::lessor::LeaseClock;
 use crate::reads::Reads;
 use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
@@ -32,7 +32,7 @@ use crate::writes::{Expired, Urgency, Writes};
 use crate::{Answer, Clients, Counts, Event, Failure, LogWork, Options, RequestIds, Status, Turn};
 
 use crate::backfill::Backfill;
-use crate::leases::{Leases, Reader};
+use crate::leases::{LeaseState, ReadIndexWaiter};
 
 /// Maximum number of pending linearizable reads.
 const READS_WAITING_MAX: usize = 256 * 1024;
@@ -60,9 +60,9 @@ pub struct Node<C: Clients> {
     // Pending requests, and results to deliver in the next turn.
     pub(crate) writes: Writes<C::Write>,
     pub(crate) forwarded: Forwarded,
-    pub(crate) reads: Reads<Reader<C>>,
-    pub(crate) leases: Leases<C>,
-    pub(crate) answers: Vec<Answer<C>>,
+    pub(crate) reads: Reads<ReadIndexWaiter<C>>,
+    pub(crate) leases: LeaseState<C>,
+    pub(crate) completions: Vec<Answer<C>>,
 
     // State kept about other members.
     pub(crate) leadership: Leadership,
@@ -76,7 +76,7 @@ pub struct Node<C: Clients> {
     // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
     pub(crate) checkpoints: CheckpointScheduler,
-    pub(crate) upkeep: Upkeep,
+    pub(crate) housekeeping: Upkeep,
 
     pub(crate) counts: Counts,
 }
@@ -86,8 +86,11 @@ impl<C: Clients> Node<C> {
     #[must_use]
     pub fn new(options: Options, raft: Raft, mut store: Store) -> Self {
         store.set_memory_budget(options.memory_budget);
-        let clock =
-            Clock::new(options.tick_ms, options.min_lease_ttl_s(), options.lease_checkpoint_ticks);
+        let clock = LeaseClock::new(
+            options.tick_ms,
+            options.min_lease_ttl_s(),
+            options.lease_checkpoint_ticks,
+        );
         // A request ID is unique to this member and startup time, so a late confirmation from
         // another member or an earlier run cannot match one of this node's read rounds.
         let first_context = RequestIds::new(options.id, options.start_ms).next();
@@ -99,15 +102,15 @@ impl<C: Clients> Node<C> {
             writes: Writes::new(),
             forwarded: Forwarded::default(),
             reads: Reads::new(first_context),
-            leases: Leases::new(clock),
-            answers: Vec::new(),
+            leases: LeaseState::new(clock),
+            completions: Vec::new(),
             leadership: Leadership::new(),
             senders: Senders::default(),
             retention: Retention::new(options.catchup_entries, options.tick_ms),
             backfill: Backfill::default(),
             received_snapshots: ReceivedSnapshots::default(),
             checkpoints: CheckpointScheduler::new(Index(store.applied().0), &options),
-            upkeep: Upkeep::default(),
+            housekeeping: Upkeep::default(),
             counts: Counts::default(),
             store,
             options,
@@ -117,32 +120,32 @@ impl<C: Clients> Node<C> {
     /// Proposes the encoded request `data` with request ID `id`. A later turn returns the result
     /// for `waiter`.
     pub fn propose(&mut self, id: u64, data: Bytes, urgency: Urgency, waiter: C::Write) {
-        let behind = self.raft.commit().0.saturating_sub(self.applied().0);
+        let apply_lag = self.raft.commit().0.saturating_sub(self.applied().0);
         // If apply falls behind commit, accepting more proposals would grow latency without bound.
-        let behind_max = match urgency {
+        let apply_lag_max = match urgency {
             Urgency::Usual => APPLY_LAG_MAX,
             Urgency::Urgent => URGENT_APPLY_LAG_MAX,
         };
-        if self.writes.is_full(data.len(), urgency) || behind > behind_max {
-            self.answers.push(Answer::Write(waiter, Err(Failure::Overloaded)));
+        if self.writes.is_full(data.len(), urgency) || apply_lag > apply_lag_max {
+            self.completions.push(Answer::Write(waiter, Err(Failure::Overloaded)));
             return;
         }
         if let Some(refused) = self.store.refuse_unreadable(&data) {
-            self.answers.push(Answer::Write(waiter, Ok(refused)));
+            self.completions.push(Answer::Write(waiter, Ok(refused)));
             return;
         }
         let deadline = self.now.saturating_add(self.options.request_timeout_ticks);
         if let Some(old) = self.writes.push(id, data, deadline, waiter) {
-            self.answers.push(Answer::Write(old, Err(Failure::Timeout)));
+            self.completions.push(Answer::Write(old, Err(Failure::Timeout)));
         }
     }
 
     /// Queues a linearizable read. A later turn completes `waiter` once the read can be served.
     pub fn read(&mut self, waiter: C::Read) {
-        self.push_read(Reader::Client(waiter));
+        self.push_read(ReadIndexWaiter::Client(waiter));
     }
 
-    pub(crate) fn push_read(&mut self, reader: Reader<C>) {
+    pub(crate) fn push_read(&mut self, reader: ReadIndexWaiter<C>) {
         if self.reads.len() >= READS_WAITING_MAX {
             self.fail_read(reader, Failure::Overloaded);
             return;
@@ -151,11 +154,15 @@ impl<C: Clients> Node<C> {
         self.reads.push(deadline, reader);
     }
 
-    pub(crate) fn fail_read(&mut self, reader: Reader<C>, failure: Failure) {
+    pub(crate) fn fail_read(&mut self, reader: ReadIndexWaiter<C>, failure: Failure) {
         match reader {
-            Reader::Client(waiter) => self.answers.push(Answer::Read(waiter, Err(failure))),
-            Reader::Lease(_, waiter) => self.answers.push(Answer::Lease(waiter, Err(failure))),
-            Reader::Lessor(term) => self.lessor_unconfirmed(term),
+            ReadIndexWaiter::Client(waiter) => {
+                self.completions.push(Answer::Read(waiter, Err(failure)))
+            }
+            ReadIndexWaiter::Lease(_, waiter) => {
+                self.completions.push(Answer::Lease(waiter, Err(failure)))
+            }
+            ReadIndexWaiter::Lessor(term) => self.lessor_unconfirmed(term),
         }
     }
 
@@ -223,18 +230,18 @@ impl<C: Clients> Node<C> {
         self.now += 1;
         self.raft.tick();
         self.retention.tick(&self.raft, self.applied(), self.now);
-        self.upkeep.tick();
+        self.housekeeping.tick();
         let backlog_factor = self.backlog().factor();
-        self.upkeep.slice(&mut self.store, backlog_factor);
-        self.checkpoints.tick(self.now, &self.store, self.upkeep.is_under_way());
+        self.housekeeping.slice(&mut self.store, backlog_factor);
+        self.checkpoints.tick(self.now, &self.store, self.housekeeping.is_under_way());
         while let Some(expired) = self.writes.take_expired(self.now) {
-            let failure = self.reason_of(&expired);
+            let failure = self.timeout_reason(&expired);
             if expired.was_proposed
                 && let Some(late) = C::late_waiter(expired.id, &expired.waiter)
             {
                 self.writes.wait_late(expired.id, late);
             }
-            self.answers.push(Answer::Write(expired.waiter, Err(failure)));
+            self.completions.push(Answer::Write(expired.waiter, Err(failure)));
         }
         let expired = self.reads.take_expired(self.now);
         self.counts.slow_reads += u64::from(!expired.is_empty());
@@ -246,12 +253,12 @@ impl<C: Clients> Node<C> {
 
     /// Classifies a write that timed out. The distinction matters to clients: a write that was
     /// never proposed is safe to retry, while any other may still be applied.
-    fn reason_of(&self, expired: &Expired<C::Write>) -> Failure {
-        let begun = self.now.saturating_sub(self.options.request_timeout_ticks);
+    fn timeout_reason(&self, expired: &Expired<C::Write>) -> Failure {
+        let started_at = self.now.saturating_sub(self.options.request_timeout_ticks);
         let election_ticks = u64::from(self.options.election_ticks);
         if !expired.was_proposed {
             Failure::NeverProposed
-        } else if self.leadership.came_after(begun, 2 * election_ticks) {
+        } else if self.leadership.changed_after(started_at, 2 * election_ticks) {
             Failure::LeaderFailed
         } else {
             Failure::Timeout
@@ -289,7 +296,7 @@ impl<C: Clients> Node<C> {
         let index_bytes = written.as_ref().map(|(_, written)| written.index_bytes);
         self.checkpoints.finished(self.now, index_bytes);
         if let Some((meta, written)) = written {
-            self.upkeep.begin();
+            self.housekeeping.begin();
             self.store.placed(written);
             self.checkpoints.announce(meta);
         }
@@ -297,7 +304,7 @@ impl<C: Clients> Node<C> {
 
     /// Returns true if background work needs another turn even without new input.
     pub fn wants_turn(&self) -> bool {
-        self.upkeep.wants_turn()
+        self.housekeeping.wants_turn()
     }
 
     /// Starts an election without waiting for the election timeout.
@@ -328,11 +335,11 @@ impl<C: Clients> Node<C> {
         for reader in self.reads.take_all() {
             self.fail_read(reader, Failure::Stopped);
         }
-        let mut answers = std::mem::take(&mut self.answers);
+        let mut completions = std::mem::take(&mut self.completions);
         let writes = self.writes.drain();
-        answers.extend(writes.map(|waiter| Answer::Write(waiter, Err(Failure::Stopped))));
-        answers.extend(self.leases.fail_all(Failure::Stopped));
-        answers
+        completions.extend(writes.map(|waiter| Answer::Write(waiter, Err(Failure::Stopped))));
+        completions.extend(self.leases.fail_all(Failure::Stopped));
+        completions
     }
 
     /// Returns the node's current Raft status.
@@ -390,7 +397,7 @@ impl<C: Clients> Node<C> {
             log: LogWork::default(),
             passed: Vec::new(),
             view: None,
-            answers: std::mem::take(&mut self.answers),
+            answers: std::mem::take(&mut self.completions),
             events: Vec::new(),
             fatal: None,
             v2: V2Changes::default(),
@@ -402,14 +409,14 @@ impl<C: Clients> Node<C> {
         self.submit_pending();
         let committed = self.consensus_turn(&mut turn);
         self.apply_turn(committed, &mut turn);
-        turn.answers.append(&mut self.answers);
+        turn.answers.append(&mut self.completions);
         turn.notices = self.raft.take_notices();
         if self.is_refilling && !self.raft.is_refilling() {
             self.is_refilling = false;
             turn.events.push(Event::Refilled);
         }
         turn.counts = Counts { store: self.store.take_tally(), ..std::mem::take(&mut self.counts) };
-        if self.upkeep.take_stale_view() && turn.view.is_none() {
+        if self.housekeeping.take_stale_view() && turn.view.is_none() {
             turn.view = Some(self.store.view());
         }
         turn.status = self.status();

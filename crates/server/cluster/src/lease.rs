@@ -101,7 +101,7 @@ async fn answer(
             member.metrics.store.leases_renewed.add(1);
             time.granted_s
         }
-        LeaseQuestion::Time { .. } => time.left_s,
+        LeaseQuestion::Time { .. } => time.remaining_s,
     };
     let keys = if wants_keys {
         // The view can be newer than the TTL lookup above, so the lease may have expired since.

@@ -79,7 +79,7 @@ impl LogThread {
         }
         disk.log_bytes.store(self.wal.written_bytes(), Ordering::Relaxed);
         for work in batch {
-            let settled = work.settle(self.fs.as_ref(), &self.checkpoint_dir);
+            let settled = work.resolve_snapshots(self.fs.as_ref(), &self.checkpoint_dir);
             let settled = settled.map_err(|error| error.to_string())?;
             self.network.snapshots_settled(settled);
         }

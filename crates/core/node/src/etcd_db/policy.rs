@@ -21,13 +21,13 @@ const RELEASE_BYTES_MIN: u64 = 1 << 20;
 
 /// Schedules refreshes of `member/snap/db`.
 #[derive(Debug)]
-pub struct Policy {
+pub struct RefreshPolicy {
     /// Maximum staleness of the file. Zero disables the copy and keeps a marker in its place.
     max_age_ms: u64,
     /// Time at which a refresh must start to keep the file within the maximum age.
     due_ms: u64,
     /// Earliest time of the next refresh, except at shutdown.
-    rest_until_ms: u64,
+    cooldown_until_ms: u64,
     /// The cluster version at the last refresh, or at startup.
     version: Option<ClusterVersion>,
     /// Duration of the last successful refresh, excluding pauses.
@@ -36,7 +36,7 @@ pub struct Policy {
 
 /// The state of the file and of the member, as input to the refresh policy.
 #[derive(Clone, Copy, Debug)]
-pub struct Facts {
+pub struct RefreshInputs {
     /// The kind of file in place, or `None` if it is missing or unreadable.
     pub origin: Option<Origin>,
     /// Index and term of the last applied entry.
@@ -49,18 +49,18 @@ pub struct Facts {
 
 /// The action to take on `member/snap/db`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum RefreshAction {
     /// Leave the file as it is.
     Keep,
     /// Write the current state.
     Refresh,
     /// Write a marker.
-    Mark(Reason),
+    Mark(MarkerReason),
 }
 
 /// The reason for replacing the database with a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum MarkerReason {
     /// The operator disabled the database copy.
     Disabled,
     /// The disk is nearly full.
@@ -72,7 +72,7 @@ pub enum Reason {
     Pending,
 }
 
-impl Reason {
+impl MarkerReason {
     /// Returns the explanation that is written into the marker and logged.
     #[must_use]
     pub fn text(self) -> &'static str {
@@ -85,7 +85,7 @@ impl Reason {
     }
 }
 
-impl Facts {
+impl RefreshInputs {
     /// Returns true if the file is up to date with the member's last applied entry.
     #[must_use]
     pub fn is_current(&self) -> bool {
@@ -93,7 +93,7 @@ impl Facts {
     }
 }
 
-impl Policy {
+impl RefreshPolicy {
     /// Shutdown waits at most this long for a final refresh.
     pub const STOP_MS: u64 = 5_000;
 
@@ -101,58 +101,64 @@ impl Policy {
     #[must_use]
     pub fn new(max_age_ms: u64, version: Option<ClusterVersion>) -> Self {
         let due_ms = START_DELAY_MS.min(max_age_ms);
-        Self { max_age_ms, due_ms, rest_until_ms: 0, version, busy_ms: 0 }
+        Self { max_age_ms, due_ms, cooldown_until_ms: 0, version, busy_ms: 0 }
     }
 
     /// Returns the action that a running member should take now.
     #[must_use]
-    pub fn decide(&self, now_ms: u64, facts: &Facts) -> Action {
+    pub fn decide(&self, now_ms: u64, facts: &RefreshInputs) -> RefreshAction {
         // Refresh without delay unless the file is a nonempty quoin copy, the only kind with a
         // known age. A cluster version change is also urgent, because it determines which etcd can
         // start.
         let is_recent = matches!(facts.origin, Some(Origin::Copy(stamp)) if stamp.index > 0);
         let is_urgent = !is_recent || facts.version != self.version;
-        self.action(facts, now_ms >= self.rest_until_ms && (is_urgent || now_ms >= self.due_ms))
+        self.action(facts, now_ms >= self.cooldown_until_ms && (is_urgent || now_ms >= self.due_ms))
     }
 
     /// Returns the action that a member should take at shutdown.
     #[must_use]
-    pub fn decide_at_stop(&self, facts: &Facts) -> Action {
+    pub fn decide_at_stop(&self, facts: &RefreshInputs) -> RefreshAction {
         self.action(facts, self.busy_ms < Self::STOP_MS)
     }
 
-    fn action(&self, facts: &Facts, may_refresh: bool) -> Action {
+    fn action(&self, facts: &RefreshInputs, may_refresh: bool) -> RefreshAction {
         let mark = |reason| match facts.origin {
-            Some(Origin::Marker) => Action::Keep,
-            Some(Origin::Copy(_) | Origin::Other) | None => Action::Mark(reason),
+            Some(Origin::Marker) => RefreshAction::Keep,
+            Some(Origin::Copy(_) | Origin::Other) | None => RefreshAction::Mark(reason),
         };
         if self.max_age_ms == 0 {
-            mark(Reason::Disabled)
+            mark(MarkerReason::Disabled)
         } else if facts.is_rebuilding {
-            mark(Reason::Rebuilding)
+            mark(MarkerReason::Rebuilding)
         } else if facts.origin.is_none() {
-            mark(Reason::Pending)
+            mark(MarkerReason::Pending)
         } else if may_refresh && !facts.is_current() {
-            Action::Refresh
+            RefreshAction::Refresh
         } else {
-            Action::Keep
+            RefreshAction::Keep
         }
     }
 
     /// Records a refresh that ran from `began_ms` to `ended_ms` and was busy for `busy_ms` of that
     /// time.
-    pub fn refreshed(&mut self, facts: &Facts, began_ms: u64, ended_ms: u64, busy_ms: u64) {
+    pub fn refreshed(
+        &mut self,
+        facts: &RefreshInputs,
+        started_ms: u64,
+        finished_ms: u64,
+        busy_ms: u64,
+    ) {
         (self.version, self.busy_ms) = (facts.version, busy_ms);
-        self.rest_until_ms = began_ms + busy_ms * DUTY_DIVISOR;
+        self.cooldown_until_ms = started_ms + busy_ms * DUTY_DIVISOR;
         // A change made just after `began_ms` must reach the file within the maximum age, even if
         // the next refresh takes twice as long.
-        let lead_ms = 2 * (ended_ms - began_ms) + MARGIN_MS;
-        self.due_ms = began_ms.saturating_add(self.max_age_ms.saturating_sub(lead_ms));
+        let lead_ms = 2 * (finished_ms - started_ms) + MARGIN_MS;
+        self.due_ms = started_ms.saturating_add(self.max_age_ms.saturating_sub(lead_ms));
     }
 
     /// Records a refresh that failed after working for `busy_ms`.
     pub fn failed(&mut self, now_ms: u64, busy_ms: u64) {
-        self.rest_until_ms = now_ms + RETRY_MS.min(self.max_age_ms).max(busy_ms * DUTY_DIVISOR);
+        self.cooldown_until_ms = now_ms + RETRY_MS.min(self.max_age_ms).max(busy_ms * DUTY_DIVISOR);
     }
 }
 

@@ -7,7 +7,7 @@
 use quoin_store::{SnapFile, View};
 use quoin_vfs::FileSystem;
 
-use super::{DRAFT, EtcdDbError, create_snap_dir, failed, publish};
+use super::{EtcdDbError, TEMP_PREFIX, create_snap_dir, failed, publish};
 use crate::DataDir;
 
 /// Number of `.snap` files to keep, as in etcd.
@@ -66,7 +66,8 @@ fn write(
     let file = SnapFile { index, term, conf: view.conf(), v2_store: view.v2().to_json().into() };
     let (bytes, snap) = (file.encode(), dir.snap());
     create_snap_dir(fs, dir)?;
-    let (draft, path) = (snap.join(format!("{DRAFT}.{index:x}")), SnapFile::name(index, term));
+    let (draft, path) =
+        (snap.join(format!("{TEMP_PREFIX}.{index:x}")), SnapFile::name(index, term));
     publish(fs, &draft, &snap.join(path), |file, path| {
         file.write_at(&bytes, 0).map_err(failed(path))
     })?;

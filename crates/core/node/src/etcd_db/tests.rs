@@ -59,7 +59,7 @@ fn crash_leaves_complete_database_or_marker() {
                 refresh(&mut db, index)?;
                 done += 1;
             }
-            db.mark(Reason::Disabled).map(|()| done += 1)
+            db.mark(MarkerReason::Disabled).map(|()| done += 1)
         };
         let is_complete = run().is_ok();
         for mode in [CrashMode::KeepSynced, CrashMode::KeepAll, CrashMode::Subset { seed: limit }] {
@@ -85,7 +85,7 @@ fn lock_survives_every_replacement() {
     assert!(is_locked());
     refresh(&mut db, 10).unwrap();
     assert!(is_locked());
-    db.mark(Reason::NoSpace).unwrap();
+    db.mark(MarkerReason::NoSpace).unwrap();
     assert!(is_locked());
     drop(db);
     assert!(!is_locked());
@@ -139,45 +139,55 @@ fn newest_snap_files_and_version_guard_are_kept() {
     assert_eq!(fs.list(&dir().snap()).unwrap(), expected[1..]);
 }
 
-fn behind() -> Facts {
+fn behind() -> RefreshInputs {
     let origin = Some(Origin::Copy(Stamp { index: 5, term: 1, written_ms: 0 }));
-    Facts { origin, applied: (6, 1), version: None, is_rebuilding: false }
+    RefreshInputs { origin, applied: (6, 1), version: None, is_rebuilding: false }
 }
 
 #[test]
 fn refresh_meets_max_age_within_five_percent_duty_cycle() {
     for took in [0, 50, 4_000, 25_000, 30_000, 100_000] {
-        let mut policy = Policy::new(TEN_MINUTES, None);
+        let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
         policy.refreshed(&behind(), 0, took, took);
         let mut polls = (took..20 * TEN_MINUTES).step_by(1000);
-        let next = polls.find(|now| policy.decide(*now, &behind()) == Action::Refresh).unwrap();
+        let next =
+            polls.find(|now| policy.decide(*now, &behind()) == RefreshAction::Refresh).unwrap();
         assert!(next >= 20 * took && next > TEN_MINUTES / 2, "{took}: {next}");
         assert!(next + took <= TEN_MINUTES || next <= 20 * took + 1000, "{took}: {next}");
-        let at_stop = if took < 5_000 { Action::Refresh } else { Action::Keep };
+        let at_stop = if took < 5_000 { RefreshAction::Refresh } else { RefreshAction::Keep };
         assert_eq!(policy.decide_at_stop(&behind()), at_stop);
     }
 }
 
 #[test]
 fn file_state_determines_urgency() {
-    let mut policy = Policy::new(TEN_MINUTES, None);
+    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
     let (marker, version) = (Some(Origin::Marker), "3.7.0".parse().ok());
     for (facts, action) in [
-        (behind(), Action::Keep),
-        (Facts { origin: Some(Origin::Other), ..behind() }, Action::Refresh),
-        (Facts { origin: marker, ..behind() }, Action::Refresh),
-        (Facts { version, ..behind() }, Action::Refresh),
-        (Facts { origin: None, ..behind() }, Action::Mark(Reason::Pending)),
-        (Facts { is_rebuilding: true, ..behind() }, Action::Mark(Reason::Rebuilding)),
-        (Facts { is_rebuilding: true, origin: marker, ..behind() }, Action::Keep),
+        (behind(), RefreshAction::Keep),
+        (RefreshInputs { origin: Some(Origin::Other), ..behind() }, RefreshAction::Refresh),
+        (RefreshInputs { origin: marker, ..behind() }, RefreshAction::Refresh),
+        (RefreshInputs { version, ..behind() }, RefreshAction::Refresh),
+        (RefreshInputs { origin: None, ..behind() }, RefreshAction::Mark(MarkerReason::Pending)),
+        (
+            RefreshInputs { is_rebuilding: true, ..behind() },
+            RefreshAction::Mark(MarkerReason::Rebuilding),
+        ),
+        (RefreshInputs { is_rebuilding: true, origin: marker, ..behind() }, RefreshAction::Keep),
     ] {
         assert_eq!(policy.decide(0, &facts), action, "{facts:?}");
     }
-    assert_eq!(policy.decide(TEN_MINUTES, &Facts { applied: (5, 1), ..behind() }), Action::Keep);
-    assert_eq!(Policy::new(0, None).decide(0, &behind()), Action::Mark(Reason::Disabled));
+    assert_eq!(
+        policy.decide(TEN_MINUTES, &RefreshInputs { applied: (5, 1), ..behind() }),
+        RefreshAction::Keep
+    );
+    assert_eq!(
+        RefreshPolicy::new(0, None).decide(0, &behind()),
+        RefreshAction::Mark(MarkerReason::Disabled)
+    );
     policy.failed(0, 0);
-    assert_eq!(policy.decide(29_000, &behind()), Action::Keep);
-    assert_eq!(policy.decide(30_000, &behind()), Action::Refresh);
+    assert_eq!(policy.decide(29_000, &behind()), RefreshAction::Keep);
+    assert_eq!(policy.decide(30_000, &behind()), RefreshAction::Refresh);
 }
 
 #[test]

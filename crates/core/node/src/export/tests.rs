@@ -34,7 +34,7 @@ fn write_checkpoint(fs: &dyn FileSystem, store: &mut Store) {
     store.checkpoint(store.view().conf()).write(fs, &dir().store()).unwrap();
 }
 
-fn log_behind(fs: &Arc<dyn FileSystem>) -> Vec<Entry> {
+fn log_tail(fs: &Arc<dyn FileSystem>) -> Vec<Entry> {
     let found = quoin_wal::snapshots(fs.as_ref(), &DataDir::new(target()).wal()).unwrap();
     let replay = quoin_wal::read(fs.as_ref(), &DataDir::new(target()).wal(), found.last()).unwrap();
     let state = HardState { term: TERM, vote: NodeId(1), commit: Index(18) };
@@ -53,7 +53,7 @@ fn exported_state_is_at_commit_index() {
         }
         let exported = export_at(&fs, None).unwrap();
         assert_eq!((exported.index, exported.term, exported.entries), (18, TERM.0, 5));
-        assert_eq!(log_behind(&fs), entries[18..]);
+        assert_eq!(log_tail(&fs), entries[18..]);
         let expected = store_at(&entries, 18);
         let recovered = start(&fs).unwrap();
         assert_eq!(recovered.imported.map(|imported| imported.index), Some(18));
@@ -84,14 +84,14 @@ fn export_lowers_cluster_version_for_older_etcd() {
     entries.push(raised);
     write_log(&unsettled, &entries, 18);
     let refused = export_at(&unsettled, Some("3.4.0")).unwrap_err();
-    assert!(matches!(refused, ExportDirError::Unsettled { entries: 1 }), "{refused}");
+    assert!(matches!(refused, ExportDirError::UnsupportedEntries { entries: 1 }), "{refused}");
     // The remaining uncommitted entries are puts, which every etcd version supports.
     entries.pop();
     let fs = fs();
     write_log(&fs, &entries, 18);
     let exported = export_at(&fs, Some("3.4.0")).unwrap();
     assert_eq!(exported.version.unwrap().to_string(), "3.4.0");
-    assert_eq!((exported.entries, log_behind(&fs)), (5, entries[18..].to_vec()));
+    assert_eq!((exported.entries, log_tail(&fs)), (5, entries[18..].to_vec()));
     let recovered = start(&fs).unwrap();
     let version = recovered.node.store().membership().version();
     assert_eq!(version, exported.version);

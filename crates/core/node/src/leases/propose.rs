@@ -12,14 +12,14 @@ use quoin_api::etcdserverpb::{
 use quoin_raft::{Index, Term};
 use quoin_store::Applied;
 
-use super::{CHECKPOINTS_SINCE, Confirmation, Reader, remaining};
+use super::{CHECKPOINTS_SINCE, Confirmation, ReadIndexWaiter, remaining};
 use crate::{Clients, Node};
 
 /// Maximum number of revocations that are proposed but not yet applied.
 const REVOKES_MAX: usize = 512;
 /// Maximum number of keys attached to leases with in-flight revocations. A lease with more keys is
 /// revoked on its own.
-const ENDING_KEYS_MAX: usize = 4096;
+const REVOKING_KEYS_MAX: usize = 4096;
 /// The superuser on whose behalf expired leases are revoked.
 const ROOT: &str = "root";
 /// Maximum number of leases in one checkpoint entry, as in etcd.
@@ -37,9 +37,9 @@ impl<C: Clients> Node<C> {
         self.propose_clearing();
         self.propose_checkpoint();
         match self.leases.confirmation {
-            Confirmation::None => self.ask_confirmation(),
-            Confirmation::Asked => {}
-            Confirmation::Given => {
+            Confirmation::None => self.request_confirmation(),
+            Confirmation::Requested => {}
+            Confirmation::Confirmed => {
                 // A confirmation covers only one scan of the deadlines. Leases that expire later
                 // need a new one, because a paused leader may have been replaced since.
                 self.leases.confirmation = Confirmation::None;
@@ -50,40 +50,40 @@ impl<C: Clients> Node<C> {
 
     /// Requests a leadership confirmation if a lease has expired and there is capacity to revoke
     /// it.
-    fn ask_confirmation(&mut self) {
+    fn request_confirmation(&mut self) {
         let Some((term, lessor)) = &self.leases.lessor else { return };
         let Some(first) = lessor.expired(self.now).next() else { return };
         // Without capacity, the confirmation would be stale before it could be used.
-        if !self.has_room_for(self.key_count(first)) {
+        if !self.has_capacity_for(self.key_count(first)) {
             return;
         }
-        self.leases.confirmation = Confirmation::Asked;
-        self.push_read(Reader::Lessor(*term));
+        self.leases.confirmation = Confirmation::Requested;
+        self.push_read(ReadIndexWaiter::Lessor(*term));
     }
 
     fn key_count(&self, id: i64) -> usize {
         self.store.lease(id).map_or(0, |lease| lease.key_count())
     }
 
-    fn has_room_for(&self, keys: usize) -> bool {
+    fn has_capacity_for(&self, keys: usize) -> bool {
         let leases = &self.leases;
-        let fits = leases.ending_keys.saturating_add(keys) <= ENDING_KEYS_MAX;
+        let fits = leases.revoking_keys.saturating_add(keys) <= REVOKING_KEYS_MAX;
         // The first lease always fits, so a lease with more keys than the limit can still be
         // revoked.
-        leases.ends.is_empty() || (leases.ends.len() < REVOKES_MAX && fits)
+        leases.revokes.is_empty() || (leases.revokes.len() < REVOKES_MAX && fits)
     }
 
     /// Proposes revocations of expired leases, oldest first, up to the in-flight limits.
     fn propose_revokes(&mut self) {
         let Some((_, lessor)) = &self.leases.lessor else { return };
-        let room = REVOKES_MAX - self.leases.ends.len();
-        let mut keys = self.leases.ending_keys;
+        let capacity = REVOKES_MAX - self.leases.revokes.len();
+        let mut keys = self.leases.revoking_keys;
         let mut batch = Vec::new();
-        for id in lessor.expired(self.now).take(room) {
+        for id in lessor.expired(self.now).take(capacity) {
             let more = self.key_count(id);
             // One entry deletes all of a lease's keys, and puts wait while it is applied.
-            let is_first = batch.is_empty() && self.leases.ends.is_empty();
-            if !is_first && keys.saturating_add(more) > ENDING_KEYS_MAX {
+            let is_first = batch.is_empty() && self.leases.revokes.is_empty();
+            if !is_first && keys.saturating_add(more) > REVOKING_KEYS_MAX {
                 break;
             }
             keys = keys.saturating_add(more);
@@ -102,12 +102,12 @@ impl<C: Clients> Node<C> {
             let request = InternalRaftRequest { header, lease_revoke, ..Default::default() };
             Bytes::from(request.encode_to_vec())
         });
-        let Some(first) = self.propose_here(entries.collect()) else { return };
-        self.leases.ending_keys = keys;
+        let Some(first) = self.propose_locally(entries.collect()) else { return };
+        self.leases.revoking_keys = keys;
         let Some((_, lessor)) = &mut self.leases.lessor else { return };
         for (offset, (id, keys)) in (0..).zip(batch) {
-            lessor.ending(id);
-            self.leases.ends.push_back((Index(first.0 + offset), id, keys));
+            lessor.revoking(id);
+            self.leases.revokes.push_back((Index(first.0 + offset), id, keys));
         }
     }
 
@@ -131,7 +131,7 @@ impl<C: Clients> Node<C> {
         if taken.is_empty() {
             return;
         }
-        let proposed = self.propose_here(vec![checkpoint_entry(&taken, self.raft.term())]);
+        let proposed = self.propose_locally(vec![checkpoint_entry(&taken, self.raft.term())]);
         self.leases.checkpoint = proposed;
         if let (Some(index), Some((_, lessor))) = (proposed, &mut self.leases.lessor) {
             lessor.checkpoint_proposed(&taken, index.0);
@@ -150,7 +150,7 @@ impl<C: Clients> Node<C> {
         let entry = |ids| checkpoint_entry(ids, self.raft.term());
         let entries: Vec<Bytes> = ids.chunks(CHECKPOINT_LEASES_MAX).map(entry).collect();
         let last = entries.len() as u64 - 1;
-        if let Some(first) = self.propose_here(entries) {
+        if let Some(first) = self.propose_locally(entries) {
             let parked = std::mem::take(&mut self.leases.to_clear);
             self.leases.clearing.push_back((Index(first.0 + last), parked));
         }
@@ -159,7 +159,7 @@ impl<C: Clients> Node<C> {
     /// Appends entries to this leader's own log, never forwarding them, and returns the index of
     /// the first. Returns `None` if nothing was appended. A rejection by Raft pauses lease
     /// proposals for one tick.
-    fn propose_here(&mut self, entries: Vec<Bytes>) -> Option<Index> {
+    fn propose_locally(&mut self, entries: Vec<Bytes>) -> Option<Index> {
         let count = entries.len() as u64;
         // The term may have changed since the caller checked. A follower would forward the entries
         // to a leader that may know of later renewals.
@@ -178,15 +178,15 @@ impl<C: Clients> Node<C> {
     }
 
     /// Completes the checkpoint, revocation or clear that this leader proposed at `index`, if any.
-    pub(super) fn settle_proposal(&mut self, index: Index, applied: &Applied) {
+    pub(super) fn complete_proposal(&mut self, index: Index, applied: &Applied) {
         if self.leases.checkpoint == Some(index) {
             self.leases.checkpoint = None;
         }
-        if self.leases.ends.front().is_some_and(|(at, _, _)| *at == index)
-            && let Some((_, id, keys)) = self.leases.ends.pop_front()
+        if self.leases.revokes.front().is_some_and(|(at, _, _)| *at == index)
+            && let Some((_, id, keys)) = self.leases.revokes.pop_front()
         {
-            self.leases.ending_keys -= keys;
-            self.settle_end(id, applied);
+            self.leases.revoking_keys -= keys;
+            self.complete_revoke(id, applied);
         }
         if self.leases.clearing.front().is_some_and(|(at, _)| *at == index)
             && let Some((_, parked)) = self.leases.clearing.pop_front()
@@ -200,13 +200,13 @@ impl<C: Clients> Node<C> {
 
     /// Handles the result of an applied revocation. If it was rejected, for example because of an
     /// alarm, schedules a retry.
-    fn settle_end(&mut self, id: i64, applied: &Applied) {
+    fn complete_revoke(&mut self, id: i64, applied: &Applied) {
         let now = self.now;
         let Some((_, lessor)) = &mut self.leases.lessor else { return };
         match &applied.result {
             Ok(_) => self.counts.leases_expired += 1,
             Err(Error::LeaseNotFound) => {}
-            Err(_) => lessor.refused(id, now),
+            Err(_) => lessor.revoke_rejected(id, now),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::recover::{Bootstrap, recover};
 use crate::{DataDir, Node, Options, Urgency};
 
 /// Returns the number of entries that an otherwise idle leader appends while one lease is alive.
-fn entries_of_its_own(lease_checkpoints: bool) -> u64 {
+fn background_entries(lease_checkpoints: bool) -> u64 {
     let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
     let member = Member { id: 1, peer_urls: vec!["http://m1".to_owned()], ..Member::default() };
     let metadata = Metadata { node: NodeId(1), cluster: 9 };
@@ -60,6 +60,6 @@ fn entries_of_its_own(lease_checkpoints: bool) -> u64 {
 /// With `--feature-gates=LeaseCheckpoint=false`, the leader must not log remaining TTLs.
 #[test]
 fn leader_proposes_no_lease_checkpoints_when_disabled() {
-    assert!(entries_of_its_own(true) > 0);
-    assert_eq!(entries_of_its_own(false), 0);
+    assert!(background_entries(true) > 0);
+    assert_eq!(background_entries(false), 0);
 }

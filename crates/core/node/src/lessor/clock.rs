@@ -13,14 +13,14 @@ const CHECKPOINTS_PER_TTL: i64 = 60;
 
 /// Converts lease TTLs to ticks and schedules lease checkpoints.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
+pub(crate) struct LeaseClock {
     tick_ms: u64,
     min_ttl_s: i64,
     /// Minimum interval between two checkpoints of one lease.
     checkpoint_ticks: u64,
 }
 
-impl Clock {
+impl LeaseClock {
     pub(crate) fn new(tick_ms: u64, min_ttl_s: i64, checkpoint_ticks: u64) -> Self {
         Self { tick_ms: tick_ms.max(1), min_ttl_s, checkpoint_ticks: checkpoint_ticks.max(1) }
     }
@@ -42,22 +42,22 @@ impl Clock {
         now.saturating_add(self.ticks(seconds)).saturating_add(GRACE).min(NEVER - 1)
     }
 
-    fn left_ms(self, deadline: u64, now: u64) -> u64 {
+    fn remaining_ms(self, deadline: u64, now: u64) -> u64 {
         let ticks = deadline.saturating_sub(GRACE).saturating_sub(now);
         ticks.saturating_mul(self.tick_ms)
     }
 
     /// Returns the remaining TTL in seconds, rounded down. Part of the current tick counts as
     /// elapsed.
-    pub(super) fn left_s(self, deadline: u64, now: u64) -> i64 {
+    pub(super) fn remaining_s(self, deadline: u64, now: u64) -> i64 {
         // Clients rely on the reported TTL, so never overstate it.
-        seconds(self.left_ms(deadline, now).saturating_sub(1) / 1000)
+        seconds(self.remaining_ms(deadline, now).saturating_sub(1) / 1000)
     }
 
     /// Returns the remaining TTL in seconds, rounded up.
-    pub(super) fn left_at_most_s(self, deadline: u64, now: u64) -> i64 {
+    pub(super) fn remaining_ceil_s(self, deadline: u64, now: u64) -> i64 {
         // The next leader grants no more than this value, so never understate it.
-        seconds(self.left_ms(deadline, now).div_ceil(1000))
+        seconds(self.remaining_ms(deadline, now).div_ceil(1000))
     }
 
     /// Returns the tick of a lease's next checkpoint, or `NEVER` if the lease expires too soon

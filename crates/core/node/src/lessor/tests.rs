@@ -20,10 +20,10 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::{env, fs};
 
-use super::{Clock, Grant, Lessor, Renewal};
+use super::{InheritedLease, LeaseClock, Lessor, Renewal};
 
-fn clock() -> Clock {
-    Clock::new(100, 2, 100)
+fn clock() -> LeaseClock {
+    LeaseClock::new(100, 2, 100)
 }
 
 #[test]
@@ -73,7 +73,7 @@ impl Runner {
         let now = self.now;
         match words[..] {
             ["lead", extension, ref leases @ ..] => {
-                let grants: Vec<Grant> = leases.iter().map(|lease| grant(lease)).collect();
+                let grants: Vec<InheritedLease> = leases.iter().map(|lease| grant(lease)).collect();
                 let extension = number(extension).unsigned_abs();
                 self.lessor = Lessor::promoted(clock(), now, extension, grants.into_iter());
                 "ok".to_owned()
@@ -94,7 +94,7 @@ impl Runner {
             },
             ["time", id] => self.lessor.time(number(id), now).map_or_else(
                 || "unknown".to_owned(),
-                |time| format!("{} of {}", time.left_s, time.granted_s),
+                |time| format!("{} of {}", time.remaining_s, time.granted_s),
             ),
             ["list"] => format!("{:?}", self.lessor.by_deadline()),
             ["wait", ticks] => {
@@ -103,11 +103,11 @@ impl Runner {
             }
             ["due"] => format!("{:?}", self.lessor.expired(now).collect::<Vec<_>>()),
             ["end", id] => {
-                self.lessor.ending(number(id));
+                self.lessor.revoking(number(id));
                 "ok".to_owned()
             }
             ["refuse", id] => {
-                self.lessor.refused(number(id), now);
+                self.lessor.revoke_rejected(number(id), now);
                 "ok".to_owned()
             }
             ["checkpoints"] => self.checkpoints(usize::MAX),
@@ -139,10 +139,10 @@ impl Runner {
     }
 }
 
-fn grant(text: &str) -> Grant {
+fn grant(text: &str) -> InheritedLease {
     let (id, time) = text.split_once('=').expect("ID=TTL");
     let (ttl, left) = time.split_once(':').unwrap_or((time, "0"));
-    Grant { id: number(id), ttl_s: number(ttl), left_s: number(left) }
+    InheritedLease { id: number(id), ttl_s: number(ttl), remaining_s: number(left) }
 }
 
 fn number(text: &str) -> i64 {
@@ -153,22 +153,22 @@ fn number(text: &str) -> i64 {
 #[derive(Default)]
 struct Model {
     leases: BTreeMap<i64, (u64, i64)>,
-    ending: BTreeMap<i64, ()>,
+    revoking: BTreeMap<i64, ()>,
 }
 
 impl Model {
     /// Returns the leases that are allowed to expire, because their TTL has elapsed.
-    fn over(&self, now: u64) -> Vec<i64> {
-        let over = self.leases.iter().filter(|(id, (from, ttl_s))| {
+    fn may_expire(&self, now: u64) -> Vec<i64> {
+        let may_expire = self.leases.iter().filter(|(id, (from, ttl_s))| {
             let ticks = u64::try_from(*ttl_s).expect("the TTL is positive") * 10;
-            from + ticks <= now && !self.ending.contains_key(id)
+            from + ticks <= now && !self.revoking.contains_key(id)
         });
-        over.map(|(id, _)| *id).collect()
+        may_expire.map(|(id, _)| *id).collect()
     }
 
     /// Returns the leases that must expire, because their TTL and the grace period have elapsed.
-    fn certainly_over(&self, now: u64) -> Vec<i64> {
-        self.over(now.saturating_sub(2))
+    fn must_expire(&self, now: u64) -> Vec<i64> {
+        self.may_expire(now.saturating_sub(2))
     }
 }
 
@@ -191,16 +191,16 @@ fn leases_expire_neither_early_nor_late() {
                 }
                 3..5 => {
                     let renewal = lessor.renew(id, now);
-                    let is_over = model.certainly_over(now).contains(&id);
+                    let is_over = model.must_expire(now).contains(&id);
                     let is_known = model.leases.contains_key(&id);
-                    let ending = model.ending.contains_key(&id);
+                    let revoking = model.revoking.contains_key(&id);
                     match renewal {
                         Renewal::Unknown => assert!(!is_known, "seed {seed}"),
                         Renewal::Expired => {
-                            assert!(ending || model.over(now).contains(&id), "seed {seed}");
+                            assert!(revoking || model.may_expire(now).contains(&id), "seed {seed}");
                         }
                         Renewal::Done(_) | Renewal::MustClear => {
-                            assert!(is_known && !ending && !is_over, "seed {seed}");
+                            assert!(is_known && !revoking && !is_over, "seed {seed}");
                             model.leases.entry(id).and_modify(|lease| lease.0 = now);
                         }
                     }
@@ -208,13 +208,13 @@ fn leases_expire_neither_early_nor_late() {
                 5 => {
                     lessor.revoked(id);
                     model.leases.remove(&id);
-                    model.ending.remove(&id);
+                    model.revoking.remove(&id);
                 }
                 6 => {
                     let first = lessor.expired(now).next();
                     if let Some(id) = first {
-                        lessor.ending(id);
-                        model.ending.insert(id, ());
+                        lessor.revoking(id);
+                        model.revoking.insert(id, ());
                     }
                 }
                 7 => {
@@ -229,12 +229,12 @@ fn leases_expire_neither_early_nor_late() {
             }
             let mut due: Vec<i64> = lessor.expired(now).collect();
             due.sort_unstable();
-            let possible = model.over(now);
+            let possible = model.may_expire(now);
             assert!(
                 due.iter().all(|id| possible.contains(id)),
                 "seed {seed}: a lease in {due:?} expired early"
             );
-            let certain = model.certainly_over(now);
+            let certain = model.must_expire(now);
             assert!(
                 certain.iter().all(|id| due.contains(id)),
                 "seed {seed}: {due:?} lacks an expired lease"
@@ -251,6 +251,6 @@ fn maximum_ttl_does_not_overflow() {
     lessor.granted(2, i64::MAX, u64::MAX - 5);
     lessor.granted(3, i64::MIN, u64::MAX - 5);
     assert_eq!(lessor.expired(u64::MAX - 1).collect::<Vec<_>>(), [1, 2, 3]);
-    let left = lessor.time(1, u64::MAX / 2).map(|time| time.left_s);
+    let left = lessor.time(1, u64::MAX / 2).map(|time| time.remaining_s);
     assert_eq!(left, Some(8_999_999_999));
 }

@@ -121,11 +121,11 @@ impl Leases {
         ensure(ended.is_none_or(|end| end.at >= asked), || {
             format!("lease {id} is reported alive at {asked} but is gone: {tenure:?}")
         })?;
-        ensure(time.left_s <= time.granted_s.max(tenure.ttl_s), || {
+        ensure(time.remaining_s <= time.granted_s.max(tenure.ttl_s), || {
             format!("lease {id} is reported with {time:?}, but was granted for {ttl_s} s")
         })?;
         // Allow for the reported TTL being rounded down, and for a slow clock.
-        let told = (time.left_s + 2).unsigned_abs() * SECOND * (1000 + self.drift) / 1000;
+        let told = (time.remaining_s + 2).unsigned_abs() * SECOND * (1000 + self.drift) / 1000;
         ensure(now + told >= tenure.until, || {
             format!("lease {id} is reported with {time:?} at {now}, less than promised: {tenure:?}")
         })?;
@@ -180,7 +180,7 @@ mod tests {
     }
 
     fn renewed(leases: &mut Leases, lives: bool, asked: Time) -> Checked {
-        let time = LeaseTime { granted_s: 2, left_s: 2 };
+        let time = LeaseTime { granted_s: 2, remaining_s: 2 };
         leases.answered(LeaseCall::Renew(1), lives.then_some(time), asked, asked)
     }
 
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn reported_ttl_must_not_be_too_short() {
-        let time = Some(LeaseTime { granted_s: 60, left_s: 40 });
+        let time = Some(LeaseTime { granted_s: 60, remaining_s: 40 });
         let told = |now| granted(60).answered(LeaseCall::Time(1), time, now, now);
         assert!(told(SECOND).is_err());
         assert!(told(19 * SECOND).is_ok());

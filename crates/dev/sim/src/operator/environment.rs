@@ -127,7 +127,7 @@ impl Environment for World<'_> {
     fn write_log(&mut self, work: LogWork) -> Result<(), End> {
         let Process { wal, disk, durable, .. } = self.process();
         work.append_to(wal).and_then(|()| wal.sync()).map_err(unexpected)?;
-        work.settle(disk, &data_dir().store()).map_err(unexpected)?;
+        work.resolve_snapshots(disk, &data_dir().store()).map_err(unexpected)?;
         if let Some(index) = work.release {
             wal.release_to(index).map_err(unexpected)?;
         }

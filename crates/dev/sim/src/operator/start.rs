@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quoin_node::etcd_db::{EtcdDb, EtcdDbError, Reason};
+use quoin_node::etcd_db::{EtcdDb, EtcdDbError, MarkerReason};
 use quoin_node::recover::{Bootstrap, Others, recover_with};
 use quoin_node::{Node, RecoverError};
 use quoin_raft::{Index, NodeId};
@@ -54,7 +54,7 @@ impl Run {
         let machine = self.machine(id);
         let Some(process) = machine.process.as_mut().filter(|_| is_due) else { return };
         if machine.is_rebuilding {
-            process.database.mark(Reason::Rebuilding).expect(DISK_WORKS);
+            process.database.mark(MarkerReason::Rebuilding).expect(DISK_WORKS);
         } else if let Err(error) = process.database.refresh(view, now_ms, &mut |_| Ok(())) {
             // A member with corrupt values cannot export its state, and keeps the old copy.
             let is_expected = machine.is_corrupt || matches!(error, EtcdDbError::Canceled);
@@ -190,7 +190,7 @@ impl Started {
 
     /// Replaces `member/snap/db` with a marker, as the server does when the copy is disabled.
     pub(super) fn mark_database(&mut self) {
-        self.process.database.mark(Reason::Disabled).expect(DISK_WORKS);
+        self.process.database.mark(MarkerReason::Disabled).expect(DISK_WORKS);
     }
 
     /// Checks that the state, and the log up to `commit`, match `history`.

@@ -17,7 +17,7 @@ use crate::sabotage::Sabotage;
 use crate::workload::{Ask, Knowledge, entry, v2};
 
 /// The fake response to a renewal under the `PhantomRenewal` bug.
-const PHANTOM: LeaseTime = LeaseTime { granted_s: 600, left_s: 600 };
+const PHANTOM: LeaseTime = LeaseTime { granted_s: 600, remaining_s: 600 };
 
 impl Simulation {
     /// Sends a client's next request, unless the healing phase has started.

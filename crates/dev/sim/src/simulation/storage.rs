@@ -137,7 +137,7 @@ impl Simulation {
         }
         let disk = self.members[member].disk.clone();
         for work in batch {
-            match work.settle(&disk, &data_dir().store()) {
+            match work.resolve_snapshots(&disk, &data_dir().store()) {
                 Ok(0) => {}
                 Ok(_) => self.process(member).receiving = false,
                 Err(error) => {

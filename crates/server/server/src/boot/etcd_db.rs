@@ -14,7 +14,8 @@ use quoin_critical_task::AbortOnPanic;
 use quoin_log as log;
 use quoin_node::DataDir;
 use quoin_node::etcd_db::{
-    self, Action, EtcdDb, EtcdDbError, Facts, Origin, Policy, Progress, Reason,
+    self, EtcdDb, EtcdDbError, MarkerReason, Origin, RefreshAction, RefreshInputs, RefreshPolicy,
+    RefreshProgress,
 };
 use quoin_node::recover::Rebuild;
 use quoin_runtime::Member;
@@ -52,7 +53,7 @@ impl DbKeeper {
         member: Arc<Member>,
     ) -> io::Result<Self> {
         let max_age_ms = u64::try_from(max_age.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-        let policy = Policy::new(max_age_ms, member.view().membership().version());
+        let policy = RefreshPolicy::new(max_age_ms, member.view().membership().version());
         let status = Arc::new(DbStatus::default());
         let mut worker = Worker {
             fs: Arc::clone(db.fs()),
@@ -72,7 +73,7 @@ impl DbKeeper {
             Relaxed,
         );
         // Write a required marker synchronously, because the member is about to serve requests.
-        if let Action::Mark(reason) = worker.policy.decide(0, &worker.observe().1) {
+        if let RefreshAction::Mark(reason) = worker.policy.decide(0, &worker.observe().1) {
             worker.mark(reason);
         }
         let (running, stopped) = mpsc::channel();
@@ -84,7 +85,7 @@ impl DbKeeper {
     /// Writes the final state to the file, within a time limit. Call this after the log thread has
     /// exited.
     pub(super) fn stop(self) {
-        let limit = Duration::from_millis(Policy::STOP_MS);
+        let limit = Duration::from_millis(RefreshPolicy::STOP_MS);
         let deadline = Instant::now() + limit - CLEANUP;
         drop(self.running);
         // Use a new thread: it runs at normal priority, and it can be abandoned while it measures a
@@ -105,7 +106,7 @@ impl DbKeeper {
 
 struct Worker {
     db: EtcdDb,
-    policy: Policy,
+    policy: RefreshPolicy,
     member: Arc<Member>,
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
@@ -127,7 +128,7 @@ impl Worker {
         loop {
             let (view, facts) = self.observe();
             match self.policy.decide(self.elapsed_ms(), &facts) {
-                Action::Keep => self.release_space(),
+                RefreshAction::Keep => self.release_space(),
                 action => self.perform(action, &view, &facts, &mut wait),
             }
             self.guard(&view);
@@ -150,9 +151,9 @@ impl Worker {
     }
 
     /// Samples the member's view and the file's state, and updates the shared status.
-    fn observe(&self) -> (Arc<View>, Facts) {
+    fn observe(&self) -> (Arc<View>, RefreshInputs) {
         let (at_ms, view) = (now_ms(), self.member.view());
-        let facts = Facts {
+        let facts = RefreshInputs {
             origin: self.db.origin(),
             applied: view.applied(),
             version: view.membership().version(),
@@ -174,23 +175,28 @@ impl Worker {
     /// refresh.
     fn perform(
         &mut self,
-        action: Action,
+        action: RefreshAction,
         view: &View,
-        facts: &Facts,
+        facts: &RefreshInputs,
         wait: &mut dyn FnMut(Duration) -> bool,
     ) {
         match action {
-            Action::Keep => {}
-            Action::Mark(reason) => self.mark(reason),
-            Action::Refresh => self.refresh(view, facts, wait),
+            RefreshAction::Keep => {}
+            RefreshAction::Mark(reason) => self.mark(reason),
+            RefreshAction::Refresh => self.refresh(view, facts, wait),
         }
     }
 
-    fn refresh(&mut self, view: &View, facts: &Facts, wait: &mut dyn FnMut(Duration) -> bool) {
+    fn refresh(
+        &mut self,
+        view: &View,
+        facts: &RefreshInputs,
+        wait: &mut dyn FnMut(Duration) -> bool,
+    ) {
         let (began, began_ms, at_ms) = (Instant::now(), self.elapsed_ms(), now_ms());
         let (was_marker, dir) = (facts.origin == Some(Origin::Marker), &self.dir);
         let (mut slept, mut writing_since) = (Duration::ZERO, None);
-        let refreshed = self.db.refresh(view, at_ms, &mut |Progress { written, total }| {
+        let refreshed = self.db.refresh(view, at_ms, &mut |RefreshProgress { written, total }| {
             if !etcd_db::has_space(available_bytes(dir), written, total, was_marker) {
                 return Err(EtcdDbError::NoSpace);
             }
@@ -215,7 +221,7 @@ impl Worker {
                 self.policy.failed(self.elapsed_ms(), busy_ms);
                 match error {
                     EtcdDbError::NoSpace if was_marker => {}
-                    EtcdDbError::NoSpace => self.mark(Reason::NoSpace),
+                    EtcdDbError::NoSpace => self.mark(MarkerReason::NoSpace),
                     // Keep the old database, because it may hold the only intact copy of a record.
                     error => self.report(Err(error)),
                 }
@@ -225,11 +231,11 @@ impl Worker {
 
     fn release_space(&mut self) {
         if etcd_db::should_release(available_bytes(&self.dir), self.db.bytes()) {
-            self.mark(Reason::NoSpace);
+            self.mark(MarkerReason::NoSpace);
         }
     }
 
-    fn mark(&mut self, reason: Reason) {
+    fn mark(&mut self, reason: MarkerReason) {
         let marked = self.db.mark(reason);
         self.observe();
         if marked.is_ok() {

@@ -48,7 +48,7 @@ fn settle(fs: &MemFs, Recovered { node, wal, .. }: &mut Recovered<()>) {
         let turn = node.turn();
         turn.log.append_to(wal).unwrap();
         wal.sync().unwrap();
-        turn.log.settle(fs, &dir().store()).unwrap();
+        turn.log.resolve_snapshots(fs, &dir().store()).unwrap();
         node.persisted(turn.log.ready.unwrap_or(0));
         for event in turn.events {
             if let Event::Checkpoint(meta, checkpoint) = event {

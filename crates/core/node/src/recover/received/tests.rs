@@ -72,7 +72,7 @@ fn receive(fs: &MemFs, bytes: &[u8], message: Message) -> Result<(), String> {
         let turn = node.turn();
         turn.log.append_to(&mut wal).map_err(|error| text(&error))?;
         wal.sync().map_err(|error| text(&error))?;
-        turn.log.settle(fs, &dir().store()).map_err(|error| text(&error))?;
+        turn.log.resolve_snapshots(fs, &dir().store()).map_err(|error| text(&error))?;
         if let Some(ready) = turn.log.ready {
             node.persisted(ready);
         }

@@ -6,7 +6,7 @@ use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_node::DataDir;
-use quoin_node::export::settled_v2;
+use quoin_node::export::committed_v2_state;
 use quoin_raft::EntryKind;
 use quoin_store::V2Store;
 use quoin_vfs::FileSystem;
@@ -55,7 +55,7 @@ fn find(fs: &Arc<dyn FileSystem>, source: &DataDir) -> Result<(bool, bool), Stri
     // For a quoin directory only the store matters: an export applies the WAL, so etcd never
     // replays its entries.
     if is_ours(fs.as_ref(), source)? {
-        let settled = settled_v2(fs, source).map_err(|error| error.to_string())?;
+        let settled = committed_v2_state(fs, source).map_err(|error| error.to_string())?;
         return Ok((settled.view.v2().has_content(), false));
     }
     let (snap, _) = newest_snap(fs.as_ref(), source)?;

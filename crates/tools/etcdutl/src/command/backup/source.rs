@@ -13,7 +13,7 @@ use quoin_bbolt::Origin;
 use quoin_cli::output::complain;
 use quoin_log::old_line;
 use quoin_node::DataDir;
-use quoin_node::export::{Settled, settled, settled_v2};
+use quoin_node::export::{CommittedState, committed_state, committed_v2_state};
 use quoin_raft::{Entry, HardState, Index, NodeId, SnapshotMeta, Term};
 use quoin_store::{Checkpoint, SnapFile};
 use quoin_vfs::{FileSystem, Lock};
@@ -42,7 +42,7 @@ impl Contents {
         backup: &Backup,
     ) -> Result<Self, String> {
         if is_ours(fs.as_ref(), source)? {
-            let read = if backup.with_v3 { settled } else { settled_v2 };
+            let read = if backup.with_v3 { committed_state } else { committed_v2_state };
             let settled = read(fs, source).map_err(|error| with_remedy(&error))?;
             return Self::of_member(settled, backup);
         }
@@ -60,8 +60,8 @@ impl Contents {
     }
 
     /// Builds the contents from a quoin member's recovered state, which needs no log entries.
-    fn of_member(settled: Settled, backup: &Backup) -> Result<Self, String> {
-        let Settled { hard_state, view, snap_file, .. } = &settled;
+    fn of_member(settled: CommittedState, backup: &Backup) -> Result<Self, String> {
+        let CommittedState { hard_state, view, snap_file, .. } = &settled;
         let snap = snap::given_to(snap_file.clone(), &backup.cluster)?;
         let hard_state = HardState { vote: NodeId::NONE, ..*hard_state };
         let database = match backup.with_v3 {
