@@ -39,7 +39,7 @@ impl<C: Clients> Node<C> {
             // Update Raft after the store, because Raft may discard applied entries.
             self.raft.set_applied(applied);
             turn.view = Some(self.store.view());
-            let forgotten = self.retention.forget(&self.raft, applied);
+            let forgotten = self.retention.trim(&self.raft, applied);
             self.raft.compact(forgotten);
         } else if self.wants_turn() {
             let backlog_factor = self.backlog().factor();

@@ -16,7 +16,7 @@
 use quoin_raft::{Index, SnapshotMeta};
 use quoin_store::Store;
 
-use crate::Options;
+use crate::NodeOptions;
 
 #[cfg(test)]
 mod tests;
@@ -86,7 +86,7 @@ pub(crate) struct CheckpointScheduler {
 
 impl CheckpointScheduler {
     /// Creates the scheduler for a member whose initial state is at `last_index`.
-    pub(crate) fn new(last_index: Index, options: &Options) -> Self {
+    pub(crate) fn new(last_index: Index, options: &NodeOptions) -> Self {
         Self {
             snapshot_count: options.snapshot_count,
             unflushed_max: UNFLUSHED_MIN.max(options.memory_budget / 2),

@@ -73,7 +73,7 @@ impl<C: Clients> Node<C> {
 
     /// Schedules the deletion of received snapshots that Raft did not install.
     fn discard_rejected(&mut self, turn: &mut Turn<C>) {
-        turn.log.discard.extend(self.received_snapshots.refuse_rest());
+        turn.log.discard.extend(self.received_snapshots.take_rejected());
         if turn.log.adopt.is_some() || !turn.log.discard.is_empty() {
             self.checkpoints.snapshot_decided();
         }

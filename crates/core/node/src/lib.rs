@@ -67,7 +67,7 @@ pub use lessor::LeaseTime;
 pub use log_work::LogWork;
 pub use member_change::MemberChange;
 pub use node::Node;
-pub use options::Options;
+pub use options::NodeOptions;
 pub use recover::{RecoverError, Recovered};
 pub use request_id::RequestIds;
 pub use turn::{Answer, Clients, Counts, Event, Failure, Fatal, Status, Turn};

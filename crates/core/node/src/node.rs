@@ -23,13 +23,15 @@ use crate::checkpoints::{Backlog, CheckpointScheduler};
 use crate::forwarded::Forwarded;
 use crate::leadership::Leadership;
 use crate::lessor::LeaseClock;
-use crate::reads::Reads;
+use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
 use crate::senders::Senders;
 use crate::upkeep::Upkeep;
 use crate::writes::{Expired, Urgency, Writes};
-use crate::{Answer, Clients, Counts, Event, Failure, LogWork, Options, RequestIds, Status, Turn};
+use crate::{
+    Answer, Clients, Counts, Event, Failure, LogWork, NodeOptions, RequestIds, Status, Turn,
+};
 
 use crate::backfill::Backfill;
 use crate::leases::{LeaseState, ReadIndexWaiter};
@@ -47,7 +49,7 @@ const URGENT_APPLY_LAG_MAX: u64 = 2 * APPLY_LAG_MAX;
 /// Each component is defined in its own module, which keeps its fields private.
 #[derive(Debug)]
 pub struct Node<C: Clients> {
-    pub(crate) options: Options,
+    pub(crate) options: NodeOptions,
     /// Ticks since the node was created.
     pub(crate) now: u64,
     /// Sequence number of the latest durable log work.
@@ -60,7 +62,7 @@ pub struct Node<C: Clients> {
     // Pending requests, and results to deliver in the next turn.
     pub(crate) writes: Writes<C::Write>,
     pub(crate) forwarded: Forwarded,
-    pub(crate) reads: Reads<ReadIndexWaiter<C>>,
+    pub(crate) reads: PendingReads<ReadIndexWaiter<C>>,
     pub(crate) leases: LeaseState<C>,
     pub(crate) completions: Vec<Answer<C>>,
 
@@ -84,7 +86,7 @@ pub struct Node<C: Clients> {
 impl<C: Clients> Node<C> {
     /// Creates a node from a restored `raft` instance and the `store` that its log continues.
     #[must_use]
-    pub fn new(options: Options, raft: Raft, mut store: Store) -> Self {
+    pub fn new(options: NodeOptions, raft: Raft, mut store: Store) -> Self {
         store.set_memory_budget(options.memory_budget);
         let clock = LeaseClock::new(
             options.tick_ms,
@@ -101,7 +103,7 @@ impl<C: Clients> Node<C> {
             raft,
             writes: Writes::new(),
             forwarded: Forwarded::default(),
-            reads: Reads::new(first_context),
+            reads: PendingReads::new(first_context),
             leases: LeaseState::new(clock),
             completions: Vec::new(),
             leadership: Leadership::new(),
@@ -363,7 +365,7 @@ impl<C: Clients> Node<C> {
 
     /// Returns the settings.
     #[must_use]
-    pub fn options(&self) -> &Options {
+    pub fn options(&self) -> &NodeOptions {
         &self.options
     }
 

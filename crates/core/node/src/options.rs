@@ -4,7 +4,7 @@ use quoin_raft::NodeId;
 
 /// The settings of one node. Durations are in ticks.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct NodeOptions {
     /// This member's ID.
     pub id: NodeId,
     /// Ticks without contact from a leader before a follower starts an election.
@@ -36,7 +36,7 @@ pub struct Options {
     pub start_ms: u64,
 }
 
-impl Options {
+impl NodeOptions {
     /// Returns the minimum lease TTL in seconds. As in etcd, it is 1.5 election timeouts, so that a
     /// client can renew a lease after a leader failure.
     #[must_use]

@@ -20,7 +20,7 @@ const ROUNDS_MAX: usize = 4;
 
 /// A node's pending linearizable reads.
 #[derive(Debug)]
-pub(crate) struct Reads<W> {
+pub(crate) struct PendingReads<W> {
     /// Reads that have not joined a round yet.
     arrived: Vec<Read<W>>,
     /// Unconfirmed rounds, oldest first.
@@ -43,7 +43,7 @@ struct Round<W> {
     reads: Vec<Read<W>>,
 }
 
-impl<W> Reads<W> {
+impl<W> PendingReads<W> {
     /// Creates an empty queue. Round contexts count up from `first_context`, which must differ
     /// across restarts.
     pub(crate) fn new(first_context: u64) -> Self {

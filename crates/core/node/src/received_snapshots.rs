@@ -36,7 +36,7 @@ impl ReceivedSnapshots {
 
     /// Removes and returns the snapshots that Raft did not accept, because they were stale or not
     /// meant for this member.
-    pub(crate) fn refuse_rest(&mut self) -> impl Iterator<Item = ReceivedId> + '_ {
+    pub(crate) fn take_rejected(&mut self) -> impl Iterator<Item = ReceivedId> + '_ {
         self.undecided.drain(..).map(|(meta, _)| received_id(&meta))
     }
 

@@ -31,7 +31,7 @@ use quoin_store::{Member, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Metadata, Repair, Replay, Wal, WalError};
 
-use crate::{Clients, DataDir, Node, Options};
+use crate::{Clients, DataDir, Node, NodeOptions};
 
 mod alone;
 mod base;
@@ -46,19 +46,19 @@ pub mod restored;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use alone::Others;
+pub use alone::OtherMembers;
 pub use alone::forced_path;
-use base::Base;
+use base::ReplayBase;
 pub(crate) use base::newest_state;
 pub use convert::data_of;
 use error::io_error;
 pub use error::{MismatchError, RecoverError};
-use files::LOG_BEGUN;
+use files::WAL_CREATED_MARKER;
 pub use files::kept_directories;
 pub use import::{Imported, TakeoverError};
 pub use lineage::write_checkpoint;
 pub use rebuild::{Rebuild, RebuildError};
-pub use received::Settled;
+pub use received::RecoveredSnapshots;
 
 /// The initial configuration for a member that has no WAL yet.
 #[derive(Clone, Debug)]
@@ -84,7 +84,7 @@ pub struct Recovered<C: Clients> {
     /// The etcd database that this startup imported, if any.
     pub imported: Option<Imported>,
     /// The received snapshots that recovery adopted or deleted.
-    pub received: Settled,
+    pub received: RecoveredSnapshots,
     /// The commit index before `--force-new-cluster` removed the other members, if this startup did
     /// so.
     pub forced_from: Option<Index>,
@@ -101,10 +101,10 @@ pub fn recover<C: Clients>(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
     wal_options: &quoin_wal::Options,
-    options: Options,
+    options: NodeOptions,
     bootstrap: &Bootstrap,
 ) -> Result<Recovered<C>, RecoverError> {
-    recover_with(fs, dir, wal_options, options, bootstrap, Others::Kept)
+    recover_with(fs, dir, wal_options, options, bootstrap, OtherMembers::Kept)
 }
 
 /// Like `recover`, but `others` can remove all other members, as `--force-new-cluster` does. A
@@ -116,24 +116,29 @@ pub fn recover_with<C: Clients>(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
     wal_options: &quoin_wal::Options,
-    options: Options,
+    options: NodeOptions,
     bootstrap: &Bootstrap,
-    others: Others,
+    others: OtherMembers,
 ) -> Result<Recovered<C>, RecoverError> {
     // Resume any rebuild first, because it determines which files are the member's current ones.
-    let mut rebuild = rebuild::settle(fs.as_ref(), dir)?;
+    let mut rebuild = rebuild::resume(fs.as_ref(), dir)?;
     let is_forced = alone::is_forced(fs.as_ref(), dir, others)?;
     if rebuild.is_some() && is_forced {
         // A forced start would treat the partial log as complete, although the quarantined files
         // hold more data.
         let (wal, store, snap) = (dir.wal(), dir.store(), dir.snap());
-        return Err(RecoverError::Unfinished { wal, store, snap, note: rebuild::note_path(dir) });
+        return Err(RecoverError::RebuildInProgress {
+            wal,
+            store,
+            snap,
+            note: rebuild::marker_path(dir),
+        });
     }
     base::check_same_member(fs.as_ref(), dir)?;
-    let condemned = rebuild::condemned(fs.as_ref(), dir)?;
+    let corruption_marker = rebuild::read_corruption_marker(fs.as_ref(), dir)?;
     // A forced start has no peers to rebuild from, so it serves the data that is intact.
-    if let Some((path, reason)) = condemned.clone().filter(|_| !is_forced) {
-        return Err(RecoverError::Condemned { path, reason });
+    if let Some((path, reason)) = corruption_marker.clone().filter(|_| !is_forced) {
+        return Err(RecoverError::MarkedCorrupt { path, reason });
     }
     // A rebuilt member keeps its original IDs, regardless of the current flags.
     let metadata = rebuild.as_ref().map_or(bootstrap.metadata, |rebuild| rebuild.metadata);
@@ -143,9 +148,9 @@ pub fn recover_with<C: Clients>(
     check_refilled_log(fs.as_ref(), dir, rebuild.as_ref())?;
     // Adopt a received snapshot before choosing the base, because it may become the newest
     // checkpoint.
-    let received = received::settle(fs.as_ref(), dir)?;
-    let explain = |error| base::explain(fs.as_ref(), dir, error);
-    let base = Base::choose(fs, dir).map_err(explain)?;
+    let received = received::resolve(fs.as_ref(), dir)?;
+    let explain = |error| base::detect_rollback(fs.as_ref(), dir, error);
+    let base = ReplayBase::choose(fs, dir).map_err(explain)?;
     drop(lock);
     // Opening the WAL at the checkpoint also verifies that the WAL continues from that entry.
     let mark = base.state.as_ref().map(|(_, meta)| meta);
@@ -153,15 +158,16 @@ pub fn recover_with<C: Clients>(
     let (mut wal, mut replay) = opened.map_err(|error| explain(error.into()))?;
     base.confirm(fs.as_ref(), dir, &mut wal, &replay)?;
     // Write the marker after the WAL is durable, and before the member votes or acknowledges.
-    let begun = dir.store().join(LOG_BEGUN);
-    files::touch(fs.as_ref(), &begun).map_err(io_error(&begun))?;
-    let Base { state: loaded, imported, .. } = base;
+    let marker = dir.store().join(WAL_CREATED_MARKER);
+    files::touch(fs.as_ref(), &marker).map_err(io_error(&marker))?;
+    let ReplayBase { state: loaded, imported, .. } = base;
     let untouched = replay.hard_state == HardState::default();
-    let founds = bootstrap.members.iter().any(|member| member.id == replay.metadata.node.0);
-    if untouched && loaded.is_none() && founds && rebuild.is_none() {
+    let is_initial_member =
+        bootstrap.members.iter().any(|member| member.id == replay.metadata.node.0);
+    if untouched && loaded.is_none() && is_initial_member && rebuild.is_none() {
         // This also covers a crash after the WAL was created but before all initial entries were
         // written.
-        begin(&mut wal, &mut replay, &bootstrap.members)?;
+        write_initial_entries(&mut wal, &mut replay, &bootstrap.members)?;
     }
     let mut forced_from = None;
     if has_run && is_forced {
@@ -170,18 +176,18 @@ pub fn recover_with<C: Clients>(
         alone::remove_others(&mut wal, &mut replay, &start)?;
     }
     if is_forced {
-        alone::record(fs.as_ref(), dir, condemned.map(|(path, _)| path))?;
+        alone::record(fs.as_ref(), dir, corruption_marker.map(|(path, _)| path))?;
     }
     // The IDs in the WAL override the flags, because the member voted under those IDs.
     let metadata = replay.metadata;
     let repaired = replay.repaired.take();
     let lost_log = rebuild.as_ref().map(|rebuild| rebuild.term);
-    let node = node_of(Options { id: metadata.node, ..options }, loaded, replay, lost_log)?;
+    let node = build_node(NodeOptions { id: metadata.node, ..options }, loaded, replay, lost_log)?;
     if !node.raft().is_refilling() && rebuild.take().is_some() {
         // The member stopped after its log was restored but before the rebuild was marked finished.
         rebuild::finish(fs.as_ref(), dir)?;
     }
-    remember_members(fs.as_ref(), dir, metadata, node.store(), &bootstrap.members)?;
+    save_member_list(fs.as_ref(), dir, metadata, node.store(), &bootstrap.members)?;
     Ok(Recovered { node, wal, metadata, repaired, imported, received, forced_from, rebuild })
 }
 
@@ -196,31 +202,33 @@ fn check_refilled_log(
     let term = quoin_wal::remains(fs, &dir.wal()).term;
     if Term::ZERO < term && term <= rebuild.term {
         let reason = "the log of this rebuild was replaced by an older one".to_owned();
-        return Err(RecoverError::Condemned { path: dir.wal(), reason });
+        return Err(RecoverError::MarkedCorrupt { path: dir.wal(), reason });
     }
     Ok(())
 }
 
 /// Writes the member list that a later rebuild uses to find its peers. A full disk is ignored:
 /// without the list a rebuild may need an operator, but that must not block startup.
-fn remember_members(
+fn save_member_list(
     fs: &dyn FileSystem,
     dir: &DataDir,
     metadata: Metadata,
     store: &Store,
-    founders: &[Member],
+    initial_members: &[Member],
 ) -> Result<(), RecoverError> {
     // In a new cluster, the initial members are in the log but not yet applied.
     let membership = store.membership();
-    let founders = founders.iter().filter(|_| membership.members().next().is_none());
-    match rebuild::remember(fs, dir, metadata, membership.members().chain(founders)) {
+    let initial_members = initial_members.iter().filter(|_| membership.members().next().is_none());
+    match rebuild::save_member_list(fs, dir, metadata, membership.members().chain(initial_members))
+    {
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(()),
         other => other.map_err(io_error(&dir.store())),
     }
 }
 
 /// Name prefixes of the files in the store directory that prove a WAL once existed.
-const WRITTEN: [&str; 5] = [LOG_BEGUN, "members", "checkpoint-", "segment-", "lineage-"];
+const WAL_EVIDENCE_PREFIXES: [&str; 5] =
+    [WAL_CREATED_MARKER, "members", "checkpoint-", "segment-", "lineage-"];
 
 /// Creates the WAL for a new member, or returns true if it already exists. Fails if the WAL is
 /// missing but other files show that it once existed.
@@ -244,7 +252,8 @@ fn find_or_create_log(
     // An unmounted WAL disk looks like a new member. Bootstrapping again would lose acknowledged
     // entries and could vote twice in one term.
     let names = disk.list(&store).map_err(io_error(&store))?;
-    let is_written = |name: &String| WRITTEN.iter().any(|prefix| name.starts_with(prefix));
+    let is_written =
+        |name: &String| WAL_EVIDENCE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     if names.iter().any(is_written) {
         return Err(RecoverError::NoLog { store, wal });
     }
@@ -260,7 +269,11 @@ fn find_or_create_log(
 }
 
 /// Writes the initial entries of a new cluster, which are identical on every member.
-fn begin(wal: &mut Wal, replay: &mut Replay, members: &[Member]) -> Result<(), WalError> {
+fn write_initial_entries(
+    wal: &mut Wal,
+    replay: &mut Replay,
+    members: &[Member],
+) -> Result<(), WalError> {
     (replay.hard_state, replay.entries) = restored::first_entries(members);
     // Use one sync: a member with only some of these entries would disagree about the voters.
     wal.append(Some(&replay.hard_state), &replay.entries)?;
@@ -268,8 +281,8 @@ fn begin(wal: &mut Wal, replay: &mut Replay, members: &[Member]) -> Result<(), W
 }
 
 /// Builds a node from a checkpoint and the WAL entries after it.
-fn node_of<C: Clients>(
-    options: Options,
+fn build_node<C: Clients>(
+    options: NodeOptions,
     loaded: Option<(Store, SnapshotMeta)>,
     replay: Replay,
     lost_log: Option<Term>,

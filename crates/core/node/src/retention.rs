@@ -29,13 +29,13 @@ pub(crate) struct Retention {
     sizes: VecDeque<usize>,
     bytes: usize,
     /// Followers that need extra retention because of a snapshot or a backfill.
-    receivers: BTreeMap<NodeId, Receiver>,
+    receivers: BTreeMap<NodeId, LaggingFollower>,
 }
 
 #[derive(Debug)]
-struct Receiver {
+struct LaggingFollower {
     /// The follower has, or is about to receive, everything up to this index.
-    has: Index,
+    retain_after: Index,
     /// The tick at which retention for this follower expires.
     until: u64,
 }
@@ -80,7 +80,7 @@ impl Retention {
     /// index or a backfill from it.
     pub(crate) fn hold_after(&mut self, to: NodeId, index: Index, now: u64) {
         let until = now.saturating_add(self.held_ticks);
-        self.receivers.insert(to, Receiver { has: index, until });
+        self.receivers.insert(to, LaggingFollower { retain_after: index, until });
     }
 
     /// Updates each tracked follower's progress, and stops tracking those that have caught up or
@@ -94,26 +94,27 @@ impl Retention {
         self.receivers.retain(|node, receiver| {
             let Some(peer) = progress.get(node) else { return false };
             // Extend the deadline while the snapshot is in flight or the follower makes progress.
-            let is_under_way = peer.state == ProgressState::Snapshot;
-            if is_under_way || peer.match_index > receiver.has {
-                receiver.has = receiver.has.max(peer.match_index);
+            let is_in_flight = peer.state == ProgressState::Snapshot;
+            if is_in_flight || peer.match_index > receiver.retain_after {
+                receiver.retain_after = receiver.retain_after.max(peer.match_index);
                 receiver.until = now.saturating_add(held);
             }
-            let is_behind = is_under_way || receiver.has.0.saturating_add(catchup) < applied.0;
+            let is_behind =
+                is_in_flight || receiver.retain_after.0.saturating_add(catchup) < applied.0;
             // A follower that has installed the snapshot and is within the catch-up window needs no
             // extra retention.
-            let has_arrived = peer.match_index >= receiver.has;
+            let has_arrived = peer.match_index >= receiver.retain_after;
             (is_behind || !has_arrived) && now < receiver.until
         });
     }
 
     /// Stops tracking the entries that are no longer needed, and returns the index up to which Raft
     /// may compact its log.
-    pub(crate) fn forget(&mut self, raft: &Raft, applied: Index) -> Index {
+    pub(crate) fn trim(&mut self, raft: &Raft, applied: Index) -> Index {
         // A sole member has no followers, and a new member receives a snapshot.
-        let is_alone = raft.conf().voters.len() + raft.conf().learners.len() <= 1;
-        let kept = if is_alone { 0 } else { self.catchup_entries };
-        let needed = self.receivers.values().map(|receiver| receiver.has.0).min();
+        let is_sole_member = raft.conf().voters.len() + raft.conf().learners.len() <= 1;
+        let kept = if is_sole_member { 0 } else { self.catchup_entries };
+        let needed = self.receivers.values().map(|receiver| receiver.retain_after.0).min();
         let wanted = applied.0.saturating_sub(kept).min(needed.unwrap_or(u64::MAX));
         // The byte limit overrides the followers' needs. A follower beyond it receives a snapshot.
         while applied.0 - (self.sizes.len() as u64) < wanted || self.bytes > BYTES_MAX {

@@ -14,12 +14,12 @@ use quoin_raft::{
     SnapshotMeta, StepError, Term,
 };
 
-use crate::{Answer, DataDir, Event, Failure, Fatal, Node, Options, RequestIds, Turn};
+use crate::{Answer, DataDir, Event, Failure, Fatal, Node, NodeOptions, RequestIds, Turn};
 use quoin_store::{EntryData, Member, Store};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs};
 use quoin_wal::{Metadata, Wal};
 
-use crate::reads::Reads;
+use crate::reads::PendingReads;
 use crate::recover::{Bootstrap, RecoverError, Recovered, recover};
 use crate::waiters::Waiters;
 use crate::wire::{self, WireError};
@@ -62,7 +62,7 @@ fn duplicate_request_id_returns_previous_waiter() {
 
 #[test]
 fn read_joins_only_rounds_started_after_it() {
-    let mut reads = Reads::new(100);
+    let mut reads = PendingReads::new(100);
     reads.push(50, "early");
     let first = reads.start_round(5).expect("a read waits");
     reads.push(50, "late");
@@ -79,7 +79,7 @@ fn read_joins_only_rounds_started_after_it() {
 /// its ID, so the acknowledgment of an old heartbeat satisfied the retry.
 #[test]
 fn late_confirmation_does_not_satisfy_retry() {
-    let mut reads = Reads::new(100);
+    let mut reads = PendingReads::new(100);
     reads.push(50, "read");
     let first = reads.start_round(5).expect("a read waits");
     let retry = reads.retry_rounds(5, 10).expect("the round is late");
@@ -91,7 +91,7 @@ fn late_confirmation_does_not_satisfy_retry() {
 
 #[test]
 fn reads_expire_at_every_stage() {
-    let mut reads = Reads::new(0);
+    let mut reads = PendingReads::new(0);
     reads.push(10, "confirmed");
     let context = reads.start_round(5).expect("a read waits");
     reads.confirm(&context, Index(9));
@@ -107,7 +107,7 @@ fn reads_expire_at_every_stage() {
 
 #[test]
 fn confirmation_with_unknown_context_is_ignored() {
-    let mut reads = Reads::new(7);
+    let mut reads = PendingReads::new(7);
     reads.push(10, "read");
     reads.start_round(5).expect("a read waits");
     reads.confirm(b"short", Index(1));
@@ -526,8 +526,8 @@ fn snapshot_message_without_data_is_rejected() {
     assert!(node.step(message).is_err());
 }
 
-pub(crate) fn options() -> Options {
-    Options {
+pub(crate) fn options() -> NodeOptions {
+    NodeOptions {
         id: NodeId(1),
         election_ticks: 10,
         heartbeat_ticks: 1,

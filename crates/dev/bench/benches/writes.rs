@@ -27,8 +27,8 @@ use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{Bootstrap, recover};
 use quoin_node::wal::{self, Metadata, Wal};
 use quoin_node::{
-    Answer, Clients, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, Options, Recovered,
-    RequestIds, Status, Urgency,
+    Answer, Clients, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, NodeOptions,
+    Recovered, RequestIds, Status, Urgency,
 };
 use quoin_store::{Checkpoint, Member, V2Changes, View, WriteOptions};
 use quoin_vfs::{FileSystem, OsFs};
@@ -142,7 +142,7 @@ impl Clients for Ids {
 fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::Options) -> (Node<Ids>, Wal) {
     let member = Member { id: 1, name: "one".to_owned(), ..Member::default() };
     let metadata = Metadata { node: NodeId(1), cluster: 9 };
-    let options = Options {
+    let options = NodeOptions {
         tick_ms: 100,
         lease_checkpoint_ticks: 100,
         lease_checkpoints: true,

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quoin_node::recover::{Bootstrap, recover};
-use quoin_node::{DataDir, Node, Options, RecoverError};
+use quoin_node::{DataDir, Node, NodeOptions, RecoverError};
 use quoin_raft::{Index, NodeId};
 use quoin_store::Member;
 use quoin_vfs::{CrashMode, FileSystem, MemFs};
@@ -29,7 +29,7 @@ fn boot(disk: &MemFs) -> Result<Node<()>, RecoverError> {
     });
     let metadata = Metadata { node: NodeId(1), cluster: 9 };
     let bootstrap = Bootstrap { metadata, members: members.collect() };
-    let options = Options {
+    let options = NodeOptions {
         id: NodeId(1),
         election_ticks: 10,
         heartbeat_ticks: 1,

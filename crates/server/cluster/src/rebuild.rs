@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quoin_log as log;
 use quoin_node::raft::NodeId;
-use quoin_node::recover::rebuild::forget_alarm;
+use quoin_node::recover::rebuild::clear_alarm_marker;
 use quoin_node::wal::Metadata;
 use quoin_peer::{CLUSTER_ID, Dialer};
 use quoin_runtime::{Input, begin_again};
@@ -173,7 +173,7 @@ async fn is_alarm_over(peers: &Peers) -> bool {
     if has_alarm(member, member.id) && !clear_alarm(member, member.id).await {
         return false;
     }
-    if let Err(error) = forget_alarm(fs.as_ref(), dir) {
+    if let Err(error) = clear_alarm_marker(fs.as_ref(), dir) {
         log::warn!("failed to remove the rebuild marker", "error" => error.to_string());
     }
     true

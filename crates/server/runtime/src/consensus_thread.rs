@@ -423,7 +423,7 @@ impl ConsensusThread {
                         log::info!("saved snapshot", "snapshot-index" => meta.index.0);
                         // Save the member list before the WAL releases the entries that contain it.
                         let members = checkpoint.view().membership().members();
-                        rebuild::remember(fs.as_ref(), &data_dir, metadata, members).ok();
+                        rebuild::save_member_list(fs.as_ref(), &data_dir, metadata, members).ok();
                         write_snap_file(fs.as_ref(), &data_dir, checkpoint.view());
                         Some(Box::new((meta, written)))
                     }

@@ -85,7 +85,7 @@ impl Damage {
 pub fn begin_again(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> ! {
     log::error!("found corruption; restarting to rebuild this member from its peers",
         "error" => reason.to_owned());
-    if let Err(error) = rebuild::condemn(fs, dir, reason) {
+    if let Err(error) = rebuild::mark_corrupt(fs, dir, reason) {
         die("failed to write the corruption marker", &error.to_string());
     }
     let mut arguments = std::env::args_os();

@@ -9,7 +9,7 @@ use super::{
     COOLDOWN_INDEX_BYTES, COOLDOWN_MULTIPLE, COOLDOWN_TICKS, CheckpointScheduler, REPLAY_WORK_MIN,
     RETRY_TICKS, REWRITE_TICKS, UNFLUSHED_MIN,
 };
-use crate::Options;
+use crate::NodeOptions;
 
 struct SchedulerFixture {
     store: Store,
@@ -19,7 +19,7 @@ struct SchedulerFixture {
 
 impl SchedulerFixture {
     fn new(snapshot_count: u64, memory_budget: usize) -> Self {
-        let options = Options {
+        let options = NodeOptions {
             id: NodeId(1),
             election_ticks: 10,
             heartbeat_ticks: 1,

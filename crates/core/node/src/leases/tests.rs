@@ -13,7 +13,7 @@ use quoin_vfs::{FileSystem, MemFs};
 use quoin_wal::Metadata;
 
 use crate::recover::{Bootstrap, recover};
-use crate::{DataDir, Node, Options, Urgency};
+use crate::{DataDir, Node, NodeOptions, Urgency};
 
 /// Returns the number of entries that an otherwise idle leader appends while one lease is alive.
 fn background_entries(lease_checkpoints: bool) -> u64 {
@@ -21,7 +21,7 @@ fn background_entries(lease_checkpoints: bool) -> u64 {
     let member = Member { id: 1, peer_urls: vec!["http://m1".to_owned()], ..Member::default() };
     let metadata = Metadata { node: NodeId(1), cluster: 9 };
     let bootstrap = Bootstrap { metadata, members: vec![member] };
-    let options = Options { lease_checkpoints, ..crate::tests::options() };
+    let options = NodeOptions { lease_checkpoints, ..crate::tests::options() };
     let ticks = 5 * options.lease_checkpoint_ticks;
     let dir = DataDir::new(Path::new("/data"));
     let recovered = recover(&fs, &dir, &quoin_wal::Options::default(), options, &bootstrap);

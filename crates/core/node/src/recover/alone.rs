@@ -28,7 +28,7 @@ use crate::{DataDir, MemberChange};
 
 /// Whether recovery keeps or removes the other members of an existing cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Others {
+pub enum OtherMembers {
     /// Keep the membership recorded in the log.
     Kept,
     /// Remove all other members, as `--force-new-cluster` does. Takes effect only once; see
@@ -52,12 +52,12 @@ pub fn forced_path(dir: &DataDir) -> PathBuf {
 pub(super) fn is_forced(
     fs: &dyn FileSystem,
     dir: &DataDir,
-    others: Others,
+    others: OtherMembers,
 ) -> Result<bool, RecoverError> {
     let path = forced_path(dir);
     let is_forced = match others {
-        Others::Kept => remove_file(fs, &path).map(|()| false),
-        Others::Removed => fs.exists(&path).map(|exists| !exists),
+        OtherMembers::Kept => remove_file(fs, &path).map(|()| false),
+        OtherMembers::Removed => fs.exists(&path).map(|exists| !exists),
     };
     is_forced.map_err(io_error(&path))
 }
@@ -70,9 +70,9 @@ pub(super) fn is_forced(
 pub(super) fn record(
     fs: &dyn FileSystem,
     dir: &DataDir,
-    damage: Option<PathBuf>,
+    corruption_marker: Option<PathBuf>,
 ) -> Result<(), RecoverError> {
-    if let Some(path) = damage {
+    if let Some(path) = corruption_marker {
         remove_file(fs, &path).map_err(io_error(&path))?;
     }
     let path = forced_path(dir);
@@ -91,8 +91,8 @@ pub(super) fn remove_others(
     let last = replay.entries.last().map_or(start.id(), |entry| entry.id());
     // Make this member a voter first, because the cluster must always have one.
     let mut changes = match members.get(&own) {
-        Some(Role::Voter) => Vec::new(),
-        Some(Role::Learner) => vec![MemberChange::Promote(own.0)],
+        Some(MemberRole::Voter) => Vec::new(),
+        Some(MemberRole::Learner) => vec![MemberChange::Promote(own.0)],
         None => {
             let peer_urls = vec![PEER_URL.to_owned()];
             vec![MemberChange::Add(Member { id: own.0, peer_urls, ..Member::default() })]
@@ -119,27 +119,27 @@ pub(super) fn remove_others(
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
+enum MemberRole {
     Voter,
     Learner,
 }
 
 /// Returns the membership at the end of the log. It may include a member whose addition apply will
 /// reject, but removing such a member is a no-op.
-fn members(start: &SnapshotMeta, entries: &[Entry]) -> BTreeMap<NodeId, Role> {
-    let voters = start.conf.voters.iter().map(|id| (*id, Role::Voter));
-    let learners = start.conf.learners.iter().map(|id| (*id, Role::Learner));
-    let mut members: BTreeMap<NodeId, Role> = voters.chain(learners).collect();
+fn members(start: &SnapshotMeta, entries: &[Entry]) -> BTreeMap<NodeId, MemberRole> {
+    let voters = start.conf.voters.iter().map(|id| (*id, MemberRole::Voter));
+    let learners = start.conf.learners.iter().map(|id| (*id, MemberRole::Learner));
+    let mut members: BTreeMap<NodeId, MemberRole> = voters.chain(learners).collect();
     for entry in entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
         // Apply reports entries that cannot be decoded.
         let Ok(change) = ConfChange::decode(entry.data.clone()) else { continue };
         let id = NodeId(change.node_id);
         match change.r#type() {
             ConfChangeType::ConfChangeAddNode => {
-                members.insert(id, Role::Voter);
+                members.insert(id, MemberRole::Voter);
             }
             ConfChangeType::ConfChangeAddLearnerNode => {
-                members.insert(id, Role::Learner);
+                members.insert(id, MemberRole::Learner);
             }
             ConfChangeType::ConfChangeRemoveNode => {
                 members.remove(&id);

@@ -27,7 +27,7 @@ use quoin_wal::{Replay, Wal};
 
 use super::convert::with_meta;
 use super::error::{MismatchError, RecoverError, io_error};
-use super::files::LOG_BEGUN;
+use super::files::WAL_CREATED_MARKER;
 use super::import::{self, Imported, TakeoverError};
 use super::lineage::{self, Lineage};
 use super::{rebuild, received};
@@ -40,7 +40,7 @@ mod tests;
 const LINEAGE_SINCE: u32 = 7;
 
 /// The base state on which the log is replayed.
-pub(super) struct Base {
+pub(super) struct ReplayBase {
     /// The loaded checkpoint, or `None` for the empty state.
     pub(super) state: Option<(Store, SnapshotMeta)>,
     /// The etcd database that this startup imported as the checkpoint, if any.
@@ -49,7 +49,7 @@ pub(super) struct Base {
     database_index: Index,
 }
 
-impl Base {
+impl ReplayBase {
     /// Chooses the base state for an existing WAL, importing etcd's database if necessary.
     pub(super) fn choose(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Self, RecoverError> {
         let disk = fs.as_ref();
@@ -66,7 +66,7 @@ impl Base {
                 let etcd_index = etcd_index(disk, dir);
                 database_index = database_index.max(etcd_index.unwrap_or_default());
                 let may_import = etcd_index.is_some_and(|index| index >= meta.index);
-                let proof = match prove(disk, dir, &meta) {
+                let proof = match verify_lineage(disk, dir, &meta) {
                     // etcd may have installed a snapshot since the checkpoint, leaving a gap in the
                     // log.
                     Ok(true) if may_import => {
@@ -81,10 +81,10 @@ impl Base {
                         let state = Some((store, meta));
                         return Ok(Self { state, imported: None, database_index });
                     }
-                    Err(error) if !may_import || !error.is_damage() => return Err(error),
+                    Err(error) if !may_import || !error.is_corruption() => return Err(error),
                     Ok(_) | Err(_) => drop(store),
                 }
-                match (import::import_again(fs, dir), proof) {
+                match (import::reimport(fs, dir), proof) {
                     (Ok(Some(imported)), _) => Some(imported),
                     // Prefer the corruption error, because a rebuild from peers can repair
                     // corruption.
@@ -152,7 +152,7 @@ pub(crate) fn newest_state(
     check_tail(fs, dir)?;
     let loaded = if !fs.exists(&store).map_err(io_error(&store))? {
         None
-    } else if let Some(id) = received::named(fs, dir)? {
+    } else if let Some(id) = received::find_recorded(fs, dir)? {
         // The WAL records this received snapshot, which has no lineage until it is adopted.
         return Ok(Some(with_meta(id.load(fs, &store)?)));
     } else {
@@ -160,7 +160,7 @@ pub(crate) fn newest_state(
     };
     let state = loaded.map(with_meta);
     if let Some((_, meta)) = &state {
-        prove(fs, dir, meta)?;
+        verify_lineage(fs, dir, meta)?;
     } else {
         check_no_checkpoint_lost(fs, dir)?;
     }
@@ -172,7 +172,11 @@ pub(crate) fn newest_state(
 ///
 /// The files do not show whether the operator meant to discard the entries, so startup still fails.
 /// The new error explains how to continue with etcd's data.
-pub(super) fn explain(fs: &dyn FileSystem, dir: &DataDir, error: RecoverError) -> RecoverError {
+pub(super) fn detect_rollback(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    error: RecoverError,
+) -> RecoverError {
     let is_short = matches!(
         &error,
         RecoverError::Wal(log) | RecoverError::Takeover(TakeoverError::Wal(log))
@@ -222,7 +226,11 @@ fn etcd_index(fs: &dyn FileSystem, dir: &DataDir) -> Option<Index> {
 
 /// Verifies that the WAL continues the checkpoint `meta`. Returns false if the checkpoint
 /// legitimately has no lineage file, and an error on a mismatch.
-fn prove(fs: &dyn FileSystem, dir: &DataDir, meta: &SnapshotMeta) -> Result<bool, RecoverError> {
+fn verify_lineage(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    meta: &SnapshotMeta,
+) -> Result<bool, RecoverError> {
     let (store, wal) = (dir.store(), dir.wal());
     let checkpoint = CheckpointId { index: meta.index.0 };
     let file = lineage::path(&store, meta.index);
@@ -245,9 +253,9 @@ fn may_lack_lineage(
     dir: &DataDir,
     meta: &SnapshotMeta,
 ) -> Result<bool, RecoverError> {
-    let (store, begun) = (dir.store(), dir.store().join(LOG_BEGUN));
+    let (store, marker) = (dir.store(), dir.store().join(WAL_CREATED_MARKER));
     // An import was interrupted, or an earlier release wrote the checkpoint.
-    if !fs.exists(&begun).map_err(io_error(&begun))?
+    if !fs.exists(&marker).map_err(io_error(&marker))?
         || (CheckpointId { index: meta.index.0 }).format(fs, &store)? < LINEAGE_SINCE
     {
         return Ok(true);
@@ -284,6 +292,6 @@ fn check_no_checkpoint_lost(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), Re
 
 /// Returns true if this member has started before and its WAL alone can reproduce its state.
 fn needs_only_log(fs: &dyn FileSystem, dir: &DataDir) -> bool {
-    let has_started = fs.exists(&dir.store().join(LOG_BEGUN)).unwrap_or(false);
+    let has_started = fs.exists(&dir.store().join(WAL_CREATED_MARKER)).unwrap_or(false);
     has_started && check_no_checkpoint_lost(fs, dir).is_ok()
 }

@@ -39,7 +39,7 @@ pub enum RecoverError {
     },
     /// The member detected corruption during a previous run.
     #[error("{path}: {reason}")]
-    Condemned {
+    MarkedCorrupt {
         /// The corruption marker, or the corrupt directory.
         path: PathBuf,
         /// A description of the corruption.
@@ -52,7 +52,7 @@ pub enum RecoverError {
          force a new cluster, move {wal}, {store} and {snap} away, rename {wal}.damaged, \
          {store}.damaged and {snap}.damaged to these names, and remove {note}"
     )]
-    Unfinished {
+    RebuildInProgress {
         /// The WAL directory.
         wal: PathBuf,
         /// The checkpoint directory.
@@ -82,18 +82,18 @@ impl RecoverError {
     /// Returns true if the error indicates corruption that the other members may be able to repair.
     /// See [`rebuild`](super::rebuild).
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
             Self::Wal(error) => error.is_damage(),
             Self::Checkpoint(error) => error.is_damage(),
             Self::Restore(error) => !matches!(error, RestoreError::Config(_)),
             // A rebuild would run under the other member's ID.
             Self::Mismatch(error) => !matches!(error, MismatchError::ForeignLog { .. }),
-            Self::Condemned { .. } => true,
+            Self::MarkedCorrupt { .. } => true,
             // The operator can fix a failed import, and a missing WAL may be on an unmounted disk.
             Self::Takeover(_)
             | Self::NoLog { .. }
-            | Self::Unfinished { .. }
+            | Self::RebuildInProgress { .. }
             | Self::Rebuild(_)
             | Self::Io { .. } => false,
         }

@@ -8,7 +8,7 @@ use quoin_vfs::{FileSystem, OpenMode};
 use crate::DataDir;
 
 /// Name of the empty marker file that records that the member has created a WAL.
-pub(super) const LOG_BEGUN: &str = "log-begun";
+pub(super) const WAL_CREATED_MARKER: &str = "log-begun";
 
 /// Maximum number of bytes read from a text file.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
@@ -34,10 +34,10 @@ pub fn kept_directories(fs: &dyn FileSystem, dir: &DataDir) -> Vec<PathBuf> {
 /// Renames `from` to `<name>.kept-<n>` with the first free number.
 pub(super) fn keep(fs: &dyn FileSystem, from: &Path, name: &Path) -> io::Result<()> {
     for number in 1..=KEPT_MAX {
-        let to = with_ending(name, &format!("{KEPT}{number}"));
+        let to = with_suffix(name, &format!("{KEPT}{number}"));
         if !fs.exists(&to)? {
             fs.rename(from, &to)?;
-            return sync_name(fs, &to);
+            return sync_parent(fs, &to);
         }
     }
     Err(io::Error::other(format!("{KEPT_MAX} earlier copies exist; delete some of them")))
@@ -69,12 +69,12 @@ pub(super) fn read_text(fs: &dyn FileSystem, path: &Path) -> io::Result<Option<V
 
 /// Writes a small file atomically and durably.
 pub(super) fn write_text(fs: &dyn FileSystem, path: &Path, text: &str) -> io::Result<()> {
-    let unfinished = with_ending(path, ".tmp");
+    let unfinished = with_suffix(path, ".tmp");
     let file = fs.create(&unfinished)?;
     file.write_at(text.as_bytes(), 0)?;
     file.sync_all()?;
     fs.rename(&unfinished, path)?;
-    sync_name(fs, path)
+    sync_parent(fs, path)
 }
 
 /// Creates an empty file durably, unless it exists.
@@ -82,14 +82,14 @@ pub(super) fn touch(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     if !fs.exists(path)? {
         fs.create(path)?.sync_all()?;
     }
-    sync_name(fs, path)
+    sync_parent(fs, path)
 }
 
 /// Removes a file durably, if it exists.
 pub(super) fn remove_file(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     if fs.exists(path)? {
         fs.remove(path)?;
-        sync_name(fs, path)?;
+        sync_parent(fs, path)?;
     }
     Ok(())
 }
@@ -108,16 +108,16 @@ pub(super) fn create_durably(fs: &dyn FileSystem, path: &Path) -> io::Result<()>
     }
     fs.create_dir_all(path)?;
     // Sync top down, because an entry is durable only if its parent directory is.
-    unsynced.into_iter().rev().try_for_each(|dir| sync_name(fs, dir))
+    unsynced.into_iter().rev().try_for_each(|dir| sync_parent(fs, dir))
 }
 
-pub(super) fn with_ending(path: &Path, ending: &str) -> PathBuf {
+pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(ending);
+    name.push(suffix);
     PathBuf::from(name)
 }
 
-pub(super) fn sync_name(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+pub(super) fn sync_parent(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
     fs.sync_dir(parent(path))
 }
 

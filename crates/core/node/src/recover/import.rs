@@ -136,7 +136,7 @@ pub(super) fn import(
 ///
 /// # Errors
 /// See `TakeoverError`.
-pub(super) fn import_again(
+pub(super) fn reimport(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
 ) -> Result<Option<Imported>, TakeoverError> {
@@ -215,11 +215,11 @@ impl Takeover<'_> {
 
     /// Reads the WAL entries after the snapshot `meta`. Loads payloads only for entries that affect
     /// the membership or the v2 store.
-    fn start(&self, meta: SnapshotMeta) -> Result<Start, TakeoverError> {
+    fn start(&self, meta: SnapshotMeta) -> Result<WalSuffix, TakeoverError> {
         let from = (meta.index > Index::ZERO).then_some(&meta);
         let wanted = |entry: &Entry| data_of(entry).is_ok_and(ClusterReplay::concerns);
         let replay = quoin_wal::read_data_of(self.fs, &self.dir.wal(), from, &wanted)?;
-        Ok(Start { meta, entries: replay.entries })
+        Ok(WalSuffix { meta, entries: replay.entries })
     }
 
     /// Reconstructs the membership and the v2 store at `index`, from the newest available `.snap`
@@ -227,7 +227,7 @@ impl Takeover<'_> {
     fn cluster_at(
         &self,
         index: Index,
-        newest: Start,
+        newest: WalSuffix,
         snapshots: &[SnapshotMeta],
     ) -> Result<ClusterReplay, TakeoverError> {
         let mut base = (SnapshotMeta::default(), ClusterReplay::default());
@@ -268,12 +268,12 @@ impl Takeover<'_> {
 }
 
 /// A snapshot record and the WAL entries that follow it.
-struct Start {
+struct WalSuffix {
     meta: SnapshotMeta,
     entries: Vec<Entry>,
 }
 
-impl Start {
+impl WalSuffix {
     /// Returns the term at `index`, if that is the snapshot's index or one of the entries.
     fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.meta.index {

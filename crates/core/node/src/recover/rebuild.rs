@@ -42,7 +42,8 @@ use quoin_wal::{Metadata, Wal, WalError};
 use thiserror::Error;
 
 use super::files::{
-    checked, keep, read_text, remove_file, sync_name, touch, with_checksum, with_ending, write_text,
+    checked, keep, read_text, remove_file, sync_parent, touch, with_checksum, with_suffix,
+    write_text,
 };
 use crate::DataDir;
 
@@ -69,7 +70,7 @@ pub enum RebuildError {
 
 /// The identity and membership that can still be read from a corrupted member's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Remains {
+pub struct SurvivingState {
     /// The member and cluster IDs, if known.
     pub metadata: Option<Metadata>,
     /// The latest known term.
@@ -89,7 +90,7 @@ pub struct Rebuild {
     pub contacts: Vec<String>,
 }
 
-impl Remains {
+impl SurvivingState {
     /// Reads the identity and membership from the intact parts of the files in `dir`.
     #[must_use]
     pub fn read(fs: &dyn FileSystem, dir: &DataDir) -> Self {
@@ -142,17 +143,17 @@ impl Rebuild {
     /// # Errors
     /// Fails on an I/O error, or if no file identifies the member.
     pub fn read(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Self>, RebuildError> {
-        let path = note_path(dir);
+        let path = marker_path(dir);
         let failed = |source| RebuildError::Io { path: path.clone(), source };
         let bytes = read_text(fs, &path).map_err(failed)?;
-        if let Some(note) = bytes.as_deref().and_then(Self::decode) {
-            return Ok(Some(note));
+        if let Some(marker) = bytes.as_deref().and_then(Self::decode) {
+            return Ok(Some(marker));
         }
-        if bytes.is_none() && !is_note_lost(fs, dir).map_err(failed)? {
+        if bytes.is_none() && !is_marker_lost(fs, dir).map_err(failed)? {
             return Ok(None);
         }
         // The old WAL may or may not have been quarantined yet.
-        let logs = [aside(&dir.wal()), dir.wal()].map(|wal| quoin_wal::remains(fs, &wal));
+        let logs = [quarantine_path(&dir.wal()), dir.wal()].map(|wal| quoin_wal::remains(fs, &wal));
         let known = logs.iter().find_map(|log| Some((log.metadata?, log.term)));
         let unknown = || failed(io::Error::other("no file identifies the member to rebuild"));
         let (metadata, term) = known.ok_or_else(unknown)?;
@@ -170,9 +171,9 @@ impl Rebuild {
     pub fn begin(&self, fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
         // A process running on these files would keep using them after the move.
         let _lock = Wal::lock(fs, &dir.wal())?;
-        let path = note_path(dir);
-        let is_again = fs.exists(&path).map_err(|source| failed(&path, source))?;
-        if is_again {
+        let path = marker_path(dir);
+        let is_rebuilding = fs.exists(&path).map_err(|source| failed(&path, source))?;
+        if is_rebuilding {
             // Corruption occurred during a refill. The original files are already quarantined, so
             // discard the partial ones.
             for path in [dir.wal(), dir.store()] {
@@ -182,12 +183,12 @@ impl Rebuild {
         }
         clean_up(fs, dir)?;
         // Directories of unknown origin may already have the quarantine names. Preserve them.
-        keep_aside(fs, dir)?;
-        self.write_note(fs, &path).map_err(|source| failed(&path, source))?;
-        put_aside(fs, dir)
+        keep_quarantined(fs, dir)?;
+        self.write_marker(fs, &path).map_err(|source| failed(&path, source))?;
+        quarantine(fs, dir)
     }
 
-    fn write_note(&self, fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
+    fn write_marker(&self, fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
         write_text(fs, path, &self.encode())
     }
 
@@ -217,7 +218,7 @@ impl Rebuild {
 ///
 /// # Errors
 /// Fails on an I/O error, which the caller need not treat as fatal.
-pub fn remember<'a>(
+pub fn save_member_list<'a>(
     fs: &dyn FileSystem,
     dir: &DataDir,
     metadata: Metadata,
@@ -231,7 +232,7 @@ pub fn remember<'a>(
     let path = dir.store().join(MEMBERS);
     let is_known =
         read_text(fs, &path).is_ok_and(|bytes| bytes == Some(list.encode().into_bytes()));
-    if is_known || list.contacts.is_empty() { Ok(()) } else { list.write_note(fs, &path) }
+    if is_known || list.contacts.is_empty() { Ok(()) } else { list.write_marker(fs, &path) }
 }
 
 pub(super) fn read_members(
@@ -249,17 +250,17 @@ pub(super) fn read_members(
 
 /// Completes a quarantine or a post-rebuild cleanup that a crash interrupted. Returns the rebuild
 /// in progress, if any.
-pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuild>, RebuildError> {
+pub(super) fn resume(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuild>, RebuildError> {
     clean_up(fs, dir)?;
     let Some(rebuild) = Rebuild::read(fs, dir)? else { return Ok(None) };
-    let note = note_path(dir);
-    if !fs.exists(&note).map_err(|source| failed(&note, source))? {
-        rebuild.write_note(fs, &note).map_err(|source| failed(&note, source))?;
+    let marker = marker_path(dir);
+    if !fs.exists(&marker).map_err(|source| failed(&marker, source))? {
+        rebuild.write_marker(fs, &marker).map_err(|source| failed(&marker, source))?;
     }
     // Write this before the refill completes, because completion may be detected only after another
     // restart.
     touch(fs, &alarm_path(dir)).map_err(|source| failed(&alarm_path(dir), source))?;
-    put_aside(fs, dir)?;
+    quarantine(fs, dir)?;
     // A crash during the restart of a rebuild can leave checkpoints without a WAL.
     if !Wal::exists(fs, &dir.wal())? {
         discard(fs, &dir.store()).map_err(|source| failed(&dir.store(), source))?;
@@ -269,16 +270,16 @@ pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Option<Rebuil
 
 /// Returns true if a rebuild is unfinished although its marker is missing. An operator might use
 /// one of these names by chance, so three of the four paths that a rebuild creates must exist.
-fn is_note_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
+fn is_marker_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
     let mut signs = usize::from(fs.exists(&alarm_path(dir))?);
     for path in directories(dir) {
-        signs += usize::from(fs.exists(&aside(&path))?);
+        signs += usize::from(fs.exists(&quarantine_path(&path))?);
     }
     if signs < 3 {
         return Ok(false);
     }
-    let note = note_path(dir);
-    Ok(!fs.exists(&with_ending(&note, DONE))? && !fs.exists(&with_ending(&note, KEEP))?)
+    let marker = marker_path(dir);
+    Ok(!fs.exists(&with_suffix(&marker, DONE))? && !fs.exists(&with_suffix(&marker, KEEP))?)
 }
 
 /// Marks the rebuild as complete, then deletes or keeps the quarantined files.
@@ -286,11 +287,11 @@ fn is_note_lost(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<bool> {
 /// # Errors
 /// Fails on an I/O error. The next startup retries.
 pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
-    let path = note_path(dir);
-    let outcome = with_ending(&path, if is_superseded(fs, dir) { DONE } else { KEEP });
+    let path = marker_path(dir);
+    let outcome = with_suffix(&path, if is_superseded(fs, dir) { DONE } else { KEEP });
     // Durably rename the marker first. While it exists, startup would quarantine the current files
     // once the old ones are gone.
-    let renamed = fs.rename(&path, &outcome).and_then(|()| sync_name(fs, &path));
+    let renamed = fs.rename(&path, &outcome).and_then(|()| sync_parent(fs, &path));
     renamed.map_err(|source| failed(&path, source))?;
     clean_up(fs, dir)
 }
@@ -298,11 +299,11 @@ pub fn finish(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
 /// Returns true if the quarantined files are safe to delete: they did not diverge, and the refilled
 /// log reaches their commit index.
 fn is_superseded(fs: &dyn FileSystem, dir: &DataDir) -> bool {
-    let store = aside(&dir.store());
-    let Ok(reason) = read_text(fs, &store.join(DAMAGE)) else { return false };
+    let store = quarantine_path(&dir.store());
+    let Ok(reason) = read_text(fs, &store.join(CORRUPTION_MARKER)) else { return false };
     let checkpoints = Checkpoint::list(fs, &store).unwrap_or_default();
     let applied = checkpoints.last().map_or(Index::ZERO, |id| Index(id.index));
-    let committed = quoin_wal::remains(fs, &aside(&dir.wal())).commit.max(applied);
+    let committed = quoin_wal::remains(fs, &quarantine_path(&dir.wal())).commit.max(applied);
     !reason.is_some_and(|reason| reason.ends_with(DIVERGED.as_bytes()))
         && committed <= quoin_wal::remains(fs, &dir.wal()).last
 }
@@ -318,7 +319,7 @@ pub fn may_have_alarm(fs: &dyn FileSystem, dir: &DataDir) -> bool {
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn forget_alarm(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+pub fn clear_alarm_marker(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     remove_file(fs, &alarm_path(dir))
 }
 
@@ -330,8 +331,8 @@ fn alarm_path(dir: &DataDir) -> PathBuf {
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn condemn(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Result<(), RebuildError> {
-    let path = dir.store().join(DAMAGE);
+pub fn mark_corrupt(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Result<(), RebuildError> {
+    let path = dir.store().join(CORRUPTION_MARKER);
     let written = || {
         let file = fs.create(&path)?;
         file.write_at(reason.as_bytes(), 0)?;
@@ -342,11 +343,11 @@ pub fn condemn(fs: &dyn FileSystem, dir: &DataDir, reason: &str) -> Result<(), R
 }
 
 /// Returns the path and text of the corruption marker, if it exists.
-pub(super) fn condemned(
+pub(super) fn read_corruption_marker(
     fs: &dyn FileSystem,
     dir: &DataDir,
 ) -> Result<Option<(PathBuf, String)>, RebuildError> {
-    let path = dir.store().join(DAMAGE);
+    let path = dir.store().join(CORRUPTION_MARKER);
     let bytes = read_text(fs, &path).map_err(|source| failed(&path, source))?;
     Ok(bytes.map(|bytes| (path, String::from_utf8_lossy(&bytes).into_owned())))
 }
@@ -358,9 +359,9 @@ const KEEP: &str = ".keep";
 const MEMBERS: &str = "members";
 /// Name of the corruption marker. It is in the checkpoint directory, so it is quarantined with the
 /// checkpoints.
-const DAMAGE: &str = "damage";
+const CORRUPTION_MARKER: &str = "damage";
 
-pub(super) fn note_path(dir: &DataDir) -> PathBuf {
+pub(super) fn marker_path(dir: &DataDir) -> PathBuf {
     dir.store().with_file_name("rebuild")
 }
 
@@ -372,14 +373,14 @@ fn directories(dir: &DataDir) -> [PathBuf; 3] {
     [dir.wal(), dir.store(), dir.snap()]
 }
 
-fn aside(path: &Path) -> PathBuf {
-    with_ending(path, ".damaged")
+fn quarantine_path(path: &Path) -> PathBuf {
+    with_suffix(path, ".damaged")
 }
 
 /// Moves each directory to its `.damaged` name, unless that name already exists.
-fn put_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
+fn quarantine(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     for path in directories(dir) {
-        let to = aside(&path);
+        let to = quarantine_path(&path);
         let moved = || {
             if fs.exists(&to)? {
                 return Ok(());
@@ -391,7 +392,7 @@ fn put_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
             } else {
                 fs.create_dir_all(&to)?
             }
-            sync_name(fs, &to)
+            sync_parent(fs, &to)
         };
         moved().map_err(|source| failed(&path, source))?;
     }
@@ -400,36 +401,36 @@ fn put_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
 
 /// Deletes or keeps the quarantined directories, if [`finish`] has recorded a decision.
 fn clean_up(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
-    let [done, kept] = [DONE, KEEP].map(|ending| with_ending(&note_path(dir), ending));
+    let [done, kept] = [DONE, KEEP].map(|ending| with_suffix(&marker_path(dir), ending));
     let exists = |path: &Path| fs.exists(path).map_err(|source| failed(path, source));
     // A new rebuild marker overrides an earlier decision.
-    if !exists(&note_path(dir))? {
+    if !exists(&marker_path(dir))? {
         if exists(&kept)? {
-            keep_aside(fs, dir)?;
+            keep_quarantined(fs, dir)?;
         } else if exists(&done)? {
             for name in directories(dir) {
-                let path = aside(&name);
+                let path = quarantine_path(&name);
                 let removed = match remove_directory(fs, &path) {
                     // A member creates no subdirectories, so this one belongs to the operator.
                     Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
                         keep(fs, &path, &name)
                     }
-                    other => other.and_then(|()| sync_name(fs, &path)),
+                    other => other.and_then(|()| sync_parent(fs, &path)),
                 };
                 removed.map_err(|source| failed(&path, source))?;
             }
         }
     }
-    for path in directories(dir).map(|path| with_ending(&path, REMOVED)) {
+    for path in directories(dir).map(|path| with_suffix(&path, REMOVED)) {
         remove_directory(fs, &path).map_err(|source| failed(&path, source))?;
     }
     [done, kept].iter().try_for_each(|path| remove_file(fs, path).map_err(|why| failed(path, why)))
 }
 
 /// Renames the quarantined directories to `*.kept-<n>`, which quoin never deletes.
-fn keep_aside(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
+fn keep_quarantined(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), RebuildError> {
     for path in directories(dir) {
-        let from = aside(&path);
+        let from = quarantine_path(&path);
         let kept = || if fs.exists(&from)? { keep(fs, &from, &path) } else { Ok(()) };
         kept().map_err(|source| failed(&from, source))?;
     }
@@ -441,11 +442,11 @@ const REMOVED: &str = ".removed";
 
 /// Deletes a directory atomically with respect to crashes, by renaming it first.
 fn discard(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
-    let removed = with_ending(path, REMOVED);
+    let removed = with_suffix(path, REMOVED);
     remove_directory(fs, &removed)?;
     if fs.exists(path)? {
         fs.rename(path, &removed)?;
-        sync_name(fs, &removed)?;
+        sync_parent(fs, &removed)?;
     }
     remove_directory(fs, &removed)
 }

@@ -21,7 +21,7 @@ use crate::DataDir;
 
 /// The received snapshots that recovery adopted or deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settled {
+pub struct RecoveredSnapshots {
     /// The snapshot that the WAL records. Recovery completed its installation.
     pub adopted: Option<ReceivedId>,
     /// The snapshots that the WAL does not record. Recovery deleted them.
@@ -29,9 +29,12 @@ pub struct Settled {
 }
 
 /// Adopts the received snapshot that the WAL records and deletes all others. The WAL must exist.
-pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Settled, RecoverError> {
+pub(super) fn resolve(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+) -> Result<RecoveredSnapshots, RecoverError> {
     let store = dir.store();
-    let adopted = named(fs, dir)?;
+    let adopted = find_recorded(fs, dir)?;
     let mut discarded = ReceivedId::list(fs, &store)?;
     discarded.retain(|id| Some(*id) != adopted);
     // Adopt first, so that a crash here leaves extra files rather than missing ones.
@@ -42,11 +45,11 @@ pub(super) fn settle(fs: &dyn FileSystem, dir: &DataDir) -> Result<Settled, Reco
         id.discard(fs, &store);
     }
     ReceivedDatabase::remove_unfinished(fs, &store);
-    Ok(Settled { adopted, discarded })
+    Ok(RecoveredSnapshots { adopted, discarded })
 }
 
 /// Returns the received snapshot that the WAL records but that is not yet a checkpoint, if any.
-pub(super) fn named(
+pub(super) fn find_recorded(
     fs: &dyn FileSystem,
     dir: &DataDir,
 ) -> Result<Option<ReceivedId>, RecoverError> {

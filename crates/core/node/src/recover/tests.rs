@@ -16,7 +16,7 @@ use quoin_wal::{Metadata, Options, Wal};
 
 use super::convert::addition;
 use super::import::import;
-use super::{Bootstrap, Others, TakeoverError, recover, recover_with};
+use super::{Bootstrap, OtherMembers, TakeoverError, recover, recover_with};
 use crate::{DataDir, MemberChange};
 
 pub(crate) const OPTIONS: Options = Options { segment_bytes: 16 * 1024, fill_bytes: 4 * 1024 };
@@ -116,7 +116,7 @@ fn add_snapshot_record(fs: &Arc<dyn FileSystem>, index: u64) {
 /// Imports the database, checks the resulting checkpoint against `expected`, and returns its
 /// voters.
 #[track_caller]
-fn check_taken_over(fs: &Arc<dyn FileSystem>, expected: &Store) -> Vec<u64> {
+fn check_imported(fs: &Arc<dyn FileSystem>, expected: &Store) -> Vec<u64> {
     let imported = import(fs, &dir()).unwrap().expect("there is a database");
     assert_eq!(imported.index, expected.applied().0);
     assert_eq!(imported.revision, expected.view().revision());
@@ -138,7 +138,7 @@ fn imports_database_with_membership() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     write_log(&fs, &entries, 20);
     write_database(fs.as_ref(), &database(), &store_at(&entries, 15));
-    assert_eq!(check_taken_over(&fs, &store_at(&entries, 15)), [1, 2]);
+    assert_eq!(check_imported(&fs, &store_at(&entries, 15)), [1, 2]);
 }
 
 /// etcd writes its commit index later than its database, so a kill can leave the commit index below
@@ -148,7 +148,7 @@ fn imports_database_ahead_of_commit_index() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     write_log(&fs, &entries, 12);
     write_database(fs.as_ref(), &database(), &store_at(&entries, 15));
-    check_taken_over(&fs, &store_at(&entries, 15));
+    check_imported(&fs, &store_at(&entries, 15));
 }
 
 /// etcd before 3.6 keeps its membership in the WAL and in `.snap` files.
@@ -166,7 +166,7 @@ fn membership_comes_from_wal_or_snap_file() {
             let path = dir().snap().join(SnapFile::name(9, TERM.0));
             write(fs.as_ref(), &path, &file.encode());
         }
-        assert_eq!(check_taken_over(&fs, &expected), [1, 2]);
+        assert_eq!(check_imported(&fs, &expected), [1, 2]);
     }
 }
 
@@ -194,7 +194,7 @@ fn imported_membership_is_not_ahead_of_applied_index() {
     }
     assert_eq!(ahead.applied().0, expected.applied().0);
     write_database(fs.as_ref(), &database(), &ahead);
-    assert_eq!(check_taken_over(&fs, &expected), [1, 2]);
+    assert_eq!(check_imported(&fs, &expected), [1, 2]);
 }
 
 /// A cluster adds learners under `--max-learners=3` and restarts without the flag. Replaying under
@@ -251,7 +251,7 @@ fn force_new_cluster_removes_other_members() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 5));
     write_log(&fs, &entries, 4);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
-    for others in [Others::Removed, Others::Removed, Others::Kept] {
+    for others in [OtherMembers::Removed, OtherMembers::Removed, OtherMembers::Kept] {
         let options = crate::tests::options();
         let recovered = recover_with::<()>(&fs, &dir(), &OPTIONS, options, &bootstrap, others);
         let mut node = recovered.unwrap().node;
@@ -278,7 +278,8 @@ fn force_new_cluster_promotes_learner() {
     write_log(&fs, &(1..).zip(changes).map(entry).collect::<Vec<_>>(), 2);
     let bootstrap = Bootstrap { metadata: METADATA, members: Vec::new() };
     let options = crate::tests::options();
-    let recovered = recover_with::<()>(&fs, &dir(), &OPTIONS, options, &bootstrap, Others::Removed);
+    let recovered =
+        recover_with::<()>(&fs, &dir(), &OPTIONS, options, &bootstrap, OtherMembers::Removed);
     let mut node = recovered.unwrap().node;
     while !node.turn().idle {}
     let members: Vec<Member> = node.store().membership().members().cloned().collect();
@@ -296,7 +297,7 @@ fn imports_received_snapshot_database() {
     assert!(matches!(refused, TakeoverError::Behind { index: 5, needed: 15, .. }), "{refused}");
     let received = dir().snap().join("000000000000000f.snap.db");
     write_database(fs.as_ref(), &received, &store_at(&entries, 15));
-    check_taken_over(&fs, &store_at(&entries, 15));
+    check_imported(&fs, &store_at(&entries, 15));
 }
 
 #[test]
@@ -351,7 +352,7 @@ fn corrupt_database_leaves_no_checkpoint() {
                 "page {page}: the failed import left files behind"
             );
             write(fs.as_ref(), &database(), &right);
-            check_taken_over(&fs, &expected);
+            check_imported(&fs, &expected);
             refused += 1;
         }
     }
@@ -362,13 +363,13 @@ fn corrupt_database_leaves_no_checkpoint() {
 /// checkpoint.
 #[test]
 fn interrupted_import_is_repeated() {
-    check_cut_off(0, 5);
+    check_interrupted_import(0, 5);
 }
 
 /// The values are large enough that copying them takes many writes.
 #[test]
 fn interrupted_import_of_large_values_is_repeated() {
-    check_cut_off(60_000, 12);
+    check_interrupted_import(60_000, 12);
 }
 
 /// Returns a disk with a fully synced WAL and database.
@@ -384,7 +385,7 @@ fn prepared(entries: &[Entry], database_of: &Store) -> MemFs {
     fs
 }
 
-fn check_cut_off(value_bytes: usize, cuts_min: u64) {
+fn check_interrupted_import(value_bytes: usize, cuts_min: u64) {
     let entries = entries_of(Some("3.7.0"), 20, value_bytes);
     let expected = store_at(&entries, 15);
     let prepared = prepared(&entries, &expected);

@@ -13,24 +13,24 @@ use quoin_wal::{Metadata, Span, Wal};
 
 use super::*;
 use crate::recover::{Bootstrap, recover};
-use crate::{DataDir, Event, Node, Options, Urgency};
+use crate::{DataDir, Event, Node, NodeOptions, Urgency};
 
 /// The `catchup_entries` setting for these tests.
 const CATCHUP: u64 = 10;
 
 /// The leader of a new cluster, with a record of the messages and events that it produced.
-struct World {
+struct LeaderFixture {
     node: Node<()>,
     wal: Wal,
     appends: Vec<(NodeId, Index, usize)>,
     /// The recipient and index of each snapshot sent.
-    states: Vec<(NodeId, Index)>,
+    snapshots: Vec<(NodeId, Index)>,
     spans: Vec<Span>,
     fs: Arc<dyn FileSystem>,
     puts: u64,
 }
 
-impl World {
+impl LeaderFixture {
     fn new(members: u64) -> Self {
         Self::with_budget(members, 1 << 20)
     }
@@ -42,26 +42,26 @@ impl World {
         let metadata = Metadata { node: NodeId(1), cluster: 9 };
         let bootstrap = Bootstrap { metadata, members: (1..=members).map(member).collect() };
         let options =
-            Options { catchup_entries: CATCHUP, memory_budget, ..crate::tests::options() };
+            NodeOptions { catchup_entries: CATCHUP, memory_budget, ..crate::tests::options() };
         let dir = DataDir::new(Path::new("/data"));
         let recovered = recover(&fs, &dir, &quoin_wal::Options::default(), options, &bootstrap);
         let recovered = recovered.expect("an empty directory can be bootstrapped");
         let (node, wal) = (recovered.node, recovered.wal);
-        let (appends, states) = (Vec::new(), Vec::new());
-        let mut world = Self { node, wal, appends, states, spans: Vec::new(), fs, puts: 0 };
+        let (appends, snapshots) = (Vec::new(), Vec::new());
+        let mut world = Self { node, wal, appends, snapshots, spans: Vec::new(), fs, puts: 0 };
         world.settle();
         world.node.campaign();
         world.settle();
         let term = world.node.raft().term();
-        world.says(2, term.next(), Body::PreVoteResponse { reject: false });
-        world.says(2, term.next(), Body::VoteResponse { reject: false });
+        world.deliver(2, term.next(), Body::PreVoteResponse { reject: false });
+        world.deliver(2, term.next(), Body::VoteResponse { reject: false });
         assert!(world.node.status().is_leader);
         world
     }
 
     /// Delivers a message from `from`, if that node is a member, and runs the leader until it is
     /// idle.
-    fn says(&mut self, from: u64, term: Term, body: Body) {
+    fn deliver(&mut self, from: u64, term: Term, body: Body) {
         let from = NodeId(from);
         if self.node.raft().conf().contains(from) {
             let message = Message { from, to: NodeId(1), term, body };
@@ -71,9 +71,9 @@ impl World {
     }
 
     /// Makes member `from` acknowledge all entries up to `index`.
-    fn holds(&mut self, from: u64, index: Index) {
+    fn acknowledge(&mut self, from: u64, index: Index) {
         let term = self.node.raft().term();
-        self.says(from, term, Body::AppendResponse { index, reject: None });
+        self.deliver(from, term, Body::AppendResponse { index, reject: None });
     }
 
     fn settle(&mut self) {
@@ -90,7 +90,7 @@ impl World {
             }
             for event in turn.events {
                 if let Event::SendSnapshot(message, checkpoint) = event {
-                    self.states.push((message.to, Index(checkpoint.id().index)));
+                    self.snapshots.push((message.to, Index(checkpoint.id().index)));
                 } else if let Event::Backfill(span) = event {
                     self.spans.push(span);
                 }
@@ -112,7 +112,7 @@ impl World {
             let data = Bytes::from(request.encode_to_vec());
             self.node.propose(self.puts, data, Urgency::Usual, ());
             self.settle();
-            self.holds(2, self.node.raft().last_entry().index);
+            self.acknowledge(2, self.node.raft().last_entry().index);
             self.tick();
         }
     }
@@ -121,7 +121,7 @@ impl World {
     fn tick(&mut self) {
         self.node.tick();
         let term = self.node.raft().term();
-        self.says(2, term, Body::HeartbeatResponse { context: Bytes::new() });
+        self.deliver(2, term, Body::HeartbeatResponse { context: Bytes::new() });
     }
 
     /// Returns the number of applied entries that are still in memory.
@@ -131,27 +131,27 @@ impl World {
     }
 
     /// Writes past the catch-up window, then reconnects member 3.
-    fn third_comes_back(&mut self) {
+    fn reconnect_third(&mut self) {
         self.write(5 * CATCHUP);
-        self.states.clear();
+        self.snapshots.clear();
         let term = self.node.raft().term();
         let hint_index = Index(3);
         let reject = Some(quoin_raft::Rejection { hint_index, hint_term: Term(1) });
         let asked = self.appends.iter().rfind(|(to, ..)| *to == NodeId(3));
         let index = asked.expect("the leader probed member 3").1;
-        self.says(3, term, Body::AppendResponse { index, reject });
-        self.third_is_there();
+        self.deliver(3, term, Body::AppendResponse { index, reject });
+        self.heartbeat_from_third();
     }
 
-    fn third_is_there(&mut self) {
+    fn heartbeat_from_third(&mut self) {
         let term = self.node.raft().term();
-        self.says(3, term, Body::HeartbeatResponse { context: Bytes::new() });
+        self.deliver(3, term, Body::HeartbeatResponse { context: Bytes::new() });
     }
 
     /// Reconnects member 3 and returns the index of the snapshot that the leader sends it.
-    fn third_needs_the_state(&mut self) -> Index {
-        self.third_comes_back();
-        let [(to, index)] = self.states[..] else { panic!("{:?}", self.states) };
+    fn send_snapshot_to_third(&mut self) -> Index {
+        self.reconnect_third();
+        let [(to, index)] = self.snapshots[..] else { panic!("{:?}", self.snapshots) };
         assert_eq!(to, NodeId(3));
         index
     }
@@ -161,21 +161,21 @@ impl World {
 /// is sent. Otherwise the follower falls behind again and needs one snapshot after another.
 #[test]
 fn entries_after_snapshot_are_retained_until_acknowledged() {
-    let mut world = World::new(3);
-    let index = world.third_needs_the_state();
+    let mut world = LeaderFixture::new(3);
+    let index = world.send_snapshot_to_third();
     world.write(3 * CATCHUP);
     world.node.report_snapshot(NodeId(3), true);
     // Writes continue while the follower installs the snapshot.
     world.write(3 * CATCHUP);
     world.appends.clear();
-    world.holds(3, index);
-    assert_eq!(world.states.len(), 1, "no second snapshot is needed");
+    world.acknowledge(3, index);
+    assert_eq!(world.snapshots.len(), 1, "no second snapshot is needed");
     let sent = world.appends.iter().filter(|(to, ..)| *to == NodeId(3));
     let sent: Vec<_> = sent.map(|(_, after, count)| (*after, *count)).collect();
     let missing = world.node.raft().last_entry().index - index;
     assert_eq!(sent, [(index, usize::try_from(missing).expect("the count fits in usize"))]);
     // Once the follower catches up, retention returns to the normal window.
-    world.holds(3, world.node.raft().last_entry().index);
+    world.acknowledge(3, world.node.raft().last_entry().index);
     world.tick();
     world.write(1);
     assert_eq!(world.kept(), CATCHUP);
@@ -185,8 +185,8 @@ fn entries_after_snapshot_are_retained_until_acknowledged() {
 /// same turn. The rejection must not cause a second snapshot.
 #[test]
 fn snapshot_is_not_sent_if_obsolete_by_end_of_turn() {
-    let mut world = World::new(3);
-    let index = world.third_needs_the_state();
+    let mut world = LeaderFixture::new(3);
+    let index = world.send_snapshot_to_third();
     world.node.report_snapshot(NodeId(3), true);
     world.settle();
     let (from, to, term) = (NodeId(3), NodeId(1), world.node.raft().term());
@@ -199,14 +199,14 @@ fn snapshot_is_not_sent_if_obsolete_by_end_of_turn() {
         world.node.step(Message { from, to, term, body }).expect("the message is valid");
     }
     world.settle();
-    assert_eq!(world.states.len(), 1, "the follower acknowledged the first snapshot");
+    assert_eq!(world.snapshots.len(), 1, "the follower acknowledged the first snapshot");
 }
 
 /// An unresponsive snapshot recipient must not pin the log forever.
 #[test]
 fn retention_for_silent_follower_expires() {
-    let mut world = World::new(3);
-    let index = world.third_needs_the_state();
+    let mut world = LeaderFixture::new(3);
+    let index = world.send_snapshot_to_third();
     world.node.report_snapshot(NodeId(3), true);
     world.write(3 * CATCHUP);
     assert_eq!(world.kept(), world.node.status().applied.0 - index.0);
@@ -219,7 +219,7 @@ fn retention_for_silent_follower_expires() {
 
 #[test]
 fn retains_exactly_catchup_entries() {
-    let mut world = World::new(3);
+    let mut world = LeaderFixture::new(3);
     world.write(30 * CATCHUP);
     assert_eq!(world.kept(), CATCHUP);
 }
@@ -227,39 +227,39 @@ fn retains_exactly_catchup_entries() {
 /// Retained entries can use hundreds of megabytes, which is wasted without followers.
 #[test]
 fn sole_member_retains_no_entries() {
-    let mut world = World::new(1);
+    let mut world = LeaderFixture::new(1);
     world.write(3 * CATCHUP);
     assert_eq!(world.kept(), 0);
 }
 
 #[test]
 fn backfilled_entries_are_sent_then_discarded() {
-    let mut world = World::with_budget(3, 0);
-    world.third_comes_back();
+    let mut world = LeaderFixture::with_budget(3, 0);
+    world.reconnect_third();
     // Writes continue during the backfill read.
     world.write(3 * CATCHUP);
-    world.third_is_there();
+    world.heartbeat_from_third();
     let [span] = world.spans[..] else { panic!("{:?}", world.spans) };
     world.wal.flush().expect("in-memory writes succeed");
     let span = Span { max_bytes: usize::MAX, ..span };
     world.node.backfilled(span.read(world.fs.as_ref(), world.wal.dir()));
     world.write(1);
     world.appends.clear();
-    world.third_is_there();
+    world.heartbeat_from_third();
     let last = world.node.raft().last_entry().index;
     assert_eq!(world.appends, [(NodeId(3), span.first, (last - span.first) as usize)]);
-    assert_eq!(world.states, []);
-    world.holds(3, last);
+    assert_eq!(world.snapshots, []);
+    world.acknowledge(3, last);
     world.write(2);
     assert_eq!(world.kept(), CATCHUP);
 }
 
 #[test]
 fn snapshot_is_sent_if_backfill_fails() {
-    let mut world = World::with_budget(3, 0);
-    world.third_comes_back();
-    assert_eq!((world.spans.len(), world.states.len()), (1, 0));
+    let mut world = LeaderFixture::with_budget(3, 0);
+    world.reconnect_third();
+    assert_eq!((world.spans.len(), world.snapshots.len()), (1, 0));
     world.node.backfilled(None);
-    world.third_is_there();
-    assert_eq!((world.spans.len(), world.states.len()), (1, 1));
+    world.heartbeat_from_third();
+    assert_eq!((world.spans.len(), world.snapshots.len()), (1, 1));
 }

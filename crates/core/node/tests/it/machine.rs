@@ -10,7 +10,7 @@ use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::{Bootstrap, recover};
 use quoin_node::wal::{self, Metadata, Wal};
 use quoin_node::{
-    Answer, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, Options, RecoverError,
+    Answer, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, NodeOptions, RecoverError,
     Recovered, Status,
 };
 use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
@@ -65,7 +65,7 @@ impl Machine {
         let peer_urls = vec!["http://one:1".to_owned()];
         let member = Member { id: 1, name: "one".to_owned(), peer_urls, ..Member::default() };
         let bootstrap = Bootstrap { metadata, members: vec![member] };
-        let options = Options {
+        let options = NodeOptions {
             tick_ms: 100,
             lease_checkpoint_ticks: 100,
             lease_checkpoints: true,

@@ -40,7 +40,7 @@ impl Run {
             self.await_leader()?;
             let files = self.machine(id).stopped.files.clone();
             let disk = files.mount();
-            rebuild::condemn(&disk, &data_dir(), "corrupt value").map_err(unexpected)?;
+            rebuild::mark_corrupt(&disk, &data_dir(), "corrupt value").map_err(unexpected)?;
             self.machine(id).stopped.files = Files::read(&disk, DATA_ROOT);
             if !self.begin_rebuild(id, true)? {
                 self.check_salvage(id, &files)?;

@@ -162,7 +162,8 @@ impl Environment for World<'_> {
                 let written = written.map_err(unexpected)?;
                 let metadata = self.run.machine(self.id).stopped.promises.metadata;
                 let members = checkpoint.view().membership().members();
-                rebuild::remember(&disk, &data_dir(), metadata, members).map_err(unexpected)?;
+                rebuild::save_member_list(&disk, &data_dir(), metadata, members)
+                    .map_err(unexpected)?;
                 write_snap_file(&disk, &data_dir(), checkpoint.view()).map_err(unexpected)?;
                 self.run.refresh_database(self.id, checkpoint.view());
                 Input::Checkpointed(Some(Box::new((meta, written))))

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use quoin_node::etcd_db::EtcdDb;
-use quoin_node::{Node, Options};
+use quoin_node::{Node, NodeOptions};
 use quoin_raft::{Entry, Index, NodeId, Raft, Term};
 use quoin_store::Member;
 use quoin_vfs::MemFs;
@@ -96,11 +96,11 @@ pub(super) fn draw_options(
     id: NodeId,
     now_ms: u64,
     rng: &mut Rng,
-) -> (Options, quoin_wal::Options) {
+) -> (NodeOptions, quoin_wal::Options) {
     // Without pre-vote, a member with a short timeout and a short log resets the election timers of
     // the others forever, as in etcd.
     let pre_vote = rng.chance(800);
-    let options = Options {
+    let options = NodeOptions {
         id,
         election_ticks: if pre_vote { *rng.pick(&[5, 6, 10, 15]) } else { 15 },
         heartbeat_ticks: *rng.pick(&[1, 1, 2]),

@@ -6,7 +6,7 @@ use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_node::recover::MismatchError;
-use quoin_node::{Answer, MemberChange, Node, Options, RecoverError};
+use quoin_node::{Answer, MemberChange, Node, NodeOptions, RecoverError};
 use quoin_raft::{Body, Config, EntryKind, Message, Raft, Restored, SnapshotMeta};
 use quoin_store::{DEFAULT_MAX_LEARNERS, Store};
 use quoin_vfs::FileSystem;
@@ -62,7 +62,7 @@ impl Run {
     pub(super) fn recover_without_checkpoint(
         &self,
         fs: &Arc<dyn FileSystem>,
-        options: Options,
+        options: NodeOptions,
         wal_options: &quoin_wal::Options,
         error: RecoverError,
     ) -> Result<(Node<Requests>, Wal, Metadata), RecoverError> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quoin_node::etcd_db::{EtcdDb, EtcdDbError, MarkerReason};
-use quoin_node::recover::{Bootstrap, Others, recover_with};
+use quoin_node::recover::{Bootstrap, OtherMembers, recover_with};
 use quoin_node::{Node, RecoverError};
 use quoin_raft::{Index, NodeId};
 use quoin_store::{Checkpoint, View};
@@ -83,7 +83,8 @@ impl Run {
         let is_new = stopped.promises.last_index() == Index::ZERO || self.rng.chance(700);
         let members = if is_new { stopped.founders.clone() } else { Vec::new() };
         let bootstrap = Bootstrap { metadata: stopped.promises.metadata, members };
-        let others = if stopped.has_force_flag { Others::Removed } else { Others::Kept };
+        let others =
+            if stopped.has_force_flag { OtherMembers::Removed } else { OtherMembers::Kept };
         let (dir, mut is_imported) = (data_dir(), false);
         let mut database = EtcdDb::lock(&fs, &dir).expect(DISK_WORKS);
         let recovered = recover_with(&fs, &dir, &wal_options, options.clone(), &bootstrap, others)

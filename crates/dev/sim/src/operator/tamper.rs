@@ -5,7 +5,7 @@
 
 use quoin_node::RecoverError;
 use quoin_node::recover::forced_path;
-use quoin_node::recover::rebuild::{Rebuild, Remains};
+use quoin_node::recover::rebuild::{Rebuild, SurvivingState};
 use quoin_raft::NodeId;
 
 use super::evidence::{Change, holds_data};
@@ -140,7 +140,7 @@ impl Run {
     /// Handles a refused start by rebuilding the member, as the server would, or by undoing the
     /// edit.
     fn resolve(&mut self, Refusal { id, error, change }: Refusal) -> Checked {
-        if error.is_damage() && self.begin_rebuild(id, change.keeps_id())? {
+        if error.is_corruption() && self.begin_rebuild(id, change.keeps_id())? {
             return self.continue_rebuild(id);
         }
         self.undo(id, &change)
@@ -164,7 +164,7 @@ impl Run {
         let stopped = &self.machines[&id].stopped;
         let (before, own) = (stopped.files.clone(), stopped.promises.metadata);
         let disk = before.mount();
-        let remains = Remains::read(&disk, &data_dir());
+        let remains = SurvivingState::read(&disk, &data_dir());
         // The server aborts the rebuild unless its peers list the member that the files identify.
         let is_listed = |it: &quoin_wal::Metadata| {
             it.cluster == own.cluster && self.machines.contains_key(&it.node)

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_node::Options;
+use quoin_node::NodeOptions;
 use quoin_node::recover::recover;
 use quoin_store::Checkpoint;
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
@@ -24,7 +24,7 @@ impl Simulation {
     pub(super) fn try_misdirected_write(
         &mut self,
         member: usize,
-        options: Options,
+        options: NodeOptions,
         wal_options: &quoin_wal::Options,
     ) -> Checked {
         let mut rng = Rng::new(self.seed ^ self.now);
@@ -41,7 +41,7 @@ impl Simulation {
         };
         let node = match recover::<Requests>(&disk, &data_dir(), wal_options, options, &bootstrap) {
             Ok(recovered) => recovered.node,
-            Err(error) if error.is_damage() => return found(self),
+            Err(error) if error.is_corruption() => return found(self),
             Err(error) => {
                 return Err(format!("{place} is not reported as corruption: {error}").into());
             }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quoin_node::recover::rebuild::{Rebuild, Remains};
+use quoin_node::recover::rebuild::{Rebuild, SurvivingState};
 use quoin_node::recover::write_checkpoint;
 use quoin_node::recover::{Recovered, recover};
-use quoin_node::{LogWork, Options, RecoverError, RequestIds};
+use quoin_node::{LogWork, NodeOptions, RecoverError, RequestIds};
 use quoin_raft::{Index, NodeId, SnapshotMeta};
 use quoin_store::{Checkpoint, WriteOptions};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem};
@@ -419,7 +419,7 @@ impl Simulation {
             return Ok(());
         }
         let disk = self.members[member].disk.clone();
-        let remains = Remains::read(&disk, &data_dir());
+        let remains = SurvivingState::read(&disk, &data_dir());
         let Some(metadata) = remains.metadata else { return Ok(()) };
         self.coverage.hit(Mark::DamagedDisk);
         self.note(Note::DamagedDisk { member });
@@ -492,7 +492,7 @@ impl Simulation {
         self.plan.settings[member % self.plan.members]
     }
 
-    fn options(&mut self, member: usize) -> (Options, quoin_wal::Options) {
+    fn options(&mut self, member: usize) -> (NodeOptions, quoin_wal::Options) {
         let Limits {
             election_ticks,
             request_timeout_ticks,
@@ -509,7 +509,7 @@ impl Simulation {
             segment_bytes,
             fill_bytes,
         } = self.settings(member);
-        let options = Options {
+        let options = NodeOptions {
             id: self.members[member].id,
             election_ticks,
             heartbeat_ticks: 1,

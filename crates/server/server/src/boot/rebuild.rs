@@ -6,7 +6,7 @@
 use quoin_cluster::{join, rebuild::others_go_on};
 use quoin_config::{Config, texts};
 use quoin_log as log;
-use quoin_node::recover::rebuild::{DIVERGED, Rebuild, Remains, condemn};
+use quoin_node::recover::rebuild::{DIVERGED, Rebuild, SurvivingState, mark_corrupt};
 use quoin_node::recover::{MismatchError, forced_path, kept_directories};
 use quoin_node::{DataDir, RecoverError};
 use quoin_vfs::FileSystem;
@@ -71,7 +71,7 @@ pub(super) fn prepare(
     peer_listeners: &PeerListeners,
     runtime: &Runtime,
 ) -> Result<(), BootError> {
-    let remains = Remains::read(fs, dir);
+    let remains = SurvivingState::read(fs, dir);
     // The flags may list removed members, so use them only if no membership can be read from the
     // files.
     let contacts = if remains.members.is_empty() {
@@ -101,7 +101,7 @@ pub(super) fn prepare(
         return Err(unrepaired(config, damage));
     }
     if damage.is_divergence() {
-        condemn(fs, dir, &format!("{damage}; {DIVERGED}")).map_err(RecoverError::from)?;
+        mark_corrupt(fs, dir, &format!("{damage}; {DIVERGED}")).map_err(RecoverError::from)?;
     }
     let begun = Rebuild { metadata, term: remains.term, contacts }.begin(fs, dir);
     begun.map_err(RecoverError::from)?;
@@ -114,7 +114,7 @@ pub(super) fn prepare(
 /// rebuild would then run under an ID that is in use.
 ///
 /// URLs that match no member are inconclusive, because the flag is needed only on the first start.
-fn is_another_member(remains: &Remains, advertised: &[String]) -> bool {
+fn is_another_member(remains: &SurvivingState, advertised: &[String]) -> bool {
     let own = remains.metadata.map(|metadata| metadata.node.0);
     let mut members = remains.members.iter();
     members.any(|(id, urls)| Some(*id) != own && urls.iter().any(|url| advertised.contains(url)))
@@ -125,14 +125,14 @@ mod tests {
     use quoin_node::raft::NodeId;
     use quoin_node::wal::Metadata;
 
-    use super::{Remains, is_another_member};
+    use super::{SurvivingState, is_another_member};
 
     #[test]
     fn wal_copied_from_another_member_is_not_rebuilt() {
         let urls = |id: u64| vec![format!("http://h{id}:1")];
         let metadata = Some(Metadata { node: NodeId(1), cluster: 7 });
         let members = [1, 2].map(|id| (id, urls(id))).into();
-        let remains = Remains { metadata, members, ..Remains::default() };
+        let remains = SurvivingState { metadata, members, ..SurvivingState::default() };
         assert_eq!(
             [1, 2, 3].map(|id| is_another_member(&remains, &urls(id))),
             [false, true, false]

@@ -9,8 +9,8 @@ use quoin_gocompat::size;
 use quoin_grpc::watch::PROGRESS_PERIOD_MIN;
 use quoin_log::{self as log};
 use quoin_node::etcd_db::EtcdDb;
-use quoin_node::recover::{Others, Recovered, recover_with};
-use quoin_node::{DataDir, Options, wal};
+use quoin_node::recover::{OtherMembers, Recovered, recover_with};
+use quoin_node::{DataDir, NodeOptions, wal};
 use quoin_runtime::Waiters;
 use quoin_vfs::FileSystem;
 use tokio::runtime::Runtime;
@@ -49,7 +49,7 @@ pub(super) fn recover_member(
         .and_then(|()| bootstrap::bootstrap(config, initialized, peer_listeners, runtime))
         .map_err(|error| not_begun(config, error))?;
     let ticks = u32::try_from(config.election_ticks()).unwrap_or(u32::MAX);
-    let options = Options {
+    let options = NodeOptions {
         id: bootstrap.metadata.node,
         election_ticks: ticks,
         heartbeat_ticks: 1,
@@ -67,16 +67,16 @@ pub(super) fn recover_member(
         seed: now_ms(),
         start_ms: now_ms(),
     };
-    let others = if config.force_new_cluster { Others::Removed } else { Others::Kept };
+    let others = if config.force_new_cluster { OtherMembers::Removed } else { OtherMembers::Kept };
     let wal_options = wal::Options::default();
     let mut db = EtcdDb::lock(fs, dir)?;
     let recover = || recover_with(fs, dir, &wal_options, options.clone(), &bootstrap, others);
     let is_forced = rebuild::is_forced(config, fs.as_ref(), dir);
     let recovered = match recover() {
-        Err(error) if error.is_damage() && is_forced => {
+        Err(error) if error.is_corruption() && is_forced => {
             return Err(rebuild::unrepaired(config, error));
         }
-        Err(error) if error.is_damage() => {
+        Err(error) if error.is_corruption() => {
             rebuild::prepare(config, error, fs.as_ref(), dir, peer_listeners, runtime)?;
             recover()?
         }

@@ -89,7 +89,7 @@ pub(super) fn run(invocation: &Invocation) -> Result<(), Exit> {
 /// corruption.
 pub(super) fn with_remedy(error: &ExportDirError) -> String {
     let text = error.to_string();
-    let is_corruption = matches!(error, ExportDirError::Source(source) if source.is_damage())
+    let is_corruption = matches!(error, ExportDirError::Source(source) if source.is_corruption())
         || matches!(error, ExportDirError::Wal(source) if source.is_damage());
     match is_corruption && !text.contains("etcdutl salvage") {
         true => format!("{text}; `etcdutl salvage` recovers the intact keys"),

@@ -12,8 +12,10 @@ use quoin_vfs::{CrashMode, MemFs, OpenMode};
 
 use super::*;
 use crate::recover::tests::{METADATA, OPTIONS, check_same, database, dir, write_database};
-use crate::recover::{Bootstrap, Others, forced_path, kept_directories, recover_with, restored};
-use crate::{Event, MemberChange, Options, Recovered, Urgency};
+use crate::recover::{
+    Bootstrap, OtherMembers, forced_path, kept_directories, recover_with, restored,
+};
+use crate::{Event, MemberChange, NodeOptions, Recovered, Urgency};
 
 const CHECKPOINT_ENTRIES: u64 = 10;
 
@@ -30,16 +32,16 @@ fn shared(fs: &MemFs) -> Arc<dyn FileSystem> {
     Arc::new(fs.clone())
 }
 
-fn start_with(fs: &MemFs, others: Others) -> Result<Recovered<()>, RecoverError> {
+fn start_with(fs: &MemFs, others: OtherMembers) -> Result<Recovered<()>, RecoverError> {
     let bootstrap = Bootstrap { metadata: METADATA, members: vec![member(1)] };
-    let options = Options { snapshot_count: CHECKPOINT_ENTRIES, ..crate::tests::options() };
+    let options = NodeOptions { snapshot_count: CHECKPOINT_ENTRIES, ..crate::tests::options() };
     let mut recovered = recover_with(&shared(fs), &dir(), &OPTIONS, options, &bootstrap, others)?;
     settle(fs, &mut recovered);
     Ok(recovered)
 }
 
 fn start(fs: &MemFs) -> Result<Recovered<()>, RecoverError> {
-    start_with(fs, Others::Kept)
+    start_with(fs, OtherMembers::Kept)
 }
 
 /// Runs turns, writing the WAL and checkpoints, until the node is idle.
@@ -208,7 +210,14 @@ fn interrupted_reimport_is_repeated() {
         let fs = prepared.crash(CrashMode::KeepAll);
         fs.stop_after(operations);
         let options = crate::tests::options();
-        drop(recover_with::<()>(&shared(&fs), &dir(), &OPTIONS, options, &bootstrap, Others::Kept));
+        drop(recover_with::<()>(
+            &shared(&fs),
+            &dir(),
+            &OPTIONS,
+            options,
+            &bootstrap,
+            OtherMembers::Kept,
+        ));
         let after = fs.crash(CrashMode::Subset { seed: operations });
         check_same(&start(&after).unwrap().node.store().view(), &expected);
         if !fs.stopped() {
@@ -338,7 +347,7 @@ fn log_of_another_member_is_rejected_without_rebuild() {
     unpack(&other, &fs, &dir().wal());
     let error = mismatch(&fs);
     assert!(matches!(error, MismatchError::ForeignLog { .. }));
-    assert!(!RecoverError::from(error).is_damage());
+    assert!(!RecoverError::from(error).is_corruption());
 }
 
 #[test]
@@ -388,11 +397,11 @@ fn force_new_cluster_takes_effect_once() {
         recovered.node.store().membership().members().count()
     };
     // The flag may also be set on the very first startup.
-    assert_eq!(members(Others::Removed, Some(2)), 1);
-    assert_eq!(members(Others::Removed, None), 2);
+    assert_eq!(members(OtherMembers::Removed, Some(2)), 1);
+    assert_eq!(members(OtherMembers::Removed, None), 2);
     fs.remove(&forced_path(&dir())).unwrap();
-    assert_eq!(members(Others::Removed, Some(3)), 1);
-    assert_eq!(members(Others::Removed, None), 2);
-    assert_eq!(members(Others::Kept, None), 2);
-    assert_eq!(members(Others::Removed, None), 1);
+    assert_eq!(members(OtherMembers::Removed, Some(3)), 1);
+    assert_eq!(members(OtherMembers::Removed, None), 2);
+    assert_eq!(members(OtherMembers::Kept, None), 2);
+    assert_eq!(members(OtherMembers::Removed, None), 1);
 }

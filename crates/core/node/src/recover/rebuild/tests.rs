@@ -6,7 +6,9 @@ use quoin_vfs::{CrashMode, MemFs, OpenMode};
 
 use super::*;
 use crate::recover::tests::{METADATA, OPTIONS, TERM, dir, entries, store_at, write_log};
-use crate::recover::{Bootstrap, Others, RecoverError, Recovered, kept_directories, recover_with};
+use crate::recover::{
+    Bootstrap, OtherMembers, RecoverError, Recovered, kept_directories, recover_with,
+};
 
 const ENTRIES: u64 = 12;
 
@@ -24,10 +26,10 @@ fn prepared() -> MemFs {
 }
 
 fn start(fs: &MemFs) -> Result<Recovered<()>, RecoverError> {
-    start_with(fs, Others::Kept)
+    start_with(fs, OtherMembers::Kept)
 }
 
-fn start_with(fs: &MemFs, others: Others) -> Result<Recovered<()>, RecoverError> {
+fn start_with(fs: &MemFs, others: OtherMembers) -> Result<Recovered<()>, RecoverError> {
     // The server passes empty IDs for a member that has run before.
     let metadata = Metadata { node: NodeId::NONE, cluster: 0 };
     let bootstrap = Bootstrap { metadata, members: Vec::new() };
@@ -50,7 +52,7 @@ fn refill(fs: &MemFs, count: u64) {
 }
 
 /// Flips one bit of the byte at `offset`.
-fn damage(fs: &MemFs, path: &Path, offset: u64) {
+fn corrupt(fs: &MemFs, path: &Path, offset: u64) {
     let file = fs.open(path, OpenMode::ReadWrite).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
@@ -66,30 +68,30 @@ fn only_file(fs: &MemFs, dir: &Path, prefix: &str) -> PathBuf {
 #[test]
 fn intact_files_identify_the_member() {
     let fs = prepared();
-    let whole = Remains::read(&fs, &dir());
+    let whole = SurvivingState::read(&fs, &dir());
     assert_eq!((whole.metadata, whole.term), (Some(METADATA), TERM));
     let urls = |id: u64| (id, vec![format!("http://h{id}:1")]);
     assert_eq!(whole.members, BTreeMap::from([urls(1), urls(2)]));
     // Either the checkpoint or the WAL is enough to recover the membership.
-    damage(&fs, &only_file(&fs, &dir().store(), "checkpoint"), 20);
-    assert_eq!(Remains::read(&fs, &dir()), whole);
+    corrupt(&fs, &only_file(&fs, &dir().store(), "checkpoint"), 20);
+    assert_eq!(SurvivingState::read(&fs, &dir()), whole);
     let fs = prepared();
-    damage(&fs, &only_file(&fs, &dir().wal(), "0"), 200);
-    assert_eq!(Remains::read(&fs, &dir()).members, whole.members);
+    corrupt(&fs, &only_file(&fs, &dir().wal(), "0"), 200);
+    assert_eq!(SurvivingState::read(&fs, &dir()).members, whole.members);
 }
 
 /// A WAL that is corrupt after its first entry names only this member. The member list must supply
 /// the peers, or no rebuild could start.
 #[test]
 fn all_members_are_known_wherever_wal_is_corrupt() {
-    let whole = Remains::read(&prepared(), &dir());
+    let whole = SurvivingState::read(&prepared(), &dir());
     for offset in (0..1000).step_by(7) {
         let fs = prepared();
         let founded = store_at(&entries(Some("3.7.0"), 30), 8);
-        remember(&fs, &dir(), METADATA, founded.membership().members()).unwrap();
+        save_member_list(&fs, &dir(), METADATA, founded.membership().members()).unwrap();
         fs.remove(&only_file(&fs, &dir().store(), "checkpoint")).unwrap();
-        damage(&fs, &only_file(&fs, &dir().wal(), "0"), offset);
-        let remains = Remains::read(&fs, &dir());
+        corrupt(&fs, &only_file(&fs, &dir().wal(), "0"), offset);
+        let remains = SurvivingState::read(&fs, &dir());
         assert_eq!(remains.metadata, whole.metadata, "offset {offset}");
         assert_eq!(remains.members, whole.members, "offset {offset}");
     }
@@ -99,10 +101,10 @@ fn all_members_are_known_wherever_wal_is_corrupt() {
 fn rebuild_marker_round_trips() {
     let fs = prepared();
     assert_eq!(Rebuild::read(&fs, &dir()).unwrap(), None);
-    rebuild().write_note(&fs, &note_path(&dir())).unwrap();
+    rebuild().write_marker(&fs, &marker_path(&dir())).unwrap();
     assert_eq!(Rebuild::read(&fs, &dir()).unwrap(), Some(rebuild()));
     // With a corrupt marker, the identity comes from the WAL.
-    damage(&fs, &note_path(&dir()), 12);
+    corrupt(&fs, &marker_path(&dir()), 12);
     let read = Rebuild::read(&fs, &dir()).unwrap();
     assert_eq!(read, Some(Rebuild { contacts: Vec::new(), ..rebuild() }));
 }
@@ -110,9 +112,9 @@ fn rebuild_marker_round_trips() {
 #[test]
 fn corruption_marker_fails_next_startup() {
     let fs = prepared();
-    condemn(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
+    mark_corrupt(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
     let refused = start(&fs).unwrap_err();
-    assert!(refused.is_damage());
+    assert!(refused.is_corruption());
     assert!(refused.to_string().contains("segment-1 is damaged at byte 7"), "{refused}");
     rebuild().begin(&fs, &dir()).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
@@ -125,17 +127,17 @@ fn crash_leaves_original_or_empty_member() {
     for operations in 0.. {
         let fs = prepared();
         fs.stop_after(operations);
-        let begun = rebuild().begin(&fs, &dir()).map_err(RecoverError::from);
-        let begun = begun.and_then(|()| start(&fs).map(drop));
-        let is_over = !fs.stopped();
-        assert!(begun.is_ok() || !is_over, "{begun:?}");
+        let started = rebuild().begin(&fs, &dir()).map_err(RecoverError::from);
+        let started = started.and_then(|()| start(&fs).map(drop));
+        let completed = !fs.stopped();
+        assert!(started.is_ok() || !completed, "{started:?}");
         for seed in 0..4 {
             let fs = fs.crash(CrashMode::Subset { seed });
             let Recovered { node, metadata, rebuild, wal, .. } = start(&fs).unwrap();
             let is_empty = node.raft().last_entry().index.0 == 0;
             assert_eq!(metadata, METADATA);
             assert_eq!((rebuild.is_some(), node.raft().is_refilling()), (is_empty, is_empty));
-            assert!(is_empty || !is_over, "the log is still there");
+            assert!(is_empty || !completed, "the log is still there");
             drop((node, wal));
             if is_empty {
                 refill(&fs, ENTRIES);
@@ -145,11 +147,11 @@ fn crash_leaves_original_or_empty_member() {
                 // The pending alarm marker survives a crash.
                 let fs = fs.crash(CrashMode::Subset { seed });
                 assert!(may_have_alarm(&fs, &dir()));
-                forget_alarm(&fs, &dir()).unwrap();
+                clear_alarm_marker(&fs, &dir()).unwrap();
                 assert!(!may_have_alarm(&fs, &dir()));
             }
         }
-        if is_over {
+        if completed {
             assert!(operations > 10, "only {operations} operations");
             return;
         }
@@ -164,24 +166,24 @@ fn crash_while_restarting_rebuild_leaves_empty_member() {
         let fs = prepared();
         rebuild().begin(&fs, &dir()).unwrap();
         drop(start(&fs).unwrap());
-        condemn(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
+        mark_corrupt(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
         fs.stop_after(operations);
-        let begun = rebuild().begin(&fs, &dir());
-        let is_over = !fs.stopped();
-        assert!(begun.is_ok() || !is_over, "{begun:?}");
+        let started = rebuild().begin(&fs, &dir());
+        let completed = !fs.stopped();
+        assert!(started.is_ok() || !completed, "{started:?}");
         for seed in 0..4 {
             let fs = fs.crash(CrashMode::Subset { seed });
             match start(&fs) {
                 Ok(recovered) => assert!(recovered.node.raft().is_refilling()),
                 // Nothing was removed yet, so startup reports the corruption again.
                 Err(error) => {
-                    assert!(error.is_damage(), "{error}");
+                    assert!(error.is_corruption(), "{error}");
                     rebuild().begin(&fs, &dir()).unwrap();
                     assert!(start(&fs).unwrap().node.raft().is_refilling());
                 }
             }
         }
-        if is_over {
+        if completed {
             assert!(operations > 5, "only {operations} operations");
             return;
         }
@@ -202,19 +204,19 @@ fn member_without_wal_can_be_rebuilt() {
 #[test]
 fn force_new_cluster_is_rejected_during_rebuild() {
     let fs = prepared();
-    condemn(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
+    mark_corrupt(&fs, &dir(), "segment-1 is damaged at byte 7").unwrap();
     rebuild().begin(&fs, &dir()).unwrap();
     drop(start(&fs).unwrap());
-    let refused = start_with(&fs, Others::Removed).unwrap_err();
+    let refused = start_with(&fs, OtherMembers::Removed).unwrap_err();
     assert!(refused.to_string().contains("store.damaged"), "{refused}");
-    assert!(!refused.is_damage());
+    assert!(!refused.is_corruption());
     // Following the advice in the error message makes the forced startup succeed.
     for path in directories(&dir()) {
         discard(&fs, &path).unwrap();
-        fs.rename(&aside(&path), &path).unwrap();
+        fs.rename(&quarantine_path(&path), &path).unwrap();
     }
-    fs.remove(&note_path(&dir())).unwrap();
-    let alone = start_with(&fs, Others::Removed).unwrap();
+    fs.remove(&marker_path(&dir())).unwrap();
+    let alone = start_with(&fs, OtherMembers::Removed).unwrap();
     assert!(alone.node.raft().last_entry().index.0 >= ENTRIES);
     assert!(!alone.node.raft().is_refilling());
 }
@@ -226,7 +228,7 @@ fn files_are_kept_if_peers_diverged_or_have_less_data() {
     for (reason, refilled) in [(DIVERGED, ENTRIES), ("a wrong checksum", ENTRIES - 1)] {
         for operations in 0..100 {
             let fs = prepared();
-            condemn(&fs, &dir(), reason).unwrap();
+            mark_corrupt(&fs, &dir(), reason).unwrap();
             rebuild().begin(&fs, &dir()).unwrap();
             refill(&fs, refilled);
             let fs = fs.crash(CrashMode::KeepAll);
@@ -253,9 +255,9 @@ fn rebuild_continues_if_marker_is_deleted() {
     let fs = prepared();
     rebuild().begin(&fs, &dir()).unwrap();
     refill(&fs, 3);
-    fs.remove(&note_path(&dir())).unwrap();
+    fs.remove(&marker_path(&dir())).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
-    assert_eq!(quoin_wal::remains(&fs, &aside(&dir().wal())).last, Index(ENTRIES));
+    assert_eq!(quoin_wal::remains(&fs, &quarantine_path(&dir().wal())).last, Index(ENTRIES));
 }
 
 #[test]
@@ -272,9 +274,9 @@ fn operator_subdirectory_is_kept_and_does_not_block_startup() {
 #[test]
 fn operator_directory_with_quarantine_name_is_kept() {
     let fs = prepared();
-    fs.create_dir_all(&aside(&dir().snap())).unwrap();
+    fs.create_dir_all(&quarantine_path(&dir().snap())).unwrap();
     assert!(start(&fs).unwrap().rebuild.is_none());
-    assert!(fs.exists(&aside(&dir().snap())).unwrap());
+    assert!(fs.exists(&quarantine_path(&dir().snap())).unwrap());
 }
 
 #[test]
@@ -282,7 +284,7 @@ fn old_wal_does_not_complete_rebuild() {
     let fs = prepared();
     rebuild().begin(&fs, &dir()).unwrap();
     write_log(&(Arc::new(fs.clone()) as Arc<dyn FileSystem>), &entries(None, 3), 3);
-    assert!(start(&fs).unwrap_err().is_damage());
+    assert!(start(&fs).unwrap_err().is_corruption());
     rebuild().begin(&fs, &dir()).unwrap();
     assert!(start(&fs).unwrap().node.raft().is_refilling());
 }

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use fastrand::Rng;
-use quoin_node::recover::rebuild::Remains;
+use quoin_node::recover::rebuild::SurvivingState;
 use quoin_vfs::OpenMode;
 
 use super::*;
@@ -136,10 +136,10 @@ fn outcome(victim: &Victim, fs: &MemFs, what: &str) -> Outcome {
         Ok(machine) => machine,
         Err(error) => {
             let text = error.to_string();
-            assert!(text.contains(ROOT) || error.is_damage(), "{what}: {text}");
-            let remains = Remains::read(fs, &DataDir::new(Path::new(ROOT)));
+            assert!(text.contains(ROOT) || error.is_corruption(), "{what}: {text}");
+            let remains = SurvivingState::read(fs, &DataDir::new(Path::new(ROOT)));
             let is_known = remains.metadata.is_some() && !remains.members.is_empty();
-            let is_rebuilt = error.is_damage() && is_known;
+            let is_rebuilt = error.is_corruption() && is_known;
             return if is_rebuilt { Outcome::Rebuilt } else { Outcome::Refused };
         }
     };
