@@ -7,19 +7,19 @@ use quoin_store::{EntryData, V2Changes};
 
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
-use crate::{Answer, Clients, Event, Fatal, Turn, wire};
+use crate::{ClientWaiters, Completion, NodeEvent, NodeFatal, Turn, wire};
 
-impl<C: Clients> Node<C> {
+impl<C: ClientWaiters> Node<C> {
     /// Applies committed entries in order, then completes the writes and reads that waited for
     /// them.
     pub(crate) fn apply_turn(&mut self, committed: Vec<Entry>, turn: &mut Turn<C>) {
         let moved = !committed.is_empty();
         // Reserve up front: repeated reallocation costs more than building the results.
-        turn.answers.reserve(committed.len().min(self.writes.waiting()));
+        turn.completions.reserve(committed.len().min(self.writes.waiting()));
         for entry in committed {
             if let Err(reason) = self.apply(&entry, turn) {
                 // Apply nothing further. The member stops.
-                turn.fatal = Some(Fatal::Apply(reason));
+                turn.fatal = Some(NodeFatal::Apply(reason));
                 return;
             }
             self.retention.applied(entry.data.len());
@@ -28,11 +28,11 @@ impl<C: Clients> Node<C> {
         let applied = self.applied();
         if moved {
             // Collect changes once per turn, so that readers and watchers are woken only once.
-            turn.passed.extend(self.store.take_pre_compaction_views());
+            turn.pre_compaction_views.extend(self.store.take_pre_compaction_views());
             let V2Changes { replaced, notices } = self.store.take_v2_changes();
             turn.v2.replaced = replaced.or(turn.v2.replaced.take());
             turn.v2.notices.extend(notices);
-            turn.events.extend(self.store.take_auth_changes().into_iter().map(Event::Auth));
+            turn.events.extend(self.store.take_auth_changes().into_iter().map(NodeEvent::Auth));
             // Collect garbage at the rate at which applying entries creates it.
             let backlog_factor = self.backlog().factor();
             self.housekeeping.slice(&mut self.store, backlog_factor);
@@ -51,7 +51,9 @@ impl<C: Clients> Node<C> {
         self.check_leadership();
         for reader in self.reads.take_ready(applied) {
             match reader {
-                ReadIndexWaiter::Client(waiter) => turn.answers.push(Answer::Read(waiter, Ok(()))),
+                ReadIndexWaiter::Client(waiter) => {
+                    turn.completions.push(Completion::Read(waiter, Ok(())))
+                }
                 ReadIndexWaiter::Lease(call, waiter) => self.serve_lease(call, waiter),
                 ReadIndexWaiter::Lessor(term) => {
                     self.lessor_confirmed(term);
@@ -89,8 +91,8 @@ impl<C: Clients> Node<C> {
         if self.store.membership().version() < version {
             self.checkpoints.applied_downgrade(entry.index);
         }
-        turn.events.extend(self.store.take_compaction().map(Event::Compacted));
-        turn.events.extend(self.store.take_state_point().map(Event::StateHashed));
+        turn.events.extend(self.store.take_compaction().map(NodeEvent::Compacted));
+        turn.events.extend(self.store.take_state_point().map(NodeEvent::StateHashed));
         // Pass rejected changes to Raft too: it tracks pending changes and must see each one
         // complete.
         if let Some(change) = applied.conf_change.take() {
@@ -106,7 +108,7 @@ impl<C: Clients> Node<C> {
         }
         self.applied_to_leases(entry, previous, &applied);
         if let Some(waiter) = self.writes.take(applied.request_id) {
-            turn.answers.push(Answer::Write(waiter, Ok(applied)));
+            turn.completions.push(Completion::Write(waiter, Ok(applied)));
         }
         Ok(())
     }
@@ -114,14 +116,14 @@ impl<C: Clients> Node<C> {
     fn apply_conf_change(&mut self, change: &ConfChange, turn: &mut Turn<C>) {
         let change = wire::conf_change(change);
         self.raft.apply_conf_change(change);
-        turn.events.push(Event::Members);
+        turn.events.push(NodeEvent::Members);
         let removed = change.kind == ConfChangeKind::Remove;
         // A removed member may not know of its removal and would keep requesting votes.
         if removed {
             self.senders.forget(change.node);
         }
         if removed && change.node == self.options.id {
-            turn.events.push(Event::Removed);
+            turn.events.push(NodeEvent::Removed);
         }
     }
 
@@ -139,6 +141,6 @@ impl<C: Clients> Node<C> {
         }
         let meta = self.snapshot_meta();
         let checkpoint = self.checkpoint_at(&meta);
-        turn.events.push(Event::Checkpoint(meta, checkpoint));
+        turn.events.push(NodeEvent::Checkpoint(meta, checkpoint));
     }
 }

@@ -18,7 +18,7 @@ use quoin_raft::{Entry, Index, NodeId};
 use quoin_wal::Span;
 
 use crate::node::Node;
-use crate::{Clients, Event, Turn};
+use crate::{ClientWaiters, NodeEvent, Turn};
 
 /// Tracks the WAL reads made for lagging followers.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub(crate) struct Backfill {
     tried: BTreeMap<NodeId, Index>,
 }
 
-impl<C: Clients> Node<C> {
+impl<C: ClientWaiters> Node<C> {
     /// Delivers the entries requested by [`Event::Backfill`], or `None` if they could not be read.
     pub fn backfilled(&mut self, entries: Option<Vec<Entry>>) {
         self.backfill.is_reading = false;
@@ -53,7 +53,7 @@ impl<C: Clients> Node<C> {
             self.backfill.tried.retain(|node, _| self.raft.conf().contains(*node));
             self.backfill.tried.insert(to, span.last.index);
             self.retention.hold_after(to, span.first, self.now);
-            turn.events.push(Event::Backfill(span));
+            turn.events.push(NodeEvent::Backfill(span));
         }
         self.raft.defer_snapshot(to);
         true

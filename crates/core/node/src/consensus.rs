@@ -6,9 +6,9 @@ use quoin_store::{Checkpoint, ConfState};
 
 use crate::node::Node;
 use crate::received_snapshots::received_id;
-use crate::{Clients, Event, Failure, Turn};
+use crate::{ClientWaiters, NodeEvent, RequestFailure, Turn};
 
-impl<C: Clients> Node<C> {
+impl<C: ClientWaiters> Node<C> {
     /// Passes pending proposals and reads to Raft.
     pub(crate) fn submit_pending(&mut self) {
         let leader = self.raft.leader();
@@ -86,7 +86,7 @@ impl<C: Clients> Node<C> {
         if !self.leadership.update(leader, self.now) {
             return;
         }
-        turn.events.push(Event::Leader(leader));
+        turn.events.push(NodeEvent::Leader(leader));
         if leader.is_none() {
             // Keep the reads pending: a new leader may be elected before their deadlines.
             return;
@@ -94,7 +94,7 @@ impl<C: Clients> Node<C> {
         let lost = self.reads.take_unconfirmed();
         self.counts.failed_reads += u64::from(!lost.is_empty());
         for reader in lost {
-            self.fail_read(reader, Failure::LeaderChanged);
+            self.fail_read(reader, RequestFailure::LeaderChanged);
         }
     }
 
@@ -121,7 +121,7 @@ impl<C: Clients> Node<C> {
         let data = checkpoint.snap_file().v2_store;
         self.retention.hold_after(message.to, meta.index, self.now);
         let body = Body::Snapshot(Snapshot { meta, data });
-        turn.events.push(Event::SendSnapshot(Message { body, ..message }, checkpoint));
+        turn.events.push(NodeEvent::SendSnapshot(Message { body, ..message }, checkpoint));
     }
 
     pub(crate) fn checkpoint_at(&mut self, meta: &SnapshotMeta) -> Checkpoint {
@@ -150,6 +150,6 @@ impl<C: Clients> Node<C> {
         turn.log.must_sync = true;
         turn.view = Some(self.store.view());
         turn.v2.replaced = Some(Box::new(self.store.v2().clone()));
-        turn.events.push(Event::Members);
+        turn.events.push(NodeEvent::Members);
     }
 }

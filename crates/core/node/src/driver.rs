@@ -16,12 +16,13 @@ use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_store::{Store, V2Changes, View, Written};
 
 use crate::{
-    Answer, Clients, Counts, Event, Fatal, LeaseCall, LogWork, Node, Status, Turn, Urgency,
+    ClientWaiters, Completion, LeaseCall, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, Turn,
+    TurnCounts, Urgency,
 };
 
 /// An input to a node.
 #[derive(Debug)]
-pub enum NodeInput<C: Clients> {
+pub enum NodeInput<C: ClientWaiters> {
     /// The logical clock advanced by one tick.
     Tick,
     /// A client request to replicate.
@@ -93,7 +94,7 @@ pub struct PublishedView {
 /// middle of a turn.
 pub trait Environment {
     /// The waiter types that identify pending client requests.
-    type Clients: Clients;
+    type Clients: ClientWaiters;
     /// The reason the member stopped in the middle of a turn. An environment that exits the process
     /// instead can use an uninhabited type.
     type StopReason;
@@ -114,7 +115,7 @@ pub trait Environment {
     fn begin_turn(&mut self) -> Result<(), Self::StopReason>;
 
     /// Called after the node computes a turn and before the driver executes it.
-    fn end_turn(&mut self, counts: Counts, events: &[Event]);
+    fn end_turn(&mut self, counts: TurnCounts, events: &[NodeEvent]);
 
     /// Logs Raft events for the operator. Correctness does not depend on this.
     fn log_notices(&mut self, notices: &[Notice]);
@@ -144,20 +145,22 @@ pub trait Environment {
     fn publish(&mut self, published: PublishedView) -> Result<(), Self::StopReason>;
 
     /// Publishes the node's Raft status.
-    fn publish_status(&mut self, status: Status);
+    fn publish_status(&mut self, status: NodeStatus);
 
     /// Handles an event, for example by starting background work.
     ///
     /// # Errors
     /// Returns an error to stop the member.
-    fn handle(&mut self, event: Event) -> Result<(), Self::StopReason>;
+    fn handle(&mut self, event: NodeEvent) -> Result<(), Self::StopReason>;
 
     /// Delivers results to waiting clients.
     ///
     /// # Errors
     /// Returns an error to stop the member.
-    fn complete(&mut self, completions: Vec<Answer<Self::Clients>>)
-    -> Result<(), Self::StopReason>;
+    fn complete(
+        &mut self,
+        completions: Vec<Completion<Self::Clients>>,
+    ) -> Result<(), Self::StopReason>;
 
     /// Asks the known members whether the unknown `sender` belongs to the cluster. If a member
     /// lists it, the environment must deliver [`Input::SenderConfirmed`].
@@ -167,7 +170,7 @@ pub trait Environment {
     fn message_rejected(&mut self, error: StepError);
 
     /// Stops the member after a fatal error. The member must send nothing afterward.
-    fn fail(&mut self, fatal: Fatal) -> Self::StopReason;
+    fn fail(&mut self, fatal: NodeFatal) -> Self::StopReason;
 }
 
 /// Passes an input to the node. Its effects appear in the next turn.
@@ -182,13 +185,13 @@ pub fn handle_input<E: Environment>(
         Ok(()) => {}
         Err(StepError::UnknownSender(sender)) => environment.verify_sender(sender),
         // Any further message could contradict this member's earlier votes or acknowledgments.
-        Err(error) if error.is_fatal() => return Err(environment.fail(Fatal::Log(error))),
+        Err(error) if error.is_fatal() => return Err(environment.fail(NodeFatal::Log(error))),
         Err(error) => environment.message_rejected(error),
     }
     Ok(())
 }
 
-fn dispatch<C: Clients>(node: &mut Node<C>, input: NodeInput<C>) -> Result<(), StepError> {
+fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result<(), StepError> {
     match input {
         NodeInput::Tick => node.tick(),
         NodeInput::Propose { id, data, urgency, waiter } => node.propose(id, data, urgency, waiter),
@@ -253,9 +256,9 @@ fn execute<E: Environment>(
     // Publish v2 changes before the view, so that a client that sees the view cannot miss them.
     environment.publish_v2(turn.v2)?;
     if let Some(view) = turn.view {
-        let members_changed = turn.events.iter().any(|event| matches!(event, Event::Members));
+        let members_changed = turn.events.iter().any(|event| matches!(event, NodeEvent::Members));
         environment.publish(PublishedView {
-            pre_compaction_views: turn.passed,
+            pre_compaction_views: turn.pre_compaction_views,
             view,
             members_changed,
         })?;
@@ -270,5 +273,5 @@ fn execute<E: Environment>(
     if let Some(fatal) = turn.fatal {
         return Err(environment.fail(fatal));
     }
-    environment.complete(turn.answers)
+    environment.complete(turn.completions)
 }

@@ -20,7 +20,7 @@ use quoin_raft::{Entry, Index, Role, Term};
 use quoin_store::{Applied, ClusterVersion, LeaseChange};
 
 use crate::lessor::{InheritedLease, LeaseClock, Lessor, Renewal};
-use crate::{Answer, Clients, Failure, Node};
+use crate::{ClientWaiters, Completion, Node, RequestFailure};
 
 mod propose;
 mod remaining;
@@ -43,7 +43,7 @@ pub enum LeaseCall {
 
 /// A request that waits for a read index round to confirm leadership.
 #[derive(Debug)]
-pub(crate) enum ReadIndexWaiter<C: Clients> {
+pub(crate) enum ReadIndexWaiter<C: ClientWaiters> {
     /// A client's linearizable read.
     Client(C::Read),
     /// A lease renewal or TTL query.
@@ -62,7 +62,7 @@ struct ParkedRenewal<W> {
 
 /// The node's local, unreplicated lease state.
 #[derive(Debug)]
-pub(crate) struct LeaseState<C: Clients> {
+pub(crate) struct LeaseState<C: ClientWaiters> {
     clock: LeaseClock,
     /// The lessor and its term, while this node is the leader.
     lessor: Option<(Term, Lessor)>,
@@ -93,7 +93,7 @@ enum Confirmation {
     Confirmed,
 }
 
-impl<C: Clients> LeaseState<C> {
+impl<C: ClientWaiters> LeaseState<C> {
     pub(crate) fn new(clock: LeaseClock) -> Self {
         Self {
             clock,
@@ -112,15 +112,15 @@ impl<C: Clients> LeaseState<C> {
     }
 
     /// Fails all parked renewals and list requests with `failure`, and returns their results.
-    pub(crate) fn fail_all(&mut self, failure: Failure) -> Vec<Answer<C>> {
+    pub(crate) fn fail_all(&mut self, failure: RequestFailure) -> Vec<Completion<C>> {
         let mut taken = std::mem::take(&mut self.to_clear);
         taken.extend(std::mem::take(&mut self.clearing).into_iter().flat_map(|(_, them)| them));
         taken.extend(std::mem::take(&mut self.awaiting_revoke).into_values().flatten());
         self.parked = 0;
         let lists = std::mem::take(&mut self.lists);
-        let times = taken.into_iter().map(|parked| Answer::Lease(parked.waiter, Err(failure)));
+        let times = taken.into_iter().map(|parked| Completion::Lease(parked.waiter, Err(failure)));
         times
-            .chain(lists.into_iter().map(|waiter| Answer::LeaseList(waiter, Err(failure))))
+            .chain(lists.into_iter().map(|waiter| Completion::LeaseList(waiter, Err(failure))))
             .collect()
     }
 
@@ -148,23 +148,25 @@ impl<C: Clients> LeaseState<C> {
 
     /// Drops the lessor and its in-flight state after losing leadership. Returns a
     /// `Failure::NotLeader` result for each waiting request.
-    fn step_down(&mut self) -> Vec<Answer<C>> {
+    fn step_down(&mut self) -> Vec<Completion<C>> {
         self.lessor = None;
         self.confirmation = Confirmation::None;
         self.pause_until = 0;
         self.revokes.clear();
         self.revoking_keys = 0;
         self.checkpoint = None;
-        self.fail_all(Failure::NotLeader)
+        self.fail_all(RequestFailure::NotLeader)
     }
 }
 
-impl<C: Clients> Node<C> {
+impl<C: ClientWaiters> Node<C> {
     /// Queues a lease renewal or TTL query. Fails with [`Failure::NotLeader`] unless this node is
     /// the leader.
     pub fn lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         if self.leases.lessor.is_none() {
-            return self.completions.push(Answer::Lease(waiter, Err(Failure::NotLeader)));
+            return self
+                .completions
+                .push(Completion::Lease(waiter, Err(RequestFailure::NotLeader)));
         }
         // Confirm leadership first: a newer leader may already have revoked the lease.
         self.push_read(ReadIndexWaiter::Lease(call, waiter));
@@ -174,7 +176,9 @@ impl<C: Clients> Node<C> {
     /// other nodes fail the request.
     pub fn list_leases(&mut self, waiter: C::LeaseList) {
         if self.leases.lessor.is_none() {
-            return self.completions.push(Answer::LeaseList(waiter, Err(Failure::NotLeader)));
+            return self
+                .completions
+                .push(Completion::LeaseList(waiter, Err(RequestFailure::NotLeader)));
         }
         self.leases.lists.push(waiter);
     }
@@ -187,9 +191,10 @@ impl<C: Clients> Node<C> {
         }
         let lists = std::mem::take(&mut self.leases.lists);
         let lessor = self.leases.lessor.as_ref();
-        let leases: Result<Arc<[i64]>, Failure> =
-            lessor.map(|(_, lessor)| lessor.by_deadline().into()).ok_or(Failure::NotLeader);
-        let completions = lists.into_iter().map(|waiter| Answer::LeaseList(waiter, leases.clone()));
+        let leases: Result<Arc<[i64]>, RequestFailure> =
+            lessor.map(|(_, lessor)| lessor.by_deadline().into()).ok_or(RequestFailure::NotLeader);
+        let completions =
+            lists.into_iter().map(|waiter| Completion::LeaseList(waiter, leases.clone()));
         self.completions.extend(completions);
     }
 
@@ -197,12 +202,14 @@ impl<C: Clients> Node<C> {
     pub(crate) fn serve_lease(&mut self, call: LeaseCall, waiter: C::Lease) {
         let now = self.now;
         let Some((_, lessor)) = &mut self.leases.lessor else {
-            return self.completions.push(Answer::Lease(waiter, Err(Failure::NotLeader)));
+            return self
+                .completions
+                .push(Completion::Lease(waiter, Err(RequestFailure::NotLeader)));
         };
         match call {
             LeaseCall::Time(id) => {
                 let time = lessor.time(id, now);
-                self.completions.push(Answer::Lease(waiter, Ok(time)));
+                self.completions.push(Completion::Lease(waiter, Ok(time)));
             }
             LeaseCall::Renew(id) => {
                 let deadline = now.saturating_add(self.options.request_timeout_ticks);
@@ -220,7 +227,7 @@ impl<C: Clients> Node<C> {
             // Parked requests hold memory until their entry is applied, which a full disk can delay
             // for a long time.
             Renewal::Expired | Renewal::MustClear if self.leases.parked >= PARKED_MAX => {
-                Err(Failure::Overloaded)
+                Err(RequestFailure::Overloaded)
             }
             // The lease is gone only once its revocation is applied, so delay the response until
             // then.
@@ -237,7 +244,7 @@ impl<C: Clients> Node<C> {
                 return;
             }
         };
-        self.completions.push(Answer::Lease(parked.waiter, result));
+        self.completions.push(Completion::Lease(parked.waiter, result));
     }
 
     /// Records that leadership was confirmed for the lessor of `term`.
@@ -259,7 +266,7 @@ impl<C: Clients> Node<C> {
 
     pub(crate) fn tick_leases(&mut self) {
         for waiter in self.leases.take_expired(self.now) {
-            self.completions.push(Answer::Lease(waiter, Err(Failure::Timeout)));
+            self.completions.push(Completion::Lease(waiter, Err(RequestFailure::Timeout)));
         }
     }
 
@@ -314,7 +321,7 @@ impl<C: Clients> Node<C> {
                 lessor.revoked(*id);
                 // These renewals arrived after expiry. The lease is now definitely gone.
                 for waiter in self.leases.take_revoked(*id) {
-                    self.completions.push(Answer::Lease(waiter, Ok(None)));
+                    self.completions.push(Completion::Lease(waiter, Ok(None)));
                 }
             }
             Some(LeaseChange::Checkpointed(checkpoints)) => {

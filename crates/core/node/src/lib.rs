@@ -70,7 +70,9 @@ pub use node::Node;
 pub use options::NodeOptions;
 pub use recover::{RecoverError, Recovered};
 pub use request_id::RequestIds;
-pub use turn::{Answer, Clients, Counts, Event, Failure, Fatal, Status, Turn};
+pub use turn::{
+    ClientWaiters, Completion, NodeEvent, NodeFatal, NodeStatus, RequestFailure, Turn, TurnCounts,
+};
 pub use writes::Urgency;
 
 #[cfg(test)]

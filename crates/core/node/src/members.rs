@@ -10,12 +10,12 @@ use bytes::Bytes;
 use quoin_raft::{NodeId, Role};
 
 use crate::node::Node;
-use crate::{Answer, Clients, Failure, Urgency};
+use crate::{ClientWaiters, Completion, RequestFailure, Urgency};
 
 /// Percentage of the leader's log that a learner must have before it can be promoted, as in etcd.
 const READY_PERCENT: u64 = 90;
 
-impl<C: Clients> Node<C> {
+impl<C: ClientWaiters> Node<C> {
     /// Proposes the encoded membership change `data` with request ID `id`. A later turn returns the
     /// result for `waiter`.
     ///
@@ -29,34 +29,38 @@ impl<C: Clients> Node<C> {
         waiter: C::Write,
     ) {
         if let Err(failure) = self.propose_change(data, promotes) {
-            self.completions.push(Answer::Write(waiter, Err(failure)));
+            self.completions.push(Completion::Write(waiter, Err(failure)));
             return;
         }
         let deadline = self.now.saturating_add(self.options.request_timeout_ticks);
         if let Some(old) = self.writes.wait(id, deadline, waiter) {
-            self.completions.push(Answer::Write(old, Err(Failure::Timeout)));
+            self.completions.push(Completion::Write(old, Err(RequestFailure::Timeout)));
         }
     }
 
-    fn propose_change(&mut self, data: Bytes, promotes: Option<NodeId>) -> Result<(), Failure> {
+    fn propose_change(
+        &mut self,
+        data: Bytes,
+        promotes: Option<NodeId>,
+    ) -> Result<(), RequestFailure> {
         if self.writes.is_full(data.len(), Urgency::Urgent) {
-            return Err(Failure::Overloaded);
+            return Err(RequestFailure::Overloaded);
         }
         if let Some(learner) = promotes {
             self.check_ready(learner)?;
         }
         let has_leader = self.leadership.accepts_proposals(self.raft.leader(), self.options.id);
         if !has_leader || self.raft.is_conf_change_pending() {
-            return Err(Failure::ProposalDropped);
+            return Err(RequestFailure::ProposalDropped);
         }
-        self.raft.propose_conf_change(data).map_err(|_| Failure::ProposalDropped)
+        self.raft.propose_conf_change(data).map_err(|_| RequestFailure::ProposalDropped)
     }
 
     /// Rejects the promotion of a learner that is far behind, because as a voter it could stall
     /// commits.
-    fn check_ready(&self, learner: NodeId) -> Result<(), Failure> {
+    fn check_ready(&self, learner: NodeId) -> Result<(), RequestFailure> {
         if self.raft.role() != Role::Leader {
-            return Err(Failure::NotLeader);
+            return Err(RequestFailure::NotLeader);
         }
         let progress = self.raft.status().progress;
         let match_index = |id| progress.get(&id).map(|peer| peer.match_index.0);
@@ -64,6 +68,6 @@ impl<C: Clients> Node<C> {
         let Some(held) = match_index(learner) else { return Ok(()) };
         let whole = match_index(self.options.id).unwrap_or_default();
         let is_ready = held.saturating_mul(100) >= whole.saturating_mul(READY_PERCENT);
-        if is_ready { Ok(()) } else { Err(Failure::LearnerNotReady) }
+        if is_ready { Ok(()) } else { Err(RequestFailure::LearnerNotReady) }
     }
 }

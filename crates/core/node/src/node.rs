@@ -26,11 +26,12 @@ use crate::lessor::LeaseClock;
 use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
-use crate::senders::Senders;
+use crate::senders::ConfirmedSenders;
 use crate::upkeep::Upkeep;
 use crate::writes::{Expired, Urgency, Writes};
 use crate::{
-    Answer, Clients, Counts, Event, Failure, LogWork, NodeOptions, RequestIds, Status, Turn,
+    ClientWaiters, Completion, LogWork, NodeEvent, NodeOptions, NodeStatus, RequestFailure,
+    RequestIds, Turn, TurnCounts,
 };
 
 use crate::backfill::Backfill;
@@ -48,7 +49,7 @@ const URGENT_APPLY_LAG_MAX: u64 = 2 * APPLY_LAG_MAX;
 ///
 /// Each component is defined in its own module, which keeps its fields private.
 #[derive(Debug)]
-pub struct Node<C: Clients> {
+pub struct Node<C: ClientWaiters> {
     pub(crate) options: NodeOptions,
     /// Ticks since the node was created.
     pub(crate) now: u64,
@@ -64,11 +65,11 @@ pub struct Node<C: Clients> {
     pub(crate) forwarded: Forwarded,
     pub(crate) reads: PendingReads<ReadIndexWaiter<C>>,
     pub(crate) leases: LeaseState<C>,
-    pub(crate) completions: Vec<Answer<C>>,
+    pub(crate) completions: Vec<Completion<C>>,
 
     // State kept about other members.
     pub(crate) leadership: Leadership,
-    pub(crate) senders: Senders,
+    pub(crate) senders: ConfirmedSenders,
     pub(crate) retention: Retention,
     pub(crate) backfill: Backfill,
 
@@ -80,10 +81,10 @@ pub struct Node<C: Clients> {
     pub(crate) checkpoints: CheckpointScheduler,
     pub(crate) housekeeping: Upkeep,
 
-    pub(crate) counts: Counts,
+    pub(crate) counts: TurnCounts,
 }
 
-impl<C: Clients> Node<C> {
+impl<C: ClientWaiters> Node<C> {
     /// Creates a node from a restored `raft` instance and the `store` that its log continues.
     #[must_use]
     pub fn new(options: NodeOptions, raft: Raft, mut store: Store) -> Self {
@@ -107,13 +108,13 @@ impl<C: Clients> Node<C> {
             leases: LeaseState::new(clock),
             completions: Vec::new(),
             leadership: Leadership::new(),
-            senders: Senders::default(),
+            senders: ConfirmedSenders::default(),
             retention: Retention::new(options.catchup_entries, options.tick_ms),
             backfill: Backfill::default(),
             received_snapshots: ReceivedSnapshots::default(),
             checkpoints: CheckpointScheduler::new(Index(store.applied().0), &options),
             housekeeping: Upkeep::default(),
-            counts: Counts::default(),
+            counts: TurnCounts::default(),
             store,
             options,
         }
@@ -129,16 +130,16 @@ impl<C: Clients> Node<C> {
             Urgency::Urgent => URGENT_APPLY_LAG_MAX,
         };
         if self.writes.is_full(data.len(), urgency) || apply_lag > apply_lag_max {
-            self.completions.push(Answer::Write(waiter, Err(Failure::Overloaded)));
+            self.completions.push(Completion::Write(waiter, Err(RequestFailure::Overloaded)));
             return;
         }
         if let Some(refused) = self.store.refuse_unreadable(&data) {
-            self.completions.push(Answer::Write(waiter, Ok(refused)));
+            self.completions.push(Completion::Write(waiter, Ok(refused)));
             return;
         }
         let deadline = self.now.saturating_add(self.options.request_timeout_ticks);
         if let Some(old) = self.writes.push(id, data, deadline, waiter) {
-            self.completions.push(Answer::Write(old, Err(Failure::Timeout)));
+            self.completions.push(Completion::Write(old, Err(RequestFailure::Timeout)));
         }
     }
 
@@ -149,20 +150,20 @@ impl<C: Clients> Node<C> {
 
     pub(crate) fn push_read(&mut self, reader: ReadIndexWaiter<C>) {
         if self.reads.len() >= READS_WAITING_MAX {
-            self.fail_read(reader, Failure::Overloaded);
+            self.fail_read(reader, RequestFailure::Overloaded);
             return;
         }
         let deadline = self.now.saturating_add(self.options.request_timeout_ticks);
         self.reads.push(deadline, reader);
     }
 
-    pub(crate) fn fail_read(&mut self, reader: ReadIndexWaiter<C>, failure: Failure) {
+    pub(crate) fn fail_read(&mut self, reader: ReadIndexWaiter<C>, failure: RequestFailure) {
         match reader {
             ReadIndexWaiter::Client(waiter) => {
-                self.completions.push(Answer::Read(waiter, Err(failure)))
+                self.completions.push(Completion::Read(waiter, Err(failure)))
             }
             ReadIndexWaiter::Lease(_, waiter) => {
-                self.completions.push(Answer::Lease(waiter, Err(failure)))
+                self.completions.push(Completion::Lease(waiter, Err(failure)))
             }
             ReadIndexWaiter::Lessor(term) => self.lessor_unconfirmed(term),
         }
@@ -176,7 +177,7 @@ impl<C: Clients> Node<C> {
     /// members whether it belongs to the cluster, and call [`Node::confirm_sender`] if it does.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         // Check the sender first, because any message with a higher term would depose the leader.
-        if !self.senders.knows(&self.raft, message.from) {
+        if !self.senders.accepts(&self.raft, message.from) {
             return Err(StepError::UnknownSender(message.from));
         }
         if matches!(message.body, Body::Snapshot(_)) {
@@ -215,7 +216,7 @@ impl<C: Clients> Node<C> {
         }
         // Check the sender only after registering the snapshot, so that the next turn deletes the
         // files of a rejected snapshot.
-        if !self.senders.knows(&self.raft, message.from) {
+        if !self.senders.accepts(&self.raft, message.from) {
             return Err(StepError::UnknownSender(message.from));
         }
         self.raft.step(message)
@@ -243,27 +244,27 @@ impl<C: Clients> Node<C> {
             {
                 self.writes.wait_late(expired.id, late);
             }
-            self.completions.push(Answer::Write(expired.waiter, Err(failure)));
+            self.completions.push(Completion::Write(expired.waiter, Err(failure)));
         }
         let expired = self.reads.take_expired(self.now);
         self.counts.slow_reads += u64::from(!expired.is_empty());
         for reader in expired {
-            self.fail_read(reader, Failure::Timeout);
+            self.fail_read(reader, RequestFailure::Timeout);
         }
         self.tick_leases();
     }
 
     /// Classifies a write that timed out. The distinction matters to clients: a write that was
     /// never proposed is safe to retry, while any other may still be applied.
-    fn timeout_reason(&self, expired: &Expired<C::Write>) -> Failure {
+    fn timeout_reason(&self, expired: &Expired<C::Write>) -> RequestFailure {
         let started_at = self.now.saturating_sub(self.options.request_timeout_ticks);
         let election_ticks = u64::from(self.options.election_ticks);
         if !expired.was_proposed {
-            Failure::NeverProposed
+            RequestFailure::NeverProposed
         } else if self.leadership.changed_after(started_at, 2 * election_ticks) {
-            Failure::LeaderFailed
+            RequestFailure::LeaderFailed
         } else {
-            Failure::Timeout
+            RequestFailure::Timeout
         }
     }
 
@@ -333,21 +334,22 @@ impl<C: Clients> Node<C> {
 
     /// Fails all pending requests with `Failure::Stopped` and returns all undelivered results. Call
     /// this at shutdown.
-    pub fn stop(&mut self) -> Vec<Answer<C>> {
+    pub fn stop(&mut self) -> Vec<Completion<C>> {
         for reader in self.reads.take_all() {
-            self.fail_read(reader, Failure::Stopped);
+            self.fail_read(reader, RequestFailure::Stopped);
         }
         let mut completions = std::mem::take(&mut self.completions);
         let writes = self.writes.drain();
-        completions.extend(writes.map(|waiter| Answer::Write(waiter, Err(Failure::Stopped))));
-        completions.extend(self.leases.fail_all(Failure::Stopped));
+        completions
+            .extend(writes.map(|waiter| Completion::Write(waiter, Err(RequestFailure::Stopped))));
+        completions.extend(self.leases.fail_all(RequestFailure::Stopped));
         completions
     }
 
     /// Returns the node's current Raft status.
     #[must_use]
-    pub fn status(&self) -> Status {
-        Status {
+    pub fn status(&self) -> NodeStatus {
+        NodeStatus {
             term: self.raft.term(),
             leader: self.raft.leader(),
             commit: self.raft.commit(),
@@ -397,32 +399,33 @@ impl<C: Clients> Node<C> {
         let mut turn = Turn {
             messages: Vec::new(),
             log: LogWork::default(),
-            passed: Vec::new(),
+            pre_compaction_views: Vec::new(),
             view: None,
-            answers: std::mem::take(&mut self.completions),
+            completions: std::mem::take(&mut self.completions),
             events: Vec::new(),
             fatal: None,
             v2: V2Changes::default(),
             notices: Vec::new(),
-            status: Status::default(),
-            counts: Counts::default(),
+            status: NodeStatus::default(),
+            counts: TurnCounts::default(),
             idle: true,
         };
         self.submit_pending();
         let committed = self.consensus_turn(&mut turn);
         self.apply_turn(committed, &mut turn);
-        turn.answers.append(&mut self.completions);
+        turn.completions.append(&mut self.completions);
         turn.notices = self.raft.take_notices();
         if self.is_refilling && !self.raft.is_refilling() {
             self.is_refilling = false;
-            turn.events.push(Event::Refilled);
+            turn.events.push(NodeEvent::Refilled);
         }
-        turn.counts = Counts { store: self.store.take_tally(), ..std::mem::take(&mut self.counts) };
+        turn.counts =
+            TurnCounts { store: self.store.take_tally(), ..std::mem::take(&mut self.counts) };
         if self.housekeeping.take_stale_view() && turn.view.is_none() {
             turn.view = Some(self.store.view());
         }
         turn.status = self.status();
-        turn.idle &= turn.answers.is_empty() && turn.events.is_empty() && turn.fatal.is_none();
+        turn.idle &= turn.completions.is_empty() && turn.events.is_empty() && turn.fatal.is_none();
         turn
     }
 }

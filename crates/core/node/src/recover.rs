@@ -31,7 +31,7 @@ use quoin_store::{Member, Store};
 use quoin_vfs::FileSystem;
 use quoin_wal::{Metadata, Repair, Replay, Wal, WalError};
 
-use crate::{Clients, DataDir, Node, NodeOptions};
+use crate::{ClientWaiters, DataDir, Node, NodeOptions};
 
 mod alone;
 mod base;
@@ -72,7 +72,7 @@ pub struct Bootstrap {
 
 /// A recovered member, ready for its first turn.
 #[derive(Debug)]
-pub struct Recovered<C: Clients> {
+pub struct Recovered<C: ClientWaiters> {
     /// The node. Its first turns replay the WAL entries after the checkpoint.
     pub node: Node<C>,
     /// The WAL, open for appending.
@@ -97,7 +97,7 @@ pub struct Recovered<C: Clients> {
 /// # Errors
 /// Fails if a file is corrupt or in use. The directory is then unchanged, except that a torn WAL
 /// tail may have been truncated.
-pub fn recover<C: Clients>(
+pub fn recover<C: ClientWaiters>(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
     wal_options: &quoin_wal::Options,
@@ -112,7 +112,7 @@ pub fn recover<C: Clients>(
 ///
 /// # Errors
 /// See [`recover`].
-pub fn recover_with<C: Clients>(
+pub fn recover_with<C: ClientWaiters>(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
     wal_options: &quoin_wal::Options,
@@ -281,7 +281,7 @@ fn write_initial_entries(
 }
 
 /// Builds a node from a checkpoint and the WAL entries after it.
-fn build_node<C: Clients>(
+fn build_node<C: ClientWaiters>(
     options: NodeOptions,
     loaded: Option<(Store, SnapshotMeta)>,
     replay: Replay,

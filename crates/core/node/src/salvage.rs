@@ -64,7 +64,7 @@ pub enum SalvageError {
     },
     /// No file contains intact data.
     #[error("found no intact data in {store:?} or {wal:?}; check --data-dir and --wal-dir")]
-    Nothing {
+    NoIntactData {
         /// The checkpoint directory.
         store: PathBuf,
         /// The WAL directory.
@@ -77,23 +77,23 @@ pub enum SalvageError {
 /// # Errors
 /// See [`SalvageError`].
 pub fn salvage(fs: &dyn FileSystem, dir: &DataDir) -> Result<Salvaged, SalvageError> {
-    let mut source = Source::read(fs, dir)?;
+    let mut source = SalvageSource::read(fs, dir)?;
     let mut salvaged = source.best()?;
     if salvaged.store.applied().0 == 0 && salvaged.store.view().keys() == 0 {
-        return Err(SalvageError::Nothing { store: dir.store(), wal: dir.wal() });
+        return Err(SalvageError::NoIntactData { store: dir.store(), wal: dir.wal() });
     }
     salvaged.report.notes.splice(..0, source.notes);
-    let aside = dir.store().with_extension("damaged");
-    if fs.exists(&aside).unwrap_or(false) {
+    let quarantined = dir.store().with_extension("damaged");
+    if fs.exists(&quarantined).unwrap_or(false) {
         salvaged.report.losses.push(format!(
-            "a rebuild of this member did not finish, and {aside:?} may hold more: give the \
+            "a rebuild of this member did not finish, and {quarantined:?} may hold more: give the \
              .damaged directories their old names in a copy, and salvage that too"
         ));
     }
     Ok(salvaged)
 }
 
-struct Source<'a> {
+struct SalvageSource<'a> {
     fs: &'a dyn FileSystem,
     dir: &'a DataDir,
     log: SalvagedLog,
@@ -109,7 +109,7 @@ struct Source<'a> {
     unverified_until: Option<i64>,
 }
 
-impl<'a> Source<'a> {
+impl<'a> SalvageSource<'a> {
     fn read(fs: &'a dyn FileSystem, dir: &'a DataDir) -> Result<Self, SalvageError> {
         let (log, store) = (quoin_wal::salvage(fs, &dir.wal())?, dir.store());
         let mut source = Self {
@@ -209,15 +209,15 @@ impl<'a> Source<'a> {
         head: Option<Store>,
     ) -> Result<Salvage, SalvageError> {
         // If no checkpoint was ever completed, any segments are leftovers of an interrupted one.
-        let is_young = index == 0 && self.log.entries.contains_key(&Index(1));
-        if is_young && self.intact_log(&Store::new()).is_ok() {
+        let has_no_checkpoint = index == 0 && self.log.entries.contains_key(&Index(1));
+        if has_no_checkpoint && self.intact_log(&Store::new()).is_ok() {
             return Ok(Salvage::new(Store::new()));
         }
         let has_head = head.is_some();
         let rest = head.or_else(|| self.database()).unwrap_or_default();
         let rest_index = rest.applied().0;
         let is_superseded = !has_head && rest_index >= index && rest_index > 0;
-        if !is_young && !is_superseded {
+        if !has_no_checkpoint && !is_superseded {
             let term = self.logged_term(index).unwrap_or(rest.applied().1);
             let base = Salvage::of_segments(self.fs, &self.dir.store(), index, term, rest);
             if let Some(mut base) = self.unless_corrupt(base)?.flatten() {
@@ -235,7 +235,7 @@ impl<'a> Source<'a> {
             Some(database) => {
                 self.unverified_until = Some(database.revision());
                 let mut base = Salvage::new(database);
-                if !is_young {
+                if !has_no_checkpoint {
                     base.lose(format!("no checkpoint is intact; started from {DATABASE}"));
                 }
                 base

@@ -22,13 +22,13 @@ const CONFIRMED_MAX: usize = 32;
 
 /// Senders that are accepted although they are not in this node's applied membership.
 #[derive(Debug, Default)]
-pub(crate) struct Senders {
+pub(crate) struct ConfirmedSenders {
     confirmed: BTreeSet<NodeId>,
 }
 
-impl Senders {
+impl ConfirmedSenders {
     /// Returns true if messages from `from` may be passed to Raft.
-    pub(crate) fn knows(&self, raft: &Raft, from: NodeId) -> bool {
+    pub(crate) fn accepts(&self, raft: &Raft, from: NodeId) -> bool {
         raft.conf().contains(from) || self.confirmed.contains(&from) || is_being_added(raft, from)
     }
 

@@ -14,7 +14,9 @@ use quoin_raft::{
     SnapshotMeta, StepError, Term,
 };
 
-use crate::{Answer, DataDir, Event, Failure, Fatal, Node, NodeOptions, RequestIds, Turn};
+use crate::{
+    Completion, DataDir, Node, NodeEvent, NodeFatal, NodeOptions, RequestFailure, RequestIds, Turn,
+};
 use quoin_store::{EntryData, Member, Store};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs};
 use quoin_wal::{Metadata, Wal};
@@ -285,7 +287,7 @@ fn turn(node: &mut Node<()>, wal: &mut Wal) -> Turn<()> {
 }
 
 /// Runs turns until the node is idle, and returns their events.
-fn settle(node: &mut Node<()>, wal: &mut Wal) -> Vec<Event> {
+fn settle(node: &mut Node<()>, wal: &mut Wal) -> Vec<NodeEvent> {
     let mut events = Vec::new();
     for _ in 0..20 {
         let turn = turn(node, wal);
@@ -374,11 +376,11 @@ fn impossible_membership_change_fails_immediately() {
         let change = raftpb::ConfChange { id: request, r#type: kind.into(), node_id: id, context };
         Bytes::from(change.encode_to_vec())
     };
-    let mut answers = |node: &mut Node<()>| -> Vec<Result<(), Failure>> {
-        let turns = (0..5).flat_map(|_| turn(node, &mut wal).answers);
-        let outcome = |answer| match answer {
-            Answer::Write((), result) => result.map(drop),
-            other @ (Answer::Read(..) | Answer::Lease(..) | Answer::LeaseList(..)) => {
+    let mut completions = |node: &mut Node<()>| -> Vec<Result<(), RequestFailure>> {
+        let turns = (0..5).flat_map(|_| turn(node, &mut wal).completions);
+        let outcome = |completion| match completion {
+            Completion::Write((), result) => result.map(drop),
+            other @ (Completion::Read(..) | Completion::Lease(..) | Completion::LeaseList(..)) => {
                 panic!("{other:?}")
             }
         };
@@ -386,23 +388,23 @@ fn impossible_membership_change_fails_immediately() {
     };
     node.change_members(7, change(7, 2, false), None, ());
     node.change_members(8, change(8, 3, false), None, ());
-    assert_eq!(answers(&mut node), [Err(Failure::ProposalDropped), Ok(())]);
+    assert_eq!(completions(&mut node), [Err(RequestFailure::ProposalDropped), Ok(())]);
     assert_eq!(node.raft().conf().learners, [NodeId(2)]);
     // The learner has not acknowledged any entries yet.
     node.change_members(9, change(9, 2, true), Some(NodeId(2)), ());
-    assert_eq!(answers(&mut node), [Err(Failure::LearnerNotReady)]);
+    assert_eq!(completions(&mut node), [Err(RequestFailure::LearnerNotReady)]);
 
     let (mut node, mut wal) = follower();
     settle(&mut node, &mut wal);
     node.change_members(7, change(7, 3, false), None, ());
     node.change_members(8, change(8, 3, true), Some(NodeId(3)), ());
-    let refused = [Failure::ProposalDropped, Failure::NotLeader];
-    let failures = node.turn().answers.into_iter().map(|answer| match answer {
-        Answer::Write((), Err(failure)) => failure,
-        other @ (Answer::Write(..)
-        | Answer::Read(..)
-        | Answer::Lease(..)
-        | Answer::LeaseList(..)) => panic!("{other:?}"),
+    let refused = [RequestFailure::ProposalDropped, RequestFailure::NotLeader];
+    let failures = node.turn().completions.into_iter().map(|completion| match completion {
+        Completion::Write((), Err(failure)) => failure,
+        other @ (Completion::Write(..)
+        | Completion::Read(..)
+        | Completion::Lease(..)
+        | Completion::LeaseList(..)) => panic!("{other:?}"),
     });
     assert_eq!(failures.collect::<Vec<_>>(), refused);
 }
@@ -425,7 +427,7 @@ fn apply_stops_at_first_fatal_entry() {
     let append = Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };
     node.step(append).expect("a leader may append");
     let fatal = (0..5).find_map(|_| turn(&mut node, &mut wal).fatal);
-    assert!(matches!(fatal, Some(Fatal::Apply(_))), "{fatal:?}");
+    assert!(matches!(fatal, Some(NodeFatal::Apply(_))), "{fatal:?}");
     assert_eq!(node.status().applied, Index(2));
 }
 

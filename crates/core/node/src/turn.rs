@@ -17,7 +17,7 @@ use crate::lessor::LeaseTime;
 
 /// A notification or work request from the node to its environment.
 #[derive(Debug)]
-pub enum Event {
+pub enum NodeEvent {
     /// The known leader changed to this member, or to `NodeId::NONE`.
     Leader(NodeId),
     /// The membership changed. Update the peer connections from the published view.
@@ -46,7 +46,7 @@ pub enum Event {
 
 /// An error that forces the member to stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fatal {
+pub enum NodeFatal {
     /// An entry cannot be applied. Skipping it would make this member diverge from the others.
     Apply(String),
     /// The member's log contradicts its earlier votes or acknowledgments.
@@ -55,38 +55,38 @@ pub enum Fatal {
 
 /// The effects of one turn, for the environment to execute.
 #[derive(Debug)]
-pub struct Turn<C: Clients> {
+pub struct Turn<C: ClientWaiters> {
     /// Messages to send immediately, without waiting for the WAL sync.
     pub messages: Vec<Message>,
     /// The WAL writes, and the messages that must wait for their sync.
     pub log: LogWork,
     /// The views from just before each compaction in this turn, oldest first. Watchers need them to
     /// see every change.
-    pub passed: Vec<View>,
+    pub pre_compaction_views: Vec<View>,
     /// The new view, if entries were applied or garbage was collected. Publish it before responding
     /// to clients.
     pub view: Option<View>,
     /// Results for waiting clients.
-    pub answers: Vec<Answer<C>>,
+    pub completions: Vec<Completion<C>>,
     /// Events for the environment to handle.
-    pub events: Vec<Event>,
+    pub events: Vec<NodeEvent>,
     /// Set if an entry could not be applied. The member must stop.
-    pub fatal: Option<Fatal>,
+    pub fatal: Option<NodeFatal>,
     /// Changes to the v2 store, for v2 watchers.
     pub v2: V2Changes,
     /// Raft events to log for the operator, in order. Correctness does not depend on them.
     pub notices: Vec<Notice>,
     /// The node's Raft status after the turn.
-    pub status: Status,
+    pub status: NodeStatus,
     /// Metric counters accumulated since the previous turn.
-    pub counts: Counts,
+    pub counts: TurnCounts,
     /// True if the turn made no progress. No further turn is needed until new input arrives.
     pub idle: bool,
 }
 
 /// Metric counters accumulated since the previous turn.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct TurnCounts {
     /// Number of entries applied.
     pub applied: u64,
     /// The store operations that those entries performed.
@@ -103,7 +103,7 @@ pub struct Counts {
 
 /// A node's Raft status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct NodeStatus {
     /// The current term.
     pub term: Term,
     /// The current leader, or `NodeId::NONE` if unknown.
@@ -119,7 +119,7 @@ pub struct Status {
 }
 
 /// The waiter types that an environment uses to match results to client requests.
-pub trait Clients: Debug {
+pub trait ClientWaiters: Debug {
     /// Waiter for a write, completed when its entry is applied.
     type Write: Debug;
     /// Waiter for a linearizable read, completed when the read can be served.
@@ -137,7 +137,7 @@ pub trait Clients: Debug {
 }
 
 /// Unit waiters, for callers that do not need to match results to requests.
-impl Clients for () {
+impl ClientWaiters for () {
     type Write = ();
     type Read = ();
     type Lease = ();
@@ -146,20 +146,20 @@ impl Clients for () {
 
 /// The result of a client request, paired with its waiter.
 #[derive(Debug)]
-pub enum Answer<C: Clients> {
+pub enum Completion<C: ClientWaiters> {
     /// The result of applying a write. The receiver builds the response from it, outside the turn.
-    Write(C::Write, Result<Applied, Failure>),
+    Write(C::Write, Result<Applied, RequestFailure>),
     /// A linearizable read may be served from the view published with this turn, or a later one.
-    Read(C::Read, Result<(), Failure>),
+    Read(C::Read, Result<(), RequestFailure>),
     /// The lease's TTL after a renewal or query, or `None` if the lease does not exist.
-    Lease(C::Lease, Result<Option<LeaseTime>, Failure>),
+    Lease(C::Lease, Result<Option<LeaseTime>, RequestFailure>),
     /// All lease IDs, in expiry order.
-    LeaseList(C::LeaseList, Result<Arc<[i64]>, Failure>),
+    LeaseList(C::LeaseList, Result<Arc<[i64]>, RequestFailure>),
 }
 
 /// The reason a request failed. Unless noted otherwise, a failed write may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum RequestFailure {
     /// No leader accepted the proposal before the deadline. The write will not take effect.
     NeverProposed,
     /// The deadline passed.

@@ -27,8 +27,8 @@ use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{Bootstrap, recover};
 use quoin_node::wal::{self, Metadata, Wal};
 use quoin_node::{
-    Answer, Clients, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, NodeOptions,
-    Recovered, RequestIds, Status, Urgency,
+    ClientWaiters, Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal,
+    NodeOptions, NodeStatus, Recovered, RequestIds, TurnCounts, Urgency,
 };
 use quoin_store::{Checkpoint, Member, V2Changes, View, WriteOptions};
 use quoin_vfs::{FileSystem, OsFs};
@@ -131,7 +131,7 @@ enum Input {
 #[derive(Debug)]
 struct Ids;
 
-impl Clients for Ids {
+impl ClientWaiters for Ids {
     type Write = u64;
     type Read = ();
     type Lease = ();
@@ -165,7 +165,12 @@ fn start(fs: &Arc<dyn FileSystem>, dir: &Path, log: &wal::Options) -> (Node<Ids>
 }
 
 /// Runs the client thread, which sends one batch at a time and waits for all of its replies.
-fn propose(kind: Kind, count: u64, inputs: &Sender<Input>, answers: &Receiver<Vec<Answer<Ids>>>) {
+fn propose(
+    kind: Kind,
+    count: u64,
+    inputs: &Sender<Input>,
+    answers: &Receiver<Vec<Completion<Ids>>>,
+) {
     let ids = RequestIds::new(NodeId(1), 1);
     let mut sent = 0;
     while sent < count {
@@ -181,7 +186,7 @@ fn propose(kind: Kind, count: u64, inputs: &Sender<Input>, answers: &Receiver<Ve
         let mut waiting = batch;
         while waiting > 0 {
             for answer in answers.recv().expect("the consensus thread responds") {
-                let Answer::Write(_, applied) = answer else {
+                let Completion::Write(_, applied) = answer else {
                     unreachable!("only writes are proposed")
                 };
                 let reply = applied.expect("the write is applied").reply();
@@ -240,7 +245,7 @@ struct Consensus {
     /// The most recently published view.
     view: Option<View>,
     to_log: Sender<LogWork>,
-    to_clients: Sender<Vec<Answer<Ids>>>,
+    to_clients: Sender<Vec<Completion<Ids>>>,
     fs: Arc<dyn FileSystem>,
     dir: PathBuf,
 }
@@ -274,7 +279,7 @@ impl Environment for Consensus {
         Ok(())
     }
 
-    fn end_turn(&mut self, _: Counts, _: &[Event]) {}
+    fn end_turn(&mut self, _: TurnCounts, _: &[NodeEvent]) {}
 
     fn log_notices(&mut self, _: &[Notice]) {}
 
@@ -297,17 +302,17 @@ impl Environment for Consensus {
         Ok(())
     }
 
-    fn publish_status(&mut self, _: Status) {}
+    fn publish_status(&mut self, _: NodeStatus) {}
 
-    fn handle(&mut self, event: Event) -> Result<(), Infallible> {
-        if let Event::Checkpoint(meta, checkpoint) = event {
+    fn handle(&mut self, event: NodeEvent) -> Result<(), Infallible> {
+        if let NodeEvent::Checkpoint(meta, checkpoint) = event {
             let written = self.write_checkpoint(meta, checkpoint);
             self.node.checkpointed(Some(written));
         }
         Ok(())
     }
 
-    fn complete(&mut self, answers: Vec<Answer<Ids>>) -> Result<(), Infallible> {
+    fn complete(&mut self, answers: Vec<Completion<Ids>>) -> Result<(), Infallible> {
         if !answers.is_empty() {
             self.to_clients.send(answers).expect("the client thread is running");
         }
@@ -320,7 +325,7 @@ impl Environment for Consensus {
         unreachable!("a single member receives no messages: {error}");
     }
 
-    fn fail(&mut self, fatal: Fatal) -> Infallible {
+    fn fail(&mut self, fatal: NodeFatal) -> Infallible {
         panic!("{fatal:?}");
     }
 }

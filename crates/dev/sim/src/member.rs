@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 
-use quoin_node::{Clients, LogWork, Node, RequestIds};
+use quoin_node::{ClientWaiters, LogWork, Node, RequestIds};
 use quoin_raft::{Entry, Index, NodeId, Term};
 use quoin_store::View;
 use quoin_vfs::{FaultFs, MemFs};
@@ -90,7 +90,7 @@ pub(crate) struct Flaws {
 #[derive(Debug)]
 pub(crate) enum Requests {}
 
-impl Clients for Requests {
+impl ClientWaiters for Requests {
     type Write = u64;
     type Read = u64;
     type Lease = u64;

@@ -12,7 +12,7 @@ use quoin_api::error::Error;
 use quoin_config::Config;
 use quoin_log::{self as log, record};
 use quoin_node::raft::NodeId;
-use quoin_node::{Failure, MemberChange};
+use quoin_node::{MemberChange, RequestFailure};
 use quoin_peer::Transport;
 use quoin_runtime::{Input, Member, error_of};
 use quoin_store::{self as store, DEFAULT_MAX_LEARNERS, EntryReply, member_id};
@@ -269,7 +269,7 @@ impl MemberChanges {
         self.member.linearize().await?;
         let applied =
             self.member.change_members(change).await.map_err(|failure| match failure {
-                Failure::NotLeader => Error::NotLeader,
+                RequestFailure::NotLeader => Error::NotLeader,
                 other => error_of(other),
             })?;
         match applied.reply()? {

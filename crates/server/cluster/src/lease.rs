@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
-use quoin_node::{Failure, LeaseCall};
+use quoin_node::{LeaseCall, RequestFailure};
 use quoin_peer::{LeaseQuestion, LeaseRefusal, Transport};
 use quoin_runtime::{Member, error_of};
 use tokio::time::{Instant, sleep};
@@ -48,7 +48,7 @@ impl Leases {
             if leader == self.member.id {
                 match answer(&self.member, question).await {
                     Ok(answer) => return Ok(answer),
-                    Err(Failure::NotLeader | Failure::LeaderChanged) => {}
+                    Err(RequestFailure::NotLeader | RequestFailure::LeaderChanged) => {}
                     Err(failure) => return Err(error_of(failure)),
                 }
             } else if leader != 0
@@ -72,7 +72,7 @@ impl Leases {
     pub async fn list(&self) -> Result<Vec<i64>, Error> {
         match self.member.list_leases().await {
             Ok(leases) => Ok(leases.to_vec()),
-            Err(Failure::NotLeader) => {
+            Err(RequestFailure::NotLeader) => {
                 Ok(self.member.view().leases().map(|lease| lease.id).collect())
             }
             Err(failure) => Err(error_of(failure)),
@@ -90,7 +90,7 @@ impl std::fmt::Debug for Leases {
 async fn answer(
     member: &Member,
     question: LeaseQuestion,
-) -> Result<Option<LeaseTimeToLiveResponse>, Failure> {
+) -> Result<Option<LeaseTimeToLiveResponse>, RequestFailure> {
     let (call, id, wants_keys) = match question {
         LeaseQuestion::Renew(id) => (LeaseCall::Renew(id), id, false),
         LeaseQuestion::Time { id, keys } => (LeaseCall::Time(id), id, keys),
@@ -119,11 +119,13 @@ pub(crate) async fn answer_peer(
     question: LeaseQuestion,
 ) -> Result<Option<LeaseTimeToLiveResponse>, LeaseRefusal> {
     answer(member, question).await.map_err(|failure| match failure {
-        Failure::NotLeader | Failure::LeaderChanged => LeaseRefusal::NotPrimary,
-        Failure::Timeout | Failure::LeaderFailed | Failure::NeverProposed => LeaseRefusal::Timeout,
-        Failure::ProposalDropped
-        | Failure::LearnerNotReady
-        | Failure::Overloaded
-        | Failure::Stopped => LeaseRefusal::Failed(error_of(failure).to_string()),
+        RequestFailure::NotLeader | RequestFailure::LeaderChanged => LeaseRefusal::NotPrimary,
+        RequestFailure::Timeout | RequestFailure::LeaderFailed | RequestFailure::NeverProposed => {
+            LeaseRefusal::Timeout
+        }
+        RequestFailure::ProposalDropped
+        | RequestFailure::LearnerNotReady
+        | RequestFailure::Overloaded
+        | RequestFailure::Stopped => LeaseRefusal::Failed(error_of(failure).to_string()),
     })
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quoin_api::error::Error;
 use quoin_audit::Record;
-use quoin_node::Failure;
+use quoin_node::RequestFailure;
 use quoin_store::{Applied, Effect, PendingReply};
 
 use crate::responses::{Waiter, error_of};
@@ -69,17 +69,18 @@ pub fn add_unknown_outcome(record: &mut Record, proposal_id: u64) {
 }
 
 /// Returns whether a proposal that completed with this result may still commit.
-pub(crate) fn is_unknown(answer: &Result<Applied, Failure>) -> bool {
+pub(crate) fn is_unknown(answer: &Result<Applied, RequestFailure>) -> bool {
     let Err(failure) = answer else { return false };
     match failure {
-        Failure::Timeout | Failure::LeaderFailed | Failure::LeaderChanged | Failure::Stopped => {
-            true
-        }
-        Failure::NeverProposed
-        | Failure::NotLeader
-        | Failure::ProposalDropped
-        | Failure::LearnerNotReady
-        | Failure::Overloaded => false,
+        RequestFailure::Timeout
+        | RequestFailure::LeaderFailed
+        | RequestFailure::LeaderChanged
+        | RequestFailure::Stopped => true,
+        RequestFailure::NeverProposed
+        | RequestFailure::NotLeader
+        | RequestFailure::ProposalDropped
+        | RequestFailure::LearnerNotReady
+        | RequestFailure::Overloaded => false,
     }
 }
 
@@ -102,7 +103,7 @@ impl SharedRecord {
     }
 
     /// Stores the result of one of the call's proposals.
-    pub(crate) fn conclude(&self, proposal_id: u64, answer: &Result<Applied, Failure>) {
+    pub(crate) fn conclude(&self, proposal_id: u64, answer: &Result<Applied, RequestFailure>) {
         let mut open = self.lock();
         open.result = Some(result_of(answer));
         open.unknown = is_unknown(answer).then_some(proposal_id).or(open.unknown);
@@ -133,7 +134,7 @@ impl Drop for OpenRecord {
     }
 }
 
-fn result_of(answer: &Result<Applied, Failure>) -> Result<Effect, Error> {
+fn result_of(answer: &Result<Applied, RequestFailure>) -> Result<Effect, Error> {
     let applied = answer.as_ref().map_err(|failure| error_of(*failure))?;
     applied.result.as_ref().map(PendingReply::effect).map_err(|error| *error)
 }

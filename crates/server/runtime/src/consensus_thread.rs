@@ -21,7 +21,8 @@ use quoin_node::raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_node::recover::{rebuild, write_checkpoint};
 use quoin_node::wal::{Metadata, Span, Wal};
 use quoin_node::{
-    Answer, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, Status, etcd_db,
+    Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, TurnCounts,
+    etcd_db,
 };
 use quoin_store::{AuthChange, Checkpoint, V2Changes, View, WriteOptions};
 use quoin_vfs::FileSystem;
@@ -350,7 +351,7 @@ impl ConsensusThread {
     }
 
     /// Records a turn's metrics and logs a warning if applying was slow.
-    fn count(&self, counts: Counts, took: Duration) {
+    fn count(&self, counts: TurnCounts, took: Duration) {
         let (applied, slow) = (counts.applied, self.parts.slow_apply);
         let metrics = &self.parts.member.metrics;
         record_turn(metrics, counts, took);
@@ -377,7 +378,7 @@ impl ConsensusThread {
         self.parts.member.requests.close();
         let mut responses = ResponseBatch::default();
         for write in self.admission.into_waiting() {
-            responses.add(write.fail(quoin_node::Failure::Stopped));
+            responses.add(write.fail(quoin_node::RequestFailure::Stopped));
         }
         self.node.stop().into_iter().for_each(|answer| responses.add(answer));
     }
@@ -464,14 +465,14 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
-    fn end_turn(&mut self, counts: Counts, events: &[Event]) {
+    fn end_turn(&mut self, counts: TurnCounts, events: &[NodeEvent]) {
         let factor = self.node.backlog().factor() as u64;
         self.backlog_factor.store(factor, Ordering::Relaxed);
         if self.is_replaying {
             return;
         }
         self.count(counts, self.turn_began.elapsed());
-        let compacts = |event: &Event| matches!(event, Event::Compacted(_));
+        let compacts = |event: &NodeEvent| matches!(event, NodeEvent::Compacted(_));
         let compacted = events.iter().any(compacts).then_some(self.turn_began);
         self.compacted_at = self.compacted_at.or(compacted);
     }
@@ -513,37 +514,38 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
-    fn publish_status(&mut self, status: Status) {
+    fn publish_status(&mut self, status: NodeStatus) {
         self.parts.member.publish_status(status);
     }
 
-    fn handle(&mut self, event: Event) -> Result<(), Infallible> {
+    fn handle(&mut self, event: NodeEvent) -> Result<(), Infallible> {
         match event {
-            Event::Leader(leader) => {
+            NodeEvent::Leader(leader) => {
                 let (id, term) = (self.node.options().id, self.node.raft().term());
                 let before = std::mem::replace(&mut self.leader, leader);
                 log::write(&leader_record(id, before, leader, term));
                 self.parts.network.leader_changed(leader);
             }
-            Event::Members => self.parts.network.members_changed(),
-            Event::Removed => self.parts.network.removed(),
-            Event::Refilled => self.finish_rebuild(),
-            Event::Checkpoint(meta, checkpoint) => self.write_checkpoint(meta, checkpoint),
-            Event::SendSnapshot(message, checkpoint) => {
+            NodeEvent::Members => self.parts.network.members_changed(),
+            NodeEvent::Removed => self.parts.network.removed(),
+            NodeEvent::Refilled => self.finish_rebuild(),
+            NodeEvent::Checkpoint(meta, checkpoint) => self.write_checkpoint(meta, checkpoint),
+            NodeEvent::SendSnapshot(message, checkpoint) => {
                 self.parts.network.send_snapshot(message, checkpoint);
             }
-            Event::Backfill(span) => self.backfill(span),
-            Event::Compacted(hash) => {
+            NodeEvent::Backfill(span) => self.backfill(span),
+            NodeEvent::Compacted(hash) => {
                 let bytes = store_bytes(&self.node.store().view());
                 self.parts.hashes.compute(hash, bytes);
             }
-            Event::StateHashed(point) => {
+            NodeEvent::StateHashed(point) => {
                 self.parts.member.state_points.push(point, self.last_before);
             }
             // Tokens expire with the process that issued them, so replayed entries must not revive
             // them.
-            Event::Auth(AuthChange::Authenticated { index, .. }) if index <= self.last_before => {}
-            Event::Auth(change) => {
+            NodeEvent::Auth(AuthChange::Authenticated { index, .. })
+                if index <= self.last_before => {}
+            NodeEvent::Auth(change) => {
                 if !self.is_replaying {
                     (self.parts.auth_changes)(change);
                 }
@@ -552,11 +554,11 @@ impl Environment for ConsensusThread {
         Ok(())
     }
 
-    fn complete(&mut self, answers: Vec<Answer<Waiters>>) -> Result<(), Infallible> {
+    fn complete(&mut self, answers: Vec<Completion<Waiters>>) -> Result<(), Infallible> {
         // Batch the responses so that each network thread is woken only once.
         let mut responses = ResponseBatch::default();
         for answer in answers {
-            if let Answer::Read(readers, _) = &answer {
+            if let Completion::Read(readers, _) = &answer {
                 self.parts.member.requests.reads_answered(readers.0.len());
             }
             responses.add(answer);
@@ -574,21 +576,21 @@ impl Environment for ConsensusThread {
         log::warn!("failed to process Raft message", "error" => error.to_string());
     }
 
-    fn fail(&mut self, fatal: Fatal) -> Infallible {
+    fn fail(&mut self, fatal: NodeFatal) -> Infallible {
         // The member cannot continue, so it restarts to be rebuilt if the others can form a quorum
         // without it. With two voters they never can.
         let has_others = self.node.raft().conf().voters.len() > 2;
         let (fs, dir) = (self.parts.fs.as_ref(), &self.parts.data_dir);
         match (fatal, self.node.store().damage()) {
-            (Fatal::Apply(_), Some(damage)) if has_others => begin_again(fs, dir, &damage),
-            (Fatal::Apply(reason), _) => die("failed to apply an entry", &reason),
+            (NodeFatal::Apply(_), Some(damage)) if has_others => begin_again(fs, dir, &damage),
+            (NodeFatal::Apply(reason), _) => die("failed to apply an entry", &reason),
             // Only a log known to have lost entries is rebuilt. On any other conflict, the other
             // log may be the corrupt one, and this member may hold the last copy of a committed
             // entry.
-            (Fatal::Log(error @ StepError::LogLost { .. }), _) if has_others => {
+            (NodeFatal::Log(error @ StepError::LogLost { .. }), _) if has_others => {
                 begin_again(fs, dir, &error.to_string())
             }
-            (Fatal::Log(error), _) => die(
+            (NodeFatal::Log(error), _) => die(
                 "this member's log conflicts with the entries that it acknowledged",
                 &error.to_string(),
             ),

@@ -17,7 +17,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request as KeysRequest;
 use quoin_api::etcdserverpb::{InternalRaftRequest, Request as V2Request, ResponseHeader};
 use quoin_metrics::Metrics;
-use quoin_node::{Failure, LeaseCall, LeaseTime, MemberChange, RequestIds, Status};
+use quoin_node::{LeaseCall, LeaseTime, MemberChange, NodeStatus, RequestFailure, RequestIds};
 use quoin_store::{Applied, RequestUser, View};
 use tokio::sync::oneshot;
 
@@ -180,7 +180,7 @@ impl Member {
     }
 
     /// Publishes the Raft status. Only the consensus thread calls this.
-    pub fn publish_status(&self, status: Status) {
+    pub fn publish_status(&self, status: NodeStatus) {
         let Progress { standing, position } = &self.progress;
         // Skip unchanged values: a store invalidates the readers' cache line.
         if self.term() != status.term.0
@@ -311,7 +311,7 @@ impl Member {
     ///
     /// # Errors
     /// Fails immediately if Raft cannot accept the change now; see [`Failure`].
-    pub async fn change_members(&self, change: &MemberChange) -> Result<Applied, Failure> {
+    pub async fn change_members(&self, change: &MemberChange) -> Result<Applied, RequestFailure> {
         let id = self.ids.next();
         let (sender, receiver) = oneshot::channel();
         let record = SharedRecord::current();
@@ -323,7 +323,7 @@ impl Member {
         waiter.is_audited = is_audited;
         let (data, promotes) = (change.encode(id), change.promotes());
         self.ask(Request::ChangeMembers { id, data, promotes, waiter });
-        receiver.await.unwrap_or(Err(Failure::Stopped))
+        receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
 
     /// Checks a proposal against the request size limit.
@@ -338,7 +338,8 @@ impl Member {
     /// Calls `then` once the published view includes every write acknowledged before this call, or
     /// with an error if the read index cannot be confirmed.
     pub fn linearize_then(&self, then: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        let waiter = Waiter::new(move |answer: Result<(), Failure>| then(answer.map_err(error_of)));
+        let waiter =
+            Waiter::new(move |answer: Result<(), RequestFailure>| then(answer.map_err(error_of)));
         if self.requests.push_read(waiter) {
             self.wake();
         }
@@ -359,26 +360,26 @@ impl Member {
     pub fn lease_then(
         &self,
         call: LeaseCall,
-        then: impl FnOnce(Result<Option<LeaseTime>, Failure>) + Send + 'static,
+        then: impl FnOnce(Result<Option<LeaseTime>, RequestFailure>) + Send + 'static,
     ) {
         self.ask(Request::Lease(call, Waiter::new(then)));
     }
 
     /// The async form of `lease_then`.
-    pub async fn lease(&self, call: LeaseCall) -> Result<Option<LeaseTime>, Failure> {
+    pub async fn lease(&self, call: LeaseCall) -> Result<Option<LeaseTime>, RequestFailure> {
         let (sender, receiver) = oneshot::channel();
         self.lease_then(call, move |answer| {
             sender.send(answer).ok();
         });
-        receiver.await.unwrap_or(Err(Failure::Stopped))
+        receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
 
     /// Lists the lease IDs in expiry order. Fails on a follower, because only the leader knows that
     /// order.
-    pub async fn list_leases(&self) -> Result<Arc<[i64]>, Failure> {
+    pub async fn list_leases(&self) -> Result<Arc<[i64]>, RequestFailure> {
         let (sender, receiver) = oneshot::channel();
         self.ask(Request::ListLeases(Waiter::new(move |answer| drop(sender.send(answer)))));
-        receiver.await.unwrap_or(Err(Failure::Stopped))
+        receiver.await.unwrap_or(Err(RequestFailure::Stopped))
     }
 
     /// Generates an ID for a lease whose client did not choose one. The ID is positive and differs

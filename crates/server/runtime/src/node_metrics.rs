@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quoin_metrics::{APPLY_KINDS, Metrics};
-use quoin_node::{Backlog, Counts};
+use quoin_node::{Backlog, TurnCounts};
 use quoin_store::{RequestKind, SegmentUse};
 
 const _: () = assert!(APPLY_KINDS == RequestKind::ALL.len());
 
 /// Records the counters of one turn, which lasted for `took`.
-pub(crate) fn record_turn(metrics: &Metrics, counts: Counts, took: Duration) {
-    let Counts { applied, store: tally, slow_reads, failed_reads, leases_expired, held_turns } =
+pub(crate) fn record_turn(metrics: &Metrics, counts: TurnCounts, took: Duration) {
+    let TurnCounts { applied, store: tally, slow_reads, failed_reads, leases_expired, held_turns } =
         counts;
     let store = &metrics.store;
     store.held_turns.add(held_turns);

@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::{
     TxnRequest,
 };
 use quoin_metrics::Metrics;
-use quoin_node::{Failure, Urgency};
+use quoin_node::{RequestFailure, Urgency};
 use quoin_store::{Applied, RequestKind, RequestUser};
 
 use crate::admission::Demand;
@@ -33,7 +33,7 @@ pub struct Proposal {
 #[derive(Debug)]
 #[must_use]
 pub struct Outcome {
-    pub(crate) answer: Result<Applied, Failure>,
+    pub(crate) answer: Result<Applied, RequestFailure>,
     pub(crate) pending: Pending,
 }
 
@@ -168,17 +168,17 @@ impl Outcome {
 
 /// Returns whether `failure` counts as a lost proposal in the metrics. A rejected request does not,
 /// because it was never proposed.
-fn is_lost(failure: Failure) -> bool {
+fn is_lost(failure: RequestFailure) -> bool {
     match failure {
-        Failure::NeverProposed
-        | Failure::Timeout
-        | Failure::LeaderFailed
-        | Failure::LeaderChanged => true,
-        Failure::NotLeader
-        | Failure::ProposalDropped
-        | Failure::LearnerNotReady
-        | Failure::Overloaded
-        | Failure::Stopped => false,
+        RequestFailure::NeverProposed
+        | RequestFailure::Timeout
+        | RequestFailure::LeaderFailed
+        | RequestFailure::LeaderChanged => true,
+        RequestFailure::NotLeader
+        | RequestFailure::ProposalDropped
+        | RequestFailure::LearnerNotReady
+        | RequestFailure::Overloaded
+        | RequestFailure::Stopped => false,
     }
 }
 

@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use quoin_node::raft::NodeId;
-use quoin_node::{Failure, LeaseCall, LeaseTime, Urgency};
+use quoin_node::{LeaseCall, LeaseTime, RequestFailure, Urgency};
 use quoin_store::Applied;
 
 use crate::admission::{Demand, Ticket};
@@ -61,7 +61,7 @@ impl Request {
         }
     }
 
-    fn refuse(self, failure: Failure) {
+    fn refuse(self, failure: RequestFailure) {
         match self {
             Self::Propose { waiter, .. } | Self::ChangeMembers { waiter, .. } => {
                 waiter.call(Err(failure));
@@ -214,10 +214,10 @@ impl Requests {
 }
 
 impl Queue {
-    fn refusal(&self, is_full: bool) -> Option<Failure> {
+    fn refusal(&self, is_full: bool) -> Option<RequestFailure> {
         match (self.is_closed, is_full) {
-            (true, _) => Some(Failure::Stopped),
-            (false, true) => Some(Failure::Overloaded),
+            (true, _) => Some(RequestFailure::Stopped),
+            (false, true) => Some(RequestFailure::Overloaded),
             (false, false) => None,
         }
     }
@@ -235,9 +235,9 @@ mod tests {
 
     use super::*;
 
-    fn proposal(bytes: usize) -> (Request, Receiver<Failure>) {
+    fn proposal(bytes: usize) -> (Request, Receiver<RequestFailure>) {
         let (sender, receiver) = channel();
-        let waiter = Waiter::new(move |answer: Result<Applied, Failure>| {
+        let waiter = Waiter::new(move |answer: Result<Applied, RequestFailure>| {
             sender.send(answer.unwrap_err()).ok();
         });
         let (data, urgency) = (Bytes::from(vec![0; bytes]), Urgency::Usual);
@@ -281,7 +281,7 @@ mod tests {
             requests.push(request);
             answer
         });
-        assert_eq!(answers[2].try_recv(), Ok(Failure::Overloaded));
+        assert_eq!(answers[2].try_recv(), Ok(RequestFailure::Overloaded));
         assert_eq!(requests.waiting(), (2, REQUESTS_BYTES_MAX));
         requests.take(&mut Taken::default(), false);
         for _ in 0..REQUESTS_MAX {
@@ -289,7 +289,7 @@ mod tests {
         }
         let (request, answer) = proposal(1);
         requests.push(request);
-        assert_eq!(answer.try_recv(), Ok(Failure::Overloaded));
+        assert_eq!(answer.try_recv(), Ok(RequestFailure::Overloaded));
     }
 
     /// A write flood must not cause lease renewals or a space-freeing compaction to be rejected.
@@ -301,8 +301,8 @@ mod tests {
         let refused = Arc::new(Mutex::new(0));
         let renew = || {
             let refused = Arc::clone(&refused);
-            let waiter = Waiter::new(move |answer: Result<Option<LeaseTime>, Failure>| {
-                *refused.lock().unwrap() += usize::from(answer == Err(Failure::Overloaded));
+            let waiter = Waiter::new(move |answer: Result<Option<LeaseTime>, RequestFailure>| {
+                *refused.lock().unwrap() += usize::from(answer == Err(RequestFailure::Overloaded));
             });
             requests.push(Request::Lease(LeaseCall::Renew(7), waiter));
         };
@@ -328,7 +328,8 @@ mod tests {
             for _ in 0..count {
                 let refused = Arc::clone(&refused);
                 requests.push_read(Waiter::new(move |answer| {
-                    *refused.lock().unwrap() += usize::from(answer == Err(Failure::Overloaded));
+                    *refused.lock().unwrap() +=
+                        usize::from(answer == Err(RequestFailure::Overloaded));
                 }));
             }
         };
@@ -352,7 +353,7 @@ mod tests {
         requests.push(request);
         assert_eq!(
             (before.try_recv(), after.try_recv()),
-            (Ok(Failure::Stopped), Ok(Failure::Stopped))
+            (Ok(RequestFailure::Stopped), Ok(RequestFailure::Stopped))
         );
     }
 }

@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quoin_api::error::Error;
-use quoin_node::{Answer, Clients, Failure, LeaseTime};
+use quoin_node::{ClientWaiters, Completion, LeaseTime, RequestFailure};
 use quoin_store::Applied;
 use tokio::sync::Notify;
 
@@ -30,7 +30,7 @@ thread_local! {
 #[derive(Debug)]
 pub enum Waiters {}
 
-impl Clients for Waiters {
+impl ClientWaiters for Waiters {
     type Write = Waiter<Applied>;
     type Read = Readers;
     type Lease = Waiter<Option<LeaseTime>>;
@@ -42,7 +42,7 @@ impl Clients for Waiters {
 }
 
 /// A completion callback.
-type Then<T> = Box<dyn FnOnce(Result<T, Failure>) + Send>;
+type Then<T> = Box<dyn FnOnce(Result<T, RequestFailure>) + Send>;
 
 /// A one-shot callback for the result of a request.
 pub struct Waiter<T> {
@@ -61,13 +61,13 @@ pub struct Readers(pub(crate) Vec<Waiter<()>>);
 
 impl<T> Waiter<T> {
     /// Creates a waiter that is bound to the current thread's response queue.
-    pub(crate) fn new(then: impl FnOnce(Result<T, Failure>) + Send + 'static) -> Self {
+    pub(crate) fn new(then: impl FnOnce(Result<T, RequestFailure>) + Send + 'static) -> Self {
         let queue = QUEUE.with_borrow(Clone::clone);
         Self { then: Some(Box::new(then)), queue, ticket: Ticket::default(), is_audited: false }
     }
 
     /// Runs the callback with the result.
-    pub(crate) fn call(mut self, answer: Result<T, Failure>) {
+    pub(crate) fn call(mut self, answer: Result<T, RequestFailure>) {
         if let Some(then) = self.then.take() {
             then(answer);
         }
@@ -77,7 +77,7 @@ impl<T> Waiter<T> {
 impl<T> Drop for Waiter<T> {
     fn drop(&mut self) {
         if let Some(then) = self.then.take() {
-            then(Err(Failure::Stopped));
+            then(Err(RequestFailure::Stopped));
         }
     }
 }
@@ -91,10 +91,10 @@ impl<T> fmt::Debug for Waiter<T> {
 /// A result, paired with the waiter that receives it.
 #[derive(Debug)]
 enum Response {
-    Write(Waiter<Applied>, Result<Applied, Failure>),
-    Read(Waiter<()>, Result<(), Failure>),
-    Lease(Waiter<Option<LeaseTime>>, Result<Option<LeaseTime>, Failure>),
-    LeaseList(Waiter<Arc<[i64]>>, Result<Arc<[i64]>, Failure>),
+    Write(Waiter<Applied>, Result<Applied, RequestFailure>),
+    Read(Waiter<()>, Result<(), RequestFailure>),
+    Lease(Waiter<Option<LeaseTime>>, Result<Option<LeaseTime>, RequestFailure>),
+    LeaseList(Waiter<Arc<[i64]>>, Result<Arc<[i64]>, RequestFailure>),
     /// Runs after the preceding responses are delivered, to return their admission tickets.
     Receipt(Waiter<()>),
 }
@@ -183,14 +183,14 @@ pub(crate) struct ResponseBatch {
 
 impl ResponseBatch {
     /// Adds a result from the node.
-    pub(crate) fn add(&mut self, answer: Answer<Waiters>) {
+    pub(crate) fn add(&mut self, answer: Completion<Waiters>) {
         match answer {
-            Answer::Write(waiter, answer) => self.push(Response::Write(waiter, answer)),
-            Answer::Read(readers, answer) => {
+            Completion::Write(waiter, answer) => self.push(Response::Write(waiter, answer)),
+            Completion::Read(readers, answer) => {
                 readers.0.into_iter().for_each(|waiter| self.push(Response::Read(waiter, answer)));
             }
-            Answer::Lease(waiter, answer) => self.push(Response::Lease(waiter, answer)),
-            Answer::LeaseList(waiter, answer) => self.push(Response::LeaseList(waiter, answer)),
+            Completion::Lease(waiter, answer) => self.push(Response::Lease(waiter, answer)),
+            Completion::LeaseList(waiter, answer) => self.push(Response::LeaseList(waiter, answer)),
         }
     }
 
@@ -232,17 +232,17 @@ impl Drop for ResponseBatch {
 }
 
 /// Converts a node failure to the error that clients see.
-pub fn error_of(failure: Failure) -> Error {
+pub fn error_of(failure: RequestFailure) -> Error {
     match failure {
-        Failure::NeverProposed => Error::ContextDeadlineExceeded,
-        Failure::Timeout => Error::Timeout,
-        Failure::LeaderFailed => Error::TimeoutLeaderFailed,
-        Failure::LeaderChanged => Error::LeaderChanged,
-        Failure::NotLeader => Error::NotPrimaryLessor,
-        Failure::ProposalDropped => Error::ProposalDropped,
-        Failure::LearnerNotReady => Error::LearnerNotReady,
-        Failure::Overloaded => Error::TooManyRequests,
-        Failure::Stopped => Error::Stopped,
+        RequestFailure::NeverProposed => Error::ContextDeadlineExceeded,
+        RequestFailure::Timeout => Error::Timeout,
+        RequestFailure::LeaderFailed => Error::TimeoutLeaderFailed,
+        RequestFailure::LeaderChanged => Error::LeaderChanged,
+        RequestFailure::NotLeader => Error::NotPrimaryLessor,
+        RequestFailure::ProposalDropped => Error::ProposalDropped,
+        RequestFailure::LearnerNotReady => Error::LearnerNotReady,
+        RequestFailure::Overloaded => Error::TooManyRequests,
+        RequestFailure::Stopped => Error::Stopped,
     }
 }
 
@@ -262,7 +262,7 @@ mod tests {
             while let Ok(first) = receiver.recv() {
                 let mut turn = ResponseBatch::default();
                 let readers = std::iter::once(first).chain(receiver.try_iter()).collect();
-                turn.add(Answer::Read(Readers(readers), Ok(())));
+                turn.add(Completion::Read(Readers(readers), Ok(())));
             }
         });
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -288,7 +288,7 @@ mod tests {
     #[test]
     fn ticket_is_returned_after_its_response_is_delivered() {
         let (sender, receiver) = mpsc::channel();
-        let write = || Answer::Write(Waiter::new(drop), Err(Failure::Timeout));
+        let write = || Completion::Write(Waiter::new(drop), Err(RequestFailure::Timeout));
         let mut turn = ResponseBatch::default();
         turn.add(write());
         let queue = ResponseQueue::of_this_thread();
@@ -310,6 +310,6 @@ mod tests {
     fn dropped_waiter_is_called_with_stopped() {
         let (sender, receiver) = mpsc::channel();
         drop(Waiter::<()>::new(move |answer| sender.send(answer).unwrap()));
-        assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [Err(Failure::Stopped)]);
+        assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [Err(RequestFailure::Stopped)]);
     }
 }

@@ -13,7 +13,7 @@ use quoin_raft::{Index, Term};
 use quoin_store::Applied;
 
 use super::{CHECKPOINTS_SINCE, Confirmation, ReadIndexWaiter, remaining};
-use crate::{Clients, Node};
+use crate::{ClientWaiters, Node};
 
 /// Maximum number of revocations that are proposed but not yet applied.
 const REVOKES_MAX: usize = 512;
@@ -25,7 +25,7 @@ const ROOT: &str = "root";
 /// Maximum number of leases in one checkpoint entry, as in etcd.
 const CHECKPOINT_LEASES_MAX: usize = 1000;
 
-impl<C: Clients> Node<C> {
+impl<C: ClientWaiters> Node<C> {
     /// Proposes the lease entries that are due. Rejected proposals are retried on the next tick.
     pub(crate) fn propose_for_leases(&mut self) {
         self.check_leadership();

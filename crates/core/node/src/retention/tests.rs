@@ -13,7 +13,7 @@ use quoin_wal::{Metadata, Span, Wal};
 
 use super::*;
 use crate::recover::{Bootstrap, recover};
-use crate::{DataDir, Event, Node, NodeOptions, Urgency};
+use crate::{DataDir, Node, NodeEvent, NodeOptions, Urgency};
 
 /// The `catchup_entries` setting for these tests.
 const CATCHUP: u64 = 10;
@@ -89,9 +89,9 @@ impl LeaderFixture {
                 }
             }
             for event in turn.events {
-                if let Event::SendSnapshot(message, checkpoint) = event {
+                if let NodeEvent::SendSnapshot(message, checkpoint) = event {
                     self.snapshots.push((message.to, Index(checkpoint.id().index)));
-                } else if let Event::Backfill(span) = event {
+                } else if let NodeEvent::Backfill(span) = event {
                     self.spans.push(span);
                 }
             }

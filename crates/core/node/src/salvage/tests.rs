@@ -24,7 +24,7 @@ use crate::recover::tests::{METADATA, OPTIONS, TERM, dir, entries, store_at, wri
 type Keys = BTreeMap<Vec<u8>, Bytes>;
 
 /// A member with a checkpoint and entries after it.
-struct Member {
+struct SalvageFixture {
     fs: Arc<dyn FileSystem>,
     entries: Vec<Entry>,
     /// The index of the checkpoint.
@@ -78,7 +78,7 @@ fn requests(filler_keys: usize) -> [Vec<InternalRaftRequest>; 2] {
     [before, after]
 }
 
-impl Member {
+impl SalvageFixture {
     fn new(has_whole_log: bool, filler_keys: usize) -> Self {
         let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
         let (mut entries, [before, after]) = (entries(None, 0), requests(filler_keys));
@@ -175,7 +175,7 @@ fn listed(report: &Report, loss: KeyLoss) -> Vec<&str> {
 
 #[test]
 fn intact_member_keeps_its_history() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     let (store, report) = member.salvage();
     assert_eq!(report, Report::default());
     assert_eq!(store.view().hash_kv(0), store_at(&member.entries, u64::MAX).view().hash_kv(0));
@@ -185,7 +185,7 @@ fn intact_member_keeps_its_history() {
 #[test]
 fn corrupt_value_loses_its_key_and_old_value_only_history() {
     for (text, lost) in [("value of b", &["b"][..]), ("old value", &[])] {
-        let member = Member::new(false, 0);
+        let member = SalvageFixture::new(false, 0);
         member.corrupt("segment", text);
         let (store, report) = member.salvage();
         assert_eq!(keys(&store), without(member.expected(), lost));
@@ -196,7 +196,7 @@ fn corrupt_value_loses_its_key_and_old_value_only_history() {
 
 #[test]
 fn entry_that_needs_lost_value_is_skipped() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     member.corrupt("segment", "value of c");
     let (store, report) = member.salvage();
     assert_eq!(keys(&store), without(member.expected(), &["c"]));
@@ -206,7 +206,7 @@ fn entry_that_needs_lost_value_is_skipped() {
 
 #[test]
 fn missing_segment_loses_only_its_keys() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     member.fs.remove(&member.file("segment")).unwrap();
     let (store, report) = member.salvage();
     let lost = ["a", "b", "c", "leased"];
@@ -217,7 +217,7 @@ fn missing_segment_loses_only_its_keys() {
 #[test]
 fn complete_log_replaces_checkpoint_and_segments() {
     for prefixes in [&["segment"][..], &["checkpoint"], &["segment", "checkpoint"]] {
-        let member = Member::new(true, 0);
+        let member = SalvageFixture::new(true, 0);
         prefixes.iter().for_each(|prefix| member.fs.remove(&member.file(prefix)).unwrap());
         let (store, report) = member.salvage();
         assert!(report.is_complete() && report.notes.len() > 1, "{report:?}");
@@ -227,7 +227,7 @@ fn complete_log_replaces_checkpoint_and_segments() {
 
 #[test]
 fn missing_checkpoint_is_replaced_by_segments_and_database() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     member.fs.remove(&member.file("checkpoint")).unwrap();
     let (store, report) = member.salvage();
     assert_eq!(keys(&store), member.expected());
@@ -249,7 +249,7 @@ fn missing_checkpoint_is_replaced_by_segments_and_database() {
 
 #[test]
 fn v2_keys_come_from_snap_file_when_checkpoint_is_lost() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     member.fs.remove(&member.file("checkpoint")).unwrap();
     let mut store = store_at(&member.entries, member.index as u64 - 1);
     let (method, path, val) = ("PUT".into(), "/1/key".into(), "v2 value".into());
@@ -270,7 +270,7 @@ fn v2_keys_come_from_snap_file_when_checkpoint_is_lost() {
 
 #[test]
 fn newer_database_replaces_missing_log_unless_values_differ() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     member.fs.rename(&dir().wal(), Path::new("/elsewhere")).unwrap();
     member.fs.create_dir_all(&dir().snap()).unwrap();
     let database = dir().snap().join("db");
@@ -283,8 +283,8 @@ fn newer_database_replaces_missing_log_unless_values_differ() {
 
 /// Returns a member whose log is truncated to its first `length` entries, with a database at
 /// `index`.
-fn rolled_back(length: usize, index: u64) -> Member {
-    let member = Member::new(true, 0);
+fn rolled_back(length: usize, index: u64) -> SalvageFixture {
+    let member = SalvageFixture::new(true, 0);
     member.fs.rename(&dir().wal(), Path::new("/elsewhere")).unwrap();
     write_log(&member.fs, &member.entries[..length], length as u64);
     member.fs.create_dir_all(&dir().snap()).unwrap();
@@ -321,7 +321,7 @@ fn operator_must_choose_between_etcd_history_and_checkpoint() {
 
 #[test]
 fn users_and_leases_survive_corrupt_checkpoint_keys() {
-    let member = Member::new(false, 200);
+    let member = SalvageFixture::new(false, 200);
     member.corrupt("checkpoint", "leased");
     let (store, report) = member.salvage();
     assert_eq!(keys(&store), member.expected());
@@ -331,7 +331,7 @@ fn users_and_leases_survive_corrupt_checkpoint_keys() {
 
 #[test]
 fn entries_after_corrupt_entry_are_applied() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     member.corrupt("0", "first late value");
     let (store, report) = member.salvage();
     assert_eq!(keys(&store), without(member.expected(), &["skipped"]));
@@ -341,7 +341,7 @@ fn entries_after_corrupt_entry_are_applied() {
 
 #[test]
 fn missing_log_loses_writes_after_checkpoint() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     member.fs.rename(&dir().wal(), Path::new("/elsewhere")).unwrap();
     let (store, report) = member.salvage();
     assert_eq!(keys(&store), keys(&store_at(&member.entries, member.index as u64)));
@@ -350,7 +350,7 @@ fn missing_log_loses_writes_after_checkpoint() {
 
 #[test]
 fn log_of_another_history_is_not_applied() {
-    let member = Member::new(true, 0);
+    let member = SalvageFixture::new(true, 0);
     let (wal, _) = Wal::open(Arc::clone(&member.fs), &dir().wal(), None, &OPTIONS).unwrap();
     let own = wal.position();
     let foreign = quoin_wal::Position { checksum: !own.checksum, ..own };
@@ -383,7 +383,7 @@ fn log_of_restored_cluster_is_not_treated_as_complete() {
 
 #[test]
 fn bit_flip_is_reported_and_affects_at_most_one_key() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     let expected = member.expected();
     for path in ["segment", "checkpoint", "0"].map(|prefix| member.file(prefix)) {
         let end = member.read(&path).iter().rposition(|byte| *byte != 0).unwrap();
@@ -405,7 +405,7 @@ fn bit_flip_is_reported_and_affects_at_most_one_key() {
 
 #[test]
 fn eio_on_read_is_treated_as_corruption() {
-    let member = Member::new(false, 0);
+    let member = SalvageFixture::new(false, 0);
     for nth in 1..40 {
         let fs = FaultFs::new(Arc::clone(&member.fs));
         fs.count_only(&[OpKind::Read]);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
-use quoin_node::{Answer, DataDir, Node, Urgency, wal};
+use quoin_node::{Completion, DataDir, Node, Urgency, wal};
 use quoin_raft::SnapshotMeta;
 use quoin_store::{Checkpoint, WriteOptions};
 use quoin_vfs::{FileSystem, MemFs};
@@ -28,8 +28,8 @@ struct SlowDisk {
 }
 
 impl Observer for SlowDisk {
-    fn answer(&mut self, _: &Node<()>, answer: Answer<()>) {
-        let Answer::Write((), Ok(applied)) = answer else { panic!("{answer:?}") };
+    fn answer(&mut self, _: &Node<()>, answer: Completion<()>) {
+        let Completion::Write((), Ok(applied)) = answer else { panic!("{answer:?}") };
         assert!(applied.result.is_ok());
         self.answered += 1;
     }

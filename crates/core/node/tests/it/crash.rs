@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use quoin_node::recover::write_checkpoint;
 use quoin_node::wal;
-use quoin_node::{Answer, DataDir, Node, Urgency};
+use quoin_node::{Completion, DataDir, Node, Urgency};
 use quoin_raft::{Entry, EntryKind, SnapshotMeta};
 use quoin_store::{Checkpoint, EntryData, Store, View, WriteOptions, Written};
 use quoin_vfs::{CrashMode, FileSystem, MemFs};
@@ -123,8 +123,8 @@ impl Observer for Job<'_> {
         }
     }
 
-    fn answer(&mut self, node: &Node<()>, answer: Answer<()>) {
-        let Answer::Write((), Ok(_)) = answer else { panic!("{answer:?}") };
+    fn answer(&mut self, node: &Node<()>, answer: Completion<()>) {
+        let Completion::Write((), Ok(_)) = answer else { panic!("{answer:?}") };
         if let Some(ledger) = self.ledger {
             lock(ledger).acknowledged = node.status().applied.0;
         }

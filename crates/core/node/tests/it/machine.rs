@@ -10,8 +10,8 @@ use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::{Bootstrap, recover};
 use quoin_node::wal::{self, Metadata, Wal};
 use quoin_node::{
-    Answer, Counts, DataDir, Environment, Event, Fatal, LogWork, Node, NodeOptions, RecoverError,
-    Recovered, Status,
+    Completion, DataDir, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeOptions, NodeStatus,
+    RecoverError, Recovered, TurnCounts,
 };
 use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
 use quoin_store::{Checkpoint, Member, V2Changes};
@@ -42,7 +42,7 @@ pub(crate) trait Observer {
     fn entries(&mut self, _entries: &[Entry]) {}
 
     /// Called when a request completes.
-    fn answer(&mut self, _node: &Node<()>, _answer: Answer<()>) {}
+    fn answer(&mut self, _node: &Node<()>, _answer: Completion<()>) {}
 
     /// Called when a checkpoint is due. The observer may report the result to the node now or
     /// later.
@@ -131,7 +131,7 @@ impl<O: Observer> Environment for World<'_, O> {
         Ok(())
     }
 
-    fn end_turn(&mut self, _: Counts, _: &[Event]) {}
+    fn end_turn(&mut self, _: TurnCounts, _: &[NodeEvent]) {}
 
     fn log_notices(&mut self, _: &[Notice]) {}
 
@@ -162,16 +162,16 @@ impl<O: Observer> Environment for World<'_, O> {
         Ok(())
     }
 
-    fn publish_status(&mut self, _: Status) {}
+    fn publish_status(&mut self, _: NodeStatus) {}
 
-    fn handle(&mut self, event: Event) -> Result<(), Infallible> {
-        if let Event::Checkpoint(meta, checkpoint) = event {
+    fn handle(&mut self, event: NodeEvent) -> Result<(), Infallible> {
+        if let NodeEvent::Checkpoint(meta, checkpoint) = event {
             self.observer.checkpoint(&mut self.machine.node, meta, checkpoint);
         }
         Ok(())
     }
 
-    fn complete(&mut self, answers: Vec<Answer<()>>) -> Result<(), Infallible> {
+    fn complete(&mut self, answers: Vec<Completion<()>>) -> Result<(), Infallible> {
         answers.into_iter().for_each(|answer| self.observer.answer(&self.machine.node, answer));
         Ok(())
     }
@@ -184,7 +184,7 @@ impl<O: Observer> Environment for World<'_, O> {
         panic!("{error}");
     }
 
-    fn fail(&mut self, fatal: Fatal) -> Infallible {
+    fn fail(&mut self, fatal: NodeFatal) -> Infallible {
         panic!("{fatal:?}");
     }
 }

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::etcd_db::write_snap_file;
 use quoin_node::recover::{rebuild, write_checkpoint};
-use quoin_node::{Answer, Counts, Environment, Event, Fatal, LogWork, Node, Status};
+use quoin_node::{
+    Completion, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, TurnCounts,
+};
 use quoin_raft::{Message, NodeId, Notice, StepError};
 use quoin_store::{V2Changes, WriteOptions};
 
@@ -114,7 +116,7 @@ impl Environment for World<'_> {
         Ok(())
     }
 
-    fn end_turn(&mut self, _: Counts, _: &[Event]) {}
+    fn end_turn(&mut self, _: TurnCounts, _: &[NodeEvent]) {}
 
     fn log_notices(&mut self, _: &[Notice]) {}
 
@@ -150,12 +152,12 @@ impl Environment for World<'_> {
         Ok(())
     }
 
-    fn publish_status(&mut self, _: Status) {}
+    fn publish_status(&mut self, _: NodeStatus) {}
 
-    fn handle(&mut self, event: Event) -> Result<(), End> {
+    fn handle(&mut self, event: NodeEvent) -> Result<(), End> {
         let disk = self.process().disk.clone();
         let input = match event {
-            Event::Checkpoint(meta, checkpoint) => {
+            NodeEvent::Checkpoint(meta, checkpoint) => {
                 let options = WriteOptions { segment_bytes: self.process().segment_bytes };
                 let written =
                     write_checkpoint(&disk, &data_dir(), &checkpoint, &options, &mut |_| ());
@@ -168,7 +170,7 @@ impl Environment for World<'_> {
                 self.run.refresh_database(self.id, checkpoint.view());
                 Input::Checkpointed(Some(Box::new((meta, written))))
             }
-            Event::SendSnapshot(message, checkpoint) => {
+            NodeEvent::SendSnapshot(message, checkpoint) => {
                 let chunks = checkpoint.export().and_then(Iterator::collect::<Result<Vec<_>, _>>);
                 match chunks {
                     Ok(chunks) => {
@@ -182,24 +184,24 @@ impl Environment for World<'_> {
                     Err(error) => return Err(unexpected(error).into()),
                 }
             }
-            Event::Backfill(span) => Input::Backfilled(span.read(&disk, &data_dir().wal())),
-            Event::Refilled => {
+            NodeEvent::Backfill(span) => Input::Backfilled(span.read(&disk, &data_dir().wal())),
+            NodeEvent::Refilled => {
                 self.run.coverage.hit(Mark::RebuiltAfterEdit);
                 self.run.machine(self.id).is_rebuilding = false;
                 return Ok(rebuild::finish(&disk, &data_dir()).map_err(unexpected)?);
             }
-            Event::Removed => return Err(End::Exit("it was removed".to_owned())),
-            Event::Leader(_)
-            | Event::Members
-            | Event::Compacted(_)
-            | Event::StateHashed(_)
-            | Event::Auth(_) => return Ok(()),
+            NodeEvent::Removed => return Err(End::Exit("it was removed".to_owned())),
+            NodeEvent::Leader(_)
+            | NodeEvent::Members
+            | NodeEvent::Compacted(_)
+            | NodeEvent::StateHashed(_)
+            | NodeEvent::Auth(_) => return Ok(()),
         };
         self.process().inbox.push_back(input);
         Ok(())
     }
 
-    fn complete(&mut self, answers: Vec<Answer<Requests>>) -> Result<(), End> {
+    fn complete(&mut self, answers: Vec<Completion<Requests>>) -> Result<(), End> {
         if answers.iter().any(|answer| self.run.is_fatal(answer)) {
             return Err(End::Exit("a write needs a corrupt value".to_owned()));
         }
@@ -214,7 +216,7 @@ impl Environment for World<'_> {
 
     fn message_rejected(&mut self, _: StepError) {}
 
-    fn fail(&mut self, fatal: Fatal) -> End {
+    fn fail(&mut self, fatal: NodeFatal) -> End {
         End::Exit(format!("{fatal:?}"))
     }
 }

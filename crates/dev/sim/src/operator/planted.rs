@@ -6,7 +6,7 @@ use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_node::recover::MismatchError;
-use quoin_node::{Answer, MemberChange, Node, NodeOptions, RecoverError};
+use quoin_node::{Completion, MemberChange, Node, NodeOptions, RecoverError};
 use quoin_raft::{Body, Config, EntryKind, Message, Raft, Restored, SnapshotMeta};
 use quoin_store::{DEFAULT_MAX_LEARNERS, Store};
 use quoin_vfs::FileSystem;
@@ -97,8 +97,8 @@ impl Run {
     }
 
     /// Returns whether the `CorruptValueIsFatal` bug turns this failed write into a process exit.
-    pub(super) fn is_fatal(&self, answer: &Answer<Requests>) -> bool {
+    pub(super) fn is_fatal(&self, answer: &Completion<Requests>) -> bool {
         self.has_bug(Sabotage::CorruptValueIsFatal)
-            && matches!(answer, Answer::Write(_, Ok(it)) if it.reply() == Err(Error::Corrupt))
+            && matches!(answer, Completion::Write(_, Ok(it)) if it.reply() == Err(Error::Corrupt))
     }
 }

@@ -4,7 +4,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::response_op::Response;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 use quoin_api::mvccpb::KeyValue;
-use quoin_node::{Answer, Failure, LeaseCall, LeaseTime, Urgency};
+use quoin_node::{Completion, LeaseCall, LeaseTime, RequestFailure, Urgency};
 use quoin_store::{Applied, EntryReply, V2Outcome};
 
 use super::request::{Client, Request};
@@ -131,10 +131,10 @@ impl Simulation {
     }
 
     /// Checks a member's response to a request and passes it to the client.
-    pub(super) fn answered(&mut self, member: usize, answer: Answer<Requests>) -> Checked {
+    pub(super) fn answered(&mut self, member: usize, answer: Completion<Requests>) -> Checked {
         match answer {
-            Answer::Write(number, Ok(applied)) => self.applied(member, number, &applied),
-            Answer::Read(number, Ok(())) => {
+            Completion::Write(number, Ok(applied)) => self.applied(member, number, &applied),
+            Completion::Read(number, Ok(())) => {
                 if self.rng.chance(200) {
                     // A different thread serves the read, and it may be delayed.
                     let after = self.rng.between(0, 20 * MS);
@@ -143,11 +143,11 @@ impl Simulation {
                 }
                 self.serve(member, number)
             }
-            Answer::Lease(number, Ok(time)) => self.lease_answered(member, number, time),
-            Answer::LeaseList(nobody, _) => match nobody {},
-            Answer::Write(number, Err(failure))
-            | Answer::Read(number, Err(failure))
-            | Answer::Lease(number, Err(failure)) => self.failed(member, number, failure),
+            Completion::Lease(number, Ok(time)) => self.lease_answered(member, number, time),
+            Completion::LeaseList(nobody, _) => match nobody {},
+            Completion::Write(number, Err(failure))
+            | Completion::Read(number, Err(failure))
+            | Completion::Lease(number, Err(failure)) => self.failed(member, number, failure),
         }
     }
 
@@ -290,37 +290,41 @@ impl Simulation {
         Ok(())
     }
 
-    fn failed(&mut self, member: usize, number: u64, failure: Failure) -> Checked {
+    fn failed(&mut self, member: usize, number: u64, failure: RequestFailure) -> Checked {
         let Some(request) = self.requests.remove(&number) else {
             return Err(format!("request {number} failed after its response").into());
         };
         let what = match failure {
-            Failure::NeverProposed => "never proposed",
-            Failure::Timeout => "timeout",
-            Failure::LeaderFailed => "leader failed",
-            Failure::LeaderChanged => "leader changed",
-            Failure::NotLeader => "not leader",
-            Failure::ProposalDropped => "proposal dropped",
-            Failure::LearnerNotReady => "learner not ready",
-            Failure::Overloaded => "overloaded",
-            Failure::Stopped => "stopped",
+            RequestFailure::NeverProposed => "never proposed",
+            RequestFailure::Timeout => "timeout",
+            RequestFailure::LeaderFailed => "leader failed",
+            RequestFailure::LeaderChanged => "leader changed",
+            RequestFailure::NotLeader => "not leader",
+            RequestFailure::ProposalDropped => "proposal dropped",
+            RequestFailure::LearnerNotReady => "learner not ready",
+            RequestFailure::Overloaded => "overloaded",
+            RequestFailure::Stopped => "stopped",
         };
         self.note(Note::Answered { member, request: number, what });
         match (&request.ask, failure) {
-            (Ask::Write(_) | Ask::V2(_), Failure::Timeout | Failure::LeaderFailed)
-                if self.has_bug(Sabotage::TimeoutMeansRefused) =>
-            {
+            (
+                Ask::Write(_) | Ask::V2(_),
+                RequestFailure::Timeout | RequestFailure::LeaderFailed,
+            ) if self.has_bug(Sabotage::TimeoutMeansRefused) => {
                 self.history.write_refused(request.id)?;
             }
-            (Ask::Write(_) | Ask::V2(_), Failure::NeverProposed | Failure::Overloaded) => {
+            (
+                Ask::Write(_) | Ask::V2(_),
+                RequestFailure::NeverProposed | RequestFailure::Overloaded,
+            ) => {
                 self.coverage.hit(Mark::NeverProposed);
                 self.orders.refused(number);
                 self.history.write_refused(request.id)?;
             }
-            (Ask::Read(_) | Ask::Members, Failure::LeaderChanged) => {
+            (Ask::Read(_) | Ask::Members, RequestFailure::LeaderChanged) => {
                 self.coverage.hit(Mark::ReadRefused)
             }
-            (Ask::Lease(_), Failure::NotLeader) => self.coverage.hit(Mark::LeaseElsewhere),
+            (Ask::Lease(_), RequestFailure::NotLeader) => self.coverage.hit(Mark::LeaseElsewhere),
             (
                 Ask::Write(_)
                 | Ask::V2(_)

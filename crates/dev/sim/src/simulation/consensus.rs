@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use quoin_node::driver::{self, PublishedView};
 use quoin_node::recover::rebuild;
-use quoin_node::{Answer, Counts, Environment, Event, Fatal, LogWork, Node, Status};
+use quoin_node::{
+    Completion, Environment, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, TurnCounts,
+};
 use quoin_raft::{EntryId, Index, Message, NodeId, Notice, StepError};
 use quoin_store::{V2Action, V2Changes, V2Notice, View};
 
@@ -174,21 +176,21 @@ impl Simulation {
         Ok(())
     }
 
-    fn tell(&mut self, member: usize, event: Event) -> Checked {
+    fn tell(&mut self, member: usize, event: NodeEvent) -> Checked {
         match event {
-            Event::Leader(_) | Event::Members => Ok(()),
-            Event::Removed => {
+            NodeEvent::Leader(_) | NodeEvent::Members => Ok(()),
+            NodeEvent::Removed => {
                 self.retire(member);
                 Ok(())
             }
-            Event::Refilled => {
+            NodeEvent::Refilled => {
                 self.coverage.hit(Mark::Refilled);
                 self.members[member].shadow.refilled();
                 // On failure, the next start retries.
                 rebuild::finish(&self.members[member].files, &data_dir()).ok();
                 Ok(())
             }
-            Event::Checkpoint(meta, checkpoint) => {
+            NodeEvent::Checkpoint(meta, checkpoint) => {
                 let (meta, checkpoint) = match self.plan.sabotage {
                     Some(_) => self.spoiled_checkpoint(member, meta, checkpoint)?,
                     None => (meta, checkpoint),
@@ -197,20 +199,20 @@ impl Simulation {
                 self.inside(member, after, Inside::WriteCheckpoint(meta, Box::new(checkpoint)));
                 Ok(())
             }
-            Event::SendSnapshot(message, checkpoint) => {
+            NodeEvent::SendSnapshot(message, checkpoint) => {
                 self.check_state_sent(member, message.to, checkpoint.id().index)?;
                 self.send_snapshot(member, message, &checkpoint)
             }
-            Event::Backfill(span) => {
+            NodeEvent::Backfill(span) => {
                 let after = self.rng.between(0, 300 * MS);
                 self.inside(member, after, Inside::Backfill(span));
                 Ok(())
             }
-            Event::Auth(_) => {
+            NodeEvent::Auth(_) => {
                 Err("unexpected auth change: the workload has no auth requests".to_owned().into())
             }
-            Event::Compacted(hash) => self.states.compacted(self.members[member].id, &hash),
-            Event::StateHashed(point) => {
+            NodeEvent::Compacted(hash) => self.states.compacted(self.members[member].id, &hash),
+            NodeEvent::StateHashed(point) => {
                 self.coverage.hit(Mark::StateHashed);
                 self.states.hashed_at(self.members[member].id, point)
             }
@@ -341,7 +343,7 @@ impl Environment for World<'_> {
         Ok(())
     }
 
-    fn end_turn(&mut self, _: Counts, _: &[Event]) {
+    fn end_turn(&mut self, _: TurnCounts, _: &[NodeEvent]) {
         self.reads = self.simulation.members[self.member].files.count() - self.reads;
     }
 
@@ -366,18 +368,18 @@ impl Environment for World<'_> {
         Ok(self.simulation.publish(self.member, passed, view)?)
     }
 
-    fn publish_status(&mut self, status: Status) {
-        let Status { term, leader, commit, applied, .. } = status;
+    fn publish_status(&mut self, status: NodeStatus) {
+        let NodeStatus { term, leader, commit, applied, .. } = status;
         let (term, leader, commit, applied) = (term.0, leader.0, commit.0, applied.0);
         self.simulation.note(Note::Turn { member: self.member, term, leader, commit, applied });
     }
 
-    fn handle(&mut self, event: Event) -> Result<(), End> {
+    fn handle(&mut self, event: NodeEvent) -> Result<(), End> {
         let told = self.simulation.tell(self.member, event);
         self.after(told)
     }
 
-    fn complete(&mut self, answers: Vec<Answer<Requests>>) -> Result<(), End> {
+    fn complete(&mut self, answers: Vec<Completion<Requests>>) -> Result<(), End> {
         let mut answers = answers.into_iter();
         Ok(answers.try_for_each(|answer| self.simulation.answered(self.member, answer))?)
     }
@@ -398,11 +400,11 @@ impl Environment for World<'_> {
         }
     }
 
-    fn fail(&mut self, fatal: Fatal) -> End {
+    fn fail(&mut self, fatal: NodeFatal) -> End {
         let failed = match fatal {
             // The simulator may have stopped the disk on purpose.
-            Fatal::Apply(reason) => self.simulation.disk_failed(self.member, &reason),
-            Fatal::Log(error) => Err(error.to_string().into()),
+            NodeFatal::Apply(reason) => self.simulation.disk_failed(self.member, &reason),
+            NodeFatal::Log(error) => Err(error.to_string().into()),
         };
         failed.map_or_else(End::Broken, |()| End::Crashed)
     }

@@ -15,7 +15,7 @@ use futures_util::{FutureExt as _, Stream};
 use hyper::body::Body as HttpBody;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use quoin_node::{Failure, LeaseCall};
+use quoin_node::{LeaseCall, RequestFailure};
 use quoin_peer::LeaseQuestion;
 use quoin_runtime::{Member, error_of};
 use tonic::{Code, Status};
@@ -162,7 +162,7 @@ impl Answers {
                 let ttl = time.map_or(0, |time| time.granted_s);
                 answers.settle(number, Ok(LeaseKeepAliveResponse { ttl, ..response }));
             }
-            Err(Failure::NotLeader | Failure::LeaderChanged) => {
+            Err(RequestFailure::NotLeader | RequestFailure::LeaderChanged) => {
                 tokio::spawn(async move {
                     let asked = answers.services.leases.ask(LeaseQuestion::Renew(id)).await;
                     let answer = asked.map(|time| {

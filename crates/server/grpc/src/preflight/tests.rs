@@ -8,7 +8,7 @@ use prost::Message as _;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_metrics::Metrics;
 use quoin_node::raft::NodeId;
-use quoin_node::{RequestIds, Status};
+use quoin_node::{NodeStatus, RequestIds};
 use quoin_runtime::Limits;
 
 use quoin_store::{EntryData, Store};
@@ -49,7 +49,7 @@ fn member(kind: ConfChangeType, leader: u64) -> Member {
     let ids = RequestIds::new(NodeId(ID), 0);
     let metrics = Arc::new(Metrics::new(false));
     let member = Member::new(ID, 1, limits, metrics, ids, inputs, store.view());
-    member.publish_status(Status { leader: NodeId(leader), ..Status::default() });
+    member.publish_status(NodeStatus { leader: NodeId(leader), ..NodeStatus::default() });
     member
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quoin_node::{Answer, Failure, Urgency};
+use quoin_node::{Completion, RequestFailure, Urgency};
 use quoin_store::Applied;
 
 use super::ConsensusThread;
@@ -22,8 +22,8 @@ pub(super) struct Write {
 }
 
 impl Write {
-    pub(super) fn fail(self, failure: Failure) -> Answer<Waiters> {
-        Answer::Write(self.waiter, Err(failure))
+    pub(super) fn fail(self, failure: RequestFailure) -> Completion<Waiters> {
+        Completion::Write(self.waiter, Err(failure))
     }
 }
 
@@ -84,6 +84,6 @@ impl ConsensusThread {
 
     fn refuse(&self, refusals: &mut ResponseBatch, write: Write) {
         self.parts.member.metrics.consensus.writes_shed.add(1);
-        refusals.add(write.fail(Failure::Overloaded));
+        refusals.add(write.fail(RequestFailure::Overloaded));
     }
 }

@@ -15,7 +15,7 @@ use crate::recover::tests::{METADATA, OPTIONS, check_same, database, dir, write_
 use crate::recover::{
     Bootstrap, OtherMembers, forced_path, kept_directories, recover_with, restored,
 };
-use crate::{Event, MemberChange, NodeOptions, Recovered, Urgency};
+use crate::{MemberChange, NodeEvent, NodeOptions, Recovered, Urgency};
 
 const CHECKPOINT_ENTRIES: u64 = 10;
 
@@ -53,7 +53,7 @@ fn settle(fs: &MemFs, Recovered { node, wal, .. }: &mut Recovered<()>) {
         turn.log.resolve_snapshots(fs, &dir().store()).unwrap();
         node.persisted(turn.log.ready.unwrap_or(0));
         for event in turn.events {
-            if let Event::Checkpoint(meta, checkpoint) = event {
+            if let NodeEvent::Checkpoint(meta, checkpoint) = event {
                 let options = quoin_store::WriteOptions::default();
                 let written =
                     lineage::write_checkpoint(fs, &dir(), &checkpoint, &options, &mut |_| ())
