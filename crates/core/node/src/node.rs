@@ -27,8 +27,8 @@ use crate::reads::PendingReads;
 use crate::received_snapshots::ReceivedSnapshots;
 use crate::retention::Retention;
 use crate::senders::ConfirmedSenders;
-use crate::upkeep::Upkeep;
-use crate::writes::{Expired, Urgency, Writes};
+use crate::upkeep::Housekeeping;
+use crate::writes::{ExpiredWrite, PendingWrites, Urgency};
 use crate::{
     ClientWaiters, Completion, LogWork, NodeEvent, NodeOptions, NodeStatus, RequestFailure,
     RequestIds, Turn, TurnCounts,
@@ -61,7 +61,7 @@ pub struct Node<C: ClientWaiters> {
     pub(crate) store: Store,
 
     // Pending requests, and results to deliver in the next turn.
-    pub(crate) writes: Writes<C::Write>,
+    pub(crate) writes: PendingWrites<C::Write>,
     pub(crate) forwarded: Forwarded,
     pub(crate) reads: PendingReads<ReadIndexWaiter<C>>,
     pub(crate) leases: LeaseState<C>,
@@ -79,7 +79,7 @@ pub struct Node<C: ClientWaiters> {
     // Snapshots, checkpoints and background work in the store.
     pub(crate) received_snapshots: ReceivedSnapshots,
     pub(crate) checkpoints: CheckpointScheduler,
-    pub(crate) housekeeping: Upkeep,
+    pub(crate) housekeeping: Housekeeping,
 
     pub(crate) counts: TurnCounts,
 }
@@ -102,7 +102,7 @@ impl<C: ClientWaiters> Node<C> {
             persisted: 0,
             is_refilling: raft.is_refilling(),
             raft,
-            writes: Writes::new(),
+            writes: PendingWrites::new(),
             forwarded: Forwarded::default(),
             reads: PendingReads::new(first_context),
             leases: LeaseState::new(clock),
@@ -113,7 +113,7 @@ impl<C: ClientWaiters> Node<C> {
             backfill: Backfill::default(),
             received_snapshots: ReceivedSnapshots::default(),
             checkpoints: CheckpointScheduler::new(Index(store.applied().0), &options),
-            housekeeping: Upkeep::default(),
+            housekeeping: Housekeeping::default(),
             counts: TurnCounts::default(),
             store,
             options,
@@ -126,7 +126,7 @@ impl<C: ClientWaiters> Node<C> {
         let apply_lag = self.raft.commit().0.saturating_sub(self.applied().0);
         // If apply falls behind commit, accepting more proposals would grow latency without bound.
         let apply_lag_max = match urgency {
-            Urgency::Usual => APPLY_LAG_MAX,
+            Urgency::Normal => APPLY_LAG_MAX,
             Urgency::Urgent => URGENT_APPLY_LAG_MAX,
         };
         if self.writes.is_full(data.len(), urgency) || apply_lag > apply_lag_max {
@@ -236,7 +236,7 @@ impl<C: ClientWaiters> Node<C> {
         self.housekeeping.tick();
         let backlog_factor = self.backlog().factor();
         self.housekeeping.slice(&mut self.store, backlog_factor);
-        self.checkpoints.tick(self.now, &self.store, self.housekeeping.is_under_way());
+        self.checkpoints.tick(self.now, &self.store, self.housekeeping.is_pending());
         while let Some(expired) = self.writes.take_expired(self.now) {
             let failure = self.timeout_reason(&expired);
             if expired.was_proposed
@@ -256,7 +256,7 @@ impl<C: ClientWaiters> Node<C> {
 
     /// Classifies a write that timed out. The distinction matters to clients: a write that was
     /// never proposed is safe to retry, while any other may still be applied.
-    fn timeout_reason(&self, expired: &Expired<C::Write>) -> RequestFailure {
+    fn timeout_reason(&self, expired: &ExpiredWrite<C::Write>) -> RequestFailure {
         let started_at = self.now.saturating_sub(self.options.request_timeout_ticks);
         let election_ticks = u64::from(self.options.election_ticks);
         if !expired.was_proposed {

@@ -14,18 +14,18 @@ const SLICES_PER_TICK: usize = 128;
 
 /// Tracks the store's pending background work.
 #[derive(Debug, Default)]
-pub(crate) struct Upkeep {
-    is_under_way: bool,
+pub(crate) struct Housekeeping {
+    is_pending: bool,
     /// Slices that idle turns may still run before the next tick.
     idle_slices: usize,
     /// True if the published view keeps memory alive that the store has released.
     has_stale_view: bool,
 }
 
-impl Upkeep {
+impl Housekeeping {
     /// Records that new background work is pending.
     pub(crate) fn begin(&mut self) {
-        self.is_under_way = true;
+        self.is_pending = true;
     }
 
     /// Refills the slice budget for idle turns.
@@ -34,13 +34,13 @@ impl Upkeep {
     }
 
     /// Returns true if background work is known to be pending.
-    pub(crate) fn is_under_way(&self) -> bool {
-        self.is_under_way
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_pending
     }
 
     /// Returns true if an idle turn should run a slice.
     pub(crate) fn wants_turn(&self) -> bool {
-        self.is_under_way && self.idle_slices > 0
+        self.is_pending && self.idle_slices > 0
     }
 
     /// Runs one slice and charges it to the budget for idle turns.
@@ -55,11 +55,11 @@ impl Upkeep {
         let collects = store.collect(GARBAGE_PER_SLICE);
         // Records can be evicted only once their file location is known, so scale with the backlog.
         let chunks = PLACED_PER_SLICE.saturating_mul(1 + backlog_factor);
-        let is_under_way = store.place(chunks) || collects;
+        let is_pending = store.place(chunks) || collects;
         // The last published view still references everything freed since. An idle store would
         // never replace that view, so request a new one.
-        self.has_stale_view |= self.is_under_way && !is_under_way;
-        self.is_under_way = is_under_way;
+        self.has_stale_view |= self.is_pending && !is_pending;
+        self.is_pending = is_pending;
     }
 
     /// Returns true if a new view should be published to free memory, and clears the flag.

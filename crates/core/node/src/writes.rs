@@ -25,7 +25,7 @@ const LATE_MAX: usize = 64 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
     /// An ordinary write, which is rejected under overload.
-    Usual,
+    Normal,
     /// A write that frees resources or comes from an operator: a lease revocation, a compaction, an
     /// alarm or a membership change.
     Urgent,
@@ -36,7 +36,7 @@ impl Urgency {
     #[must_use]
     pub fn limit(self, max: usize) -> usize {
         match self {
-            Self::Usual => max,
+            Self::Normal => max,
             Self::Urgent => max + max / 8,
         }
     }
@@ -44,7 +44,7 @@ impl Urgency {
 
 /// A node's pending writes.
 #[derive(Debug)]
-pub(crate) struct Writes<W> {
+pub(crate) struct PendingWrites<W> {
     /// Encoded requests that Raft has not accepted yet, by request ID.
     proposals: ById<Bytes>,
     proposals_bytes: usize,
@@ -55,14 +55,14 @@ pub(crate) struct Writes<W> {
 
 /// A write that timed out.
 #[derive(Debug)]
-pub(crate) struct Expired<W> {
+pub(crate) struct ExpiredWrite<W> {
     pub(crate) id: u64,
     pub(crate) waiter: W,
     /// False if the write was never passed to Raft.
     pub(crate) was_proposed: bool,
 }
 
-impl<W> Writes<W> {
+impl<W> PendingWrites<W> {
     pub(crate) fn new() -> Self {
         Self {
             proposals: ById::new(),
@@ -135,11 +135,11 @@ impl<W> Writes<W> {
 
     /// Removes and returns one write that has timed out. If its proposal is still queued, the
     /// proposal is dropped.
-    pub(crate) fn take_expired(&mut self, now: u64) -> Option<Expired<W>> {
+    pub(crate) fn take_expired(&mut self, now: u64) -> Option<ExpiredWrite<W>> {
         let (id, waiter) = self.waiters.take_expired(now)?;
         let proposal = self.proposals.remove(id);
         self.proposals_bytes -= proposal.as_ref().map_or(0, Bytes::len);
-        Some(Expired { id, waiter, was_proposed: proposal.is_none() })
+        Some(ExpiredWrite { id, waiter, was_proposed: proposal.is_none() })
     }
 
     /// Removes and returns all waiters except late waiters, oldest first.
@@ -154,18 +154,18 @@ mod tests {
 
     #[test]
     fn late_waiters_are_bounded_and_taken_once() {
-        let mut writes = Writes::new();
+        let mut writes = PendingWrites::new();
         (0..=LATE_MAX as u64).for_each(|id| writes.wait_late(id, id));
         assert!(!writes.is_awaited(0) && writes.is_awaited(1));
         assert_eq!([writes.take(1), writes.take(1)], [Some(1), None]);
-        assert!(!writes.is_full(1, Urgency::Usual), "late waiters do not count against the limit");
+        assert!(!writes.is_full(1, Urgency::Normal), "late waiters do not count against the limit");
     }
 
     #[test]
     fn urgent_writes_have_reserved_capacity() {
-        let mut writes = Writes::new();
-        let is_full = |writes: &Writes<()>, bytes| {
-            [Urgency::Usual, Urgency::Urgent].map(|urgency| writes.is_full(bytes, urgency))
+        let mut writes = PendingWrites::new();
+        let is_full = |writes: &PendingWrites<()>, bytes| {
+            [Urgency::Normal, Urgency::Urgent].map(|urgency| writes.is_full(bytes, urgency))
         };
         let large = Bytes::from(vec![0; PROPOSALS_BYTES_MAX]);
         assert!(writes.push(0, large, 1, ()).is_none());

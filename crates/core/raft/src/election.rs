@@ -12,10 +12,10 @@
 //! See `leader` for the behavior of an elected leader.
 
 use crate::error::StepError;
-use crate::leader::{Leadership, Outlook};
+use crate::leader::{LeaderOutcome, LeaderState};
 use crate::lost_log::LostLog;
 use crate::message::Body;
-use crate::notice::{Notice, Poll, VoteAnswer};
+use crate::notice::{Notice, VoteDecision, VoteKind};
 use crate::quorum::VoteResult;
 use crate::raft::Raft;
 use crate::status::Role;
@@ -38,8 +38,8 @@ impl Raft {
     pub fn tick(&mut self) {
         self.writes.tick();
         if let Some(mut leader) = self.as_leader() {
-            let outlook = leader.tick();
-            self.step_down_if_due(outlook);
+            let outcome = leader.tick();
+            self.step_down_if_due(outcome);
             return;
         }
         self.timer.tick();
@@ -110,13 +110,13 @@ impl Raft {
     /// Returns the ticks since the last contact with the leader. On the leader itself, returns the
     /// ticks since its last quorum check.
     pub(crate) fn ticks_since_leader(&self) -> u32 {
-        self.role.leadership().map_or(self.timer.elapsed(), Leadership::check_elapsed)
+        self.role.leadership().map_or(self.timer.elapsed(), LeaderState::check_elapsed)
     }
 
     /// Responds to a vote request in the current term.
     pub(crate) fn handle_vote(&mut self, from: NodeId, last: EntryId) {
         let grant = self.can_vote() && self.is_free_to_vote(from) && self.log.is_up_to_date(last);
-        self.notice_vote(Poll::Real, from, last, answer_of(grant));
+        self.notice_vote(VoteKind::Real, from, last, decision_of(grant));
         if grant {
             // Give the candidate time to win. A rejection does not restart the timer, because this
             // node may have the longer log and be the only electable one.
@@ -134,7 +134,7 @@ impl Raft {
         // A vote in the current term does not restrict a later term.
         let is_free = term > own_term || self.is_free_to_vote(from);
         let grant = self.can_vote() && is_free && self.log.is_up_to_date(last);
-        self.notice_vote(Poll::Pre, from, last, answer_of(grant));
+        self.notice_vote(VoteKind::Pre, from, last, decision_of(grant));
         // Two simultaneous pre-candidates would both succeed and then split the real vote, so the
         // lower ID yields. Its timer keeps running in case the other never wins.
         if grant && term > own_term && self.role() == Role::PreCandidate && from > self.config.id {
@@ -175,8 +175,8 @@ impl Raft {
     /// Handles a heartbeat response, which may let a removed leader step down.
     pub(crate) fn handle_heartbeat_response(&mut self, from: NodeId, context: &[u8]) {
         if let Some(mut leader) = self.as_leader() {
-            let outlook = leader.handle_heartbeat_response(from, context);
-            self.step_down_if_due(outlook);
+            let outcome = leader.handle_heartbeat_response(from, context);
+            self.step_down_if_due(outcome);
         }
     }
 
@@ -193,14 +193,14 @@ impl Raft {
     /// the notice reports the previous vote.
     pub(crate) fn notice_vote(
         &mut self,
-        poll: Poll,
+        poll: VoteKind,
         candidate: NodeId,
         candidate_last: EntryId,
-        answer: VoteAnswer,
+        decision: VoteDecision,
     ) {
-        self.outbox.notice(Notice::VoteAnswered {
+        self.outbox.notice(Notice::VoteDecided {
             poll,
-            answer,
+            decision,
             candidate,
             candidate_last,
             last: self.log.last(),
@@ -209,10 +209,10 @@ impl Raft {
         });
     }
 
-    fn step_down_if_due(&mut self, outlook: Outlook) {
-        match outlook {
-            Outlook::Leads => {}
-            Outlook::StepsDown => self.become_follower(self.ballot.term(), NodeId::NONE),
+    fn step_down_if_due(&mut self, outcome: LeaderOutcome) {
+        match outcome {
+            LeaderOutcome::Continue => {}
+            LeaderOutcome::StepDown => self.become_follower(self.ballot.term(), NodeId::NONE),
         }
     }
 
@@ -230,7 +230,7 @@ impl Raft {
 
     /// Returns true unless this node is recovering from a lost log.
     fn can_vote(&self) -> bool {
-        self.lost_log == LostLog::No
+        self.lost_log == LostLog::Intact
     }
 
     fn start_campaign(&mut self, campaign: Campaign) {
@@ -246,15 +246,15 @@ impl Raft {
         }
         self.outbox.notice(Notice::ElectionStarted { term });
         match campaign {
-            Campaign::Pre => self.ask_whether_to_campaign(),
-            Campaign::Real => self.ask_for_votes(false),
-            Campaign::Transfer => self.ask_for_votes(true),
+            Campaign::Pre => self.start_pre_vote(),
+            Campaign::Real => self.request_votes(false),
+            Campaign::Transfer => self.request_votes(true),
         }
     }
 
     /// Starts a pre-vote. The term is not incremented, so a partitioned node does not return with a
     /// high term and depose a healthy leader (Raft thesis, 9.6).
-    fn ask_whether_to_campaign(&mut self) {
+    fn start_pre_vote(&mut self) {
         let term = self.ballot.term();
         self.role.become_pre_candidate();
         self.timer.draw_timeout();
@@ -262,14 +262,14 @@ impl Raft {
         let last = self.log.last();
         let EntryId { index: last_index, term: last_term } = last;
         for to in self.other_voters() {
-            self.outbox.notice(Notice::VoteRequested { poll: Poll::Pre, to, last, term });
+            self.outbox.notice(Notice::VoteRequested { poll: VoteKind::Pre, to, last, term });
             self.outbox.send(to, term.next(), Body::PreVote { last_index, last_term });
         }
         // A pre-vote needs no storage, so this node's own counts immediately.
         self.count_vote(self.config.id, true);
     }
 
-    fn ask_for_votes(&mut self, transfer: bool) {
+    fn request_votes(&mut self, transfer: bool) {
         let term = self.ballot.term().next();
         self.ballot.enter(term);
         self.ballot.vote_for(self.config.id);
@@ -279,7 +279,7 @@ impl Raft {
         let last = self.log.last();
         let EntryId { index: last_index, term: last_term } = last;
         for to in self.other_voters() {
-            self.outbox.notice(Notice::VoteRequested { poll: Poll::Real, to, last, term });
+            self.outbox.notice(Notice::VoteRequested { poll: VoteKind::Real, to, last, term });
             let body = Body::Vote { last_index, last_term, transfer };
             self.outbox.send_after_sync(to, term, body);
         }
@@ -289,7 +289,7 @@ impl Raft {
     /// Records a node's vote, and changes role if that decides the election.
     fn count_vote(&mut self, from: NodeId, granted: bool) {
         let (role, term) = (self.role(), self.ballot.term());
-        let poll = if role == Role::PreCandidate { Poll::Pre } else { Poll::Real };
+        let poll = if role == Role::PreCandidate { VoteKind::Pre } else { VoteKind::Real };
         let Some(votes) = self.role.votes_mut() else { return };
         votes.record(from, granted);
         self.outbox.notice(Notice::VoteReceived { poll, from, granted, term });
@@ -298,7 +298,7 @@ impl Raft {
         match votes.result(&self.membership.conf().voters) {
             VoteResult::Pending => {}
             VoteResult::Lost => self.become_follower(term, NodeId::NONE),
-            VoteResult::Won if role == Role::PreCandidate => self.ask_for_votes(false),
+            VoteResult::Won if role == Role::PreCandidate => self.request_votes(false),
             VoteResult::Won => self.become_leader(),
         }
     }
@@ -322,6 +322,6 @@ impl Raft {
     }
 }
 
-fn answer_of(grant: bool) -> VoteAnswer {
-    if grant { VoteAnswer::Cast } else { VoteAnswer::Rejected }
+fn decision_of(grant: bool) -> VoteDecision {
+    if grant { VoteDecision::Cast } else { VoteDecision::Rejected }
 }

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use crate::error::StepError;
-use crate::log::Appended;
+use crate::log::AppendOutcome;
 use crate::lost_log::LostLog;
 use crate::message::{Body, Rejection};
 use crate::notice::Notice;
@@ -42,13 +42,13 @@ impl Raft {
             return Ok(());
         }
         match self.log.try_append(prev, entries) {
-            Appended::Matched(last) => {
+            AppendOutcome::Matched(last) => {
                 // Entries after `last` may be from an earlier leader and must not be committed
                 // (Raft paper, figure 2).
                 self.log.commit_to(commit.min(last));
                 self.acknowledge(from, last);
             }
-            Appended::Mismatch => {
+            AppendOutcome::Mismatch => {
                 // The hint skips entries that cannot match, so the leader needs a few probes
                 // instead of one per entry.
                 let known = prev.index.min(self.log.last_index());
@@ -58,7 +58,9 @@ impl Raft {
                 let body = Body::AppendResponse { index: prev.index, reject };
                 self.outbox.send_after_sync(from, self.ballot.term(), body);
             }
-            Appended::Contradiction(index) => return Err(StepError::CommittedConflict { index }),
+            AppendOutcome::CommittedConflict(index) => {
+                return Err(StepError::CommittedConflict { index });
+            }
         }
         Ok(())
     }
@@ -98,8 +100,8 @@ impl Raft {
         let is_usable = meta.index > self.log.commit()
             && meta.conf.contains(self.config.id)
             && !self.log.is_installing();
-        let (id, taken) = (meta.id(), is_usable && !self.log.match_term(meta.id()));
-        if taken {
+        let (id, accepted) = (meta.id(), is_usable && !self.log.match_term(meta.id()));
+        if accepted {
             self.membership.install(meta.conf.clone());
             self.log.install(snapshot);
             self.notice_members();
@@ -109,7 +111,7 @@ impl Raft {
             self.log.commit_to(id.index);
         }
         let commit = self.log.commit();
-        self.outbox.notice(Notice::SnapshotReceived { taken, id, commit });
+        self.outbox.notice(Notice::SnapshotReceived { accepted, id, commit });
         self.acknowledge(from, commit);
     }
 
@@ -138,14 +140,14 @@ impl Raft {
     }
 
     /// Completes the refill and enables voting again if the durable log has caught up.
-    pub(crate) fn end_refilling_if_due(&mut self) {
+    pub(crate) fn finish_refilling_if_caught_up(&mut self) {
         let is_durable = self.writes.durable().term == self.ballot.term();
         // An entry of the current term comes from a leader elected without this node, and follows
         // all entries that the leader had at its election.
         let reaches = self.log.term(self.log.persisted()) == Some(self.ballot.term());
         if self.lost_log == LostLog::Refilling && is_durable && reaches && !self.log.is_installing()
         {
-            self.lost_log = LostLog::No;
+            self.lost_log = LostLog::Intact;
             self.outbox.notice(Notice::Refilled { last: self.log.last() });
         }
     }

@@ -27,7 +27,7 @@ impl Raft {
     /// Returns true if this node is the leader and is transferring leadership.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
-        self.role.leadership().is_some_and(|own| !own.transferee().is_none())
+        self.role.leadership().is_some_and(|leader_state| !leader_state.transferee().is_none())
     }
 
     /// Returns the node's current role.
@@ -40,7 +40,7 @@ impl Raft {
     /// acknowledged. It does not vote in this state.
     #[must_use]
     pub fn is_refilling(&self) -> bool {
-        self.lost_log != LostLog::No
+        self.lost_log != LostLog::Intact
     }
 
     /// Returns the highest index known to be committed.
@@ -104,7 +104,7 @@ impl Raft {
     #[must_use]
     pub fn is_conf_change_pending(&self) -> bool {
         match self.role.leadership() {
-            Some(own) => own.pending_conf_index() > self.log.applied(),
+            Some(leader_state) => leader_state.pending_conf_index() > self.log.applied(),
             None => self.unapplied_conf_changes().next().is_some(),
         }
     }
@@ -113,9 +113,10 @@ impl Raft {
     #[must_use]
     pub fn status(&self) -> Status {
         let (transferee, progress) = match self.role.leadership() {
-            Some(own) => {
-                let peers = own.progress().iter().map(|(&node, it)| (node, peer_status(it)));
-                (own.transferee(), peers.collect())
+            Some(leader_state) => {
+                let peers =
+                    leader_state.progress().iter().map(|(&node, it)| (node, peer_status(it)));
+                (leader_state.transferee(), peers.collect())
             }
             None => (NodeId::NONE, BTreeMap::new()),
         };

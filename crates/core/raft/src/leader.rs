@@ -36,7 +36,7 @@ use crate::write_queue::WriteQueue;
 /// The state that a leader keeps during its term. The fields are private to this module and its
 /// submodules.
 #[derive(Clone, Debug)]
-pub(crate) struct Leadership {
+pub(crate) struct LeaderState {
     /// Replication progress of every member, including this node.
     progress: BTreeMap<NodeId, Progress>,
     reads: ReadOnly,
@@ -53,7 +53,7 @@ pub(crate) struct Leadership {
     uncommitted_bytes: u64,
 }
 
-impl Leadership {
+impl LeaderState {
     /// Creates the state of a new leader, which starts by probing every member in `conf` at index
     /// `next`.
     pub(crate) fn new(conf: &ConfState, next: Index, max_inflight: usize, last_round: u64) -> Self {
@@ -119,11 +119,11 @@ enum TransferReason {
 /// Whether a leader keeps its role after handling an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub(crate) enum Outlook {
+pub(crate) enum LeaderOutcome {
     /// The node remains the leader.
-    Leads,
+    Continue,
     /// The node must become a follower in the same term.
-    StepsDown,
+    StepDown,
 }
 
 /// A borrowed view of a node in the leader role, limited to the state that a leader may access.
@@ -135,56 +135,56 @@ pub(crate) struct Leader<'a> {
     pub(crate) writes: &'a WriteQueue,
     pub(crate) log: &'a mut Log,
     pub(crate) outbox: &'a mut Outbox,
-    pub(crate) own: &'a mut Leadership,
+    pub(crate) state: &'a mut LeaderState,
 }
 
 impl Leader<'_> {
     /// Advances the leader's timers by one tick, running the quorum check and sending heartbeats
     /// when due.
-    pub(crate) fn tick(&mut self) -> Outlook {
-        self.own.check_elapsed = self.own.check_elapsed.saturating_add(1);
-        self.own.heartbeat_elapsed = self.own.heartbeat_elapsed.saturating_add(1);
-        if self.own.check_elapsed >= self.config.election_ticks {
-            self.own.check_elapsed = 0;
+    pub(crate) fn tick(&mut self) -> LeaderOutcome {
+        self.state.check_elapsed = self.state.check_elapsed.saturating_add(1);
+        self.state.heartbeat_elapsed = self.state.heartbeat_elapsed.saturating_add(1);
+        if self.state.check_elapsed >= self.config.election_ticks {
+            self.state.check_elapsed = 0;
             // Abort a transfer that did not finish within an election timeout, so that this leader
             // accepts proposals again.
-            self.own.transfer = None;
+            self.state.transfer = None;
             // The voters had an election timeout to learn of the removal. The rest are down or
             // partitioned, and a removed leader must not lead indefinitely.
-            if self.own.removal.is_some() {
+            if self.state.removal.is_some() {
                 return self.resign();
             }
-            if self.config.check_quorum && self.check_quorum() == Outlook::StepsDown {
-                return Outlook::StepsDown;
+            if self.config.check_quorum && self.check_quorum() == LeaderOutcome::StepDown {
+                return LeaderOutcome::StepDown;
             }
         }
-        self.hand_over_if_stalled();
-        if self.own.heartbeat_elapsed >= self.config.heartbeat_ticks {
-            self.own.heartbeat_elapsed = 0;
+        self.transfer_if_stalled();
+        if self.state.heartbeat_elapsed >= self.config.heartbeat_ticks {
+            self.state.heartbeat_elapsed = 0;
             self.broadcast_heartbeat();
         }
-        Outlook::Leads
+        LeaderOutcome::Continue
     }
 
     /// Returns `Outlook::StepsDown` unless a majority was active since the last check.
     ///
     /// A partitioned leader cannot commit, and the others may have elected a new leader. Stepping
     /// down lets its clients find that leader.
-    fn check_quorum(&mut self) -> Outlook {
+    fn check_quorum(&mut self) -> LeaderOutcome {
         let id = self.config.id;
-        let progress = &self.own.progress;
+        let progress = &self.state.progress;
         let is_active = |node: NodeId| {
             Some(node == id || progress.get(&node).is_some_and(Progress::is_recently_active))
         };
         if quorum::vote_result(&self.conf.voters, is_active) != VoteResult::Won {
             self.outbox.notice(Notice::QuorumLost);
-            return Outlook::StepsDown;
+            return LeaderOutcome::StepDown;
         }
         // Reset the flags, so that the next check requires new activity.
-        for (&node, progress) in &mut self.own.progress {
+        for (&node, progress) in &mut self.state.progress {
             progress.set_recently_active(node == id);
         }
-        Outlook::Leads
+        LeaderOutcome::Continue
     }
 
     fn send(&mut self, to: NodeId, body: Body) {
@@ -192,12 +192,12 @@ impl Leader<'_> {
     }
 
     /// Returns the IDs of all members except this node.
-    fn others(&self) -> Vec<NodeId> {
-        self.own.progress.keys().copied().filter(|&node| node != self.config.id).collect()
+    fn peers(&self) -> Vec<NodeId> {
+        self.state.progress.keys().copied().filter(|&node| node != self.config.id).collect()
     }
 
     /// Returns the progress of `node`, or `None` if it is this node or not a member.
     fn follower_mut(&mut self, node: NodeId) -> Option<&mut Progress> {
-        self.own.progress.get_mut(&node).filter(|_| node != self.config.id)
+        self.state.progress.get_mut(&node).filter(|_| node != self.config.id)
     }
 }

@@ -106,7 +106,7 @@ mod write_queue;
 pub use config::{Config, Restored};
 pub use error::{ProposalDropped, ReadDropped, RestoreError, StepError};
 pub use message::{Body, Message, Proposal, Rejection};
-pub use notice::{NOTICES_MAX, Notice, Poll, VoteAnswer};
+pub use notice::{NOTICES_MAX, Notice, VoteDecision, VoteKind};
 pub use progress::ProgressState;
 pub use raft::Raft;
 pub use ready::{ReadState, Ready, SoftState};

@@ -29,9 +29,9 @@ struct Write {
 
 /// A received snapshot that storage and the state machine have not installed yet.
 #[derive(Clone, Debug)]
-struct Install {
+struct PendingSnapshot {
     snapshot: Snapshot,
-    is_handed_out: bool,
+    is_issued: bool,
 }
 
 /// A batch of committed entries delivered to the driver: its last index and its size.
@@ -43,13 +43,13 @@ struct Batch {
 
 /// The result of appending entries from a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Appended {
+pub(crate) enum AppendOutcome {
     /// The log matches the leader's up to this index.
     Matched(Index),
     /// The entry preceding the new entries is missing or has a different term.
     Mismatch,
     /// The entry at this index conflicts with a committed entry. The log is unchanged.
-    Contradiction(Index),
+    CommittedConflict(Index),
 }
 
 /// A node's in-memory log.
@@ -69,7 +69,7 @@ pub(crate) struct Log {
     /// The delivered batches that cover the entries after `applied`, up to `applying`.
     batches: VecDeque<Batch>,
     applied: Index,
-    install: Option<Install>,
+    install: Option<PendingSnapshot>,
 }
 
 impl Log {
@@ -192,27 +192,27 @@ impl Log {
 
     /// Appends consecutive entries from a leader after `prev`. Matching entries are kept. The first
     /// conflicting entry and all entries after it are replaced.
-    pub(crate) fn try_append(&mut self, prev: EntryId, mut entries: Vec<Entry>) -> Appended {
+    pub(crate) fn try_append(&mut self, prev: EntryId, mut entries: Vec<Entry>) -> AppendOutcome {
         // The consistency check (Raft paper, 5.3): by induction, logs that match at `prev` match on
         // all earlier entries.
         if !self.match_term(prev) {
-            return Appended::Mismatch;
+            return AppendOutcome::Mismatch;
         }
         let last = prev.index + entries.len() as u64;
         // Truncate only on a real conflict. Appends can be delayed or duplicated, and truncating at
         // `prev` for a stale one would drop entries that this node has since acknowledged.
         let Some(known) = entries.iter().position(|entry| !self.match_term(entry.id())) else {
-            return Appended::Matched(last);
+            return AppendOutcome::Matched(last);
         };
         let from = prev.index + known as u64 + 1;
         // A correct leader has every committed entry. A conflict here means that a disk lost or
         // changed data, and obeying the leader would spread the corruption.
         if from <= self.commit {
-            return Appended::Contradiction(from);
+            return AppendOutcome::CommittedConflict(from);
         }
         self.truncate(from);
         self.entries.extend(entries.drain(known..));
-        Appended::Matched(last)
+        AppendOutcome::Matched(last)
     }
 
     /// Advances the commit index to `index`. Never lowers it.
@@ -234,20 +234,19 @@ impl Log {
         self.entries.clear();
         self.writing = self.base.index;
         self.commit = self.base.index;
-        self.install = Some(Install { snapshot, is_handed_out: false });
+        self.install = Some(PendingSnapshot { snapshot, is_issued: false });
     }
 
     /// Returns true if there are entries or a snapshot that have not been issued for writing.
     pub(crate) fn has_unwritten(&self) -> bool {
-        self.writing < self.last_index()
-            || self.install.as_ref().is_some_and(|it| !it.is_handed_out)
+        self.writing < self.last_index() || self.install.as_ref().is_some_and(|it| !it.is_issued)
     }
 
     /// Issues write `number` and returns its contents: the pending snapshot, if any, and the
     /// unwritten entries.
     pub(crate) fn next_unwritten(&mut self, number: u64) -> (Option<Snapshot>, Vec<Entry>) {
-        let snapshot = self.install.as_mut().filter(|it| !it.is_handed_out).map(|it| {
-            it.is_handed_out = true;
+        let snapshot = self.install.as_mut().filter(|it| !it.is_issued).map(|it| {
+            it.is_issued = true;
             it.snapshot.clone()
         });
         let entries: Vec<Entry> =

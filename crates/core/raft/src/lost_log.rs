@@ -31,7 +31,7 @@ const TERMS_SKIPPED: u64 = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LostLog {
     /// The log is intact or fully refilled.
-    No,
+    Intact,
     /// The node is waiting to hear from a leader. `known` is its latest known term from before the
     /// loss.
     Listening { known: Term },
@@ -44,7 +44,7 @@ impl LostLog {
     /// if the log was not lost. `since` is the term in the current hard state.
     pub(crate) fn restored(before: Option<Term>, since: Term) -> Self {
         match before {
-            None => Self::No,
+            None => Self::Intact,
             Some(known) if since == Term::ZERO => Self::Listening { known },
             Some(_) => Self::Refilling,
         }

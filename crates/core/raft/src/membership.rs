@@ -9,14 +9,14 @@ use crate::types::{ConfChange, ConfChangeKind, ConfState};
 pub(crate) struct Membership {
     conf: ConfState,
     /// While a snapshot is being installed, the older membership as of the last applied entry.
-    overtaken: Option<ConfState>,
+    superseded: Option<ConfState>,
 }
 
 impl Membership {
     /// Creates the membership from its state at the applied index.
     pub(crate) fn new(mut conf: ConfState) -> Self {
         conf.normalize();
-        Self { conf, overtaken: None }
+        Self { conf, superseded: None }
     }
 
     /// Returns the membership currently in effect.
@@ -26,13 +26,13 @@ impl Membership {
 
     /// Returns true while a snapshot is being installed and the state machine may still apply older
     /// entries.
-    pub(crate) fn is_overtaken(&self) -> bool {
-        self.overtaken.is_some()
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.superseded.is_some()
     }
 
     /// Applies a change and returns the membership as of that change's entry.
     pub(crate) fn apply(&mut self, change: ConfChange) -> &ConfState {
-        let conf = self.overtaken.as_mut().unwrap_or(&mut self.conf);
+        let conf = self.superseded.as_mut().unwrap_or(&mut self.conf);
         *conf = changed(conf, change);
         conf
     }
@@ -41,12 +41,12 @@ impl Membership {
     pub(crate) fn install(&mut self, conf: ConfState) {
         // The snapshot's membership takes effect immediately, because the leader already uses it.
         // Entries delivered earlier are still applied, so keep the old membership for them.
-        self.overtaken = Some(std::mem::replace(&mut self.conf, conf));
+        self.superseded = Some(std::mem::replace(&mut self.conf, conf));
     }
 
     /// Completes the snapshot installation. No older entries are applied after this.
     pub(crate) fn installed(&mut self) {
-        self.overtaken = None;
+        self.superseded = None;
     }
 }
 

@@ -42,7 +42,7 @@ pub enum Notice {
     /// The node sent a vote or pre-vote request.
     VoteRequested {
         /// Whether this is a pre-vote or a real vote.
-        poll: Poll,
+        poll: VoteKind,
         /// The voter that the request was sent to.
         to: NodeId,
         /// The node's last log entry.
@@ -53,7 +53,7 @@ pub enum Notice {
     /// The node received a vote or pre-vote response, or counted its own vote.
     VoteReceived {
         /// Whether this is a pre-vote or a real vote.
-        poll: Poll,
+        poll: VoteKind,
         /// The voter that responded.
         from: NodeId,
         /// Whether the vote was granted.
@@ -64,18 +64,18 @@ pub enum Notice {
     /// The node tallied the votes received so far.
     VotesCounted {
         /// Whether this is a pre-vote or a real vote.
-        poll: Poll,
+        poll: VoteKind,
         /// Number of votes granted.
         granted: usize,
         /// Number of votes rejected.
         rejected: usize,
     },
     /// The node handled a vote or pre-vote request from a candidate.
-    VoteAnswered {
+    VoteDecided {
         /// Whether this is a pre-vote or a real vote.
-        poll: Poll,
+        poll: VoteKind,
         /// The node's decision.
-        answer: VoteAnswer,
+        decision: VoteDecision,
         /// The candidate that requested the vote.
         candidate: NodeId,
         /// The last entry of the candidate's log.
@@ -137,7 +137,7 @@ pub enum Notice {
         /// The transferee.
         to: NodeId,
         /// Whether the transferee already had the whole log when the transfer started.
-        at_once: bool,
+        was_caught_up: bool,
     },
     /// The node received `TimeoutNow` from the leader.
     TimeoutNowReceived {
@@ -155,7 +155,7 @@ pub enum Notice {
     SnapshotReceived {
         /// Whether the node accepted the snapshot. It usually declines because its log already
         /// covers it.
-        taken: bool,
+        accepted: bool,
         /// The last entry that the snapshot contains.
         id: EntryId,
         /// The commit index after handling the snapshot.
@@ -165,7 +165,7 @@ pub enum Notice {
 
 /// The kind of a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Poll {
+pub enum VoteKind {
     /// A pre-vote, which asks whether the voter would grant its vote.
     Pre,
     /// A real, binding vote.
@@ -174,7 +174,7 @@ pub enum Poll {
 
 /// A node's decision on a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VoteAnswer {
+pub enum VoteDecision {
     /// The vote was granted.
     Cast,
     /// The vote was rejected.

@@ -63,11 +63,11 @@ impl Raft {
         if !self.log.is_installing() {
             self.membership.installed();
         }
-        self.end_refilling_if_due();
+        self.finish_refilling_if_caught_up();
         self.count_durable_vote();
         // Do this after counting the vote, which may have just made this node the leader.
         if let Some(mut leader) = self.as_leader() {
-            leader.end_stall();
+            leader.abort_transfer_if_recovered();
             leader.acknowledge_own_log();
             leader.advance_commit();
         }

@@ -128,7 +128,7 @@ impl Progress {
     ///
     /// With a full window, only empty appends are allowed. Their responses restart replication if
     /// all in-flight appends were lost.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn can_send_entries(&self) -> bool {
         match &self.flow {
             Flow::Probe => true,
             Flow::Replicate { inflight } => inflight.len() < self.max_inflight,
@@ -178,14 +178,14 @@ impl Progress {
     /// match index to fall back to.
     pub(crate) fn defer_snapshot(&mut self) {
         if let Some(stalled_at) = self.stalled_at() {
-            self.snapshot_ended(false);
+            self.snapshot_finished(false);
             self.next_index = stalled_at.next();
         }
     }
 
     /// Returns to probing after a snapshot transfer. Appends resume when the follower next
     /// responds.
-    pub(crate) fn snapshot_ended(&mut self, arrived: bool) {
+    pub(crate) fn snapshot_finished(&mut self, arrived: bool) {
         if let Flow::Snapshot { pending, .. } = &mut self.flow {
             // After a failure, probe from the match index instead of the snapshot index.
             if !arrived {
@@ -235,19 +235,21 @@ impl Progress {
     /// Handles an acknowledgment up to `index`. `available` is the first index still in the
     /// leader's log. Returns false if the acknowledgment is stale.
     pub(crate) fn accept(&mut self, index: Index, available: Index) -> bool {
-        let news = index > self.match_index;
+        let advanced = index > self.match_index;
         // A probe at the match index does not advance it, but confirms the follower's position.
         let probe_succeeded = index == self.match_index && matches!(self.flow, Flow::Probe);
-        if news {
+        if advanced {
             self.match_index = index;
             self.next_index = self.next_index.max(index.next());
             self.paused = false;
         }
         match &mut self.flow {
-            Flow::Probe if news || probe_succeeded => self.become_replicate(),
+            Flow::Probe if advanced || probe_succeeded => self.become_replicate(),
             // Resume if the log can continue from `index`, regardless of how the follower got
             // there.
-            Flow::Snapshot { .. } if news && index.next() >= available => self.become_replicate(),
+            Flow::Snapshot { .. } if advanced && index.next() >= available => {
+                self.become_replicate()
+            }
             // Acknowledgments are cumulative, so free the window slots of all earlier appends.
             Flow::Replicate { inflight } => {
                 while inflight.front().is_some_and(|&last| last <= index) {
@@ -257,7 +259,7 @@ impl Progress {
             }
             Flow::Probe | Flow::Snapshot { .. } => {}
         }
-        news || probe_succeeded
+        advanced || probe_succeeded
     }
 
     /// Handles the rejection of an append whose `prev_index` was `rejected`. `hint` is the highest
@@ -318,15 +320,18 @@ mod tests {
     fn window_bounds_inflight_messages() {
         let mut progress = replicating(5, 2);
         progress.sent_append(1, Index(5));
-        assert!(progress.has_room() && !progress.is_paused());
+        assert!(progress.can_send_entries() && !progress.is_paused());
         progress.sent_append(2, Index(5));
-        assert!(!progress.has_room() && progress.is_paused());
+        assert!(!progress.can_send_entries() && progress.is_paused());
         progress.record_heartbeat_response();
-        assert!(!progress.has_room() && !progress.is_paused(), "only an empty append is allowed");
+        assert!(
+            !progress.can_send_entries() && !progress.is_paused(),
+            "only an empty append is allowed"
+        );
         progress.sent_append(0, Index(5));
         assert!(progress.is_paused());
         assert!(progress.accept(Index(6), Index(1)));
-        assert!(progress.has_room() && !progress.is_paused());
+        assert!(progress.can_send_entries() && !progress.is_paused());
         assert_eq!(progress.next_index, Index(9));
     }
 
@@ -370,7 +375,7 @@ mod tests {
         assert!(progress.is_paused());
         assert!(!progress.reject(Index(20), Index(2)));
         let mut failed = progress.clone();
-        failed.snapshot_ended(false);
+        failed.snapshot_finished(false);
         assert!(failed.is_paused(), "paused until the follower responds");
         assert_eq!((failed.state(), failed.next_index), (ProgressState::Probe, Index(1)));
         let mut deferred = progress.clone();
@@ -378,7 +383,7 @@ mod tests {
         assert!(deferred.is_paused());
         assert_eq!((deferred.state(), deferred.next_index), (ProgressState::Probe, Index(3)));
         let mut arrived = progress.clone();
-        arrived.snapshot_ended(true);
+        arrived.snapshot_finished(true);
         assert_eq!((arrived.state(), arrived.next_index), (ProgressState::Probe, Index(21)));
         assert!(
             progress.accept(Index(10), Index(15)),

@@ -21,7 +21,7 @@ use crate::log::Log;
 use crate::lost_log::LostLog;
 use crate::membership::Membership;
 use crate::message::{Body, Message, Proposal};
-use crate::notice::{Notice, Poll, VoteAnswer};
+use crate::notice::{Notice, VoteDecision, VoteKind};
 use crate::outbox::Outbox;
 use crate::ready::SoftState;
 use crate::role::RoleState;
@@ -97,7 +97,7 @@ impl Raft {
         let (peers, last) = (raft.conf().members(), raft.log.last());
         raft.outbox.notice(Notice::Started { peers, term, commit, applied, last });
         // The node may have crashed after the refill completed but before the driver recorded that.
-        raft.end_refilling_if_due();
+        raft.finish_refilling_if_caught_up();
         Ok(raft)
     }
 
@@ -159,7 +159,7 @@ impl Raft {
     /// While a snapshot is being installed, a change delivered before that snapshot still returns
     /// the membership as of its entry, but the snapshot's membership stays in effect.
     pub fn apply_conf_change(&mut self, change: ConfChange) -> ConfState {
-        if self.membership.is_overtaken() {
+        if self.membership.is_superseded() {
             return self.membership.apply(change).clone();
         }
         let before = self.conf().clone();
@@ -167,7 +167,7 @@ impl Raft {
         if after != before
             && let Some(mut leader) = self.as_leader()
         {
-            leader.adapt_to_members(change.node);
+            leader.apply_membership_change(change.node);
         }
         self.notice_members();
         after
@@ -251,7 +251,7 @@ impl Raft {
             writes: &self.writes,
             log: &mut self.log,
             outbox: &mut self.outbox,
-            own: self.role.leadership_mut()?,
+            state: self.role.leadership_mut()?,
         })
     }
 
@@ -301,7 +301,7 @@ impl Raft {
             // with a higher term could neither win an election nor follow that leader. A node that
             // lost its log likewise receives no entries until that leader steps down.
             Body::Append { .. } | Body::Heartbeat { .. } => {
-                let has_lost_log = self.lost_log != LostLog::No;
+                let has_lost_log = self.lost_log != LostLog::Intact;
                 if self.config.check_quorum || self.config.pre_vote || has_lost_log {
                     let body = Body::AppendResponse { index: Index::ZERO, reject: None };
                     self.outbox.send_after_sync(from, term, body);
@@ -311,7 +311,7 @@ impl Raft {
             // term forever.
             Body::PreVote { last_index, last_term } => {
                 let last = EntryId { index: *last_index, term: *last_term };
-                self.notice_vote(Poll::Pre, from, last, VoteAnswer::Rejected);
+                self.notice_vote(VoteKind::Pre, from, last, VoteDecision::Rejected);
                 self.outbox.send_after_sync(from, term, Body::PreVoteResponse { reject: true });
             }
             Body::AppendResponse { .. }
@@ -340,10 +340,11 @@ impl Raft {
             | Body::PreVote { last_index, last_term }
                 if self.is_in_lease() =>
             {
-                let poll = if matches!(body, Body::Vote { .. }) { Poll::Real } else { Poll::Pre };
+                let poll =
+                    if matches!(body, Body::Vote { .. }) { VoteKind::Real } else { VoteKind::Pre };
                 let last = EntryId { index: *last_index, term: *last_term };
                 let remaining_ticks = self.config.election_ticks - self.ticks_since_leader();
-                self.notice_vote(poll, from, last, VoteAnswer::InLease { remaining_ticks });
+                self.notice_vote(poll, from, last, VoteDecision::InLease { remaining_ticks });
                 return false;
             }
             // These carry a future term that no node has entered yet, so keep the current term.

@@ -20,7 +20,7 @@ const MAX_WAITING_READS: usize = 4096;
 
 /// A read index request from this node or a follower.
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
+pub(crate) struct ReadIndexRequest {
     /// The requesting node.
     pub(crate) from: NodeId,
     /// An opaque ID that the requester chose for the read.
@@ -33,7 +33,7 @@ pub(crate) struct Read {
     round: u64,
     /// The commit index when the read's round started.
     pub(crate) index: Index,
-    pub(crate) request: Request,
+    pub(crate) request: ReadIndexRequest,
 }
 
 /// A leader's pending read index requests.
@@ -46,9 +46,9 @@ pub(crate) struct ReadOnly {
     /// Reads waiting for confirmation, in round order.
     unconfirmed: VecDeque<Read>,
     /// Requests waiting for the leader's first commit in this term.
-    postponed: Vec<Request>,
+    postponed: Vec<ReadIndexRequest>,
     /// The latest round that each follower has acknowledged.
-    answered: BTreeMap<NodeId, u64>,
+    acked: BTreeMap<NodeId, u64>,
 }
 
 impl ReadOnly {
@@ -60,7 +60,7 @@ impl ReadOnly {
             is_round_due: false,
             unconfirmed: VecDeque::new(),
             postponed: Vec::new(),
-            answered: BTreeMap::new(),
+            acked: BTreeMap::new(),
         }
     }
 
@@ -92,14 +92,14 @@ impl ReadOnly {
 
     /// Records a heartbeat response and returns the round in its `context`. Returns `None` for a
     /// context that this node cannot have sent.
-    pub(crate) fn answered(&mut self, from: NodeId, context: &[u8]) -> Option<u64> {
+    pub(crate) fn acked(&mut self, from: NodeId, context: &[u8]) -> Option<u64> {
         let round = u64::from_le_bytes(context.try_into().ok()?);
         // A future round would confirm reads that have not arrived yet.
         if round > self.round {
             return None;
         }
         // Responses can be reordered. The highest round also acknowledges all earlier rounds.
-        let latest = self.answered.entry(from).or_default();
+        let latest = self.acked.entry(from).or_default();
         *latest = round.max(*latest);
         Some(round)
     }
@@ -110,7 +110,7 @@ impl ReadOnly {
     }
 
     /// Queues a request until it can be [started](Self::start_postponed).
-    pub(crate) fn postpone(&mut self, request: Request) {
+    pub(crate) fn postpone(&mut self, request: ReadIndexRequest) {
         self.postponed.push(request);
     }
 
@@ -130,10 +130,10 @@ impl ReadOnly {
     /// Removes and returns the reads whose round a majority has acknowledged. The leader implicitly
     /// acknowledges every round.
     pub(crate) fn take_confirmed(&mut self, voters: &[NodeId], leader: NodeId) -> Vec<Read> {
-        let answered = |node: NodeId| {
-            if node == leader { self.round } else { self.answered.get(&node).copied().unwrap_or(0) }
+        let acked = |node: NodeId| {
+            if node == leader { self.round } else { self.acked.get(&node).copied().unwrap_or(0) }
         };
-        let confirmed = quorum::reached_by_majority(voters, answered).unwrap_or(0);
+        let confirmed = quorum::reached_by_majority(voters, acked).unwrap_or(0);
         // Rounds start at 1 and only increase, so the confirmed reads form a prefix.
         let count = self.unconfirmed.partition_point(|read| read.round <= confirmed);
         self.unconfirmed.drain(..count).collect()

@@ -6,7 +6,7 @@
 //!
 //! See `raft::election` for when the role changes.
 
-use crate::leader::Leadership;
+use crate::leader::LeaderState;
 use crate::quorum::Votes;
 use crate::status::Role;
 use crate::types::{ConfState, Index, NodeId};
@@ -17,7 +17,7 @@ enum State {
     Follower { leader: NodeId },
     PreCandidate(Votes),
     Candidate(Votes),
-    Leader(Box<Leadership>),
+    Leader(Box<LeaderState>),
 }
 
 /// A node's role. Only the `become_*` methods change it.
@@ -62,7 +62,7 @@ impl RoleState {
     }
 
     /// Returns the leader state, if this node is the leader.
-    pub(crate) fn leadership(&self) -> Option<&Leadership> {
+    pub(crate) fn leadership(&self) -> Option<&LeaderState> {
         match &self.state {
             State::Leader(leadership) => Some(leadership),
             State::Follower { .. } | State::PreCandidate(_) | State::Candidate(_) => None,
@@ -70,7 +70,7 @@ impl RoleState {
     }
 
     /// Returns the mutable leader state, if this node is the leader.
-    pub(crate) fn leadership_mut(&mut self) -> Option<&mut Leadership> {
+    pub(crate) fn leadership_mut(&mut self) -> Option<&mut LeaderState> {
         match &mut self.state {
             State::Leader(leadership) => Some(leadership),
             State::Follower { .. } | State::PreCandidate(_) | State::Candidate(_) => None,
@@ -102,7 +102,7 @@ impl RoleState {
     /// Becomes the leader, and starts probing every member in `conf` at index `next`.
     pub(crate) fn become_leader(&mut self, conf: &ConfState, next: Index, max_inflight: usize) {
         assert_eq!(self.role(), Role::Candidate, "only a candidate is elected");
-        let leadership = Leadership::new(conf, next, max_inflight, self.last_read_round);
+        let leadership = LeaderState::new(conf, next, max_inflight, self.last_read_round);
         self.state = State::Leader(Box::new(leadership));
     }
 }

@@ -94,7 +94,7 @@ fn measure(kind: Kind, count: u64, dir: &Path) {
             Input::Proposals(proposals) => {
                 proposals
                     .into_iter()
-                    .for_each(|(id, data)| consensus.node.propose(id, data, Urgency::Usual, id));
+                    .for_each(|(id, data)| consensus.node.propose(id, data, Urgency::Normal, id));
             }
             Input::Durable(number) => consensus.durable = number,
         }

@@ -134,7 +134,7 @@ impl Proposal {
                 | RequestKind::Txn
                 | RequestKind::LeaseGrant,
             )
-            | None => Urgency::Usual,
+            | None => Urgency::Normal,
         }
     }
 

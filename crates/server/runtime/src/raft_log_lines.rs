@@ -4,7 +4,7 @@
 //! are events that etcd does not have, such as a stalled disk.
 
 use quoin_log::{Record, record};
-use quoin_node::raft::{EntryId, Index, NodeId, Notice, Poll, Role, Term, VoteAnswer};
+use quoin_node::raft::{EntryId, Index, NodeId, Notice, Role, Term, VoteDecision, VoteKind};
 
 /// The logger name, as in etcd.
 const LOGGER: &str = "raft";
@@ -20,7 +20,7 @@ pub(super) fn notice_record(id: NodeId, notice: &Notice) -> Record {
         | Notice::VoteRequested { .. }
         | Notice::VoteReceived { .. }
         | Notice::VotesCounted { .. }
-        | Notice::VoteAnswered { .. }
+        | Notice::VoteDecided { .. }
         | Notice::LaterTerm { .. }
         | Notice::EarlierTerm { .. }
         | Notice::Configured { .. }
@@ -75,7 +75,7 @@ fn text(id: NodeId, notice: &Notice) -> String {
             "{id} has received {granted} {}Resp votes and {rejected} vote rejections",
             request(*poll),
         ),
-        Notice::VoteAnswered { .. } => answered(id, notice).unwrap_or_default(),
+        Notice::VoteDecided { .. } => answered(id, notice).unwrap_or_default(),
         Notice::LaterTerm { kind, from, message_term, term } => format!(
             "{id} [term: {term}] received a {kind} message with higher term from {from} \
              [term: {message_term}]"
@@ -95,12 +95,12 @@ fn text(id: NodeId, notice: &Notice) -> String {
             "{id} [term {term}] rejects proposals and transfers leadership to {to} \
              because its log write did not complete within an election timeout"
         ),
-        Notice::TimeoutNowSent { to, at_once: true } => {
+        Notice::TimeoutNowSent { to, was_caught_up: true } => {
             format!(
                 "{id} sends MsgTimeoutNow to {to} immediately as {to} already has up-to-date log"
             )
         }
-        Notice::TimeoutNowSent { to, at_once: false } => {
+        Notice::TimeoutNowSent { to, was_caught_up: false } => {
             format!("{id} sent MsgTimeoutNow to {to} after received MsgAppResp")
         }
         Notice::TimeoutNowReceived { from, term } => format!(
@@ -108,7 +108,7 @@ fn text(id: NodeId, notice: &Notice) -> String {
              leadership."
         ),
         Notice::Refilled { last } => refilled(id, last),
-        Notice::SnapshotReceived { taken, id: last, commit } => {
+        Notice::SnapshotReceived { accepted: taken, id: last, commit } => {
             let what = if *taken { "restored" } else { "ignored" };
             let (index, term): (Index, Term) = (last.index, last.term);
             format!("{id} [commit: {commit}] {what} snapshot [index: {index}, term: {term}]")
@@ -123,14 +123,15 @@ fn refilled(id: NodeId, last: &EntryId) -> String {
 
 /// Formats this node's response to a vote request. Returns `None` for any other notice.
 fn answered(id: NodeId, notice: &Notice) -> Option<String> {
-    let Notice::VoteAnswered { poll, answer, candidate, candidate_last, last, vote, term } = notice
+    let Notice::VoteDecided { poll, decision: answer, candidate, candidate_last, last, vote, term } =
+        notice
     else {
         return None;
     };
     let (what, preposition, reason) = match answer {
-        VoteAnswer::Cast => ("cast", "for", String::new()),
-        VoteAnswer::Rejected => ("rejected", "from", String::new()),
-        VoteAnswer::InLease { remaining_ticks } => {
+        VoteDecision::Cast => ("cast", "for", String::new()),
+        VoteDecision::Rejected => ("rejected", "from", String::new()),
+        VoteDecision::InLease { remaining_ticks } => {
             let reason = format!(": lease is not expired (remaining ticks: {remaining_ticks})");
             ("ignored", "from", reason)
         }
@@ -169,10 +170,10 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-fn request(poll: Poll) -> &'static str {
+fn request(poll: VoteKind) -> &'static str {
     match poll {
-        Poll::Pre => "MsgPreVote",
-        Poll::Real => "MsgVote",
+        VoteKind::Pre => "MsgPreVote",
+        VoteKind::Real => "MsgVote",
     }
 }
 
@@ -199,7 +200,7 @@ mod tests {
     /// The expected messages were printed by etcd 3.4.23 and 3.7.1.
     #[test]
     fn election_messages_match_etcd() {
-        let (term, poll) = (Term(2), Poll::Real);
+        let (term, poll) = (Term(2), VoteKind::Real);
         check(
             Notice::ElectionStarted { term },
             "68628aa0eea41998 is starting a new election at term 2",
@@ -219,7 +220,7 @@ mod tests {
              term 2",
         );
         check(
-            Notice::VoteReceived { poll: Poll::Pre, from: OTHER, granted: true, term },
+            Notice::VoteReceived { poll: VoteKind::Pre, from: OTHER, granted: true, term },
             "68628aa0eea41998 received MsgPreVoteResp from 286e74436b83a06a at term 2",
         );
         check(
@@ -234,9 +235,9 @@ mod tests {
 
     #[test]
     fn vote_messages_match_etcd() {
-        let asked = |poll, answer, vote| Notice::VoteAnswered {
+        let asked = |poll, answer, vote| Notice::VoteDecided {
             poll,
-            answer,
+            decision: answer,
             candidate: OTHER,
             candidate_last: entry(2, 5),
             last: entry(2, 4),
@@ -244,17 +245,17 @@ mod tests {
             term: Term(3),
         };
         check(
-            asked(Poll::Real, VoteAnswer::Cast, NodeId::NONE),
+            asked(VoteKind::Real, VoteDecision::Cast, NodeId::NONE),
             "68628aa0eea41998 [logterm: 2, index: 4, vote: 0] cast MsgVote for 286e74436b83a06a \
              [logterm: 2, index: 5] at term 3",
         );
         check(
-            asked(Poll::Pre, VoteAnswer::Rejected, ID),
+            asked(VoteKind::Pre, VoteDecision::Rejected, ID),
             "68628aa0eea41998 [logterm: 2, index: 4, vote: 68628aa0eea41998] rejected MsgPreVote \
              from 286e74436b83a06a [logterm: 2, index: 5] at term 3",
         );
         check(
-            asked(Poll::Real, VoteAnswer::InLease { remaining_ticks: 7 }, ID),
+            asked(VoteKind::Real, VoteDecision::InLease { remaining_ticks: 7 }, ID),
             "68628aa0eea41998 [logterm: 2, index: 4, vote: 68628aa0eea41998] ignored MsgVote from \
              286e74436b83a06a [logterm: 2, index: 5] at term 3: lease is not expired (remaining \
              ticks: 7)",
@@ -301,12 +302,12 @@ mod tests {
              timeout",
         );
         check(
-            Notice::TimeoutNowSent { to, at_once: true },
+            Notice::TimeoutNowSent { to, was_caught_up: true },
             "68628aa0eea41998 sends MsgTimeoutNow to 286e74436b83a06a immediately as \
              286e74436b83a06a already has up-to-date log",
         );
         check(
-            Notice::SnapshotReceived { taken: true, id: entry(2, 7), commit: Index(7) },
+            Notice::SnapshotReceived { accepted: true, id: entry(2, 7), commit: Index(7) },
             "68628aa0eea41998 [commit: 7] restored snapshot [index: 7, term: 2]",
         );
     }

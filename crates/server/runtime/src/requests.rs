@@ -57,7 +57,7 @@ impl Request {
         match self {
             Self::Propose { urgency, .. } => *urgency,
             Self::ChangeMembers { .. } | Self::Lease(..) => Urgency::Urgent,
-            Self::ListLeases(_) => Urgency::Usual,
+            Self::ListLeases(_) => Urgency::Normal,
         }
     }
 
@@ -240,7 +240,7 @@ mod tests {
         let waiter = Waiter::new(move |answer: Result<Applied, RequestFailure>| {
             sender.send(answer.unwrap_err()).ok();
         });
-        let (data, urgency) = (Bytes::from(vec![0; bytes]), Urgency::Usual);
+        let (data, urgency) = (Bytes::from(vec![0; bytes]), Urgency::Normal);
         (Request::Propose { id: 1, data, urgency, demand: Demand::default(), waiter }, receiver)
     }
 

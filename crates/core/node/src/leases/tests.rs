@@ -46,7 +46,7 @@ fn background_entries(lease_checkpoints: bool) -> u64 {
     let lease_grant = Some(LeaseGrantRequest { id: 7, ttl: 600 });
     let grant = InternalRaftRequest { lease_grant, ..InternalRaftRequest::default() };
     for (id, request) in (1..).zip([version, grant]) {
-        node.propose(id, Bytes::from(request.encode_to_vec()), Urgency::Usual, ());
+        node.propose(id, Bytes::from(request.encode_to_vec()), Urgency::Normal, ());
         settle(&mut node);
     }
     let before = node.status().applied.0;

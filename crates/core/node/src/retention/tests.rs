@@ -110,7 +110,7 @@ impl LeaderFixture {
             let put = Some(PutRequest { key, ..PutRequest::default() });
             let request = InternalRaftRequest { put, ..InternalRaftRequest::default() };
             let data = Bytes::from(request.encode_to_vec());
-            self.node.propose(self.puts, data, Urgency::Usual, ());
+            self.node.propose(self.puts, data, Urgency::Normal, ());
             self.settle();
             self.acknowledge(2, self.node.raft().last_entry().index);
             self.tick();

@@ -24,14 +24,14 @@ const DUE_BYTES: usize = 8 << 20;
 #[derive(Default)]
 struct SlowDisk {
     waiting: Option<(SnapshotMeta, Checkpoint)>,
-    answered: u64,
+    completed: u64,
 }
 
 impl Observer for SlowDisk {
-    fn answer(&mut self, _: &Node<()>, answer: Completion<()>) {
+    fn complete(&mut self, _: &Node<()>, answer: Completion<()>) {
         let Completion::Write((), Ok(applied)) = answer else { panic!("{answer:?}") };
         assert!(applied.result.is_ok());
-        self.answered += 1;
+        self.completed += 1;
     }
 
     fn checkpoint(&mut self, _: &mut Node<()>, meta: SnapshotMeta, checkpoint: Checkpoint) {
@@ -62,11 +62,11 @@ fn memory_is_bounded_regardless_of_write_rate() {
         let put = Some(PutRequest { key, value, ..PutRequest::default() });
         let header = Some(quoin_api::etcdserverpb::RequestHeader { id, ..Default::default() });
         let request = InternalRaftRequest { header, put, ..InternalRaftRequest::default() };
-        machine.node.propose(id, Bytes::from(request.encode_to_vec()), Urgency::Usual, ());
+        machine.node.propose(id, Bytes::from(request.encode_to_vec()), Urgency::Normal, ());
         machine.settle(&mut disk);
         peak = peak.max(machine.node.backlog().bytes);
         // Finish the checkpoint once enough clients are blocked.
-        if disk.answered + WAITING < id {
+        if disk.completed + WAITING < id {
             held = true;
             finish(&fs, root, &mut machine, &mut disk);
         }
@@ -75,7 +75,7 @@ fn memory_is_bounded_regardless_of_write_rate() {
     // The blocked writes are released as one batch, which can overshoot the limit.
     let max = 8 * DUE_BYTES + (WAITING as usize + 2) * VALUE_BYTES;
     assert!(peak <= max, "{} MiB are unflushed", peak >> 20);
-    while disk.answered < WRITES {
+    while disk.completed < WRITES {
         finish(&fs, root, &mut machine, &mut disk);
     }
     assert_eq!(machine.node.store().view().keys() as u64, WRITES, "no held write is lost");

@@ -36,11 +36,11 @@ const SEGMENTS: WriteOptions = WriteOptions { segment_bytes: 8 * 1024 };
 /// Number of random subsets of unsynced data to try at each crash point.
 const SUBSETS: u64 = 3;
 /// Once per this many recoveries, the member serves more requests and is restarted a second time.
-const GOES_ON: u64 = 29;
+const SECOND_RESTART_INTERVAL: u64 = 29;
 
 /// The client-visible state, which must be identical after a restart.
 #[derive(Clone, Debug, PartialEq)]
-struct Seen {
+struct VisibleState {
     revision: i64,
     compacted: i64,
     hash: u32,
@@ -48,9 +48,9 @@ struct Seen {
     members: usize,
 }
 
-fn seen(view: &View) -> Seen {
+fn seen(view: &View) -> VisibleState {
     let leases = view.leases().map(|lease| (lease.id, lease.ttl_s, lease.keys().collect()));
-    Seen {
+    VisibleState {
         revision: view.revision(),
         compacted: view.compact_revision(),
         hash: view.hash_kv(0).expect("the store is readable").hash,
@@ -65,7 +65,7 @@ fn seen(view: &View) -> Seen {
 struct Ledger {
     store: Store,
     /// The expected state after each entry, starting at index 1.
-    states: Vec<Seen>,
+    states: Vec<VisibleState>,
     acknowledged: u64,
     seed: u64,
     operations: u64,
@@ -91,7 +91,7 @@ impl Ledger {
     }
 
     /// Returns the expected state after the entry at `index`.
-    fn state(&self, index: u64) -> &Seen {
+    fn state(&self, index: u64) -> &VisibleState {
         &self.states[usize::try_from(index - 1).expect("the script is short")]
     }
 }
@@ -123,7 +123,7 @@ impl Observer for Job<'_> {
         }
     }
 
-    fn answer(&mut self, node: &Node<()>, answer: Completion<()>) {
+    fn complete(&mut self, node: &Node<()>, answer: Completion<()>) {
         let Completion::Write((), Ok(_)) = answer else { panic!("{answer:?}") };
         if let Some(ledger) = self.ledger {
             lock(ledger).acknowledged = node.status().applied.0;
@@ -158,7 +158,7 @@ impl<'a> Subject<'a> {
     /// Runs one request, and randomly a tick and one step of the checkpoint job.
     fn step(&mut self, requests: &mut Requests, id: u64) {
         let data = requests.request(id, self.node().store().view().revision());
-        self.machine.node.propose(id, data, Urgency::Usual, ());
+        self.machine.node.propose(id, data, Urgency::Normal, ());
         self.settle();
         if requests.random.u8(..4) == 0 {
             self.machine.node.tick();
@@ -185,15 +185,19 @@ fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode) {
     ledger.recoveries += 1;
     let after = disk.crash(mode);
     let mut subject = Subject::begin(Arc::new(after.clone()), None);
-    let begun = subject.node().store().applied().0;
+    let start_index = subject.node().store().applied().0;
     let last = subject.node().raft().last_entry().index.0;
     let what = format!("seed {}, operation {}, {mode:?}", ledger.seed, ledger.operations);
     assert!(last >= ledger.acknowledged, "{what}: entries up to {last} of {}", ledger.acknowledged);
-    ledger.from_checkpoint += u64::from(begun > 0);
-    ledger.replayed += last - begun;
-    if begun > 0 {
+    ledger.from_checkpoint += u64::from(start_index > 0);
+    ledger.replayed += last - start_index;
+    if start_index > 0 {
         let found = seen(&subject.node().store().view());
-        assert_eq!(&found, ledger.state(begun), "{what}: the checkpoint of entry {begun}");
+        assert_eq!(
+            &found,
+            ledger.state(start_index),
+            "{what}: the checkpoint of entry {start_index}"
+        );
     }
     subject.lead();
     assert!(
@@ -201,7 +205,7 @@ fn check(ledger: &Mutex<Ledger>, disk: &MemFs, mode: CrashMode) {
         "{what}: the member becomes leader and applies entries"
     );
     assert_eq!(&seen(&subject.node().store().view()), ledger.state(last), "{what}: entry {last}");
-    if ledger.recoveries.is_multiple_of(GOES_ON) {
+    if ledger.recoveries.is_multiple_of(SECOND_RESTART_INTERVAL) {
         let mut requests = Requests::new(ledger.recoveries);
         (0..40).for_each(|nth| subject.step(&mut requests, 1_000_000 + nth));
         let expected = seen(&subject.node().store().view());

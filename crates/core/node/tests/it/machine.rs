@@ -42,7 +42,7 @@ pub(crate) trait Observer {
     fn entries(&mut self, _entries: &[Entry]) {}
 
     /// Called when a request completes.
-    fn answer(&mut self, _node: &Node<()>, _answer: Completion<()>) {}
+    fn complete(&mut self, _node: &Node<()>, _answer: Completion<()>) {}
 
     /// Called when a checkpoint is due. The observer may report the result to the node now or
     /// later.
@@ -88,7 +88,7 @@ impl Machine {
 
     /// Runs turns until the node is idle.
     pub(crate) fn settle(&mut self, observer: &mut impl Observer) {
-        let mut world = World { machine: self, observer };
+        let mut world = TestEnvironment { machine: self, observer };
         loop {
             let Ok(idle) = driver::turn(&mut world);
             if idle && !world.machine.node.wants_turn() {
@@ -106,12 +106,12 @@ impl Machine {
 }
 
 /// An `Environment` with synchronous WAL writes and no peers.
-struct World<'a, O> {
+struct TestEnvironment<'a, O> {
     machine: &'a mut Machine,
     observer: &'a mut O,
 }
 
-impl<O: Observer> Environment for World<'_, O> {
+impl<O: Observer> Environment for TestEnvironment<'_, O> {
     type Clients = ();
     type StopReason = Infallible;
 
@@ -172,7 +172,9 @@ impl<O: Observer> Environment for World<'_, O> {
     }
 
     fn complete(&mut self, answers: Vec<Completion<()>>) -> Result<(), Infallible> {
-        answers.into_iter().for_each(|answer| self.observer.answer(&self.machine.node, answer));
+        answers
+            .into_iter()
+            .for_each(|complete| self.observer.complete(&self.machine.node, complete));
         Ok(())
     }
 

@@ -75,7 +75,7 @@ impl Subject {
 
     fn propose(&mut self, request: &InternalRaftRequest) {
         let data = Bytes::from(request.encode_to_vec());
-        self.machine.node.propose(self.next_id, data, Urgency::Usual, ());
+        self.machine.node.propose(self.next_id, data, Urgency::Normal, ());
         self.next_id += 1;
         self.settle();
     }
@@ -96,7 +96,7 @@ impl Subject {
 
     /// Ticks the idle member until its background work is done, and returns the number of ticks
     /// needed.
-    fn rest(&mut self) -> u64 {
+    fn tick_until_idle(&mut self) -> u64 {
         let mut quiet = 0;
         for ticks in 0.. {
             self.machine.node.tick();
@@ -138,7 +138,7 @@ fn measure(fs: &Arc<dyn FileSystem>, root: &Path, keys: u64, budget: usize, segm
     let begun = Instant::now();
     subject.fill(keys, b'a');
     let filled = begun.elapsed();
-    subject.rest();
+    subject.tick_until_idle();
     println!("{keys} keys in {filled:.1?}: {} MiB", memory_mib().saturating_sub(idle));
     drop(subject);
 
@@ -163,7 +163,7 @@ fn measure(fs: &Arc<dyn FileSystem>, root: &Path, keys: u64, budget: usize, segm
     let compaction = Some(CompactionRequest { revision, physical: false });
     subject.propose(&InternalRaftRequest { compaction, ..InternalRaftRequest::default() });
     let before = subject.disk_bytes();
-    let ticks = subject.rest();
+    let ticks = subject.tick_until_idle();
     let (disk, live) = (subject.disk_bytes(), subject.store().view().size() as u64);
     println!(
         "everything overwritten and compacted: {} MiB on disk, {} MiB after {ticks} idle ticks, \

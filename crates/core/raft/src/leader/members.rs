@@ -10,7 +10,7 @@
 //! returns. Operators should transfer leadership before removing a leader.
 
 use super::removal::Removal;
-use super::{Leader, Outlook};
+use super::{Leader, LeaderOutcome};
 use crate::message::Body;
 use crate::progress::Progress;
 use crate::quorum::{self, VoteResult};
@@ -19,19 +19,19 @@ use crate::types::NodeId;
 impl Leader<'_> {
     /// Updates the leader's state after applying a membership change that added, removed, promoted
     /// or demoted `node`.
-    pub(crate) fn adapt_to_members(&mut self, node: NodeId) {
+    pub(crate) fn apply_membership_change(&mut self, node: NodeId) {
         self.track(node);
-        if !self.conf.is_voter(self.own.transferee()) {
-            self.own.transfer = None;
+        if !self.conf.is_voter(self.state.transferee()) {
+            self.state.transfer = None;
         }
         // With fewer voters, the smaller quorum may already have acknowledged entries or read
         // rounds.
         self.advance_commit();
         self.confirm_reads();
-        if !self.conf.is_voter(self.config.id) && self.own.removal.is_none() {
-            self.own.removal = Some(Removal::new(self.log.commit()));
+        if !self.conf.is_voter(self.config.id) && self.state.removal.is_none() {
+            self.state.removal = Some(Removal::new(self.log.commit()));
             // Give the voters a full election timeout to learn of the removal.
-            self.own.check_elapsed = 0;
+            self.state.check_elapsed = 0;
             self.broadcast_heartbeat();
         }
     }
@@ -39,13 +39,13 @@ impl Leader<'_> {
     /// Adds, updates or removes the progress of `node` to match the membership.
     fn track(&mut self, node: NodeId) {
         if !self.conf.contains(node) {
-            self.own.progress.remove(&node);
+            self.state.progress.remove(&node);
             return;
         }
         let is_learner = !self.conf.is_voter(node);
         let next = self.log.last_index();
         let max_inflight = self.config.max_inflight_messages;
-        let progress = self.own.progress.entry(node).or_insert_with(|| {
+        let progress = self.state.progress.entry(node).or_insert_with(|| {
             let mut progress = Progress::new(next, is_learner, max_inflight);
             // Count a new member as active, because it has had no chance to respond before the next
             // quorum check.
@@ -57,23 +57,23 @@ impl Leader<'_> {
 
     /// Records that `from` acknowledged heartbeat `round`, and resigns if a majority now knows of
     /// this leader's removal.
-    pub(super) fn resign_if_removal_is_known(&mut self, from: NodeId, round: u64) -> Outlook {
-        let Some(removal) = &mut self.own.removal else { return Outlook::Leads };
-        removal.answered(from, round);
+    pub(super) fn resign_if_removal_is_known(&mut self, from: NodeId, round: u64) -> LeaderOutcome {
+        let Some(removal) = &mut self.state.removal else { return LeaderOutcome::Continue };
+        removal.record_ack(from, round);
         let is_known = |node: NodeId| Some(removal.is_known_by(node));
         if quorum::vote_result(&self.conf.voters, is_known) != VoteResult::Won {
-            return Outlook::Leads;
+            return LeaderOutcome::Continue;
         }
         self.resign()
     }
 
     /// Sends `TimeoutNow` to the most up-to-date voter and steps down.
-    pub(super) fn resign(&mut self) -> Outlook {
-        let voters = self.own.progress.iter().filter(|(_, progress)| !progress.is_learner());
+    pub(super) fn resign(&mut self) -> LeaderOutcome {
+        let voters = self.state.progress.iter().filter(|(_, progress)| !progress.is_learner());
         // Without this, the group would have no leader for a full election timeout.
         if let Some((&best, _)) = voters.max_by_key(|(_, progress)| progress.match_index()) {
             self.send(best, Body::TimeoutNow);
         }
-        Outlook::StepsDown
+        LeaderOutcome::StepDown
     }
 }

@@ -18,28 +18,28 @@ impl Leader<'_> {
         self.append(Proposal { kind: EntryKind::Normal, data: Bytes::new() });
         // Assume that the existing entries contain a membership change, and accept no other until
         // they are applied. Two pending changes could have disjoint majorities.
-        self.own.pending_conf_index = self.log.last_index();
+        self.state.pending_conf_index = self.log.last_index();
     }
 
     /// Appends a batch of proposals, either all of them or none.
     pub(crate) fn propose(&mut self, proposals: Vec<Proposal>) -> Result<(), ProposalDropped> {
-        if self.own.removal.is_some() {
+        if self.state.removal.is_some() {
             return Err(ProposalDropped::Removed);
         }
         // The transferee must have the whole log before it campaigns, and might never catch up if
         // the log kept growing.
-        if self.own.transfer.is_some() {
+        if self.state.transfer.is_some() {
             return Err(ProposalDropped::Transferring);
         }
         let bytes: u64 = proposals.iter().map(|it| it.data.len() as u64).sum();
-        let waiting = self.own.uncommitted_bytes;
+        let waiting = self.state.uncommitted_bytes;
         let total = waiting.saturating_add(bytes);
         // Without a quorum, nothing commits and the log would grow without bound. Accept any size
         // when nothing is uncommitted, or a large batch could never be proposed.
         if waiting > 0 && bytes > 0 && total > self.config.max_uncommitted_bytes {
             return Err(ProposalDropped::Full);
         }
-        self.own.uncommitted_bytes = total;
+        self.state.uncommitted_bytes = total;
         for proposal in proposals {
             self.append(proposal);
         }
@@ -50,7 +50,7 @@ impl Leader<'_> {
     pub(crate) fn release_uncommitted(&mut self, entries: &[Entry]) {
         let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
         // Saturate, because entries from earlier terms were never counted.
-        self.own.uncommitted_bytes = self.own.uncommitted_bytes.saturating_sub(bytes);
+        self.state.uncommitted_bytes = self.state.uncommitted_bytes.saturating_sub(bytes);
     }
 
     /// Appends one entry to the leader's log. The next `Ready` sends it to the followers, and the
@@ -64,10 +64,10 @@ impl Leader<'_> {
             // two. Replace a second pending change with an empty entry, because the batch has
             // already been accepted.
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => {
-                if self.own.pending_conf_index > self.log.applied() {
+                if self.state.pending_conf_index > self.log.applied() {
                     (kind, data) = (EntryKind::Normal, Bytes::new());
                 } else {
-                    self.own.pending_conf_index = index;
+                    self.state.pending_conf_index = index;
                 }
             }
         }

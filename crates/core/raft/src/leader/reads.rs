@@ -9,17 +9,17 @@ use bytes::Bytes;
 use super::Leader;
 use crate::error::ReadDropped;
 use crate::message::Body;
-use crate::read_only::Request;
+use crate::read_only::ReadIndexRequest;
 use crate::ready::ReadState;
 use crate::types::NodeId;
 
 impl Leader<'_> {
     /// Queues a read index request from this node or from a follower.
     pub(crate) fn request_read(&mut self, from: NodeId, context: Bytes) -> Result<(), ReadDropped> {
-        if self.own.reads.is_full() {
+        if self.state.reads.is_full() {
             return Err(ReadDropped::Full);
         }
-        self.own.reads.postpone(Request { from, context });
+        self.state.reads.postpone(ReadIndexRequest { from, context });
         self.start_postponed_reads();
         Ok(())
     }
@@ -29,17 +29,17 @@ impl Leader<'_> {
         let index = self.log.commit();
         // Until then, the leader's commit index may lag behind its predecessor's, and a read could
         // miss an acknowledged write.
-        if !self.own.reads.has_postponed() || self.log.term(index) != Some(self.term) {
+        if !self.state.reads.has_postponed() || self.log.term(index) != Some(self.term) {
             return;
         }
-        self.own.reads.start_postponed(index);
+        self.state.reads.start_postponed(index);
         // A sole voter is its own majority, so its reads are confirmed immediately.
         self.confirm_reads();
     }
 
     /// Broadcasts heartbeats if a read round has started but has not been sent.
     pub(crate) fn send_due_round(&mut self) {
-        if self.own.reads.is_due() {
+        if self.state.reads.is_due() {
             self.broadcast_heartbeat();
         }
     }
@@ -47,8 +47,8 @@ impl Leader<'_> {
     /// Responds to the reads whose round a majority has acknowledged. The leader counts as one
     /// acknowledgment.
     pub(crate) fn confirm_reads(&mut self) {
-        for read in self.own.reads.take_confirmed(&self.conf.voters, self.config.id) {
-            let (index, Request { from, context }) = (read.index, read.request);
+        for read in self.state.reads.take_confirmed(&self.conf.voters, self.config.id) {
+            let (index, ReadIndexRequest { from, context }) = (read.index, read.request);
             if from == self.config.id {
                 self.outbox.confirm_read(ReadState { index, context });
             } else {

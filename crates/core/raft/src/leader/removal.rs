@@ -29,7 +29,7 @@ impl Removal {
     }
 
     /// Records that `node` acknowledged heartbeat `round`.
-    pub(super) fn answered(&mut self, node: NodeId, round: u64) {
+    pub(super) fn record_ack(&mut self, node: NodeId, round: u64) {
         if self.notified.get(&node).is_some_and(|&first| first <= round) {
             self.acknowledged.insert(node);
         }

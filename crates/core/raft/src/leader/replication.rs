@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use super::{Leader, Outlook};
+use super::{Leader, LeaderOutcome};
 use crate::message::{Body, Rejection};
 use crate::progress::{Progress, ProgressState};
 use crate::quorum;
@@ -18,10 +18,10 @@ impl Leader<'_> {
     /// Sends each follower its missing entries, as far as flow control allows.
     pub(crate) fn send_appends(&mut self) {
         let commit = self.log.commit();
-        for node in self.others() {
+        for node in self.peers() {
             // Only the first append may be empty, to deliver a new commit index. Later ones need
             // entries, or this loop would never terminate.
-            let progress = self.own.progress.get(&node);
+            let progress = self.state.progress.get(&node);
             let bump = progress.is_some_and(|it| it.can_bump_commit(commit));
             let mut sent = self.send_append(node, bump);
             while sent {
@@ -34,25 +34,25 @@ impl Leader<'_> {
     pub(crate) fn broadcast_heartbeat(&mut self) {
         // A removed leader must know which heartbeat each follower acknowledged, so give every
         // broadcast its own round.
-        if self.own.removal.is_some() {
-            self.own.reads.start_round();
+        if self.state.removal.is_some() {
+            self.state.reads.start_round();
         }
-        let is_wanted = self.own.removal.is_some() || self.own.reads.is_waiting();
-        let round = self.own.reads.round();
+        let is_wanted = self.state.removal.is_some() || self.state.reads.is_waiting();
+        let round = self.state.reads.round();
         let context =
             if is_wanted { Bytes::copy_from_slice(&round.to_le_bytes()) } else { Bytes::new() };
-        for node in self.others() {
-            let Some(progress) = self.own.progress.get_mut(&node) else { continue };
+        for node in self.peers() {
+            let Some(progress) = self.state.progress.get_mut(&node) else { continue };
             // A heartbeat has no log consistency check, so cap the commit index at the match index.
             // Beyond it, the follower may hold conflicting entries and would commit them.
             let commit = progress.match_index().min(self.log.commit());
             progress.sent_heartbeat(commit);
-            if let Some(removal) = &mut self.own.removal {
+            if let Some(removal) = &mut self.state.removal {
                 removal.notified(node, commit, round);
             }
             self.send(node, Body::Heartbeat { commit, context: context.clone() });
         }
-        self.own.reads.round_sent();
+        self.state.reads.round_sent();
     }
 
     /// Handles a follower's response to an append or a snapshot.
@@ -72,21 +72,27 @@ impl Leader<'_> {
         } else if progress.accept(index, available) {
             self.advance_commit();
             // The transferee may now be caught up.
-            self.hand_over_if_caught_up(from, false);
+            self.transfer_if_caught_up(from, false);
         }
     }
 
     /// Handles a follower's response to a heartbeat.
-    pub(crate) fn handle_heartbeat_response(&mut self, from: NodeId, context: &[u8]) -> Outlook {
+    pub(crate) fn handle_heartbeat_response(
+        &mut self,
+        from: NodeId,
+        context: &[u8],
+    ) -> LeaderOutcome {
         let last_index = self.log.last_index();
-        let Some(progress) = self.follower_mut(from) else { return Outlook::Leads };
+        let Some(progress) = self.follower_mut(from) else { return LeaderOutcome::Continue };
         progress.record_heartbeat_response();
         // Lost appends are not reported, so send another, even if it is empty. If an earlier one
         // was lost, the follower rejects this one with a hint.
         if progress.match_index() < last_index || progress.state() == ProgressState::Probe {
             self.send_append(from, true);
         }
-        let Some(round) = self.own.reads.answered(from, context) else { return Outlook::Leads };
+        let Some(round) = self.state.reads.acked(from, context) else {
+            return LeaderOutcome::Continue;
+        };
         self.confirm_reads();
         self.resign_if_removal_is_known(from, round)
     }
@@ -104,7 +110,7 @@ impl Leader<'_> {
     /// Resumes probing a follower after its snapshot transfer succeeded or failed.
     pub(crate) fn handle_snapshot_report(&mut self, node: NodeId, ok: bool) {
         if let Some(progress) = self.follower_mut(node) {
-            progress.snapshot_ended(ok);
+            progress.snapshot_finished(ok);
         }
     }
 
@@ -119,13 +125,13 @@ impl Leader<'_> {
     pub(crate) fn acknowledge_own_log(&mut self) {
         let persisted = self.log.persisted();
         // A removed leader has no progress entry, and its log no longer counts toward the quorum.
-        let Some(own) = self.own.progress.get_mut(&self.config.id) else { return };
+        let Some(own) = self.state.progress.get_mut(&self.config.id) else { return };
         own.acknowledge_own(persisted, self.log.last_index());
     }
 
     /// Commits up to the highest index replicated on a majority, if that entry is from this term.
     pub(crate) fn advance_commit(&mut self) {
-        let progress = &self.own.progress;
+        let progress = &self.state.progress;
         let match_index =
             |node: NodeId| progress.get(&node).map_or(Index::ZERO, Progress::match_index);
         let Some(index) = quorum::reached_by_majority(&self.conf.voters, match_index) else {
@@ -156,13 +162,13 @@ impl Leader<'_> {
     /// Returns false if nothing was sent, for example because the follower is paused, or because
     /// there are no entries to send and `may_be_empty` is false.
     fn send_append(&mut self, to: NodeId, may_be_empty: bool) -> bool {
-        let progress = self.own.progress.get_mut(&to);
+        let progress = self.state.progress.get_mut(&to);
         let Some(progress) = progress.filter(|it| !it.is_paused()) else { return false };
         let prev_index = progress.next_index().prev();
         // The follower's consistency check needs the previous entry's term. If that entry is
         // compacted, send a snapshot.
         let Some(prev_term) = self.log.term(prev_index) else { return self.send_snapshot(to) };
-        let entries = if progress.has_room() {
+        let entries = if progress.can_send_entries() {
             self.log.slice(progress.next_index(), self.config.max_size_per_message)
         } else {
             Vec::new()
@@ -179,7 +185,7 @@ impl Leader<'_> {
     fn send_snapshot(&mut self, to: NodeId) -> bool {
         // The driver builds the snapshot from the applied state, and cannot build an older one.
         let index = self.log.applied();
-        let (Some(progress), Some(term)) = (self.own.progress.get_mut(&to), self.log.term(index))
+        let (Some(progress), Some(term)) = (self.state.progress.get_mut(&to), self.log.term(index))
         else {
             return false;
         };

@@ -19,11 +19,11 @@ impl Leader<'_> {
     /// Starts a leadership transfer to the voter `to`. Passing this node's own ID aborts a transfer
     /// in progress.
     pub(crate) fn transfer_to(&mut self, to: NodeId) {
-        let is_under_way = self.own.transfer.is_some_and(|it| it.to == to);
-        if !self.conf.is_voter(to) || self.own.removal.is_some() || is_under_way {
+        let is_in_progress = self.state.transfer.is_some_and(|it| it.to == to);
+        if !self.conf.is_voter(to) || self.state.removal.is_some() || is_in_progress {
             return;
         }
-        self.own.transfer = None;
+        self.state.transfer = None;
         if to != self.config.id {
             self.start_transfer(to, TransferReason::Request);
         }
@@ -31,27 +31,27 @@ impl Leader<'_> {
 
     fn start_transfer(&mut self, to: NodeId, reason: TransferReason) {
         // Give the transferee a full election timeout.
-        self.own.check_elapsed = 0;
-        self.own.transfer = Some(Transfer { to, reason });
+        self.state.check_elapsed = 0;
+        self.state.transfer = Some(Transfer { to, reason });
         self.outbox.notice(Notice::TransferStarted { to, term: self.term });
-        self.hand_over_if_caught_up(to, true);
+        self.transfer_if_caught_up(to, true);
     }
 
     /// Sends `TimeoutNow` to `node` if it is the transferee and has the leader's whole log. With a
     /// shorter log it could lose the election and leave the group without a leader.
-    pub(super) fn hand_over_if_caught_up(&mut self, node: NodeId, at_once: bool) {
-        let Some(progress) = self.own.progress.get(&node) else { return };
-        let is_transferee = self.own.transfer.is_some_and(|it| it.to == node);
+    pub(super) fn transfer_if_caught_up(&mut self, node: NodeId, at_once: bool) {
+        let Some(progress) = self.state.progress.get(&node) else { return };
+        let is_transferee = self.state.transfer.is_some_and(|it| it.to == node);
         if is_transferee && progress.match_index() == self.log.last_index() {
-            self.outbox.notice(Notice::TimeoutNowSent { to: node, at_once });
+            self.outbox.notice(Notice::TimeoutNowSent { to: node, was_caught_up: at_once });
             self.send(node, Body::TimeoutNow);
         }
     }
 
     /// If the leader's disk has stalled, starts a transfer to the most up-to-date voter. A failed
     /// transfer is retried every election timeout.
-    pub(super) fn hand_over_if_stalled(&mut self) {
-        let is_busy = self.own.transfer.is_some() || self.own.removal.is_some();
+    pub(super) fn transfer_if_stalled(&mut self) {
+        let is_busy = self.state.transfer.is_some() || self.state.removal.is_some();
         if is_busy || !self.writes.is_stalled() {
             return;
         }
@@ -61,10 +61,10 @@ impl Leader<'_> {
     }
 
     /// Aborts a transfer caused by a disk stall if the disk has recovered.
-    pub(crate) fn end_stall(&mut self) {
-        let is_stall = self.own.transfer.is_some_and(|it| it.reason == TransferReason::Stall);
+    pub(crate) fn abort_transfer_if_recovered(&mut self) {
+        let is_stall = self.state.transfer.is_some_and(|it| it.reason == TransferReason::Stall);
         if is_stall && !self.writes.is_stalled() {
-            self.own.transfer = None;
+            self.state.transfer = None;
         }
     }
 
@@ -73,7 +73,7 @@ impl Leader<'_> {
     fn successor(&self) -> Option<NodeId> {
         let persisted = self.log.persisted();
         let held_by = |node: NodeId| -> Option<Index> {
-            let progress = self.own.progress.get(&node).filter(|_| node != self.config.id)?;
+            let progress = self.state.progress.get(&node).filter(|_| node != self.config.id)?;
             let is_ahead = progress.is_recently_active() && progress.match_index() > persisted;
             is_ahead.then_some(progress.match_index())
         };

@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{Appended, Log};
+use super::{AppendOutcome, Log};
 use crate::types::{ConfState, Entry, EntryId, EntryKind, Index, Snapshot, SnapshotMeta, Term};
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -34,7 +34,7 @@ fn snapshot(index: u64, term: u64) -> Snapshot {
     Snapshot { meta, data: Bytes::new() }
 }
 
-fn check_append(own: &[u64], prev: EntryId, sent: &[u64], expected: Appended, after: &[u64]) {
+fn check_append(own: &[u64], prev: EntryId, sent: &[u64], expected: AppendOutcome, after: &[u64]) {
     let mut log = log(own);
     let outcome = log.try_append(prev, entries(prev.index.0 + 1, sent));
     assert_eq!(outcome, expected);
@@ -43,13 +43,13 @@ fn check_append(own: &[u64], prev: EntryId, sent: &[u64], expected: Appended, af
 
 #[test]
 fn append_keeps_matching_entries_and_replaces_conflicts() {
-    let matched = |index| Appended::Matched(Index(index));
+    let matched = |index| AppendOutcome::Matched(Index(index));
     check_append(&[], id(0, 0), &[1], matched(1), &[1]);
     check_append(&[1, 1, 2], id(3, 2), &[2, 2], matched(5), &[1, 1, 2, 2, 2]);
     check_append(&[1, 1, 2], id(1, 1), &[3], matched(2), &[1, 3]);
     check_append(&[1, 1, 2], id(0, 0), &[1, 1, 3, 3], matched(4), &[1, 1, 3, 3]);
-    check_append(&[1, 1, 2], id(3, 1), &[3], Appended::Mismatch, &[1, 1, 2]);
-    check_append(&[1, 1, 2], id(4, 2), &[3], Appended::Mismatch, &[1, 1, 2]);
+    check_append(&[1, 1, 2], id(3, 1), &[3], AppendOutcome::Mismatch, &[1, 1, 2]);
+    check_append(&[1, 1, 2], id(4, 2), &[3], AppendOutcome::Mismatch, &[1, 1, 2]);
     check_append(&[1, 1, 2], id(2, 1), &[], matched(2), &[1, 1, 2]);
 }
 
@@ -57,14 +57,17 @@ fn append_keeps_matching_entries_and_replaces_conflicts() {
 /// committed.
 #[test]
 fn stale_append_does_not_truncate_matching_tail() {
-    check_append(&[1, 1, 1, 1], id(0, 0), &[1, 1], Appended::Matched(Index(2)), &[1, 1, 1, 1]);
+    check_append(&[1, 1, 1, 1], id(0, 0), &[1, 1], AppendOutcome::Matched(Index(2)), &[1, 1, 1, 1]);
 }
 
 #[test]
 fn committed_entries_are_never_replaced() {
     let mut log = log(&[1, 1, 1]);
     log.commit_to(Index(2));
-    assert_eq!(log.try_append(id(0, 0), entries(1, &[1, 2])), Appended::Contradiction(Index(2)));
+    assert_eq!(
+        log.try_append(id(0, 0), entries(1, &[1, 2])),
+        AppendOutcome::CommittedConflict(Index(2))
+    );
     assert_eq!(terms(&log), [1, 1, 1]);
 }
 

@@ -1,8 +1,8 @@
 //! Tests the notices that a node emits, and their limit.
 
 use quoin_raft::{
-    Body, ConfState, Config, EntryId, Index, Message, NOTICES_MAX, NodeId, Notice, Poll, Raft,
-    Restored, Role, Term,
+    Body, ConfState, Config, EntryId, Index, Message, NOTICES_MAX, NodeId, Notice, Raft, Restored,
+    Role, Term, VoteKind,
 };
 
 const ID: NodeId = NodeId(1);
@@ -45,7 +45,7 @@ fn startup_and_campaign_notices_are_in_order() {
         ]
     );
     raft.campaign();
-    let poll = Poll::Pre;
+    let poll = VoteKind::Pre;
     assert_eq!(
         raft.take_notices(),
         [

@@ -77,7 +77,7 @@ impl Run {
             return Ok(());
         }
         let id = self.last_request;
-        self.submit(member, Input::Propose { id, data, urgency: Urgency::Usual, waiter: id })
+        self.submit(member, Input::Propose { id, data, urgency: Urgency::Normal, waiter: id })
     }
 
     /// Passes an input to a member and delivers all resulting messages.

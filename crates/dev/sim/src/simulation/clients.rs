@@ -83,7 +83,7 @@ impl Simulation {
                     Input::Propose {
                         id: request.id,
                         data,
-                        urgency: Urgency::Usual,
+                        urgency: Urgency::Normal,
                         waiter: number,
                     },
                 )
@@ -97,7 +97,7 @@ impl Simulation {
                     Input::Propose {
                         id: request.id,
                         data,
-                        urgency: Urgency::Usual,
+                        urgency: Urgency::Normal,
                         waiter: number,
                     },
                 )

@@ -33,7 +33,7 @@ impl ConsensusThread {
     pub(super) fn admit(&mut self, requests: impl Iterator<Item = Request>) -> bool {
         let mut refusals = ResponseBatch::default();
         for request in requests {
-            let Request::Propose { id, data, urgency: Urgency::Usual, demand, waiter } = request
+            let Request::Propose { id, data, urgency: Urgency::Normal, demand, waiter } = request
             else {
                 self.react(request.into());
                 continue;
@@ -79,7 +79,7 @@ impl ConsensusThread {
     fn propose(&mut self, write: Write, ticket: Ticket) {
         let Write { id, data, mut waiter } = write;
         waiter.ticket = ticket;
-        self.react(Input::Propose { id, data, urgency: Urgency::Usual, waiter });
+        self.react(Input::Propose { id, data, urgency: Urgency::Normal, waiter });
     }
 
     fn refuse(&self, refusals: &mut ResponseBatch, write: Write) {

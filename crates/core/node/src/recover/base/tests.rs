@@ -74,7 +74,7 @@ fn serve(fs: &MemFs, prefix: &str, puts: u64) -> quoin_store::View {
     recovered.node.campaign();
     settle(fs, &mut recovered);
     for id in 1..=puts {
-        recovered.node.propose(id, put(&format!("{prefix}/{id}")), Urgency::Usual, ());
+        recovered.node.propose(id, put(&format!("{prefix}/{id}")), Urgency::Normal, ());
         settle(fs, &mut recovered);
     }
     recovered.node.store().view()

@@ -26,11 +26,11 @@ enum Fault {
     /// A sector is overwritten with data from another location.
     Misdirected,
     /// The file is truncated.
-    Short,
+    Truncated,
 }
 
 const FAULTS: [Fault; 5] =
-    [Fault::Flipped, Fault::Lost, Fault::Stale, Fault::Misdirected, Fault::Short];
+    [Fault::Flipped, Fault::Lost, Fault::Stale, Fault::Misdirected, Fault::Truncated];
 
 /// The effect of a fault on the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +47,7 @@ enum Outcome {
 struct Victim {
     disk: MemFs,
     before: MemFs,
-    seen: Seen,
+    seen: VisibleState,
     last: u64,
 }
 
@@ -92,7 +92,7 @@ fn read(fs: &MemFs, path: &Path) -> Option<Vec<u8>> {
 }
 
 /// Injects `fault` at a random offset of a file. Returns false if the contents did not change.
-fn strike(victim: &Victim, fs: &MemFs, path: &Path, fault: Fault, random: &mut Rng) -> bool {
+fn inject(victim: &Victim, fs: &MemFs, path: &Path, fault: Fault, random: &mut Rng) -> bool {
     let before = read(fs, path).expect("the file exists");
     // Skip the zero padding at the end of a WAL segment, where corruption is harmless.
     let end = before.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
@@ -100,11 +100,11 @@ fn strike(victim: &Victim, fs: &MemFs, path: &Path, fault: Fault, random: &mut R
         return false;
     }
     let mut bytes = before.clone();
-    let place = random.usize(..end);
-    let start = place / SECTOR * SECTOR;
+    let offset = random.usize(..end);
+    let start = offset / SECTOR * SECTOR;
     let sector = start..(start + SECTOR).min(bytes.len());
     match fault {
-        Fault::Flipped => bytes[place] ^= 1 << random.u32(..8),
+        Fault::Flipped => bytes[offset] ^= 1 << random.u32(..8),
         Fault::Lost => bytes[sector].fill(0),
         Fault::Stale => {
             let Some(old) = read(&victim.before, path) else { return false };
@@ -119,7 +119,7 @@ fn strike(victim: &Victim, fs: &MemFs, path: &Path, fault: Fault, random: &mut R
             let length = sector.len().min(other.len() - from);
             bytes[start..start + length].copy_from_slice(&other[from..from + length]);
         }
-        Fault::Short => bytes.truncate(place),
+        Fault::Truncated => bytes.truncate(offset),
     }
     if bytes == before {
         return false;
@@ -176,19 +176,19 @@ fn corruption_is_detected_and_member_can_be_rebuilt() {
     let victim = Victim::new(11);
     let files = victim.files();
     let mut outcomes = std::collections::BTreeMap::new();
-    let mut struck = 0;
+    let mut injected = 0;
     for seed in 0.. {
-        if struck == faults {
+        if injected == faults {
             break;
         }
         let mut random = Rng::with_seed(seed);
         let fault = FAULTS[random.usize(..FAULTS.len())];
         let (kind, path) = &files[random.usize(..files.len())];
         let fs = victim.disk.crash(CrashMode::KeepAll);
-        if !strike(&victim, &fs, path, fault, &mut random) {
+        if !inject(&victim, &fs, path, fault, &mut random) {
             continue;
         }
-        struck += 1;
+        injected += 1;
         let outcome = outcome(&victim, &fs, &format!("seed {seed}, {fault:?} in {path:?}"));
         *outcomes.entry((outcome, *kind, fault)).or_insert(0_u64) += 1;
     }
