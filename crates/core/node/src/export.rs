@@ -300,7 +300,7 @@ fn lower_to(
     let mut newer = 0;
     for entry in entries {
         // An unknown entry would crash the older etcd on every startup.
-        newer += usize::from(!Store::is_known_to(data_of(entry)?, target));
+        newer += usize::from(!Store::is_supported_by(data_of(entry)?, target));
     }
     if newer > 0 {
         return Err(ExportDirError::UnsupportedEntries { entries: newer });

@@ -133,7 +133,7 @@ impl<C: ClientWaiters> Node<C> {
             self.completions.push(Completion::Write(waiter, Err(RequestFailure::Overloaded)));
             return;
         }
-        if let Some(refused) = self.store.refuse_unreadable(&data) {
+        if let Some(refused) = self.store.reject_if_unreadable(&data) {
             self.completions.push(Completion::Write(waiter, Ok(refused)));
             return;
         }

@@ -9,7 +9,7 @@ use quoin_raft::{
     Body, ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, Index, Message,
     NodeId, Proposal, Rejection, Snapshot, SnapshotMeta, Term,
 };
-use quoin_store::Announced;
+use quoin_store::AnnouncedSnapshot;
 use raftpb::MessageType as Type;
 use thiserror::Error;
 
@@ -219,12 +219,12 @@ fn decode_proposal(wire: raftpb::Entry) -> Result<Proposal, WireError> {
 /// Returns the index, term, membership and v2 store that a snapshot message declares for the
 /// database that follows it.
 #[must_use]
-pub fn announced(snapshot: &Snapshot) -> Announced {
+pub fn announced(snapshot: &Snapshot) -> AnnouncedSnapshot {
     let Snapshot { meta: SnapshotMeta { index, term, conf }, data } = snapshot;
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     let (voters, learners) = (ids(&conf.voters), ids(&conf.learners));
     let conf = quoin_store::ConfState { voters, learners };
-    Announced { index: index.0, term: term.0, conf, v2_store: data.clone() }
+    AnnouncedSnapshot { index: index.0, term: term.0, conf, v2_store: data.clone() }
 }
 
 fn encode_snapshot(snapshot: Snapshot) -> raftpb::Snapshot {

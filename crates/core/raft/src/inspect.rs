@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::lost_log::LostLog;
 use crate::progress::Progress;
 use crate::raft::Raft;
-use crate::status::{PeerStatus, Role, Status};
+use crate::status::{PeerStatus, RaftStatus, Role};
 use crate::types::{ConfState, Entry, EntryId, Index, NodeId, Term};
 
 impl Raft {
@@ -111,7 +111,7 @@ impl Raft {
 
     /// Returns a copy of the node's current status.
     #[must_use]
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> RaftStatus {
         let (transferee, progress) = match self.role.leadership() {
             Some(leader_state) => {
                 let peers =
@@ -120,7 +120,7 @@ impl Raft {
             }
             None => (NodeId::NONE, BTreeMap::new()),
         };
-        Status {
+        RaftStatus {
             id: self.config.id,
             term: self.ballot.term(),
             vote: self.ballot.vote(),

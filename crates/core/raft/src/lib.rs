@@ -110,7 +110,7 @@ pub use notice::{NOTICES_MAX, Notice, VoteDecision, VoteKind};
 pub use progress::ProgressState;
 pub use raft::Raft;
 pub use ready::{ReadState, Ready, SoftState};
-pub use status::{PeerStatus, Role, Status};
+pub use status::{PeerStatus, RaftStatus, Role};
 pub use types::{
     ConfChange, ConfChangeKind, ConfState, Entry, EntryId, EntryKind, HardState, Index, NodeId,
     Snapshot, SnapshotMeta, Term,

@@ -45,7 +45,7 @@ impl Raft {
         if let Some(mut leader) = self.as_leader() {
             leader.release_uncommitted(&ready.committed);
         }
-        self.writes.hand_out(hard_state);
+        self.writes.issue(hard_state);
         self.last_soft_state = soft_state;
         Some(ready)
     }

@@ -33,7 +33,7 @@ impl fmt::Display for Role {
 
 /// A point-in-time copy of a node's Raft state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct RaftStatus {
     /// The node's ID.
     pub id: NodeId,
     /// The current term.

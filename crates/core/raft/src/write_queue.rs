@@ -73,7 +73,7 @@ impl WriteQueue {
     }
 
     /// Records that the next `Ready` was issued, with or without a write.
-    pub(crate) fn hand_out(&mut self, hard_state: HardState) {
+    pub(crate) fn issue(&mut self, hard_state: HardState) {
         self.last_number = self.next_number();
         self.last = hard_state;
     }

@@ -73,7 +73,7 @@ impl Store {
     ) -> Result<Applied, Fatal> {
         let Envelope { id: request_id, user, request } =
             read(entry).map_err(|problem| problem.at(index))?;
-        let is_wanted = is_awaited(request_id);
+        let needs_response = is_awaited(request_id);
         // Compute these first, because executing the request consumes it.
         let (kind, lease_change) = (kind(&request), lease_change(&request));
         let is_v2 = matches!(request, Request::V2(_));
@@ -90,17 +90,22 @@ impl Store {
             Request::Auth(request) => self.run_auth(index, &user, request),
             // Check alarms before permissions, as etcd does. The order determines the error when
             // both checks fail.
-            request => match self.admit(&request).and_then(|()| self.authorize(&user, &request)) {
-                Ok(()) => self.run(request, is_wanted),
-                Err(refused) => Err(Failure::from(refused)),
+            request => {
+                match self.check_alarms(&request).and_then(|()| self.authorize(&user, &request)) {
+                    Ok(()) => self.run(request, needs_response),
+                    Err(refused) => Err(Failure::from(refused)),
+                }
+                .map_or_else(
+                    |failure| error_or_fatal(failure, index).map(Err),
+                    |output| Ok(Ok(output)),
+                )?
             }
-            .map_or_else(|failure| refusal(failure, index).map(Err), |found| Ok(Ok(found)))?,
         };
         // Do not report a rejected lease request, or the lessor would track a lease that does not
         // exist.
         let lease_change = lease_change.filter(|_| result.is_ok());
         self.count(kind, result.is_ok(), lease_change.as_ref());
-        let result = result.map(|found| PendingReply::of(found, is_wanted));
+        let result = result.map(|output| PendingReply::of(output, needs_response));
         Ok(Applied { lease_change, is_v2, ..Applied::new(request_id, result) })
     }
 
@@ -131,14 +136,14 @@ impl Store {
     }
 
     /// Returns whether [`Self::apply_to_cluster`] would act on the entry or fail to interpret it.
-    pub(crate) fn concerns_cluster(entry: &Bytes) -> bool {
+    pub(crate) fn affects_cluster(entry: &Bytes) -> bool {
         !matches!(read_of_cluster(entry), Ok(None))
     }
 
     /// Returns whether etcd of the given version can apply the entry and remain in the cluster
     /// afterward.
     #[must_use]
-    pub fn is_known_to(entry: EntryData<'_>, version: ClusterVersion) -> bool {
+    pub fn is_supported_by(entry: EntryData<'_>, version: ClusterVersion) -> bool {
         match entry {
             EntryData::Normal(entry) => entry.is_empty() || is_known_to(entry, version),
             EntryData::ConfChange(_) => true,
@@ -168,7 +173,7 @@ impl Store {
     /// read. Such an entry must be kept out of the log, because applying it would stop the member
     /// on every start.
     #[must_use]
-    pub fn refuse_unreadable(&self, entry: &Bytes) -> Option<Applied> {
+    pub fn reject_if_unreadable(&self, entry: &Bytes) -> Option<Applied> {
         if !may_read_values(entry) {
             return None;
         }
@@ -208,7 +213,7 @@ impl Store {
     }
 
     /// Rejects a request that an active `CORRUPT` or `NOSPACE` alarm forbids.
-    fn admit(&self, request: &Request) -> Result<(), Error> {
+    fn check_alarms(&self, request: &Request) -> Result<(), Error> {
         let corrupt = self.alarms.corrupt();
         let (reads_or_writes, grows) = match request {
             Request::Put(_) | Request::LeaseGrant(_) => (true, true),
@@ -278,24 +283,24 @@ impl Store {
     }
 
     /// Executes a request. Saves the state needed for the response only if `is_wanted` is set.
-    fn run(&mut self, request: Request, is_wanted: bool) -> Result<Found, Failure> {
+    fn run(&mut self, request: Request, needs_response: bool) -> Result<Found, Failure> {
         let pending = match request {
             Request::Range(request) => {
                 let reader = self.kv.reader();
                 reader.check_range(&request)?;
-                if is_wanted { reader.pending_range(&request) } else { Pending::Nothing }
+                if needs_response { reader.pending_range(&request) } else { Pending::Nothing }
             }
             Request::Put(request) => {
                 let mut write = Write::begin(&mut self.kv, &mut self.leases);
                 // Validate before the first change, because a rejected request must have no effect.
                 write.check_put(&request)?;
-                let pending = write.put(&request, is_wanted)?;
+                let pending = write.put(&request, needs_response)?;
                 write.finish();
                 pending
             }
             Request::DeleteRange(request) => {
                 let mut write = Write::begin(&mut self.kv, &mut self.leases);
-                let pending = write.delete_range(&request, is_wanted);
+                let pending = write.delete_range(&request, needs_response);
                 write.finish();
                 pending
             }
@@ -303,13 +308,13 @@ impl Store {
                 let mut write = Write::begin(&mut self.kv, &mut self.leases);
                 // Finish the write even on error, so that metrics count the comparisons of a
                 // rejected transaction.
-                let pending = run_txn(&mut write, &request, is_wanted);
+                let pending = run_txn(&mut write, &request, needs_response);
                 write.finish();
                 pending?
             }
             request => return self.run_other(request),
         };
-        if !is_wanted {
+        if !needs_response {
             return Ok(Found::Nothing);
         }
         // Fast path: most responses are for plain puts and need no reference to the history.
@@ -408,9 +413,9 @@ impl Store {
             .map_err(|error| Fatal::Undecodable { index, reason: error.to_string() })?;
         let outcome = self.cluster.apply_conf_change(&change);
         let refused = outcome.map_err(|reason| Fatal::ConfChange { index, reason })?;
-        let is_wanted = is_awaited(change.id);
-        let found = Found::Members(Arc::clone(self.cluster.membership()));
-        let result = refused.map(|()| PendingReply::of(found, is_wanted));
+        let needs_response = is_awaited(change.id);
+        let output = Found::Members(Arc::clone(self.cluster.membership()));
+        let result = refused.map(|()| PendingReply::of(output, needs_response));
         if result.is_err() {
             // As in etcd, turn a rejected change into a no-op by using node ID 0. Raft must still
             // see it applied, or it would never accept another membership change.
@@ -506,7 +511,7 @@ fn lease_change(request: &Request) -> Option<LeaseChange> {
 
 /// Converts a failure to the client's error if it is deterministic, or to `Fatal` if it is local to
 /// this member.
-fn refusal(failure: Failure, index: u64) -> Result<Error, Fatal> {
+fn error_or_fatal(failure: Failure, index: u64) -> Result<Error, Fatal> {
     match failure {
         Failure::Refused(error) => Ok(error),
         Failure::Unreadable(error) => Err(Fatal::Unreadable { index, reason: error.to_string() }),

@@ -26,7 +26,7 @@ mod tests;
 
 pub use access::{Access, RequestUser};
 pub use change::{AuthChange, AuthReply};
-use ranges::Ranges;
+use ranges::PermissionRanges;
 pub(crate) use request::AuthRequest;
 
 /// Name of both the administrator user and the role that has all permissions.
@@ -52,8 +52,8 @@ struct User {
 #[derive(Clone, Debug, PartialEq)]
 struct Role {
     row: authpb::Role,
-    reads: Ranges,
-    writes: Ranges,
+    reads: PermissionRanges,
+    writes: PermissionRanges,
 }
 
 /// A user's password credential.
@@ -122,7 +122,7 @@ impl Auth {
     pub fn writable_ranges(&self, name: &str) -> Vec<(&[u8], &[u8])> {
         match self.users.get(name) {
             Some(user) if user.is_root() => vec![(b"\0", b"\0")],
-            Some(user) => Ranges::union(self.roles_of(user).map(|role| &role.writes)),
+            Some(user) => PermissionRanges::union(self.roles_of(user).map(|role| &role.writes)),
             None => Vec::new(),
         }
     }
@@ -145,7 +145,8 @@ impl Auth {
 impl Role {
     fn new(row: authpb::Role) -> Self {
         let permissions = || row.key_permission.iter();
-        let (reads, writes) = (Ranges::reads(permissions()), Ranges::writes(permissions()));
+        let (reads, writes) =
+            (PermissionRanges::reads(permissions()), PermissionRanges::writes(permissions()));
         Self { row, reads, writes }
     }
 }

@@ -44,7 +44,7 @@ mod v2_row;
 
 pub use export::{DbExport, ExportError};
 pub use import::{DbImport, ImportError};
-pub use receive::{Announced, ReceiveError, ReceivedDatabase};
+pub use receive::{AnnouncedSnapshot, ReceiveError, ReceivedDatabase};
 pub use replay::ClusterReplay;
 pub use v2::SnapFile;
 
@@ -85,6 +85,6 @@ const STORAGE_VERSION_SINCE: u64 = 6;
 /// Returns whether the cluster version allows members that do not maintain the `term` and
 /// `confState` rows (etcd 3.4 or older). Version 3.0 is excluded: it is the placeholder of a new
 /// cluster until all members have joined.
-fn is_of_old_cluster(version: Option<ClusterVersion>) -> bool {
+fn is_pre_3_5_cluster(version: Option<ClusterVersion>) -> bool {
     version.is_some_and(|v| v.major == 3 && v.minor > 0 && v.minor < TERM_SINCE)
 }

@@ -56,7 +56,7 @@ mod watch;
 
 pub use auth::{Access, Auth, AuthChange, AuthReply, Password, RequestUser};
 pub use bbolt::{
-    Announced, ClusterReplay, DbExport, DbImport, ExportError, ImportError, ReceiveError,
+    AnnouncedSnapshot, ClusterReplay, DbExport, DbImport, ExportError, ImportError, ReceiveError,
     ReceivedDatabase, SnapFile,
 };
 pub use check::{

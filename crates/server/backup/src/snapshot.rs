@@ -89,7 +89,7 @@ impl SnapshotFile {
     ) -> Result<Self, Error> {
         let path = scratch.write(RECEIVED, chunks)?;
         let time = Timestamp::now();
-        let import = DbImport::read(&OsFs, &path).map_err(Error::local)?.containing(applied);
+        let import = DbImport::read(&OsFs, &path).map_err(Error::local)?.with_min_index(applied);
         let (index, term) = (import.index(), import.term().unwrap_or(0));
         let view = import.into_loaded(term).store.view();
         let manifest = Manifest {
@@ -138,7 +138,7 @@ impl SnapshotFile {
     pub(crate) fn load(&self) -> Result<Store, String> {
         let Manifest { term, v2_store, .. } = &self.manifest;
         let import = DbImport::read(&OsFs, &self.path).map_err(|error| error.to_string())?;
-        let import = import.containing(self.point.index);
+        let import = import.with_min_index(self.point.index);
         let store = if v2_store.is_empty() {
             import.into_loaded(*term).store
         } else {

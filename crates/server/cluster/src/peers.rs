@@ -23,7 +23,9 @@ use quoin_peer::{
     codec::is_append, entry_bytes,
 };
 use quoin_runtime::{Input, Member, PeerNetwork, Queued};
-use quoin_store::{Announced, Checkpoint, ReceiveError, ReceivedDatabase, ReceivedId, Store};
+use quoin_store::{
+    AnnouncedSnapshot, Checkpoint, ReceiveError, ReceivedDatabase, ReceivedId, Store,
+};
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
@@ -369,7 +371,7 @@ async fn receive(
     fs: Arc<dyn FileSystem>,
     dir: DataDir,
     mut body: SnapshotBody,
-    announced: Announced,
+    announced: AnnouncedSnapshot,
     permit: OwnedSemaphorePermit,
 ) -> Result<(Store, OwnedSemaphorePermit), String> {
     let (sender, mut receiver) = mpsc::channel(SNAPSHOT_CHUNKS);

@@ -205,7 +205,7 @@ impl Takeover<'_> {
         let found = self.cluster_at(index, start, &snapshots)?;
         // etcd 3.6 keeps the membership in the database and needs nothing else, but a directory
         // exported by quoin can have v2 keys in its `.snap` file.
-        let loaded = if import.knows_members(term.0) && !found.is_v2_used() {
+        let loaded = if import.has_authoritative_members(term.0) && !found.is_v2_used() {
             import.into_loaded(term.0)
         } else {
             import.into_loaded_with(term.0, found)
@@ -217,7 +217,7 @@ impl Takeover<'_> {
     /// the membership or the v2 store.
     fn start(&self, meta: SnapshotMeta) -> Result<WalSuffix, TakeoverError> {
         let from = (meta.index > Index::ZERO).then_some(&meta);
-        let wanted = |entry: &Entry| data_of(entry).is_ok_and(ClusterReplay::concerns);
+        let wanted = |entry: &Entry| data_of(entry).is_ok_and(ClusterReplay::is_relevant);
         let replay = quoin_wal::read_data_of(self.fs, &self.dir.wal(), from, &wanted)?;
         Ok(WalSuffix { meta, entries: replay.entries })
     }

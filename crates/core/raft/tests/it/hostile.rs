@@ -204,9 +204,9 @@ fn conflict_with_committed_entry_is_fatal() {
 #[test]
 fn responses_from_non_members_are_ignored() {
     let mut member = Member::new(config(1), conf(&[1, 2, 3], &[]));
-    let from_stranger = |body| Message { from: NodeId(9), ..message(5, body) };
-    member.raft.step(from_stranger(Body::VoteResponse { reject: true })).unwrap();
-    member.raft.step(from_stranger(Body::HeartbeatResponse { context: Bytes::new() })).unwrap();
+    let from_non_member = |body| Message { from: NodeId(9), ..message(5, body) };
+    member.raft.step(from_non_member(Body::VoteResponse { reject: true })).unwrap();
+    member.raft.step(from_non_member(Body::HeartbeatResponse { context: Bytes::new() })).unwrap();
     assert_eq!(member.raft.term(), Term(0), "their term is ignored too");
 }
 

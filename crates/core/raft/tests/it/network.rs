@@ -27,7 +27,7 @@ fn random_networks_preserve_raft_invariants() {
     let (seed, seeds) = (number("SEED"), number("SEEDS").unwrap_or(SEEDS));
     let mut counts = BTreeMap::new();
     for seed in seed.map_or(0..seeds, |seed| seed..seed + 1) {
-        let failure = FailureNote { seed };
+        let failure = SeedReporter { seed };
         let mut sim = Simulation::new(seed);
         (0..STEPS).for_each(|_| sim.step());
         sim.heal();
@@ -78,11 +78,11 @@ fn check_coverage(counts: &BTreeMap<&'static str, u64>) {
 }
 
 /// Prints the seed when dropped during a panic.
-struct FailureNote {
+struct SeedReporter {
     seed: u64,
 }
 
-impl Drop for FailureNote {
+impl Drop for SeedReporter {
     fn drop(&mut self) {
         println!("failed with SEED={}", self.seed);
     }
@@ -200,7 +200,7 @@ impl Simulation {
         let reads = std::mem::take(&mut member.reads);
         let member = &self.members[&id];
         for message in sent {
-            self.history.check_promise(&message, member);
+            self.history.check_durable_before_send(&message, member);
             self.network.push(message);
         }
         for read in reads {

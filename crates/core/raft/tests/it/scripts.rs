@@ -39,7 +39,7 @@ fn scripts() {
 
 /// Runs `script` and returns it with the actual output in place of the expected output.
 fn run(script: &str) -> String {
-    let mut world = World::default();
+    let mut world = ScriptCluster::default();
     let mut output = String::new();
     let mut expecting = false;
     let mut happened = String::new();
@@ -78,7 +78,7 @@ fn difference(expected: &str, actual: &str) -> String {
 
 /// A small cluster whose network and storage are controlled by a script.
 #[derive(Default)]
-struct World {
+struct ScriptCluster {
     members: BTreeMap<u64, Member>,
     first_conf: ConfState,
     network: Vec<Message>,
@@ -90,7 +90,7 @@ struct World {
     output: String,
 }
 
-impl World {
+impl ScriptCluster {
     fn command(&mut self, words: &[&str]) {
         let (verb, arguments) = (words[0], &words[1..]);
         let number = |at: usize| -> u64 {

@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, TxnRequest,
 };
 
-use super::{Auth, AuthRequest, Ranges, User};
+use super::{Auth, AuthRequest, PermissionRanges, User};
 use crate::lease::{Lease, Leases};
 
 /// The identity behind a request. An anonymous user has an empty name and auth revision 0.
@@ -33,7 +33,7 @@ pub struct Access<'a> {
 
 /// The type of key access to authorize.
 #[derive(Clone, Copy)]
-enum Use {
+enum AccessKind {
     Read,
     Write,
 }
@@ -76,7 +76,7 @@ impl<'a> Access<'a> {
     /// # Errors
     /// Fails if the user is anonymous, has a stale auth revision or lacks the permission.
     pub fn check_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
-        self.check_keys(Use::Read, key, range_end)
+        self.check_keys(AccessKind::Read, key, range_end)
     }
 
     /// Requires read permission for the keys of a range request.
@@ -124,7 +124,7 @@ impl<'a> Access<'a> {
     /// # Errors
     /// Returns the error for the first unauthorized key.
     pub fn check_lease_read(&self, lease: &Lease) -> Result<(), Error> {
-        self.check_lease(Use::Read, lease)
+        self.check_lease(AccessKind::Read, lease)
     }
 
     /// Requires write permission for every key attached to `lease`, since revoking it deletes them.
@@ -132,12 +132,12 @@ impl<'a> Access<'a> {
     /// # Errors
     /// Returns the error for the first unauthorized key.
     pub fn check_lease_write(&self, lease: &Lease) -> Result<(), Error> {
-        self.check_lease(Use::Write, lease)
+        self.check_lease(AccessKind::Write, lease)
     }
 
     /// Authorizes a put, including its lease and `prev_kv` options.
     pub(crate) fn check_put(&self, request: &PutRequest) -> Result<(), Error> {
-        self.check_keys(Use::Write, &request.key, &[])?;
+        self.check_keys(AccessKind::Write, &request.key, &[])?;
         // As in etcd, attaching a key to a lease requires permission to revoke that lease.
         self.check_lease_id(request.lease)?;
         if request.prev_kv { self.check_read(&request.key, &[]) } else { Ok(()) }
@@ -146,7 +146,7 @@ impl<'a> Access<'a> {
     /// Authorizes a delete, including its `prev_kv` option.
     pub(crate) fn check_delete(&self, request: &DeleteRangeRequest) -> Result<(), Error> {
         let DeleteRangeRequest { key, range_end, prev_kv } = request;
-        self.check_keys(Use::Write, key, range_end)?;
+        self.check_keys(AccessKind::Write, key, range_end)?;
         if *prev_kv { self.check_read(key, range_end) } else { Ok(()) }
     }
 
@@ -204,15 +204,15 @@ impl<'a> Access<'a> {
         }
     }
 
-    fn check_lease(&self, way: Use, lease: &Lease) -> Result<(), Error> {
+    fn check_lease(&self, kind: AccessKind, lease: &Lease) -> Result<(), Error> {
         // Skip the scan for `root`: a lease may have many keys.
         if self.check_root().is_ok() {
             return Ok(());
         }
-        lease.keys().try_for_each(|key| self.check_keys(way, &key, &[]))
+        lease.keys().try_for_each(|key| self.check_keys(kind, &key, &[]))
     }
 
-    fn check_keys(&self, way: Use, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
+    fn check_keys(&self, kind: AccessKind, key: &[u8], range_end: &[u8]) -> Result<(), Error> {
         if !self.auth.is_enabled {
             return Ok(());
         }
@@ -221,14 +221,14 @@ impl<'a> Access<'a> {
         }
         self.check_revision()?;
         let user = self.auth.users.get(self.user.name.as_str());
-        let may = |user: &User| {
-            let ranges = self.auth.roles_of(user).map(|role| match way {
-                Use::Read => &role.reads,
-                Use::Write => &role.writes,
+        let is_permitted = |user: &User| {
+            let ranges = self.auth.roles_of(user).map(|role| match kind {
+                AccessKind::Read => &role.reads,
+                AccessKind::Write => &role.writes,
             });
-            user.is_root() || Ranges::cover(&ranges, key, range_end)
+            user.is_root() || PermissionRanges::cover(&ranges, key, range_end)
         };
-        let is_allowed = user.is_some_and(|user| may(user));
+        let is_allowed = user.is_some_and(|user| is_permitted(user));
         if is_allowed { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 

@@ -90,15 +90,15 @@ pub enum AuthChange {
 }
 
 /// The result of an auth request: the reply and the state change, if any.
-pub(crate) type Changed = Result<(AuthReply, Option<AuthChange>), Error>;
+pub(crate) type AuthRequestResult = Result<(AuthReply, Option<AuthChange>), Error>;
 
 /// The result of an auth mutation. `Ok(None)` means that it was a no-op.
-type Change = Result<Option<AuthChange>, Error>;
+type AuthChangeResult = Result<Option<AuthChange>, Error>;
 
 impl Auth {
     /// Executes an already authorized request from the entry at `index`. Mutations are
     /// copy-on-write, because views share the state.
-    pub(crate) fn run(auth: &mut Arc<Self>, index: u64, request: AuthRequest) -> Changed {
+    pub(crate) fn run(auth: &mut Arc<Self>, index: u64, request: AuthRequest) -> AuthRequestResult {
         let found = match request {
             AuthRequest::Authenticate(request) => return auth.authenticate(index, request),
             AuthRequest::Status => {
@@ -108,7 +108,7 @@ impl Auth {
             AuthRequest::RoleGet(request) => {
                 let permissions = auth.permissions(&request.role)?;
                 let is_root = request.role == ROOT;
-                AuthReply::Permissions(if is_root { vec![all()] } else { permissions })
+                AuthReply::Permissions(if is_root { vec![root_permission()] } else { permissions })
             }
             AuthRequest::UserList => AuthReply::Names(names(auth.users.keys())),
             AuthRequest::RoleList => AuthReply::Names(names(auth.roles.keys())),
@@ -145,7 +145,7 @@ impl Auth {
         }
     }
 
-    fn change(&mut self, index: u64, request: AuthRequest) -> Changed {
+    fn change(&mut self, index: u64, request: AuthRequest) -> AuthRequestResult {
         let change = match request {
             AuthRequest::Enable => self.enable(),
             AuthRequest::Disable => Ok(self.disable()),
@@ -166,12 +166,12 @@ impl Auth {
             | AuthRequest::RoleList => Ok(None),
         }?;
         // As in etcd, enabling authentication does not increment the revision.
-        let is_counted = change.as_ref().is_some_and(|change| *change != AuthChange::Enabled);
-        self.revision += u64::from(is_counted);
+        let bumps_revision = change.as_ref().is_some_and(|change| *change != AuthChange::Enabled);
+        self.revision += u64::from(bumps_revision);
         Ok((AuthReply::Done, change))
     }
 
-    fn authenticate(&self, index: u64, request: InternalAuthenticateRequest) -> Changed {
+    fn authenticate(&self, index: u64, request: InternalAuthenticateRequest) -> AuthRequestResult {
         if !self.is_enabled {
             return Err(Error::AuthNotEnabled);
         }
@@ -185,7 +185,7 @@ impl Auth {
         Ok((reply, Some(AuthChange::Authenticated { user, token_prefix, index })))
     }
 
-    fn enable(&mut self) -> Change {
+    fn enable(&mut self) -> AuthChangeResult {
         if self.is_enabled {
             return Ok(None);
         }
@@ -202,7 +202,7 @@ impl Auth {
         std::mem::take(&mut self.is_enabled).then_some(AuthChange::Disabled)
     }
 
-    fn add_user(&mut self, index: u64, request: AuthUserAddRequest) -> Change {
+    fn add_user(&mut self, index: u64, request: AuthUserAddRequest) -> AuthChangeResult {
         let AuthUserAddRequest { name, password, options, hashed_password } = request;
         if name.is_empty() {
             return Err(Error::UserEmpty);
@@ -213,14 +213,14 @@ impl Auth {
         let options = options.unwrap_or(UserAddOptions { no_password: false });
         let password = match options.no_password {
             true => Bytes::new(),
-            false => hash_of(index, &name, &password, &hashed_password)?,
+            false => password_hash(index, &name, &password, &hashed_password)?,
         };
         let row = User { name: Bytes::from(name.clone()), password, ..User::default() };
         self.set_user(User { options: Some(options), ..row });
         Ok(Some(AuthChange::UserAdded(name)))
     }
 
-    fn delete_user(&mut self, name: String) -> Change {
+    fn delete_user(&mut self, name: String) -> AuthChangeResult {
         if self.is_enabled && name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
@@ -229,21 +229,25 @@ impl Auth {
         Ok(Some(AuthChange::UserDeleted(name, user.row.roles.clone())))
     }
 
-    fn change_password(&mut self, index: u64, request: AuthUserChangePasswordRequest) -> Change {
+    fn change_password(
+        &mut self,
+        index: u64,
+        request: AuthUserChangePasswordRequest,
+    ) -> AuthChangeResult {
         let AuthUserChangePasswordRequest { name, password, hashed_password } = request;
         let mut row = self.user(&name)?;
         // A `no_password` user stays without a password.
-        let has_none = row.options.is_some_and(|options| options.no_password);
-        row.password = match has_none {
+        let is_passwordless = row.options.is_some_and(|options| options.no_password);
+        row.password = match is_passwordless {
             true => Bytes::new(),
-            false => hash_of(index, &name, &password, &hashed_password)?,
+            false => password_hash(index, &name, &password, &hashed_password)?,
         };
         let roles = row.roles.clone();
         self.set_user(row);
         Ok(Some(AuthChange::PasswordChanged(name, roles)))
     }
 
-    fn grant_role(&mut self, request: AuthUserGrantRoleRequest) -> Change {
+    fn grant_role(&mut self, request: AuthUserGrantRoleRequest) -> AuthChangeResult {
         let AuthUserGrantRoleRequest { user: name, role } = request;
         let mut row = self.user(&name)?;
         // The `root` role may be granted even if it has not been created.
@@ -260,7 +264,7 @@ impl Auth {
         Ok(Some(AuthChange::RoleGranted(name, role, roles)))
     }
 
-    fn revoke_role(&mut self, request: AuthUserRevokeRoleRequest) -> Change {
+    fn revoke_role(&mut self, request: AuthUserRevokeRoleRequest) -> AuthChangeResult {
         let AuthUserRevokeRoleRequest { name, role } = request;
         if self.is_enabled && name == ROOT && role == ROOT {
             return Err(Error::InvalidAuthManagement);
@@ -275,7 +279,7 @@ impl Auth {
         Ok(Some(AuthChange::RoleRevoked(name, role, before)))
     }
 
-    fn add_role(&mut self, name: String) -> Change {
+    fn add_role(&mut self, name: String) -> AuthChangeResult {
         if name.is_empty() {
             return Err(Error::RoleEmpty);
         }
@@ -286,7 +290,7 @@ impl Auth {
         Ok(Some(AuthChange::RoleAdded(name)))
     }
 
-    fn delete_role(&mut self, name: String) -> Change {
+    fn delete_role(&mut self, name: String) -> AuthChangeResult {
         if self.is_enabled && name == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
@@ -298,7 +302,7 @@ impl Auth {
         Ok(Some(AuthChange::RoleDeleted(name)))
     }
 
-    fn grant_permission(&mut self, request: AuthRoleGrantPermissionRequest) -> Change {
+    fn grant_permission(&mut self, request: AuthRoleGrantPermissionRequest) -> AuthChangeResult {
         let AuthRoleGrantPermissionRequest { name, perm } = request;
         let given = perm.ok_or(Error::PermissionNotGiven)?;
         if !ranges::is_valid(&given.key, &given.range_end) {
@@ -319,7 +323,7 @@ impl Auth {
         Ok(Some(AuthChange::PermissionGranted(name, given)))
     }
 
-    fn revoke_permission(&mut self, request: AuthRoleRevokePermissionRequest) -> Change {
+    fn revoke_permission(&mut self, request: AuthRoleRevokePermissionRequest) -> AuthChangeResult {
         let AuthRoleRevokePermissionRequest { role, key, range_end } = request;
         let mut permissions = self.permissions(&role)?;
         let before = permissions.len();
@@ -362,14 +366,14 @@ fn names<'a>(names: impl Iterator<Item = &'a Arc<str>>) -> Vec<String> {
 }
 
 /// Returns the implicit permission of the `root` role: read and write access to all keys.
-fn all() -> Permission {
+fn root_permission() -> Permission {
     let range_end = Bytes::from_static(&[0]);
     Permission { perm_type: Type::Readwrite.into(), key: Bytes::new(), range_end }
 }
 
 /// Returns the password hash for an entry: `hashed`, decoded from base64, or else a bcrypt hash of
 /// the plaintext `password`.
-fn hash_of(index: u64, name: &str, password: &str, hashed: &str) -> Result<Bytes, Error> {
+fn password_hash(index: u64, name: &str, password: &str, hashed: &str) -> Result<Bytes, Error> {
     if password.is_empty() || !hashed.is_empty() {
         return STANDARD.decode(hashed).map(Bytes::from).map_err(|_| Error::NoPasswordUser);
     }

@@ -17,7 +17,7 @@ use crate::{EntryData, EntryReply, Store};
 mod script;
 
 /// A permission as `(type, key, range_end)`.
-type Right = (Type, Bytes, Bytes);
+type TestPermission = (Type, Bytes, Bytes);
 
 fn key() -> impl Strategy<Value = Bytes> {
     const KEYS: [&[u8]; 7] = [b"a", b"a\0", b"ab", b"b", b"c", b"\xff", b"\xff\xff"];
@@ -28,13 +28,13 @@ fn end() -> impl Strategy<Value = Bytes> {
     prop_oneof![2 => Just(Bytes::new()), 1 => Just(Bytes::from_static(&[0])), 3 => key()]
 }
 
-fn right() -> impl Strategy<Value = Right> {
+fn right() -> impl Strategy<Value = TestPermission> {
     const KINDS: [Type; 3] = [Type::Read, Type::Write, Type::Readwrite];
     (prop::sample::select(&KINDS[..]), key(), end())
 }
 
 /// Returns whether `key` is in the range, where `end` is encoded like a request's `range_end`.
-fn has(begin: &Bytes, end: &Bytes, key: &[u8]) -> bool {
+fn contains(begin: &Bytes, end: &Bytes, key: &[u8]) -> bool {
     match &end[..] {
         [] => *begin == *key,
         [0] => begin <= key,
@@ -44,27 +44,27 @@ fn has(begin: &Bytes, end: &Bytes, key: &[u8]) -> bool {
 
 /// The reference checker: a range is allowed if every key in it is. The result only changes at
 /// permission boundaries, so it suffices to test those and the start key.
-fn may(granted: &[Right], wanted: Type, begin: &Bytes, end: &Bytes) -> bool {
+fn reference_allows(granted: &[TestPermission], wanted: Type, begin: &Bytes, end: &Bytes) -> bool {
     let holds = |kind: &Type| *kind == Type::Readwrite || *kind == wanted;
-    let mut places = BTreeSet::from([begin.to_vec()]);
+    let mut boundaries = BTreeSet::from([begin.to_vec()]);
     for (_, key, last) in granted {
-        places.extend([key.to_vec(), [&key[..], &[0]].concat(), last.to_vec()]);
+        boundaries.extend([key.to_vec(), [&key[..], &[0]].concat(), last.to_vec()]);
     }
     let is_allowed =
-        |key: &[u8]| granted.iter().any(|(kind, from, to)| holds(kind) && has(from, to, key));
-    let mut inside = places.iter().filter(|place| has(begin, end, place));
-    inside.all(|place| is_allowed(place))
+        |key: &[u8]| granted.iter().any(|(kind, from, to)| holds(kind) && contains(from, to, key));
+    let mut inside = boundaries.iter().filter(|boundary| contains(begin, end, boundary));
+    inside.all(|boundary| is_allowed(boundary))
 }
 
 /// Builds an auth state in which user `u` has the `granted` permissions, split across two roles.
-fn auth_with(granted: &[Right]) -> Auth {
-    let permission = |(kind, key, range_end): &Right| Permission {
+fn auth_with(granted: &[TestPermission]) -> Auth {
+    let permission = |(kind, key, range_end): &TestPermission| Permission {
         perm_type: (*kind).into(),
         key: key.clone(),
         range_end: range_end.clone(),
     };
     let (left, right) = granted.split_at(granted.len() / 2);
-    let role = |name: &str, rights: &[Right]| authpb::Role {
+    let role = |name: &str, rights: &[TestPermission]| authpb::Role {
         name: Bytes::from(name.to_owned()),
         key_permission: rights.iter().map(permission).collect(),
     };
@@ -78,7 +78,7 @@ fn user() -> RequestUser {
 }
 
 /// Returns whether the range is non-empty. The tests ignore etcd's behavior for empty ranges.
-fn is_range((_, key, end): &Right) -> bool {
+fn is_range((_, key, end): &TestPermission) -> bool {
     end.is_empty() || end[..] == [0] || key < end
 }
 
@@ -114,7 +114,7 @@ fn txn(depth: u32) -> impl Strategy<Value = TxnRequest> {
 }
 
 /// Collects every permission that `txn` requires. Lease 1 has key `b`, and lease 2 has `a` and `c`.
-fn needs(txn: &TxnRequest, out: &mut Vec<Right>) {
+fn needs(txn: &TxnRequest, out: &mut Vec<TestPermission>) {
     let one = Bytes::new;
     out.extend(txn.compare.iter().map(|it| (Type::Read, it.key.clone(), it.range_end.clone())));
     for operation in txn.success.iter().chain(&txn.failure) {
@@ -168,10 +168,10 @@ proptest! {
         granted in vec(right(), 0..7),
         (_, key, end) in right().prop_filter("a range", is_range),
     ) {
-        let granted: Vec<Right> = granted.into_iter().filter(is_range).collect();
+        let granted: Vec<TestPermission> = granted.into_iter().filter(is_range).collect();
         let (auth, leases, user) = (auth_with(&granted), leases(), user());
         let access = Access::new(&auth, &leases, &user);
-        let expected = may(&granted, Type::Read, &key, &end);
+        let expected = reference_allows(&granted, Type::Read, &key, &end);
         prop_assert_eq!(access.check_read(&key, &end).is_ok(), expected);
     }
 
@@ -183,8 +183,8 @@ proptest! {
         let mut needed = Vec::new();
         needs(&txn, &mut needed);
         prop_assume!(needed.iter().all(is_range));
-        let granted: Vec<Right> = granted.into_iter().filter(is_range).collect();
-        let expected = needed.iter().all(|(kind, key, end)| may(&granted, *kind, key, end));
+        let granted: Vec<TestPermission> = granted.into_iter().filter(is_range).collect();
+        let expected = needed.iter().all(|(kind, key, end)| reference_allows(&granted, *kind, key, end));
         let (auth, leases, user) = (auth_with(&granted), leases(), user());
         let checked = Access::new(&auth, &leases, &user).check_txn(&txn);
         prop_assert_eq!(checked, if expected { Ok(()) } else { Err(Error::PermissionDenied) });

@@ -8,7 +8,7 @@ use quoin_api::error::Error;
 use quoin_bbolt::{Planner, WriteError, Writer};
 
 use super::BUCKETS;
-use super::rows::{Row, Rows};
+use super::rows::{DbRow, DbRows};
 use super::v2::SnapFile;
 use crate::checkpoint::Checkpoint;
 use crate::membership::{ConfState, Member, Membership};
@@ -32,8 +32,8 @@ pub enum ExportError {
 pub struct DbExport {
     file_bytes: u64,
     storage_version: String,
-    rows: Rows,
-    batch: VecDeque<Row>,
+    rows: DbRows,
+    batch: VecDeque<DbRow>,
     /// `None` after the last chunk or an error.
     writer: Option<Writer>,
 }
@@ -78,10 +78,10 @@ impl DbExport {
     /// # Errors
     /// Fails if a stored record is unreadable.
     pub fn new(view: View, conf: &ConfState) -> Result<Self, ExportError> {
-        Self::of_rows(Rows::new(view, conf))
+        Self::from_rows(DbRows::new(view, conf))
     }
 
-    pub(super) fn of_rows(rows: Rows) -> Result<Self, ExportError> {
+    pub(super) fn from_rows(rows: DbRows) -> Result<Self, ExportError> {
         let mut planner = Planner::new(&BUCKETS)?;
         // Two passes are needed: the meta page at the start of the file holds the root page and the
         // page count, and the receiver needs the file size in advance.
@@ -91,7 +91,7 @@ impl DbExport {
             if batch.is_empty() {
                 break;
             }
-            for Row { bucket, key, value } in batch {
+            for DbRow { bucket, key, value } in batch {
                 planner.pair(bucket.as_bytes(), key.len(), value.len())?;
             }
         }
@@ -130,7 +130,7 @@ impl DbExport {
                 self.batch = self.rows.next_batch()?.into();
             }
             match self.batch.pop_front() {
-                Some(Row { bucket, key, value }) => writer.pair(bucket.as_bytes(), key, value)?,
+                Some(DbRow { bucket, key, value }) => writer.pair(bucket.as_bytes(), key, value)?,
                 None => writer.finish()?,
             }
         }

@@ -9,14 +9,14 @@ use quoin_api::leasepb;
 use quoin_bbolt::{BoltError, Bucket, Db, Pair};
 use quoin_vfs::FileSystem;
 
-use super::keys::{Keys, read_row_key};
+use super::keys::{KeyImporter, read_row_key};
 use super::replay::ClusterReplay;
 use super::rows::{ConfStateRow, DowngradeRow};
 use super::v2_row::{self, V2_STORE};
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
-    MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, TERM, is_of_old_cluster,
+    MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, TERM, is_pre_3_5_cluster,
 };
 use crate::alarm::Alarms;
 use crate::auth::Auth;
@@ -79,7 +79,7 @@ impl DbImport {
     /// this release cannot preserve its contents.
     pub fn read(fs: &dyn FileSystem, path: &Path) -> Result<Self, ImportError> {
         let db = Db::open(fs, path)?;
-        let source = Source { db: &db };
+        let source = RowReader { db: &db };
         source.check_supported()?;
         let meta = source.meta()?;
         let mut leases = source.leases()?;
@@ -88,10 +88,10 @@ impl DbImport {
         let (alarms, auth) = (source.alarms()?, source.auth()?);
         let membership = source.membership()?;
         let has_storage_version = source.value(META, STORAGE_VERSION)?.is_some();
-        let Meta { index, mut term, mut conf, .. } = meta;
+        let MetaRows { index, mut term, mut conf, .. } = meta;
         // etcd 3.4 does not update these rows, so values from a later version may be stale.
         // Trusting them could start Raft with the wrong voters.
-        if is_of_old_cluster(membership.version) {
+        if is_pre_3_5_cluster(membership.version) {
             (term, conf) = (None, None);
         }
         let v2_store = source.value(META, V2_STORE)?;
@@ -118,7 +118,7 @@ impl DbImport {
     /// Raises the applied index to at least `index`, an entry that the file is known to contain.
     /// etcd 3.4 saves the index only for some entry types, so the stored value can lag.
     #[must_use]
-    pub fn containing(self, index: u64) -> Self {
+    pub fn with_min_index(self, index: u64) -> Self {
         Self { index: self.index.max(index), ..self }
     }
 
@@ -129,7 +129,7 @@ impl DbImport {
 
     /// Returns whether the file's member rows are authoritative, given that its last applied entry
     /// has `term`. The rows are unreliable before etcd 3.6 and in a restored backup.
-    pub fn knows_members(&self, term: u64) -> bool {
+    pub fn has_authoritative_members(&self, term: u64) -> bool {
         self.has_storage_version && self.term == Some(term)
     }
 
@@ -188,9 +188,9 @@ impl DbImport {
     pub fn into_loaded_with_exact_v2(
         self,
         term: u64,
-        found: ClusterReplay,
+        replayed: ClusterReplay,
     ) -> Result<Loaded, String> {
-        let mut cluster = found.finish();
+        let mut cluster = replayed.finish();
         if let Some(row) = &self.v2_store {
             let v2 = v2_row::decode(row.clone(), cluster.v2())?;
             cluster = Cluster::of_both(cluster.membership().as_ref().clone(), v2);
@@ -200,8 +200,8 @@ impl DbImport {
 
     /// Builds the store using the membership and v2 store replayed from the `.snap` file and the
     /// log. `term` is the term of the file's last applied entry.
-    pub fn into_loaded_with(self, term: u64, found: ClusterReplay) -> Loaded {
-        self.into_loaded_with_cluster(term, found.finish())
+    pub fn into_loaded_with(self, term: u64, replayed: ClusterReplay) -> Loaded {
+        self.into_loaded_with_cluster(term, replayed.finish())
     }
 
     /// Like [`Self::into_loaded_with`]. The file's members override those of `cluster` if they are
@@ -210,16 +210,16 @@ impl DbImport {
         let downgrade = self.membership.downgrade.clone();
         // Before etcd 3.6 the member rows can be newer than the file's index, and in a restored
         // backup they belong to another cluster.
-        let membership = if self.knows_members(term) {
+        let membership = if self.has_authoritative_members(term) {
             self.members(term)
         } else {
-            let mut found = cluster.membership().as_ref().clone();
+            let mut replayed = cluster.membership().as_ref().clone();
             // The v2 store omits deferred learners, so `found` only has those from the replayed
             // log.
-            if found.deferred.is_empty() {
-                found.deferred.clone_from(&self.membership.deferred);
+            if replayed.deferred.is_empty() {
+                replayed.deferred.clone_from(&self.membership.deferred);
             }
-            Membership { downgrade, ..self.complete(found) }
+            Membership { downgrade, ..self.fill_unpublished_attributes(replayed) }
         };
         self.load(term, cluster.with_membership(membership))
     }
@@ -231,7 +231,7 @@ impl DbImport {
     /// second leader.
     fn members(&self, term: u64) -> Membership {
         let mut membership = self.membership.clone();
-        let Some(conf) = self.conf.as_ref().filter(|_| self.knows_members(term)) else {
+        let Some(conf) = self.conf.as_ref().filter(|_| self.has_authoritative_members(term)) else {
             return membership;
         };
         for member in membership.members.values_mut() {
@@ -246,15 +246,15 @@ impl DbImport {
     /// Copies names and client URLs from the file for members that have not published their
     /// attributes. Members that applied the log know them from the add entry, but the v2 store only
     /// contains published attributes.
-    fn complete(&self, mut found: Membership) -> Membership {
+    fn fill_unpublished_attributes(&self, mut replayed: Membership) -> Membership {
         for known in self.membership.members() {
-            let is_silent =
+            let is_unpublished =
                 |member: &Member| member.name.is_empty() && member.client_urls.is_empty();
-            if found.member(known.id).is_some_and(is_silent) {
-                found.set_attributes(known.id, known.name.clone(), known.client_urls.clone());
+            if replayed.member(known.id).is_some_and(is_unpublished) {
+                replayed.set_attributes(known.id, known.name.clone(), known.client_urls.clone());
             }
         }
-        found
+        replayed
     }
 
     fn load(self, term: u64, cluster: Cluster) -> Loaded {
@@ -266,7 +266,7 @@ impl DbImport {
 }
 
 /// The decoded rows of the `meta` bucket.
-struct Meta {
+struct MetaRows {
     index: u64,
     term: Option<u64>,
     conf: Option<ConfState>,
@@ -275,12 +275,12 @@ struct Meta {
 
 /// Decodes the rows of an open database file.
 #[derive(Clone, Copy)]
-struct Source<'a> {
+struct RowReader<'a> {
     db: &'a Db,
 }
 
-impl<'a> Source<'a> {
-    fn bad(self, bucket: &'static str, reason: &'static str) -> ImportError {
+impl<'a> RowReader<'a> {
+    fn bad_row(self, bucket: &'static str, reason: &'static str) -> ImportError {
         ImportError::Row { path: self.db.path().to_owned(), bucket, reason }
     }
 
@@ -306,7 +306,7 @@ impl<'a> Source<'a> {
 
     fn number(self, bucket: &'static str, key: &[u8]) -> Result<Option<u64>, ImportError> {
         let Some(value) = self.value(bucket, key)? else { return Ok(None) };
-        let bytes = value.as_ref().try_into().map_err(|_| self.bad(bucket, "not a number"))?;
+        let bytes = value.as_ref().try_into().map_err(|_| self.bad_row(bucket, "not a number"))?;
         Ok(Some(u64::from_be_bytes(bytes)))
     }
 
@@ -317,7 +317,7 @@ impl<'a> Source<'a> {
     ) -> Result<Option<ClusterVersion>, ImportError> {
         let Some(value) = self.value(bucket, key)? else { return Ok(None) };
         let version = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
-        version.ok_or_else(|| self.bad(bucket, "not a version")).map(Some)
+        version.ok_or_else(|| self.bad_row(bucket, "not a version")).map(Some)
     }
 
     /// Rejects files that are not etcd databases or that are from a newer etcd version, whose data
@@ -338,24 +338,24 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
-    fn meta(self) -> Result<Meta, ImportError> {
+    fn meta(self) -> Result<MetaRows, ImportError> {
         let conf = self.value(META, CONF_STATE)?.map(|value| self.conf(&value)).transpose()?;
         // A scheduled compaction is already visible to clients, even if it never finished.
         let finished = self.revision(FINISHED_COMPACT)?;
         let compacted = finished.max(self.revision(SCHEDULED_COMPACT)?);
         let index = self.number(META, CONSISTENT_INDEX)?.unwrap_or(0);
-        Ok(Meta { index, term: self.number(META, TERM)?, conf, compacted })
+        Ok(MetaRows { index, term: self.number(META, TERM)?, conf, compacted })
     }
 
     fn conf(self, value: &[u8]) -> Result<ConfState, ImportError> {
         // Go encodes an empty list as `null` or omits it.
         let row: ConfStateRow = serde_json::from_slice(value)
-            .map_err(|_| self.bad(META, "confState is not valid JSON of the expected form"))?;
+            .map_err(|_| self.bad_row(META, "confState is not valid JSON of the expected form"))?;
         let is_empty = |ids: &Option<Vec<u64>>| ids.as_ref().is_none_or(Vec::is_empty);
         // A joint configuration requires two majorities. Ignoring one could elect a second leader.
         if !is_empty(&row.voters_outgoing) || !is_empty(&row.learners_next) {
             return Err(
-                self.bad(META, "confState is a joint configuration, which etcd never writes")
+                self.bad_row(META, "confState is a joint configuration, which etcd never writes")
             );
         }
         let (voters, learners) = (row.voters.unwrap_or_default(), row.learners.unwrap_or_default());
@@ -364,7 +364,7 @@ impl<'a> Source<'a> {
 
     fn revision(self, key: &[u8]) -> Result<i64, ImportError> {
         let Some(value) = self.value(META, key)? else { return Ok(NEVER_COMPACTED) };
-        let change = read_row_key(&value).ok_or_else(|| self.bad(META, "not a revision"))?;
+        let change = read_row_key(&value).ok_or_else(|| self.bad_row(META, "not a revision"))?;
         Ok(change.revision.main)
     }
 
@@ -373,10 +373,10 @@ impl<'a> Source<'a> {
         for pair in self.rows(LEASE)? {
             let Pair { key, value, .. } = pair?;
             let lease =
-                leasepb::Lease::decode(value).map_err(|_| self.bad(LEASE, "not a lease"))?;
+                leasepb::Lease::decode(value).map_err(|_| self.bad_row(LEASE, "not a lease"))?;
             // Lease ID 0 is reserved for keys without a lease.
             if key != lease.id.to_be_bytes().as_slice() || lease.id == 0 {
-                return Err(self.bad(LEASE, "the lease ID is zero or differs from its key"));
+                return Err(self.bad_row(LEASE, "the lease ID is zero or differs from its key"));
             }
             // etcd persists the negative remaining TTLs that quoin logs. See `Rows::leases`.
             leases.restore(lease.id, lease.ttl, lease.remaining_ttl.max(0));
@@ -384,10 +384,10 @@ impl<'a> Source<'a> {
         Ok(leases)
     }
 
-    fn keys(self, meta: &Meta, leases: &mut Leases) -> Result<Kv, ImportError> {
-        let mut keys = Keys::of(self.db);
+    fn keys(self, meta: &MetaRows, leases: &mut Leases) -> Result<Kv, ImportError> {
+        let mut keys = KeyImporter::of(self.db);
         for row in self.rows(KEY)? {
-            keys.push(&row?).map_err(|reason| self.bad(KEY, reason))?;
+            keys.push(&row?).map_err(|reason| self.bad_row(KEY, reason))?;
         }
         // Compaction removes tombstones, which may have been the newest records. Include the
         // compact revision so that no revision is reused.
@@ -400,7 +400,7 @@ impl<'a> Source<'a> {
         let mut alarms = Alarms::default();
         for pair in self.rows(ALARM)? {
             let alarm = AlarmMember::decode(pair?.key);
-            alarms.raise(alarm.map_err(|_| self.bad(ALARM, "not an alarm"))?);
+            alarms.raise(alarm.map_err(|_| self.bad_row(ALARM, "not an alarm"))?);
         }
         Ok(alarms)
     }
@@ -410,13 +410,13 @@ impl<'a> Source<'a> {
         let revision = self.number(AUTH, AUTH_REVISION)?.unwrap_or(0);
         let (users, roles) = (self.messages(AUTH_USERS)?, self.messages(AUTH_ROLES)?);
         let auth = Auth::restored(is_enabled, revision, users, roles);
-        auth.ok_or_else(|| self.bad(AUTH_USERS, "a name is duplicated or not UTF-8"))
+        auth.ok_or_else(|| self.bad_row(AUTH_USERS, "a name is duplicated or not UTF-8"))
     }
 
     /// Decodes all values of `bucket` as protobuf messages.
     fn messages<T: Message + Default>(self, bucket: &'static str) -> Result<Vec<T>, ImportError> {
         let decode = |pair: Result<Pair, BoltError>| {
-            T::decode(pair?.value).map_err(|_| self.bad(bucket, "not a message"))
+            T::decode(pair?.value).map_err(|_| self.bad_row(bucket, "not a message"))
         };
         self.rows(bucket)?.map(decode).collect()
     }
@@ -425,22 +425,24 @@ impl<'a> Source<'a> {
         let mut membership = Membership::default();
         for pair in self.rows(MEMBERS)? {
             let Pair { key, value, .. } = pair?;
-            let id = hex_id(&key).ok_or_else(|| self.bad(MEMBERS, "not an ID"))?;
-            let (member, _) = read_member(&value).map_err(|_| self.bad(MEMBERS, "not a member"))?;
+            let id = hex_id(&key).ok_or_else(|| self.bad_row(MEMBERS, "not an ID"))?;
+            let (member, _) =
+                read_member(&value).map_err(|_| self.bad_row(MEMBERS, "not a member"))?;
             if member.id != id {
-                return Err(self.bad(MEMBERS, "the member ID differs from its key"));
+                return Err(self.bad_row(MEMBERS, "the member ID differs from its key"));
             }
             membership.members.insert(id, member);
         }
         for pair in self.rows(MEMBERS_REMOVED)? {
-            let id = hex_id(&pair?.key).ok_or_else(|| self.bad(MEMBERS_REMOVED, "not an ID"))?;
+            let id =
+                hex_id(&pair?.key).ok_or_else(|| self.bad_row(MEMBERS_REMOVED, "not an ID"))?;
             membership.removed.insert(id);
         }
         membership.version = self.version(CLUSTER, CLUSTER_VERSION)?;
         if let Some(lines) = self.value(CLUSTER, DEFERRED_LEARNERS)? {
             for line in lines.split(|byte| *byte == b'\n') {
                 let (learner, _) =
-                    read_member(line).map_err(|_| self.bad(CLUSTER, "not a learner"))?;
+                    read_member(line).map_err(|_| self.bad_row(CLUSTER, "not a learner"))?;
                 // etcd does not update this row, so skip learners that were added or removed since.
                 if membership.member(learner.id).is_none() && !membership.is_removed(learner.id) {
                     membership.deferred.push(learner);
@@ -450,7 +452,7 @@ impl<'a> Source<'a> {
         if let Some(value) = self.value(CLUSTER, DOWNGRADE)? {
             // Canceling a downgrade keeps the row and sets `enabled` to false.
             let row: DowngradeRow = serde_json::from_slice(&value)
-                .map_err(|_| self.bad(CLUSTER, "a downgrade row is malformed"))?;
+                .map_err(|_| self.bad_row(CLUSTER, "a downgrade row is malformed"))?;
             let target_version = row.enabled.then_some(row.target_version);
             membership.downgrade = Downgrade { target_version };
         }

@@ -25,13 +25,13 @@ const PART_BITS: u32 = u32::BITS;
 const TRIM_STEP: usize = 4096;
 
 /// Builds the index and history from the rows of the `key` bucket, in revision order.
-pub(super) struct Keys {
+pub(super) struct KeyImporter {
     index: Index,
     records: DatabaseRecords,
     last: Revision,
 }
 
-impl Keys {
+impl KeyImporter {
     pub(super) fn of(db: &Db) -> Self {
         let records = DatabaseRecords::new(db.path().to_owned(), db.file());
         Self { index: Index::default(), records, last: Revision::default() }

@@ -19,7 +19,7 @@ const RECEIVED: &str = "database-received.tmp";
 
 /// Snapshot metadata from the Raft message that precedes the database bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Announced {
+pub struct AnnouncedSnapshot {
     /// Index of the last entry in the snapshot.
     pub index: u64,
     /// Term of the last entry in the snapshot.
@@ -49,7 +49,7 @@ pub enum ReceiveError {
     },
     /// The database's index or term differs from the snapshot metadata, which Raft relies on.
     #[error("the snapshot for entry {index} of term {term} contains entry {found} of term {of:?}")]
-    Other {
+    MetadataMismatch {
         /// The index in the snapshot metadata.
         index: u64,
         /// The term in the snapshot metadata.
@@ -104,11 +104,11 @@ impl ReceivedDatabase {
     /// Validates the received database against `announced` and stages it next to the checkpoints.
     /// On success it is durable under the [`ReceivedId`] of the announced entry, and the caller
     /// must adopt or discard it.
-    pub fn finish(self, announced: &Announced) -> Result<Loaded, ReceiveError> {
+    pub fn finish(self, announced: &AnnouncedSnapshot) -> Result<Loaded, ReceiveError> {
         let Self { fs, dir, path, file, .. } = self;
         // The import reopens the file by path.
         drop(file);
-        let outcome = take(fs.as_ref(), &dir, &path, announced);
+        let outcome = import_and_stage(fs.as_ref(), &dir, &path, announced);
         // Remove the temporary file whether or not the import succeeded.
         let removed = fs.remove(&path);
         let loaded = outcome?;
@@ -117,20 +117,20 @@ impl ReceivedDatabase {
     }
 }
 
-fn take(
+fn import_and_stage(
     fs: &dyn FileSystem,
     dir: &Path,
     path: &Path,
-    announced: &Announced,
+    announced: &AnnouncedSnapshot,
 ) -> Result<Loaded, ReceiveError> {
     // The temporary file is never synced: after a crash, the leader resends the snapshot.
-    let Announced { index, term, conf, v2_store } = announced;
+    let AnnouncedSnapshot { index, term, conf, v2_store } = announced;
     let import = DbImport::read(fs, path)?;
     let (found, of) = (import.index(), import.term());
     // The log resumes after the announced entry. A state at any other index would skip entries or
     // apply them twice.
     if found != *index || of.is_some_and(|of| of != *term) {
-        return Err(ReceiveError::Other { index: *index, term: *term, found, of });
+        return Err(ReceiveError::MetadataMismatch { index: *index, term: *term, found, of });
     }
     let mut loaded = if v2_store.is_empty() {
         import.into_loaded(*term)

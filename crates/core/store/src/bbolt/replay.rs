@@ -30,9 +30,9 @@ impl ClusterReplay {
 
     /// Returns whether `entry` must be passed to [`Self::apply`]: it affects the membership or the
     /// v2 store, or cannot be decoded.
-    pub fn concerns(entry: EntryData<'_>) -> bool {
+    pub fn is_relevant(entry: EntryData<'_>) -> bool {
         match entry {
-            EntryData::Normal(entry) => !entry.is_empty() && Store::concerns_cluster(entry),
+            EntryData::Normal(entry) => !entry.is_empty() && Store::affects_cluster(entry),
             EntryData::ConfChange(_) => true,
         }
     }

@@ -11,7 +11,7 @@ use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
     MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACT, STORAGE_VERSION, STORAGE_VERSION_SINCE,
-    TERM, is_of_old_cluster,
+    TERM, is_pre_3_5_cluster,
 };
 use crate::lease::Lease;
 use crate::membership::ConfState;
@@ -24,7 +24,7 @@ const BATCH_ROWS: usize = 256;
 
 /// A key-value pair of the database file, with its bucket.
 #[derive(Clone, Debug)]
-pub(super) struct Row {
+pub(super) struct DbRow {
     pub(super) bucket: &'static str,
     pub(super) key: Bytes,
     pub(super) value: Bytes,
@@ -55,17 +55,17 @@ pub(super) struct DowngradeRow {
 
 /// A cursor over all rows of a view. A clone iterates independently over the same view.
 #[derive(Clone)]
-pub(super) struct Rows {
+pub(super) struct DbRows {
     view: View,
     conf: ConfState,
-    next: Next,
+    next: RowPosition,
     /// An extra row to add to the `meta` bucket.
     pub(super) extra_meta: Option<(&'static [u8], Bytes)>,
 }
 
 /// The position at which the next batch starts.
 #[derive(Clone, Copy)]
-enum Next {
+enum RowPosition {
     BeforeRecords,
     Records(Revision),
     /// Leases starting at this ID, compared as unsigned.
@@ -74,26 +74,26 @@ enum Next {
     End,
 }
 
-impl Rows {
+impl DbRows {
     pub(super) fn new(view: View, conf: &ConfState) -> Self {
-        Self { view, conf: conf.clone(), next: Next::BeforeRecords, extra_meta: None }
+        Self { view, conf: conf.clone(), next: RowPosition::BeforeRecords, extra_meta: None }
     }
 
     /// Returns the next batch of rows, which is empty at the end.
-    pub(super) fn next_batch(&mut self) -> Result<Vec<Row>, Error> {
+    pub(super) fn next_batch(&mut self) -> Result<Vec<DbRow>, Error> {
         loop {
             let batch = match self.next {
-                Next::BeforeRecords => {
-                    self.next = Next::Records(Revision::first_of(0));
+                RowPosition::BeforeRecords => {
+                    self.next = RowPosition::Records(Revision::first_of(0));
                     self.before_records()
                 }
-                Next::Records(from) => self.records(from)?,
-                Next::Leases(from) => self.leases(from),
-                Next::AfterLeases => {
-                    self.next = Next::End;
+                RowPosition::Records(from) => self.records(from)?,
+                RowPosition::Leases(from) => self.leases(from),
+                RowPosition::AfterLeases => {
+                    self.next = RowPosition::End;
                     self.after_leases()
                 }
-                Next::End => return Ok(Vec::new()),
+                RowPosition::End => return Ok(Vec::new()),
             };
             if !batch.is_empty() {
                 return Ok(batch);
@@ -109,10 +109,10 @@ impl Rows {
         named.map(|version| version.to_string()).unwrap_or_default()
     }
 
-    fn before_records(&self) -> Vec<Row> {
+    fn before_records(&self) -> Vec<DbRow> {
         let membership = self.view.membership();
         let alarms = self.view.alarms(AlarmType::None).into_iter();
-        let mut rows: Vec<Row> =
+        let mut rows: Vec<DbRow> =
             alarms.map(|alarm| row(ALARM, alarm.encode_to_vec(), "")).collect();
         // bbolt requires bytewise key order, which differs from the numeric order of the alarms.
         rows.sort_by(|left, right| left.key.cmp(&right.key));
@@ -138,55 +138,55 @@ impl Rows {
         rows
     }
 
-    fn records(&mut self, from: Revision) -> Result<Vec<Row>, Error> {
+    fn records(&mut self, from: Revision) -> Result<Vec<DbRow>, Error> {
         let mut rows = Vec::with_capacity(BATCH_ROWS);
         for record in records(&self.view, from) {
             let Record { revision, tombstone, bytes } = record?;
             if rows.len() == BATCH_ROWS {
-                self.next = Next::Records(revision);
+                self.next = RowPosition::Records(revision);
                 return Ok(rows);
             }
             let key = Bytes::copy_from_slice(revision.row_key(tombstone).as_bytes());
-            rows.push(Row { bucket: KEY, key, value: bytes });
+            rows.push(DbRow { bucket: KEY, key, value: bytes });
         }
-        self.next = Next::Leases(0);
+        self.next = RowPosition::Leases(0);
         Ok(rows)
     }
 
-    fn leases(&mut self, from: u64) -> Vec<Row> {
+    fn leases(&mut self, from: u64) -> Vec<DbRow> {
         let mut rows = Vec::new();
         for Lease { id, ttl_s, remaining_ttl_s, .. } in leases(&self.view, from) {
             if rows.len() == BATCH_ROWS {
-                self.next = Next::Leases(id as u64);
+                self.next = RowPosition::Leases(id as u64);
                 return rows;
             }
             // A negative remaining TTL encodes a Raft term, and a restore resets terms, so omit it.
             let lease = leasepb::Lease { id, ttl: ttl_s, remaining_ttl: remaining_ttl_s.max(0) };
             rows.push(row(LEASE, id.to_be_bytes(), lease.encode_to_vec()));
         }
-        self.next = Next::AfterLeases;
+        self.next = RowPosition::AfterLeases;
         rows
     }
 
-    fn after_leases(&self) -> Vec<Row> {
+    fn after_leases(&self) -> Vec<DbRow> {
         let membership = self.view.membership();
         let members = membership.members();
         // IDs are hexadecimal text ("10" sorts before "2"), so the rows are sorted below.
         let members = members.map(|m| row(MEMBERS, format!("{:x}", m.id), m.to_json(None)));
-        let mut rows: Vec<Row> = members.collect();
+        let mut rows: Vec<DbRow> = members.collect();
         let removed = membership.removed();
         rows.extend(removed.map(|id| row(MEMBERS_REMOVED, format!("{id:x}"), "removed")));
         rows.extend(self.meta());
         let extra = self.extra_meta.clone();
-        rows.extend(extra.map(|(key, value)| Row { bucket: META, key: key.into(), value }));
+        rows.extend(extra.map(|(key, value)| DbRow { bucket: META, key: key.into(), value }));
         rows.sort_by(|left, right| (left.bucket, &left.key).cmp(&(right.bucket, &right.key)));
         rows
     }
 
-    fn meta(&self) -> Vec<Row> {
+    fn meta(&self) -> Vec<DbRow> {
         // etcd 3.4 would not update `term` and `confState`, and a later etcd would then trust the
         // stale values.
-        let is_old = is_of_old_cluster(self.view.membership().version());
+        let is_old = is_pre_3_5_cluster(self.view.membership().version());
         let ids = |ids: &[u64]| Some(ids.to_vec()).filter(|ids| !ids.is_empty());
         let conf = ConfStateRow {
             voters: ids(&self.conf.voters),
@@ -237,9 +237,9 @@ fn leases(view: &View, from: u64) -> impl Iterator<Item = Lease> + '_ {
     positive.into_iter().flatten().chain(negative.take_while(|lease| lease.id < 0))
 }
 
-fn row(bucket: &'static str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Row {
+fn row(bucket: &'static str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> DbRow {
     let copy = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
-    Row { bucket, key: copy(key.as_ref()), value: copy(value.as_ref()) }
+    DbRow { bucket, key: copy(key.as_ref()), value: copy(value.as_ref()) }
 }
 
 fn json(row: &impl Serialize) -> String {

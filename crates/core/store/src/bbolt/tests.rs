@@ -14,8 +14,8 @@ use quoin_bbolt::{Db, Layout, Row, WriteError};
 use quoin_vfs::{FileSystem, MemFs};
 
 use super::{
-    Announced, BUCKETS, ClusterReplay, DbImport, ImportError, ReceiveError, ReceivedDatabase,
-    SnapFile,
+    AnnouncedSnapshot, BUCKETS, ClusterReplay, DbImport, ImportError, ReceiveError,
+    ReceivedDatabase, SnapFile,
 };
 use crate::checkpoint::tests::{check_same, full_store};
 use crate::{
@@ -93,7 +93,7 @@ fn export_round_trips_through_import() {
     let import = DbImport::read(&file(&bytes_of(&store.checkpoint(conf()))), path()).unwrap();
     assert_eq!((import.term(), import.conf()), (Some(2), Some(&conf())));
     assert!(!import.is_empty());
-    assert!(import.knows_members(2) && !import.knows_members(3));
+    assert!(import.has_authoritative_members(2) && !import.has_authoritative_members(3));
     let loaded = import.into_loaded(2);
     assert_eq!((loaded.index, loaded.term), store.applied());
     assert_eq!(loaded.conf, ConfState { voters: vec![1], learners: vec![] });
@@ -235,7 +235,7 @@ fn revision_is_at_least_the_compact_revision() {
     assert_eq!((view.revision(), view.compact_revision()), (9, 9));
 }
 
-fn check_refused(bucket: &str, key: &[u8], value: &[u8], expected: &str) {
+fn assert_rejected(bucket: &str, key: &[u8], value: &[u8], expected: &str) {
     let mut rows = full_rows();
     rows.insert(row(bucket, key), value.to_vec());
     let Err(error) = import(&rows) else { panic!("{bucket} {key:?} was accepted") };
@@ -244,10 +244,10 @@ fn check_refused(bucket: &str, key: &[u8], value: &[u8], expected: &str) {
 
 #[test]
 fn unsupported_content_is_rejected() {
-    check_refused("meta", b"storageVersion", b"3.8.0", "its storage version is 3.8.0");
-    check_refused("authUsers", b"u", &[0xff], "not a message");
-    check_refused("authUsers", b"\xff", &[10, 1, 0xff], "a name is duplicated or not UTF-8");
-    check_refused("auth", b"authRevision", &[1], "not a number");
+    assert_rejected("meta", b"storageVersion", b"3.8.0", "its storage version is 3.8.0");
+    assert_rejected("authUsers", b"u", &[0xff], "not a message");
+    assert_rejected("authUsers", b"\xff", &[10, 1, 0xff], "a name is duplicated or not UTF-8");
+    assert_rejected("auth", b"authRevision", &[1], "not a number");
 }
 
 /// etcd's user and role rows are unchanged after an import and an export.
@@ -275,39 +275,39 @@ fn users_and_roles_round_trip() {
 /// later export would carry a storage version that no member can import.
 #[test]
 fn newer_cluster_version_is_rejected() {
-    check_refused("cluster", b"clusterVersion", b"3.8.0", "its cluster version is 3.8.0");
-    check_refused("cluster", b"clusterVersion", b"4.6.0", "its cluster version is 4.6.0");
+    assert_rejected("cluster", b"clusterVersion", b"3.8.0", "its cluster version is 3.8.0");
+    assert_rejected("cluster", b"clusterVersion", b"4.6.0", "its cluster version is 4.6.0");
 }
 
 #[test]
 fn malformed_rows_are_rejected() {
-    check_refused("key", b"x", b"", "bucket \"key\": not a revision");
-    check_refused("key", &revision_row(-1), b"", "not a revision");
-    check_refused("key", &revision_row(i64::MAX), b"", "not a revision");
+    assert_rejected("key", b"x", b"", "bucket \"key\": not a revision");
+    assert_rejected("key", &revision_row(-1), b"", "not a revision");
+    assert_rejected("key", &revision_row(i64::MAX), b"", "not a revision");
     for record in [
         &b"\x0a\x01a\x10\x07\x18\x08\x20\x01"[..],
         b"\x0a\x01a\x10\x08\x18\x07\x20\x01",
         b"\x0a\x01a\x18\x07\x20\x01",
         b"\x0a\x01a\x10\x07\x18\x07",
     ] {
-        check_refused("key", &revision_row(7), record, "does not match its revision");
+        assert_rejected("key", &revision_row(7), record, "does not match its revision");
     }
-    check_refused("key", &revision_row(7), b"\x18\x07\x0a\x01a", "not canonical");
+    assert_rejected("key", &revision_row(7), b"\x18\x07\x0a\x01a", "not canonical");
     let mut twice = revision_row(5);
     twice.push(b't');
-    check_refused("key", &twice, b"\x0a\x01a", "out of order");
-    check_refused("lease", &[0; 8], b"\x08\x01", "the lease ID is zero or differs from its key");
-    check_refused("lease", &[0, 0, 0, 0, 0, 0, 0, 1], b"\xff", "not a lease");
-    check_refused("members", b"zz", b"{}", "not an ID");
-    check_refused("members", b"5", b"{", "not a member");
-    check_refused("members", b"5", br#"{"id":6}"#, "the member ID differs from its key");
-    check_refused("cluster", b"clusterVersion", b"3", "not a version");
-    check_refused("cluster", b"downgrade", b"x", "a downgrade");
-    check_refused("meta", b"consistent_index", b"1", "not a number");
-    check_refused("meta", b"confState", b"{", "confState is not");
-    check_refused("meta", b"confState", br#"{"voters_outgoing":[1]}"#, "joint");
-    check_refused("meta", b"finishedCompactRev", b"1", "not a revision");
-    check_refused("alarm", b"\xff", b"", "not an alarm");
+    assert_rejected("key", &twice, b"\x0a\x01a", "out of order");
+    assert_rejected("lease", &[0; 8], b"\x08\x01", "the lease ID is zero or differs from its key");
+    assert_rejected("lease", &[0, 0, 0, 0, 0, 0, 0, 1], b"\xff", "not a lease");
+    assert_rejected("members", b"zz", b"{}", "not an ID");
+    assert_rejected("members", b"5", b"{", "not a member");
+    assert_rejected("members", b"5", br#"{"id":6}"#, "the member ID differs from its key");
+    assert_rejected("cluster", b"clusterVersion", b"3", "not a version");
+    assert_rejected("cluster", b"downgrade", b"x", "a downgrade");
+    assert_rejected("meta", b"consistent_index", b"1", "not a number");
+    assert_rejected("meta", b"confState", b"{", "confState is not");
+    assert_rejected("meta", b"confState", br#"{"voters_outgoing":[1]}"#, "joint");
+    assert_rejected("meta", b"finishedCompactRev", b"1", "not a revision");
+    assert_rejected("alarm", b"\xff", b"", "not an alarm");
 }
 
 const V2_STORE: &str = r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"Value":"",
@@ -340,9 +340,9 @@ fn snap_file_round_trips() {
     let file = SnapFile { index: 9, term: 3, ..file };
     assert_eq!(SnapFile::read(&file.encode()), Ok(file.clone()));
     assert_eq!(SnapFile::name(9, 3), "0000000000000003-0000000000000009.snap");
-    let mut damaged = file.encode();
-    damaged[100] ^= 1;
-    assert_eq!(SnapFile::read(&damaged), Err("its checksum is wrong".to_owned()));
+    let mut corrupt = file.encode();
+    corrupt[100] ^= 1;
+    assert_eq!(SnapFile::read(&corrupt), Err("its checksum is wrong".to_owned()));
     assert!(SnapFile::read(b"").is_err() && SnapFile::read(b"\xff").is_err());
 }
 
@@ -356,7 +356,7 @@ fn event_history_ring_has_all_slots() {
     assert_eq!(queue["Capacity"], 1000);
 }
 
-fn receive(bytes: &[u8], announced: &Announced) -> Result<(MemFs, Loaded), ReceiveError> {
+fn receive(bytes: &[u8], announced: &AnnouncedSnapshot) -> Result<(MemFs, Loaded), ReceiveError> {
     let (fs, dir) = (MemFs::new(), Path::new("store"));
     fs.create_dir_all(dir).unwrap();
     let mut received = ReceivedDatabase::begin(Arc::new(fs.clone()), dir)?;
@@ -375,7 +375,7 @@ fn received_database_must_match_its_metadata() {
     let mut store = full_store();
     let bytes = bytes_of(&store.checkpoint(conf()));
     let (index, term) = store.applied();
-    let announced = Announced { index, term, conf: conf(), v2_store: Bytes::new() };
+    let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new() };
     let (fs, received) = receive(&bytes, &announced).unwrap();
     let dir = Path::new("store");
     assert!(Checkpoint::load_newest(&fs, dir).unwrap().is_none(), "not a checkpoint until adopted");
@@ -386,11 +386,11 @@ fn received_database_must_match_its_metadata() {
         check_same(&loaded.store.view(), &store.view());
     }
     for other in [
-        Announced { index: index + 1, ..announced.clone() },
-        Announced { term: term + 1, ..announced.clone() },
+        AnnouncedSnapshot { index: index + 1, ..announced.clone() },
+        AnnouncedSnapshot { term: term + 1, ..announced.clone() },
     ] {
         let Err(error) = receive(&bytes, &other) else { panic!("{other:?} was accepted") };
-        assert!(matches!(error, ReceiveError::Other { .. }), "{error}");
+        assert!(matches!(error, ReceiveError::MetadataMismatch { .. }), "{error}");
     }
     let Err(error) = receive(&bytes[..bytes.len() - 1], &announced) else { panic!("was accepted") };
     assert!(error.to_string().contains("is truncated"), "{error}");
@@ -411,7 +411,7 @@ fn stale_term_and_conf_rows_from_etcd_3_4_are_ignored() {
     let bytes = encode(&rows);
     let import = DbImport::read(&file(&bytes), path()).unwrap();
     assert_eq!((import.term(), import.conf()), (None, None));
-    let announced = Announced { index, term, conf: conf(), v2_store: Bytes::new() };
+    let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new() };
     let (_, loaded) = receive(&bytes, &announced).unwrap();
     assert_eq!((loaded.index, loaded.term), (index, term));
     check_same(&loaded.store.view(), &store.view());
@@ -426,12 +426,12 @@ fn members_from_an_old_leader_come_from_the_message() {
     let bytes = encode(&rows);
     let (index, term) = full_store().applied();
     let v2_store = Bytes::from(V2_STORE);
-    let announced = Announced { index, term, conf: conf(), v2_store };
+    let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store };
     let (_, loaded) = receive(&bytes, &announced).unwrap();
     let members = loaded.store.membership().conf();
     assert_eq!((members.voters, members.learners), (vec![0x6591_da63_e38e_4ef6], vec![10]));
-    let damaged = Announced { v2_store: Bytes::from_static(b"{"), ..announced };
-    let Err(error) = receive(&bytes, &damaged) else { panic!("was accepted") };
+    let corrupt = AnnouncedSnapshot { v2_store: Bytes::from_static(b"{"), ..announced };
+    let Err(error) = receive(&bytes, &corrupt) else { panic!("was accepted") };
     assert!(matches!(error, ReceiveError::Members(_)), "{error}");
 }
 
@@ -454,7 +454,7 @@ fn unpublished_members_keep_their_names() {
     let checkpoint = store.checkpoint(conf.clone());
     let v2_store = checkpoint.snap_file().v2_store;
     assert!(!v2_store.is_empty());
-    let announced = Announced { index: 2, term: 1, conf, v2_store };
+    let announced = AnnouncedSnapshot { index: 2, term: 1, conf, v2_store };
     let (_, loaded) = receive(&bytes_of(&checkpoint), &announced).unwrap();
     assert_eq!(loaded.store.membership(), store.membership());
 }
@@ -520,7 +520,7 @@ fn replay_preserves_v2_keys() {
         ..Default::default()
     };
     let entry = Bytes::from(request.encode_to_vec());
-    assert!(ClusterReplay::concerns(EntryData::Normal(&entry)));
+    assert!(ClusterReplay::is_relevant(EntryData::Normal(&entry)));
     replay.apply(6, EntryData::Normal(&entry)).unwrap();
     let view = replay.finish().v2().view();
     let keys: Vec<Bytes> =

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::export::{DbExport, ExportError};
-use super::rows::Rows;
+use super::rows::DbRows;
 use crate::membership::ConfState;
 use crate::v2::{V2Event, V2Row, V2Store};
 use crate::view::View;
@@ -58,20 +58,20 @@ impl DbExport {
                 StoredNode { path, created_index, modified_index, expiration_ns, value }
             };
             let nodes = view.v2().rows(None).map(stored).collect();
-            let mut row = head(view.applied().0, view.revision());
+            let mut row = row_header(view.applied().0, view.revision());
             row.extend(Nodes { index: view.v2().index(), nodes }.encode_to_vec());
             (V2_STORE, row.into())
         });
-        let mut rows = Rows::new(view, conf);
+        let mut rows = DbRows::new(view, conf);
         rows.extra_meta = row;
-        Self::of_rows(rows)
+        Self::from_rows(rows)
     }
 }
 
 /// Returns the payload of the v2 store row, or `None` if the database has changed since the row was
 /// written.
 pub(super) fn current_content(row: &Bytes, index: u64, revision: i64) -> Option<Bytes> {
-    row.strip_prefix(head(index, revision).as_slice()).map(|content| row.slice_ref(content))
+    row.strip_prefix(row_header(index, revision).as_slice()).map(|content| row.slice_ref(content))
 }
 
 /// Builds a v2 store from a row's payload, taking the event history and statistics from `rest`.
@@ -93,7 +93,7 @@ pub(super) fn decode(content: Bytes, rest: &V2Store) -> Result<V2Store, String> 
     V2Store::restored(index, rest.stats(), nodes.into_iter().map(row), history)
 }
 
-fn head(index: u64, revision: i64) -> Vec<u8> {
+fn row_header(index: u64, revision: i64) -> Vec<u8> {
     [index.to_be_bytes(), revision.to_be_bytes()].concat()
 }
 

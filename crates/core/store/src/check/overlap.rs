@@ -43,10 +43,10 @@ fn writes(operations: &[RequestOp]) -> Result<(Puts<'_>, Deletes), Error> {
             // the earlier writes before adding either.
             let (puts_then, deletes_then) = writes(&inner.success)?;
             let (puts_else, deletes_else) = writes(&inner.failure)?;
-            let again = puts_then.iter().any(|key| puts.contains(key))
+            let overlaps = puts_then.iter().any(|key| puts.contains(key))
                 || puts_else.iter().any(|key| puts.contains(key))
                 || puts_then.iter().chain(&puts_else).any(|key| deletes.cover(key));
-            if again {
+            if overlaps {
                 return Err(Error::DuplicateKey);
             }
             puts.extend(puts_then);

@@ -41,35 +41,35 @@ fn check(operations: Vec<RequestOp>, expected: Result<(), Error>) {
     assert_eq!(check_txn(&otherwise, 128), expected, "{otherwise:?}");
 }
 
-const AGAIN: Result<(), Error> = Err(Error::DuplicateKey);
+const DUPLICATE: Result<(), Error> = Err(Error::DuplicateKey);
 
 #[test]
 fn overlapping_writes_are_rejected() {
     check(vec![put("a"), put("b")], Ok(()));
-    check(vec![put("a"), put("a")], AGAIN);
-    check(vec![put("a"), delete("a", "")], AGAIN);
-    check(vec![delete("a", ""), put("a")], AGAIN);
-    check(vec![delete("a", "c"), put("b")], AGAIN);
+    check(vec![put("a"), put("a")], DUPLICATE);
+    check(vec![put("a"), delete("a", "")], DUPLICATE);
+    check(vec![delete("a", ""), put("a")], DUPLICATE);
+    check(vec![delete("a", "c"), put("b")], DUPLICATE);
     check(vec![delete("a", "c"), put("c")], Ok(()));
     check(vec![delete("b", "c"), put("a")], Ok(()));
     check(vec![delete("a", "d"), delete("b", "c"), delete("a", "")], Ok(()));
     check(vec![delete("a", "b"), delete("c", "d"), put("bb")], Ok(()));
-    check(vec![delete("a", "b"), delete("c", "d"), delete("aa", "cc"), put("bb")], AGAIN);
+    check(vec![delete("a", "b"), delete("c", "d"), delete("aa", "cc"), put("bb")], DUPLICATE);
     check(vec![put("a"), get("a"), get("a")], Ok(()));
 }
 
 #[test]
 fn overlap_check_includes_nested_txns() {
-    check(vec![put("a"), txn(vec![put("a")], vec![])], AGAIN);
-    check(vec![put("a"), txn(vec![], vec![put("a")])], AGAIN);
+    check(vec![put("a"), txn(vec![put("a")], vec![])], DUPLICATE);
+    check(vec![put("a"), txn(vec![], vec![put("a")])], DUPLICATE);
     check(vec![txn(vec![put("a")], vec![put("a")])], Ok(()));
-    check(vec![txn(vec![put("a")], vec![]), txn(vec![put("a")], vec![])], AGAIN);
-    check(vec![txn(vec![put("a")], vec![]), txn(vec![], vec![put("a")])], AGAIN);
-    check(vec![delete("a", "c"), txn(vec![put("b")], vec![])], AGAIN);
-    check(vec![put("b"), txn(vec![delete("a", "c")], vec![])], AGAIN);
+    check(vec![txn(vec![put("a")], vec![]), txn(vec![put("a")], vec![])], DUPLICATE);
+    check(vec![txn(vec![put("a")], vec![]), txn(vec![], vec![put("a")])], DUPLICATE);
+    check(vec![delete("a", "c"), txn(vec![put("b")], vec![])], DUPLICATE);
+    check(vec![put("b"), txn(vec![delete("a", "c")], vec![])], DUPLICATE);
     check(vec![txn(vec![delete("a", "c")], vec![put("b")])], Ok(()));
-    check(vec![txn(vec![delete("b", "")], vec![]), txn(vec![put("b")], vec![])], AGAIN);
-    check(vec![txn(vec![txn(vec![put("b")], vec![])], vec![]), put("b")], AGAIN);
+    check(vec![txn(vec![delete("b", "")], vec![]), txn(vec![put("b")], vec![])], DUPLICATE);
+    check(vec![txn(vec![txn(vec![put("b")], vec![])], vec![]), put("b")], DUPLICATE);
 }
 
 /// etcd checks a nested put only against the deletes of earlier nested transactions, and treats the

@@ -34,7 +34,7 @@ impl Run {
             let mut data = if offset == 1 { Bytes::new() } else { self.next_write() };
             // Skip the first v2 write, which etcd applies differently from quoin at the simulated
             // cluster version.
-            let is_v2 = ClusterReplay::concerns(EntryData::Normal(&data));
+            let is_v2 = ClusterReplay::is_relevant(EntryData::Normal(&data));
             if is_v2 && !self.histories.latest().v2().is_used() {
                 data = Bytes::new();
             }

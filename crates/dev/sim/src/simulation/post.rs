@@ -10,7 +10,9 @@ use prost::Message as _;
 use quoin_api::raftpb;
 use quoin_node::wire;
 use quoin_raft::{Body, Message, NodeId};
-use quoin_store::{Announced, Checkpoint, ExportError, Loaded, ReceiveError, ReceivedDatabase};
+use quoin_store::{
+    AnnouncedSnapshot, Checkpoint, ExportError, Loaded, ReceiveError, ReceivedDatabase,
+};
 use quoin_vfs::FileSystem;
 
 use super::forgery::is_learner;
@@ -215,7 +217,7 @@ impl Simulation {
 fn store(
     disk: Arc<dyn FileSystem>,
     chunks: &[Bytes],
-    announced: &Announced,
+    announced: &AnnouncedSnapshot,
 ) -> Result<Loaded, ReceiveError> {
     let mut received = ReceivedDatabase::begin(disk, &data_dir().store())?;
     chunks.iter().try_for_each(|chunk| received.push(chunk))?;

@@ -190,7 +190,8 @@ fn own_checkpoint_is_not_replaced_by_snapshot_at_same_index() {
     let shared: Arc<dyn FileSystem> = Arc::new(fs.clone());
     let mut received = ReceivedDatabase::begin(shared, &dir().store()).unwrap();
     received.push(&bytes).unwrap();
-    let announced = quoin_store::Announced { index: OWN, term: TERM.0, ..Default::default() };
+    let announced =
+        quoin_store::AnnouncedSnapshot { index: OWN, term: TERM.0, ..Default::default() };
     received.finish(&announced).unwrap();
     let found = start(&fs).unwrap();
     assert_eq!(found.received.discarded.len(), 1);

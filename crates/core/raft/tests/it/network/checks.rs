@@ -30,7 +30,7 @@ impl History {
     }
 
     /// Checks that a vote or acknowledgment is sent only when it is durable on the sender's disk.
-    pub(crate) fn check_promise(&mut self, message: &Message, sender: &Member) {
+    pub(crate) fn check_durable_before_send(&mut self, message: &Message, sender: &Member) {
         let Message { to, from, term, body } = message;
         let durable = sender.disk.hard_state;
         match body {
@@ -90,7 +90,7 @@ impl History {
     /// Checks that the entries that `member` has committed agree with all other nodes and are on
     /// the disks of a majority. Returns the number of newly committed entries.
     pub(crate) fn check_commit(&mut self, member: &Member, all: &BTreeMap<u64, Member>) -> u64 {
-        let mut news = 0;
+        let mut newly_committed = 0;
         let compacted = member.raft.first_index().prev();
         let checked = self.checked.entry(member.config.id).or_default();
         let mut index = compacted.max(*checked);
@@ -98,14 +98,14 @@ impl History {
             index = index.next();
             let term = member.raft.term_at(index).expect("a committed entry is in the log");
             let committed = *self.committed.entry(index).or_insert_with(|| {
-                news += 1;
+                newly_committed += 1;
                 check_majority(member, index, term, all);
                 term
             });
             assert_eq!(committed, term, "{} commits another entry {index}", member.config.id);
         }
         *checked = index;
-        news
+        newly_committed
     }
 
     /// Checks that all nodes reach the same state at the same applied index.

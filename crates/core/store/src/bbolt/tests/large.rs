@@ -139,7 +139,7 @@ fn large_store(count: usize) -> Store {
 }
 
 /// Returns the number of record bytes that `store` holds in memory.
-fn held(store: &Store) -> usize {
+fn resident_bytes(store: &Store) -> usize {
     store.unflushed_bytes() + store.view().cached_bytes()
 }
 
@@ -153,7 +153,7 @@ fn import_keeps_values_on_disk_until_checkpointed() {
     let mut loaded = DbImport::read(&fs, path()).unwrap().into_loaded(2);
     loaded.store.set_memory_budget(BUDGET);
     assert!(loaded.store.view().size() > 16 * BUDGET);
-    assert_eq!(held(&loaded.store), 0);
+    assert_eq!(resident_bytes(&loaded.store), 0);
     check_same(&loaded.store.view(), &store.view());
     let checkpoint = loaded.store.checkpoint(conf());
     let written = checkpoint.write_paced(&fs, dir(), &OPTIONS, &mut |_| ()).unwrap();
@@ -162,7 +162,7 @@ fn import_keeps_values_on_disk_until_checkpointed() {
     fs.remove(path()).unwrap();
     loaded.store.placed(written);
     while loaded.store.place(1) {}
-    assert!(held(&loaded.store) <= BUDGET);
+    assert!(resident_bytes(&loaded.store) <= BUDGET);
     assert!(loaded.store.segments().files > 10);
     let newest = Checkpoint::load_newest(&fs, dir()).unwrap().unwrap().store;
     assert_eq!(newest.segments(), loaded.store.segments());
@@ -176,16 +176,16 @@ fn import_keeps_values_on_disk_until_checkpointed() {
 fn imported_store_is_writable() {
     let mut store = large_store(30);
     let fs = file(&bytes_of(&store.checkpoint(conf())));
-    let mut taken = DbImport::read(&fs, path()).unwrap().into_loaded(2).store;
-    for store in [&mut store, &mut taken] {
+    let mut imported = DbImport::read(&fs, path()).unwrap().into_loaded(2).store;
+    for store in [&mut store, &mut imported] {
         delete(store, "large3");
         put(store, "large4", vec![1; VALUE_BYTES], -7);
         compact(store, 30);
         put(store, "a", b"4".to_vec(), 0);
     }
-    check_same(&taken.view(), &store.view());
+    check_same(&imported.view(), &store.view());
     fs.create_dir_all(dir()).unwrap();
-    taken.checkpoint(conf()).write(&fs, dir()).unwrap();
+    imported.checkpoint(conf()).write(&fs, dir()).unwrap();
     let newest = Checkpoint::load_newest(&fs, dir()).unwrap().unwrap();
     check_same(&newest.store.view(), &store.view());
 }
@@ -215,7 +215,7 @@ fn interrupted_compaction_is_finished_at_any_revision() {
 }
 
 /// Sets up a follower's directory with a checkpoint, and a newer snapshot from the leader.
-fn member() -> (MemFs, Store, Vec<u8>, Announced, Store) {
+fn member() -> (MemFs, Store, Vec<u8>, AnnouncedSnapshot, Store) {
     let fs = MemFs::new();
     fs.create_dir_all(dir()).unwrap();
     fs.sync_dir(Path::new("/")).unwrap();
@@ -224,14 +224,14 @@ fn member() -> (MemFs, Store, Vec<u8>, Announced, Store) {
     let mut new = large_store(12);
     let bytes = bytes_of(&new.checkpoint(conf()));
     let (index, term) = new.applied();
-    let announced = Announced { index, term, conf: conf(), v2_store: Bytes::new() };
+    let announced = AnnouncedSnapshot { index, term, conf: conf(), v2_store: Bytes::new() };
     (fs, old, bytes, announced, new)
 }
 
 fn receive_on(
     fs: Arc<dyn FileSystem>,
     bytes: &[u8],
-    announced: &Announced,
+    announced: &AnnouncedSnapshot,
 ) -> Result<Loaded, ReceiveError> {
     let mut received = ReceivedDatabase::begin(fs, dir())?;
     received.push(bytes)?;
@@ -249,10 +249,10 @@ fn interrupted_transfer_can_be_retried() {
         let done = receive_on(Arc::new(fs.clone()), &bytes, &announced).is_ok();
         for mode in [CrashMode::KeepSynced, CrashMode::KeepAll, CrashMode::Subset { seed: cut }] {
             let after = fs.crash(mode);
-            let begun =
+            let restarted =
                 Checkpoint::load_newest(&after, dir()).unwrap().expect("a checkpoint exists");
-            assert_eq!(begun.index, old.applied().0, "cut at {cut}, {mode:?}");
-            check_same(&begun.store.view(), &old.view());
+            assert_eq!(restarted.index, old.applied().0, "cut at {cut}, {mode:?}");
+            check_same(&restarted.store.view(), &old.view());
             let mut again = receive_on(Arc::new(after.clone()), &bytes, &announced).unwrap();
             check_same(&again.store.view(), &new.view());
             let id = ReceivedId { index: announced.index, term: announced.term };

@@ -71,7 +71,7 @@ fn apply_txn(store: &mut Store, txn: TxnRequest) -> Result<(), Fatal> {
 #[test]
 fn proposals_that_need_a_corrupt_value_are_rejected() {
     let (_fs, store) = corrupted();
-    let refusal = |entry: &Bytes| store.refuse_unreadable(entry).and_then(|it| it.result.err());
+    let refusal = |entry: &Bytes| store.reject_if_unreadable(entry).and_then(|it| it.result.err());
     let in_failure = |operation| TxnRequest { failure: vec![operation], ..TxnRequest::default() };
     let nested = RequestOp { request: Some(Operation::RequestTxn(swap("victim", VALUE))) };
     for txn in [swap("victim", VALUE), in_failure(nested), in_failure(operation("victim", true))] {
