@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb::RangeRequest;
-use quoin_store::{Checkpoint, Loaded, ReceivedId};
+use quoin_store::{Checkpoint, LoadedStore, ReceivedId};
 
 use crate::files::with_files;
 use crate::input::Input;
@@ -55,13 +55,13 @@ pub fn checkpoint(data: &[u8]) {
 }
 
 /// Loads a streamed checkpoint as the receiving member would.
-pub(crate) fn received(sent: &[u8]) -> Loaded {
+pub(crate) fn received(sent: &[u8]) -> LoadedStore {
     let id = ReceivedId { index: 1, term: 1 };
     let fs = with_files(Path::new(DIR), [(&id.to_string()[..], sent)]);
     id.load(&fs, Path::new(DIR)).expect("a streamed checkpoint can be loaded")
 }
 
-fn load(bytes: &[u8]) -> Result<Loaded, quoin_store::CheckpointError> {
+fn load(bytes: &[u8]) -> Result<LoadedStore, quoin_store::CheckpointError> {
     let id = Sample::shared().checkpoint;
     let name = id.to_string();
     let segments = Sample::shared().files.iter().filter(|(name, _)| name.starts_with("segment"));

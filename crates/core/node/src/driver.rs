@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use quoin_raft::{Entry, Message, NodeId, Notice, SnapshotMeta, StepError};
-use quoin_store::{Store, V2Changes, View, Written};
+use quoin_store::{Store, V2Changes, View, WrittenCheckpoint};
 
 use crate::{
     ClientWaiters, Completion, LeaseCall, LogWork, Node, NodeEvent, NodeFatal, NodeStatus, Turn,
@@ -67,7 +67,7 @@ pub enum NodeInput<C: ClientWaiters> {
     /// The entries read from the WAL for a lagging follower, or `None` if the read failed.
     Backfilled(Option<Vec<Entry>>),
     /// The checkpoint that was written, or `None` if the write failed.
-    Checkpointed(Option<Box<(SnapshotMeta, Written)>>),
+    Checkpointed(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
     /// Transfer leadership to this member.
     TransferLeader(NodeId),
     /// Advance the election timer by this many ticks, so that the first election starts sooner.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use quoin_raft::{
     Body, EntryKind, Index, Message, NodeId, Proposal, Raft, Role, SnapshotMeta, StepError, Term,
 };
-use quoin_store::{EntryData, Store, V2Changes, Written};
+use quoin_store::{EntryData, Store, V2Changes, WrittenCheckpoint};
 
 use crate::checkpoints::{Backlog, CheckpointScheduler};
 use crate::forwarded::Forwarded;
@@ -295,12 +295,12 @@ impl<C: ClientWaiters> Node<C> {
     }
 
     /// Reports that a checkpoint is durable, or that writing it failed (`None`).
-    pub fn checkpointed(&mut self, written: Option<(SnapshotMeta, Written)>) {
+    pub fn checkpointed(&mut self, written: Option<(SnapshotMeta, WrittenCheckpoint)>) {
         let index_bytes = written.as_ref().map(|(_, written)| written.index_bytes);
         self.checkpoints.finished(self.now, index_bytes);
         if let Some((meta, written)) = written {
             self.housekeeping.begin();
-            self.store.placed(written);
+            self.store.install_checkpoint(written);
             self.checkpoints.announce(meta);
         }
     }

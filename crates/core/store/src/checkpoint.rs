@@ -100,11 +100,11 @@ mod state;
 pub(crate) mod tests;
 mod v2;
 
-pub use decode::Loaded;
+pub use decode::LoadedStore;
 pub(crate) use decode::{load_head, load_unchecked};
 pub use encode::CheckpointStream;
 pub use files::CheckpointId;
-pub use job::{WriteOptions, Written};
+pub use job::{WriteOptions, WrittenCheckpoint};
 pub use received::ReceivedId;
 pub use state::Checkpoint;
 
@@ -128,7 +128,7 @@ impl Store {
     /// Starts switching the history to the segments that a checkpoint wrote. [`Self::place`] then
     /// does the work incrementally. Does nothing if the checkpoint came from a store that has since
     /// been replaced.
-    pub fn placed(&mut self, written: Written) {
+    pub fn install_checkpoint(&mut self, written: WrittenCheckpoint) {
         // A snapshot from the leader may have replaced the store during the write. The segments
         // then belong to a different history.
         if Arc::ptr_eq(&self.lineage, &written.lineage) {
@@ -162,7 +162,11 @@ impl Checkpoint {
     ///
     /// Pass the result to [`Store::placed`] before the next checkpoint, or that checkpoint will
     /// write the same records again.
-    pub fn write(&self, fs: &dyn FileSystem, dir: &Path) -> Result<Written, CheckpointError> {
+    pub fn write(
+        &self,
+        fs: &dyn FileSystem,
+        dir: &Path,
+    ) -> Result<WrittenCheckpoint, CheckpointError> {
         self.write_paced(fs, dir, &WriteOptions::default(), &mut |_| ())
     }
 
@@ -174,8 +178,8 @@ impl Checkpoint {
         dir: &Path,
         options: &WriteOptions,
         pace: &mut dyn FnMut(usize),
-    ) -> Result<Written, CheckpointError> {
-        job::write(fs, dir, self, job::Target::Checkpoint, options, pace)
+    ) -> Result<WrittenCheckpoint, CheckpointError> {
+        job::write(fs, dir, self, job::WriteTarget::Checkpoint, options, pace)
     }
 
     /// Durably stages a snapshot from another member and returns its ID. Startup ignores the staged
@@ -187,7 +191,7 @@ impl Checkpoint {
     ) -> Result<ReceivedId, CheckpointError> {
         let (index, term) = (self.view.applied.0, self.view.applied.1);
         let id = ReceivedId { index, term };
-        let target = job::Target::Received(id);
+        let target = job::WriteTarget::Received(id);
         job::write(fs, dir, self, target, &WriteOptions::default(), &mut |_| ())?;
         Ok(id)
     }
@@ -219,7 +223,7 @@ impl Checkpoint {
         fs: &dyn FileSystem,
         dir: &Path,
         id: CheckpointId,
-    ) -> Result<Loaded, CheckpointError> {
+    ) -> Result<LoadedStore, CheckpointError> {
         decode::load(fs, &id.path(dir))
     }
 
@@ -228,7 +232,10 @@ impl Checkpoint {
     /// Fails on corruption instead of falling back to an older checkpoint. An older one is only
     /// usable if the log still has all entries after it, which the caller must verify before
     /// calling [`Self::load`].
-    pub fn load_newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<Loaded>, CheckpointError> {
+    pub fn load_newest(
+        fs: &dyn FileSystem,
+        dir: &Path,
+    ) -> Result<Option<LoadedStore>, CheckpointError> {
         match Self::list(fs, dir)?.last() {
             Some(&newest) => Self::load(fs, dir, newest).map(Some),
             None => Ok(None),

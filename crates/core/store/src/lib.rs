@@ -64,7 +64,8 @@ pub use check::{
     is_txn_readonly, is_txn_serializable,
 };
 pub use checkpoint::{
-    Checkpoint, CheckpointId, CheckpointStream, Loaded, ReceivedId, WriteOptions, Written,
+    Checkpoint, CheckpointId, CheckpointStream, LoadedStore, ReceivedId, WriteOptions,
+    WrittenCheckpoint,
 };
 pub use cluster::V2Changes;
 pub use file_error::CheckpointError;

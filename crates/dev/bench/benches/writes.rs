@@ -337,7 +337,7 @@ impl Consensus {
         &self,
         meta: SnapshotMeta,
         checkpoint: Checkpoint,
-    ) -> (SnapshotMeta, quoin_store::Written) {
+    ) -> (SnapshotMeta, quoin_store::WrittenCheckpoint) {
         thread::scope(|scope| {
             let builder = thread::Builder::new().name("checkpoint".to_owned());
             let writing = builder.spawn_scoped(scope, || {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quoin_raft::{Message, NodeId, SnapshotMeta};
-use quoin_store::{Checkpoint, Store, Written};
+use quoin_store::{Checkpoint, Store, WrittenCheckpoint};
 use quoin_wal::{Span, SpareJob};
 
 use crate::network::Cut;
@@ -49,7 +49,7 @@ pub(crate) enum Inside {
     /// The log thread finishes a sync.
     Sync,
     WriteCheckpoint(SnapshotMeta, Box<Checkpoint>),
-    CheckpointWritten(Option<Box<(SnapshotMeta, Written)>>),
+    CheckpointWritten(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
     Spare(SpareJob),
     /// Entries are read from the WAL for a lagging follower.
     Backfill(Span),

@@ -229,7 +229,7 @@ impl<'a> Replay<'a> {
         OsFs.create_dir_all(&dir).map_err(|error| failed(&dir, &error))?;
         let conf = self.store.view().conf();
         let written = self.store.checkpoint(conf).write(&OsFs, &dir).map_err(Error::local)?;
-        self.store.placed(written);
+        self.store.install_checkpoint(written);
         while self.store.place(1) {}
         self.is_flushed = true;
         Ok(dir)

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quoin_api::raftpb;
 use quoin_raft::{ConfState, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{EntryData, Fatal, Loaded, Member, Store};
+use quoin_store::{EntryData, Fatal, LoadedStore, Member, Store};
 
 /// Returns the entry's payload in the form that the store applies. Fails for a joint configuration
 /// change.
@@ -19,7 +19,7 @@ pub fn data_of(entry: &Entry) -> Result<EntryData<'_>, Fatal> {
     }
 }
 
-pub(super) fn with_meta(loaded: Loaded) -> (Store, SnapshotMeta) {
+pub(super) fn with_meta(loaded: LoadedStore) -> (Store, SnapshotMeta) {
     let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId).collect();
     let meta = SnapshotMeta {
         index: Index(loaded.index),

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use quoin_bbolt::Origin;
 use quoin_raft::{Entry, Index, SnapshotMeta, Term};
 use quoin_store::{
-    Checkpoint, CheckpointError, ClusterReplay, DbImport, Fatal, ImportError, Loaded, SnapFile,
+    Checkpoint, CheckpointError, ClusterReplay, DbImport, Fatal, ImportError, LoadedStore, SnapFile,
 };
 use quoin_vfs::{FileSystem, OpenMode};
 use quoin_wal::{Wal, WalError};
@@ -159,7 +159,7 @@ struct Takeover<'a> {
 impl Takeover<'_> {
     /// Writes the checkpoint. etcd's files are not read again once it is durable, so all validation
     /// must come first.
-    fn write(&self, database: PathBuf, mut loaded: Loaded) -> Result<Imported, TakeoverError> {
+    fn write(&self, database: PathBuf, mut loaded: LoadedStore) -> Result<Imported, TakeoverError> {
         let (index, revision) = (loaded.index, loaded.store.view().revision());
         loaded.store.checkpoint(loaded.conf).write(self.fs, &self.dir.store())?;
         Ok(Imported { database, index, revision })
@@ -167,7 +167,7 @@ impl Takeover<'_> {
 
     /// Loads the database and validates it against the WAL. Returns `None` if the database is
     /// empty, in which case the WAL holds all the data.
-    fn load(&self) -> Result<Option<(PathBuf, Loaded)>, TakeoverError> {
+    fn load(&self) -> Result<Option<(PathBuf, LoadedStore)>, TakeoverError> {
         let wal = self.dir.wal();
         let mut path = self.database.clone();
         let mut import = DbImport::read(self.fs, &path)?;

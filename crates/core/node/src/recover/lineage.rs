@@ -16,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quoin_raft::Index;
-use quoin_store::{Checkpoint, CheckpointError, WriteOptions, Written};
+use quoin_store::{Checkpoint, CheckpointError, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::FileSystem;
 use quoin_wal::Position;
 
@@ -48,7 +48,7 @@ pub fn write_checkpoint(
     checkpoint: &Checkpoint,
     options: &WriteOptions,
     pace: &mut dyn FnMut(usize),
-) -> Result<Written, CheckpointError> {
+) -> Result<WrittenCheckpoint, CheckpointError> {
     let (store, index) = (dir.store(), Index(checkpoint.id().index));
     let failed = |source| CheckpointError::Io { path: path(&store, index), source };
     let synced = quoin_wal::synced_position(fs, &dir.wal());

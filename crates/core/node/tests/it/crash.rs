@@ -17,7 +17,7 @@ use quoin_node::recover::write_checkpoint;
 use quoin_node::wal;
 use quoin_node::{Completion, DataDir, Node, Urgency};
 use quoin_raft::{Entry, EntryKind, SnapshotMeta};
-use quoin_store::{Checkpoint, EntryData, Store, View, WriteOptions, Written};
+use quoin_store::{Checkpoint, EntryData, Store, View, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::{CrashMode, FileSystem, MemFs};
 
 use crate::machine::{Machine, Observer, Settings};
@@ -112,7 +112,7 @@ struct Subject<'a> {
 struct Job<'a> {
     ledger: Option<&'a Mutex<Ledger>>,
     taken: Option<(SnapshotMeta, Checkpoint)>,
-    written: Option<(SnapshotMeta, Written)>,
+    written: Option<(SnapshotMeta, WrittenCheckpoint)>,
     checkpoints: u64,
 }
 

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::alarm::Alarms;
 use crate::auth::Auth;
-use crate::checkpoint::Loaded;
+use crate::checkpoint::LoadedStore;
 use crate::cluster::Cluster;
 use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
@@ -150,13 +150,13 @@ impl DbImport {
 
     /// Builds the store using the file's membership and a v2 store without user keys. `term` is the
     /// term of the file's last applied entry.
-    pub fn into_loaded(self, term: u64) -> Loaded {
+    pub fn into_loaded(self, term: u64) -> LoadedStore {
         let cluster = Cluster::of_members(self.members(term));
         self.load(term, cluster)
     }
 
     /// Like [`Self::into_loaded`], but uses `membership` instead of the file's members.
-    pub fn into_loaded_with_members(self, term: u64, membership: Membership) -> Loaded {
+    pub fn into_loaded_with_members(self, term: u64, membership: Membership) -> LoadedStore {
         let downgrade = self.membership.downgrade.clone();
         let cluster = Cluster::of_members(Membership { downgrade, ..membership });
         self.load(term, cluster)
@@ -169,7 +169,7 @@ impl DbImport {
     /// Fails if the embedded v2 store is malformed.
     ///
     /// [`DbExport::with_v2`]: super::DbExport::with_v2
-    pub fn into_loaded_with_v2(self, term: u64) -> Result<Loaded, String> {
+    pub fn into_loaded_with_v2(self, term: u64) -> Result<LoadedStore, String> {
         let membership = self.membership.clone();
         let cluster = match &self.v2_store {
             Some(row) => {
@@ -189,7 +189,7 @@ impl DbImport {
         self,
         term: u64,
         replayed: ClusterReplay,
-    ) -> Result<Loaded, String> {
+    ) -> Result<LoadedStore, String> {
         let mut cluster = replayed.finish();
         if let Some(row) = &self.v2_store {
             let v2 = v2_row::decode(row.clone(), cluster.v2())?;
@@ -200,13 +200,13 @@ impl DbImport {
 
     /// Builds the store using the membership and v2 store replayed from the `.snap` file and the
     /// log. `term` is the term of the file's last applied entry.
-    pub fn into_loaded_with(self, term: u64, replayed: ClusterReplay) -> Loaded {
+    pub fn into_loaded_with(self, term: u64, replayed: ClusterReplay) -> LoadedStore {
         self.into_loaded_with_cluster(term, replayed.finish())
     }
 
     /// Like [`Self::into_loaded_with`]. The file's members override those of `cluster` if they are
     /// authoritative. The downgrade state always comes from the file.
-    pub(super) fn into_loaded_with_cluster(self, term: u64, cluster: Cluster) -> Loaded {
+    pub(super) fn into_loaded_with_cluster(self, term: u64, cluster: Cluster) -> LoadedStore {
         let downgrade = self.membership.downgrade.clone();
         // Before etcd 3.6 the member rows can be newer than the file's index, and in a restored
         // backup they belong to another cluster.
@@ -257,11 +257,11 @@ impl DbImport {
         replayed
     }
 
-    fn load(self, term: u64, cluster: Cluster) -> Loaded {
+    fn load(self, term: u64, cluster: Cluster) -> LoadedStore {
         let Self { kv, leases, alarms, auth, index, .. } = self;
         let conf = cluster.membership().conf();
         let store = Store::restored(index, term, kv, leases, alarms, auth, cluster);
-        Loaded { store, index, term, conf }
+        LoadedStore { store, index, term, conf }
     }
 }
 

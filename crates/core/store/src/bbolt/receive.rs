@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quoin_vfs::{File, FileSystem};
 
 use super::import::{DbImport, ImportError};
-use crate::checkpoint::{Loaded, ReceivedId};
+use crate::checkpoint::{LoadedStore, ReceivedId};
 use crate::cluster::Cluster;
 use crate::file_error::CheckpointError;
 use crate::membership::ConfState;
@@ -104,7 +104,7 @@ impl ReceivedDatabase {
     /// Validates the received database against `announced` and stages it next to the checkpoints.
     /// On success it is durable under the [`ReceivedId`] of the announced entry, and the caller
     /// must adopt or discard it.
-    pub fn finish(self, announced: &AnnouncedSnapshot) -> Result<Loaded, ReceiveError> {
+    pub fn finish(self, announced: &AnnouncedSnapshot) -> Result<LoadedStore, ReceiveError> {
         let Self { fs, dir, path, file, .. } = self;
         // The import reopens the file by path.
         drop(file);
@@ -122,7 +122,7 @@ fn import_and_stage(
     dir: &Path,
     path: &Path,
     announced: &AnnouncedSnapshot,
-) -> Result<Loaded, ReceiveError> {
+) -> Result<LoadedStore, ReceiveError> {
     // The temporary file is never synced: after a crash, the leader resends the snapshot.
     let AnnouncedSnapshot { index, term, conf, v2_store } = announced;
     let import = DbImport::read(fs, path)?;

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::checkpoint::tests::{check_same, full_store};
 use crate::{
-    Checkpoint, ConfState, DbExport, EntryData, Loaded, Member, Password, ReceivedId, Store,
+    Checkpoint, ConfState, DbExport, EntryData, LoadedStore, Member, Password, ReceivedId, Store,
 };
 
 mod large;
@@ -356,7 +356,10 @@ fn event_history_ring_has_all_slots() {
     assert_eq!(queue["Capacity"], 1000);
 }
 
-fn receive(bytes: &[u8], announced: &AnnouncedSnapshot) -> Result<(MemFs, Loaded), ReceiveError> {
+fn receive(
+    bytes: &[u8],
+    announced: &AnnouncedSnapshot,
+) -> Result<(MemFs, LoadedStore), ReceiveError> {
     let (fs, dir) = (MemFs::new(), Path::new("store"));
     fs.create_dir_all(dir).unwrap();
     let mut received = ReceivedDatabase::begin(Arc::new(fs.clone()), dir)?;

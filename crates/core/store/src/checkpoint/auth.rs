@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use prost::Message;
 
-use super::blocks::Content;
+use super::blocks::BlockReader;
 use super::format::{put_bytes, put_list};
 use crate::auth::Auth;
 use crate::file_error::CheckpointError;
@@ -16,14 +16,14 @@ pub(super) fn put(out: &mut BytesMut, auth: &Auth) {
     put_list(out, &roles, |out, role| put_bytes(out, &role.encode_to_vec()));
 }
 
-pub(super) fn read(content: &mut Content) -> Result<Auth, CheckpointError> {
+pub(super) fn read(content: &mut BlockReader) -> Result<Auth, CheckpointError> {
     let (is_enabled, revision) = (content.bool()?, content.u64()?);
     let (users, roles) = (content.list(message)?, content.list(message)?);
     let auth = Auth::restored(is_enabled, revision, users, roles);
-    auth.ok_or_else(|| content.damaged("a duplicate or non-UTF-8 user or role name"))
+    auth.ok_or_else(|| content.corrupt("a duplicate or non-UTF-8 user or role name"))
 }
 
-fn message<T: Message + Default>(content: &mut Content) -> Result<T, CheckpointError> {
+fn message<T: Message + Default>(content: &mut BlockReader) -> Result<T, CheckpointError> {
     let bytes = content.bytes()?;
-    T::decode(bytes).map_err(|_| content.damaged("a malformed user or role"))
+    T::decode(bytes).map_err(|_| content.corrupt("a malformed user or role"))
 }

@@ -21,7 +21,7 @@ pub(super) fn block(offset: u64, payload: &[u8]) -> Bytes {
 }
 
 /// Returns the trailer block that terminates a file.
-pub(super) fn last_block(offset: u64) -> Bytes {
+pub(super) fn trailer_block(offset: u64) -> Bytes {
     // Storing the file length lets the reader detect truncation at a block boundary.
     let total = offset + (BLOCK_HEAD_BYTES + 8) as u64;
     framed(offset, 0, &total.to_le_bytes())
@@ -36,7 +36,7 @@ fn framed(offset: u64, length: u32, payload: &[u8]) -> Bytes {
 }
 
 /// A sequential reader that verifies a checkpoint's blocks and decodes fields from their payloads.
-pub(super) struct Content {
+pub(super) struct BlockReader {
     path: PathBuf,
     file: Box<dyn File>,
     file_len: u64,
@@ -48,7 +48,7 @@ pub(super) struct Content {
     at: usize,
 }
 
-impl Content {
+impl BlockReader {
     pub(super) fn open(fs: &dyn FileSystem, path: &Path) -> Result<Self, CheckpointError> {
         let io = |source| CheckpointError::Io { path: path.to_owned(), source };
         let file = fs.open(path, OpenMode::Read).map_err(io)?;
@@ -58,7 +58,7 @@ impl Content {
     }
 
     /// Returns a corruption error located at the current block.
-    pub(super) fn damaged(&self, what: &'static str) -> CheckpointError {
+    pub(super) fn corrupt(&self, what: &'static str) -> CheckpointError {
         CheckpointError::Damaged { path: self.path.clone(), offset: self.offset, what }
     }
 
@@ -96,7 +96,7 @@ impl Content {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(self.damaged("a flag that is neither 0 nor 1")),
+            _ => Err(self.corrupt("a flag that is neither 0 nor 1")),
         }
     }
 
@@ -108,9 +108,9 @@ impl Content {
     /// Reads exactly `length` bytes.
     pub(super) fn bytes_of(&mut self, length: u64) -> Result<Bytes, CheckpointError> {
         // Reject lengths larger than the file before allocating the buffer.
-        let room = usize::try_from(length).ok().filter(|_| length <= self.file_len);
-        let Some(length) = room else {
-            return Err(self.damaged("a length that exceeds the file size"));
+        let bounded_length = usize::try_from(length).ok().filter(|_| length <= self.file_len);
+        let Some(length) = bounded_length else {
+            return Err(self.corrupt("a length that exceeds the file size"));
         };
         let mut bytes = vec![0; length];
         self.read(&mut bytes)?;
@@ -119,12 +119,12 @@ impl Content {
 
     /// Reads a protobuf varint.
     pub(super) fn varint(&mut self) -> Result<u64, CheckpointError> {
-        varint::read(|| self.u8())?.ok_or_else(|| self.damaged("a number that is too large"))
+        varint::read(|| self.u8())?.ok_or_else(|| self.corrupt("a number that is too large"))
     }
 
     pub(super) fn text(&mut self) -> Result<String, CheckpointError> {
         let bytes = self.bytes()?;
-        String::from_utf8(bytes.into()).map_err(|_| self.damaged("text that is not UTF-8"))
+        String::from_utf8(bytes.into()).map_err(|_| self.corrupt("text that is not UTF-8"))
     }
 
     pub(super) fn list<T>(
@@ -143,10 +143,10 @@ impl Content {
     /// Verifies that all content was consumed and that only the trailer block remains.
     pub(super) fn finish(mut self) -> Result<(), CheckpointError> {
         if self.at < self.payload.len() {
-            return Err(self.damaged("trailing bytes after the content"));
+            return Err(self.corrupt("trailing bytes after the content"));
         }
         if self.next_block()? {
-            return Err(self.damaged("a block after the end of the content"));
+            return Err(self.corrupt("a block after the end of the content"));
         }
         Ok(())
     }
@@ -155,7 +155,7 @@ impl Content {
         // Any field may span a block boundary.
         while !wanted.is_empty() {
             if self.at == self.payload.len() && !self.next_block()? {
-                return Err(self.damaged("the content ends too early"));
+                return Err(self.corrupt("the content ends too early"));
             }
             let length = wanted.len().min(self.payload.len() - self.at);
             let (now, later) = wanted.split_at_mut(length);
@@ -177,20 +177,20 @@ impl Content {
         // The checksum does not cover the length, so bound it first. A corrupt length within the
         // bound causes a checksum mismatch.
         if length > BLOCK_BYTES {
-            return Err(self.damaged("a block that is too long"));
+            return Err(self.corrupt("a block that is too long"));
         }
         let is_last = length == 0;
         let mut payload = std::mem::take(&mut self.payload);
         payload.resize(if is_last { 8 } else { length }, 0);
         self.read_file(&mut payload, self.offset + BLOCK_HEAD_BYTES as u64)?;
         if block_checksum(self.offset, &payload) != checksum {
-            return Err(self.damaged("a wrong checksum"));
+            return Err(self.corrupt("a wrong checksum"));
         }
         self.next_offset = self.offset + (BLOCK_HEAD_BYTES + payload.len()) as u64;
         if is_last {
-            let ends = payload == self.next_offset.to_le_bytes();
-            if !ends || self.next_offset != self.file_len {
-                return Err(self.damaged("the file size differs from the recorded length"));
+            let length_matches = payload == self.next_offset.to_le_bytes();
+            if !length_matches || self.next_offset != self.file_len {
+                return Err(self.corrupt("the file size differs from the recorded length"));
             }
             return Ok(false);
         }
@@ -200,7 +200,7 @@ impl Content {
 
     fn read_file(&self, buffer: &mut [u8], offset: u64) -> Result<(), CheckpointError> {
         if self.file_len.saturating_sub(offset) < buffer.len() as u64 {
-            return Err(self.damaged("the file ends too early"));
+            return Err(self.corrupt("the file ends too early"));
         }
         let read = self.file.read_exact_at(buffer, offset);
         read.map_err(|source| CheckpointError::Io { path: self.path.clone(), source })

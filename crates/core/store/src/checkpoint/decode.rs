@@ -6,8 +6,10 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::AlarmMember;
 use quoin_vfs::FileSystem;
 
-use super::blocks::Content;
-use super::format::{AUTH_SINCE, DEFERRED_SINCE, DELETE, END, INDEX, LEASE, MAGIC, PUT, V2_SINCE};
+use super::blocks::BlockReader;
+use super::format::{
+    AUTH_SINCE, DEFERRED_SINCE, DELETE, END, INDEX_VERSION, LEASE, MAGIC, PUT, V2_SINCE,
+};
 use super::{auth, decode_rows, v2};
 use crate::alarm::Alarms;
 use crate::auth::Auth;
@@ -25,7 +27,7 @@ use crate::store::Store;
 use crate::tree::Entry;
 
 /// A store loaded from disk, with its Raft position.
-pub struct Loaded {
+pub struct LoadedStore {
     /// The restored store.
     pub store: Store,
     /// Index of the last applied entry.
@@ -37,12 +39,15 @@ pub struct Loaded {
 }
 
 /// Loads the checkpoint at `path`. Rejects the entire file if any part is invalid.
-pub(super) fn load(fs: &dyn FileSystem, path: &Path) -> Result<Loaded, CheckpointError> {
+pub(super) fn load(fs: &dyn FileSystem, path: &Path) -> Result<LoadedStore, CheckpointError> {
     load_with(fs, path, Segment::open)
 }
 
 /// As [`load`], but accepts segments that are corrupt or missing.
-pub(crate) fn load_unchecked(fs: &dyn FileSystem, path: &Path) -> Result<Loaded, CheckpointError> {
+pub(crate) fn load_unchecked(
+    fs: &dyn FileSystem,
+    path: &Path,
+) -> Result<LoadedStore, CheckpointError> {
     load_with(fs, path, |fs, dir, entry| {
         // Record the validation error in the segment, so that it can be reported later.
         let checked = Segment::open(fs, dir, entry);
@@ -54,15 +59,15 @@ pub(crate) fn load_unchecked(fs: &dyn FileSystem, path: &Path) -> Result<Loaded,
 
 /// Loads all state except the keys. The rest of the file may be corrupt.
 pub(crate) fn load_head(fs: &dyn FileSystem, path: &Path) -> Result<Store, CheckpointError> {
-    head(&mut Content::open(fs, path)?).map(|(loaded, _)| loaded.store)
+    head(&mut BlockReader::open(fs, path)?).map(|(loaded, _)| loaded.store)
 }
 
 fn load_with(
     fs: &dyn FileSystem,
     path: &Path,
     open: fn(&dyn FileSystem, &Path, SegmentEntry) -> Result<Segment, CheckpointError>,
-) -> Result<Loaded, CheckpointError> {
-    let mut content = Content::open(fs, path)?;
+) -> Result<LoadedStore, CheckpointError> {
+    let mut content = BlockReader::open(fs, path)?;
     let (mut loaded, version) = head(&mut content)?;
     let Store { kv, leases, .. } = &mut loaded.store;
     let (index_of_keys, history) = if version % 2 == 0 {
@@ -80,26 +85,28 @@ fn load_with(
 }
 
 pub(super) fn format(fs: &dyn FileSystem, path: &Path) -> Result<u32, CheckpointError> {
-    head(&mut Content::open(fs, path)?).map(|(_, version)| version)
+    head(&mut BlockReader::open(fs, path)?).map(|(_, version)| version)
 }
 
 /// Reads all state except the keys, and returns it with the format version.
-fn head(content: &mut Content) -> Result<(Loaded, u32), CheckpointError> {
+fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError> {
     if content.array()? != *MAGIC {
-        return Err(content.damaged("not a checkpoint"));
+        return Err(content.corrupt("not a checkpoint"));
     }
     let version = content.u32()?;
     // Accept older versions, so that an upgraded member can start from its existing files.
-    if !(1..=INDEX).contains(&version) {
+    if !(1..=INDEX_VERSION).contains(&version) {
         return Err(CheckpointError::Version { path: content.path().to_owned(), version });
     }
     let (index, term) = (content.u64()?, content.u64()?);
-    let conf =
-        ConfState { voters: content.list(Content::u64)?, learners: content.list(Content::u64)? };
+    let conf = ConfState {
+        voters: content.list(BlockReader::u64)?,
+        learners: content.list(BlockReader::u64)?,
+    };
     let (revision, compacted) = (content.i64()?, content.i64()?);
     // Range and compaction code relies on `compacted <= revision`.
     if revision < FIRST_REVISION || !(NEVER_COMPACTED..=revision).contains(&compacted) {
-        return Err(content.damaged("an invalid current or compact revision"));
+        return Err(content.corrupt("an invalid current or compact revision"));
     }
     let mut membership = membership(content)?;
     if version >= DEFERRED_SINCE {
@@ -123,15 +130,15 @@ fn head(content: &mut Content) -> Result<(Loaded, u32), CheckpointError> {
     };
     let kv = Kv::restored(Indexed::default(), History::default(), revision, compacted);
     let store = Store::restored(index, term, kv, leases, alarms, auth, cluster);
-    Ok((Loaded { store, index, term, conf }, version))
+    Ok((LoadedStore { store, index, term, conf }, version))
 }
 
-fn membership(content: &mut Content) -> Result<Membership, CheckpointError> {
+fn membership(content: &mut BlockReader) -> Result<Membership, CheckpointError> {
     let mut membership = Membership::default();
     for member in content.list(member)? {
         membership.members.insert(member.id, member);
     }
-    membership.removed = content.list(Content::u64)?.into_iter().collect();
+    membership.removed = content.list(BlockReader::u64)?.into_iter().collect();
     if content.bool()? {
         let (major, minor, patch) = (content.u64()?, content.u64()?, content.u64()?);
         membership.version = Some(ClusterVersion { major, minor, patch });
@@ -142,33 +149,33 @@ fn membership(content: &mut Content) -> Result<Membership, CheckpointError> {
     Ok(membership)
 }
 
-fn member(content: &mut Content) -> Result<Member, CheckpointError> {
+fn member(content: &mut BlockReader) -> Result<Member, CheckpointError> {
     Ok(Member {
         id: content.u64()?,
         is_learner: content.bool()?,
         name: content.text()?,
-        peer_urls: content.list(Content::text)?,
-        client_urls: content.list(Content::text)?,
+        peer_urls: content.list(BlockReader::text)?,
+        client_urls: content.list(BlockReader::text)?,
     })
 }
 
-fn alarm(content: &mut Content) -> Result<AlarmMember, CheckpointError> {
+fn alarm(content: &mut BlockReader) -> Result<AlarmMember, CheckpointError> {
     Ok(AlarmMember { alarm: content.i32()?, member_id: content.u64()? })
 }
 
-fn leases(content: &mut Content) -> Result<Leases, CheckpointError> {
+fn leases(content: &mut BlockReader) -> Result<Leases, CheckpointError> {
     let mut leases = Leases::default();
     loop {
         match content.u8()? {
             END => return Ok(leases),
             LEASE => leases.restore(content.i64()?, content.i64()?, content.i64()?),
-            _ => return Err(content.damaged("an unknown tag in the lease list")),
+            _ => return Err(content.corrupt("an unknown tag in the lease list")),
         }
     }
 }
 
 /// The fields of a record that are needed to build the key index.
-struct Row {
+struct RecordRow {
     key: Bytes,
     change: Change,
     created: i64,
@@ -176,7 +183,10 @@ struct Row {
     lease: i64,
 }
 
-fn records(content: &mut Content, newest: i64) -> Result<(History, Vec<Row>), CheckpointError> {
+fn records(
+    content: &mut BlockReader,
+    newest: i64,
+) -> Result<(History, Vec<RecordRow>), CheckpointError> {
     let mut history = History::default();
     let mut rows = Vec::new();
     let mut last = Revision::default();
@@ -185,36 +195,36 @@ fn records(content: &mut Content, newest: i64) -> Result<(History, Vec<Row>), Ch
             END => return Ok((history, rows)),
             PUT => false,
             DELETE => true,
-            _ => return Err(content.damaged("an unknown tag in the record list")),
+            _ => return Err(content.corrupt("an unknown tag in the record list")),
         };
         let revision = Revision { main: content.i64()?, sub: content.u32()? };
         // The history and the index assume ascending revisions and do not check them again.
         if revision <= last || revision.main > newest {
-            return Err(content.damaged("a record out of order"));
+            return Err(content.corrupt("a record out of order"));
         }
         last = revision;
         let bytes = content.bytes()?;
         let Some(pair) = record::decode(&bytes) else {
-            return Err(content.damaged("a record that is not canonical"));
+            return Err(content.corrupt("a record that is not canonical"));
         };
         if !record::is_of(&bytes, &pair, revision.main, tombstone) {
-            return Err(content.damaged("a record that does not match its revision"));
+            return Err(content.corrupt("a record that does not match its revision"));
         }
         let (created, version, lease) = (pair.create_revision, pair.version, pair.lease);
         let change = Change { revision, tombstone };
-        rows.push(Row { key: pair.key, change, created, version, lease });
+        rows.push(RecordRow { key: pair.key, change, created, version, lease });
         history.append(revision, tombstone, bytes);
     }
 }
 
 /// Builds the key index from `rows`, which are in revision order, and attaches keys to leases.
-fn build_index(mut rows: Vec<Row>, leases: &mut Leases) -> Indexed {
+fn build_index(mut rows: Vec<RecordRow>, leases: &mut Leases) -> Indexed {
     // The stable sort keeps each key's changes in revision order.
     rows.sort_by(|left, right| left.key.cmp(&right.key));
     let mut builder = IndexBuilder::new();
     for changes in rows.chunk_by(|left, right| left.key == right.key) {
         let mut state = KeyState::default();
-        for Row { change, created, version, lease, .. } in changes {
+        for RecordRow { change, created, version, lease, .. } in changes {
             state.restore(*change, *created, *version, *lease);
         }
         let key = &changes[0].key;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::blocks::Content;
+use super::blocks::BlockReader;
 use super::format::{END, ROW};
 use crate::file_error::CheckpointError;
 use crate::history::segment::{Location, Segment, SegmentEntry, has_room};
@@ -14,20 +14,26 @@ use crate::tree::Entry;
 
 /// Reads the segment list and the key rows of an index-form checkpoint.
 pub(super) fn read(
-    content: &mut Content,
+    content: &mut BlockReader,
     newest: i64,
     leases: &mut Leases,
     open: impl Fn(SegmentEntry) -> Result<Segment, CheckpointError>,
 ) -> Result<(Indexed, History), CheckpointError> {
     let segments = content.list(|content| listed(content, &open))?;
     if segments.windows(2).any(|pair| pair[0].segment.number() >= pair[1].segment.number()) {
-        return Err(content.damaged("segments out of order"));
+        return Err(content.corrupt("segments out of order"));
     }
     let next_number = content.u64()?;
     if segments.last().is_some_and(|last| last.segment.number() >= next_number) {
-        return Err(content.damaged("a segment number that is not below the next number"));
+        return Err(content.corrupt("a segment number that is not below the next number"));
     }
-    let mut reader = Rows { content, newest, segments: &segments, key: Vec::new(), begun: false };
+    let mut reader = KeyRowDecoder {
+        content,
+        newest,
+        segments: &segments,
+        key: Vec::new(),
+        has_previous_row: false,
+    };
     let mut builder = IndexBuilder::new();
     // Rows are in key order, but the history needs the locations in revision order.
     let mut locations = Gathered::default();
@@ -38,7 +44,7 @@ pub(super) fn read(
         builder.push(reader.key.clone(), state);
     }
     let Some(chunks) = locations.finish() else {
-        return Err(content.damaged("two changes with the same revision"));
+        return Err(content.corrupt("two changes with the same revision"));
     };
     let by_number = segments.into_iter().map(|listed| (listed.segment.number(), listed)).collect();
     let segments = SegmentList { by_number, next_number };
@@ -46,7 +52,7 @@ pub(super) fn read(
 }
 
 fn listed(
-    content: &mut Content,
+    content: &mut BlockReader,
     open: impl Fn(SegmentEntry) -> Result<Segment, CheckpointError>,
 ) -> Result<ListedSegment, CheckpointError> {
     let (number, length, checksum) = (content.u64()?, content.u64()?, content.u32()?);
@@ -55,25 +61,25 @@ fn listed(
     Ok(ListedSegment { segment: Arc::new(segment), length, checksum, live_bytes: 0 })
 }
 
-struct Rows<'a> {
-    content: &'a mut Content,
+struct KeyRowDecoder<'a> {
+    content: &'a mut BlockReader,
     newest: i64,
     segments: &'a [ListedSegment],
     /// The key of the current row.
     key: Vec<u8>,
     /// Whether any row has been read. An empty `key` cannot signal this, because the empty key is
     /// valid.
-    begun: bool,
+    has_previous_row: bool,
 }
 
-impl Rows<'_> {
+impl KeyRowDecoder<'_> {
     /// Reads one key's row and adds its record locations to `locations`. Returns `None` after the
     /// last row.
     fn row(&mut self, locations: &mut Gathered) -> Result<Option<KeyState>, CheckpointError> {
         match self.content.u8()? {
             END => return Ok(None),
             ROW => {}
-            _ => return Err(self.content.damaged("an unknown tag in the key list")),
+            _ => return Err(self.content.corrupt("an unknown tag in the key list")),
         }
         self.next_key()?;
         let (created, version) = (self.number()?, self.number()?);
@@ -87,17 +93,18 @@ impl Rows<'_> {
         }
         // `etcdutl snapshot restore --bump-revision` writes a live empty key with no create
         // revision.
-        let is_moved = self.key.is_empty() && (created, version, lease) == (0, 0, 0);
-        let fits = match state.is_live() {
+        let is_revision_bump = self.key.is_empty() && (created, version, lease) == (0, 0, 0);
+        let is_valid = match state.is_live() {
             true => {
-                is_moved || ((1..=state.latest.modified.main).contains(&created) && version > 0)
+                is_revision_bump
+                    || ((1..=state.latest.modified.main).contains(&created) && version > 0)
             }
             false => state.latest.modified.main > 0 && (created, version, lease) == (0, 0, 0),
         };
-        if !fits {
+        if !is_valid {
             return Err(self
                 .content
-                .damaged("a key with an invalid create revision, version or lease"));
+                .corrupt("a key with an invalid create revision, version or lease"));
         }
         Ok(Some(state))
     }
@@ -109,14 +116,14 @@ impl Rows<'_> {
         // Keys are prefix-compressed, so one corrupt row invalidates all later rows. This is why
         // the file is rejected as a whole.
         let Some(before) = self.key.get(..shared) else {
-            return Err(self.content.damaged("a shared prefix longer than the previous key"));
+            return Err(self.content.corrupt("a shared prefix longer than the previous key"));
         };
         let key = [before, &suffix].concat();
         // The index builder assumes sorted input. Lookups in an unsorted tree would miss keys.
-        if self.begun && key <= self.key {
-            return Err(self.content.damaged("a key out of order"));
+        if self.has_previous_row && key <= self.key {
+            return Err(self.content.corrupt("a key out of order"));
         }
-        (self.key, self.begun) = (key, true);
+        (self.key, self.has_previous_row) = (key, true);
         Ok(())
     }
 
@@ -134,11 +141,11 @@ impl Rows<'_> {
         let (Some(main), Some(sub), Some(length), Some(segment), Some(offset)) =
             (main, narrow(sub), narrow(length), narrow(segment), narrow(offset))
         else {
-            return Err(self.content.damaged("a number that is too large"));
+            return Err(self.content.corrupt("a number that is too large"));
         };
         let revision = Revision { main, sub };
         if revision <= last || main > self.newest || main < 1 {
-            return Err(self.content.damaged("a change out of order"));
+            return Err(self.content.corrupt("a change out of order"));
         }
         // The record itself is verified when it is read. Check its bounds now, so that no read
         // allocates more than the segment's size.
@@ -146,7 +153,7 @@ impl Rows<'_> {
         let listed = listed.filter(|listed| has_room(listed.length, offset, length));
         let Some(ListedSegment { segment, .. }) = listed.filter(|_| Location::is_length(length))
         else {
-            return Err(self.content.damaged("an invalid record location"));
+            return Err(self.content.corrupt("an invalid record location"));
         };
         locations.push(&Location { segment, offset, revision, tombstone, length });
         Ok(Change { revision, tombstone })
@@ -155,6 +162,6 @@ impl Rows<'_> {
     /// Reads a varint that must fit in a non-negative `i64`.
     fn number(&mut self) -> Result<i64, CheckpointError> {
         let number = i64::try_from(self.content.varint()?);
-        number.map_err(|_| self.content.damaged("a number that is too large"))
+        number.map_err(|_| self.content.corrupt("a number that is too large"))
     }
 }

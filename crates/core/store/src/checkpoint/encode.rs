@@ -3,10 +3,12 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::auth;
-use super::blocks::{block, last_block};
-use super::format::{BLOCK_BYTES, DELETE, END, LEASE, MAGIC, PUT, WHOLE, put_bytes, put_list};
+use super::blocks::{block, trailer_block};
+use super::format::{
+    BLOCK_BYTES, DELETE, END, LEASE, MAGIC, PUT, WHOLE_STATE_VERSION, put_bytes, put_list,
+};
 use super::state::Checkpoint;
-use super::v2::V2Rows;
+use super::v2::V2Encoder;
 use crate::file_error::CheckpointError;
 use crate::lease::Leases;
 use crate::membership::Member;
@@ -19,44 +21,44 @@ pub struct CheckpointStream {
     checkpoint: Checkpoint,
     /// Encoded content that has not been framed yet.
     content: BytesMut,
-    next: Next,
+    next: StreamSection,
     offset: u64,
 }
 
 /// The next section to encode.
-enum Next {
+enum StreamSection {
     Leases(i64),
-    V2(V2Rows),
+    V2(V2Encoder),
     Records(Revision),
     Trailer,
-    Nothing,
+    Done,
 }
 
 impl CheckpointStream {
     pub(super) fn new(checkpoint: Checkpoint) -> Self {
         let mut content = BytesMut::new();
-        put_head(&mut content, &checkpoint, WHOLE);
-        Self { checkpoint, content, next: Next::Leases(i64::MIN), offset: 0 }
+        put_head(&mut content, &checkpoint, WHOLE_STATE_VERSION);
+        Self { checkpoint, content, next: StreamSection::Leases(i64::MIN), offset: 0 }
     }
 
     /// Encodes content until a full block is buffered or the state is exhausted.
     fn fill(&mut self) -> Result<(), CheckpointError> {
         while self.content.len() < BLOCK_BYTES {
             match &mut self.next {
-                Next::Leases(id) => {
+                StreamSection::Leases(id) => {
                     let id = *id;
                     self.put_leases(id);
                 }
-                Next::V2(rows) => {
+                StreamSection::V2(rows) => {
                     if !rows.put(&mut self.content, &self.checkpoint.view.v2) {
-                        self.next = Next::Records(Revision::first_of(0));
+                        self.next = StreamSection::Records(Revision::first_of(0));
                     }
                 }
-                Next::Records(revision) => {
+                StreamSection::Records(revision) => {
                     let revision = *revision;
                     self.put_records(revision)?;
                 }
-                Next::Trailer | Next::Nothing => return Ok(()),
+                StreamSection::Trailer | StreamSection::Done => return Ok(()),
             }
         }
         Ok(())
@@ -64,7 +66,7 @@ impl CheckpointStream {
 
     fn put_leases(&mut self, from: i64) {
         let rest = put_leases(&mut self.content, &self.checkpoint.view.leases, from);
-        self.next = rest.map_or(Next::V2(V2Rows::Head), Next::Leases);
+        self.next = rest.map_or(StreamSection::V2(V2Encoder::Head), StreamSection::Leases);
     }
 
     fn put_records(&mut self, from: Revision) -> Result<(), CheckpointError> {
@@ -74,7 +76,7 @@ impl CheckpointStream {
             // The iterator borrows the view and cannot be stored between calls. The next call
             // resumes at this record.
             if out.len() >= BLOCK_BYTES {
-                self.next = Next::Records(record.revision);
+                self.next = StreamSection::Records(record.revision);
                 return Ok(());
             }
             // Omit compacted records that have not been collected yet, because loading a checkpoint
@@ -87,7 +89,7 @@ impl CheckpointStream {
             }
         }
         out.put_u8(END);
-        self.next = Next::Trailer;
+        self.next = StreamSection::Trailer;
         Ok(())
     }
 }
@@ -98,22 +100,23 @@ impl Iterator for CheckpointStream {
     fn next(&mut self) -> Option<Self::Item> {
         if let Err(error) = self.fill() {
             // Omit the trailer block, so that the reader rejects the partial output.
-            self.next = Next::Nothing;
+            self.next = StreamSection::Done;
             self.content.clear();
             return Some(Err(error));
         }
         let length = self.content.len().min(BLOCK_BYTES);
         let payload = self.content.split_to(length);
         let block = match self.next {
-            Next::Nothing => return None,
+            StreamSection::Done => return None,
             // Emit the trailer only after all content, including a final short block.
-            Next::Trailer if length == 0 => {
-                self.next = Next::Nothing;
-                last_block(self.offset)
+            StreamSection::Trailer if length == 0 => {
+                self.next = StreamSection::Done;
+                trailer_block(self.offset)
             }
-            Next::Trailer | Next::Leases(_) | Next::V2(_) | Next::Records(_) => {
-                block(self.offset, &payload)
-            }
+            StreamSection::Trailer
+            | StreamSection::Leases(_)
+            | StreamSection::V2(_)
+            | StreamSection::Records(_) => block(self.offset, &payload),
         };
         self.offset += block.len() as u64;
         Some(Ok(block))

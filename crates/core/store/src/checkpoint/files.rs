@@ -12,7 +12,7 @@ use crate::history::segment;
 use crate::store::Store;
 
 /// Suffix of a file that is still being written.
-const UNFINISHED: &str = ".tmp";
+const TEMP_SUFFIX: &str = ".tmp";
 
 /// Identifies a checkpoint file by its last applied index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,8 +43,8 @@ impl Store {
     /// Removes older checkpoints and unused segments. The store must have just been loaded from the
     /// newest checkpoint in `dir`, and nothing else may be writing there.
     pub fn remove_unused_files(&self, fs: &dyn FileSystem, dir: &Path) {
-        let named = self.kv.history.segments().by_number.keys().copied().collect();
-        remove_old(fs, dir, CheckpointId { index: self.applied().0 }, &named);
+        let referenced = self.kv.history.segments().by_number.keys().copied().collect();
+        remove_old(fs, dir, CheckpointId { index: self.applied().0 }, &referenced);
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) fn segments(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeSet<u64>,
 /// Returns the temporary path used while writing `path`.
 pub(super) fn unfinished(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(UNFINISHED);
+    name.push(TEMP_SUFFIX);
     PathBuf::from(name)
 }
 
@@ -89,7 +89,7 @@ pub(super) fn remove_old(
     fs: &dyn FileSystem,
     dir: &Path,
     newest: CheckpointId,
-    named: &BTreeSet<u64>,
+    referenced: &BTreeSet<u64>,
 ) {
     let Ok(names) = names(fs, dir) else { return };
     // A snapshot from another member may have arrived while this checkpoint was written. Its
@@ -99,12 +99,12 @@ pub(super) fn remove_old(
     };
     let is_newest = !names.iter().any(is_newer);
     let is_old = |name: &str| {
-        let begun = name.strip_suffix(UNFINISHED);
+        let final_name = name.strip_suffix(TEMP_SUFFIX);
         let unfinished =
-            begun.is_some_and(|name| parse(name).is_some() || received::parse(name).is_some());
+            final_name.is_some_and(|name| parse(name).is_some() || received::parse(name).is_some());
         let old = parse(name).is_some_and(|id| id < newest);
-        let unnamed = segment::parse(name).is_some_and(|number| !named.contains(&number));
-        unfinished || old || (unnamed && is_newest)
+        let unreferenced = segment::parse(name).is_some_and(|number| !referenced.contains(&number));
+        unfinished || old || (unreferenced && is_newest)
     };
     for name in names.iter().filter(|name| is_old(name)) {
         fs.remove(&dir.join(name)).ok();

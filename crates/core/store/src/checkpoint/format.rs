@@ -4,9 +4,9 @@ use bytes::{BufMut, BytesMut};
 
 pub(super) const MAGIC: &[u8; 8] = b"QUOINCKP";
 /// Current version of the whole-state form. Whole-state versions are odd.
-pub(super) const WHOLE: u32 = 7;
+pub(super) const WHOLE_STATE_VERSION: u32 = 7;
 /// Current version of the index form. Index versions are even.
-pub(super) const INDEX: u32 = 8;
+pub(super) const INDEX_VERSION: u32 = 8;
 /// The first format version that includes the v2 store. Earlier versions are still readable.
 pub(super) const V2_SINCE: u32 = 3;
 /// The first format version that includes users and roles.

@@ -37,7 +37,7 @@ use crate::view::KeptRevisions;
 /// usage.
 const COPIED_BYTES_MAX: u64 = 256 << 20;
 /// A segment is short if it is smaller than the full segment size divided by this value.
-const SHORT_PART: u64 = 4;
+const SHORT_SEGMENT_DIVISOR: u64 = 4;
 /// Short segments are merged when there are more than this many.
 const SHORT_SEGMENTS_MAX: usize = 8;
 /// Read batch size, in bytes, for copying records.
@@ -57,7 +57,7 @@ impl Default for WriteOptions {
 }
 
 /// The result of writing a checkpoint. Pass it to [`Store::placed`](crate::Store::placed).
-pub struct Written {
+pub struct WrittenCheckpoint {
     /// ID of the new checkpoint.
     pub id: CheckpointId,
     /// Size of the index file, in bytes.
@@ -67,7 +67,7 @@ pub struct Written {
     pub(crate) flushed: FlushedSegments,
 }
 
-impl fmt::Debug for Written {
+impl fmt::Debug for WrittenCheckpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Written").field("id", &self.id).finish_non_exhaustive()
     }
@@ -75,7 +75,7 @@ impl fmt::Debug for Written {
 
 /// The kind of file that a write job produces.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Target {
+pub(super) enum WriteTarget {
     /// A regular checkpoint, which supersedes the older ones.
     Checkpoint,
     /// A staged snapshot, which startup ignores until the WAL records it.
@@ -87,44 +87,44 @@ pub(super) fn write(
     fs: &dyn FileSystem,
     dir: &Path,
     checkpoint: &Checkpoint,
-    target: Target,
+    target: WriteTarget,
     options: &WriteOptions,
     pace: &mut dyn FnMut(usize),
-) -> Result<Written, CheckpointError> {
+) -> Result<WrittenCheckpoint, CheckpointError> {
     // Concurrent jobs would allocate the same segment numbers, so the second must fail.
     let lock = fs.lock(dir);
     let _lock = lock.map_err(|source| CheckpointError::Io { path: dir.to_owned(), source })?;
     // The directory may contain segments from a crashed job or a received snapshot, which may still
     // be needed. Allocate numbers above all existing files.
     let present = files::segments(fs, dir)?;
-    let begun = present.last().map_or(0, |last| last.saturating_add(1));
-    let begun = begun.max(checkpoint.segments.next_number);
+    let first_number = present.last().map_or(0, |last| last.saturating_add(1));
+    let first_number = first_number.max(checkpoint.segments.next_number);
     let by_number = checkpoint.segments.by_number.clone();
-    let mut job = Job {
+    let mut job = CheckpointJob {
         fs,
         dir,
         checkpoint,
-        full: options.segment_bytes.clamp(1, u64::from(u32::MAX)),
+        full_segment_bytes: options.segment_bytes.clamp(1, u64::from(u32::MAX)),
         pace,
         present,
-        segments: SegmentList { by_number, next_number: begun },
+        segments: SegmentList { by_number, next_number: first_number },
         writer: None,
         kept: KeptRevisions::of(&checkpoint.view),
         stranded: BTreeMap::new(),
     };
     let path = match target {
-        Target::Checkpoint => checkpoint.id().path(dir),
-        Target::Received(id) => id.path(dir),
+        WriteTarget::Checkpoint => checkpoint.id().path(dir),
+        WriteTarget::Received(id) => id.path(dir),
     };
     let unfinished = files::unfinished(&path);
     let built = job.build(&unfinished);
     let segments = job.segments;
-    let Built { view, moved, index_bytes } = match built {
+    let BuildOutput { view, moved, index_bytes } = match built {
         Ok(built) => built,
         Err(error) => {
             // Free the space immediately, since the disk may be full. The next job removes any
             // leftovers.
-            for number in begun..segments.next_number {
+            for number in first_number..segments.next_number {
                 fs.remove(&segment::path(dir, number)).ok();
             }
             fs.remove(&unfinished).ok();
@@ -135,14 +135,14 @@ pub(super) fn write(
     // sync fails, and startup would then load this checkpoint.
     files::install(fs, dir, &unfinished, path)?;
     match target {
-        Target::Checkpoint => {
-            let named: BTreeSet<u64> = segments.by_number.keys().copied().collect();
-            files::remove_old(fs, dir, checkpoint.id(), &named);
+        WriteTarget::Checkpoint => {
+            let referenced: BTreeSet<u64> = segments.by_number.keys().copied().collect();
+            files::remove_old(fs, dir, checkpoint.id(), &referenced);
         }
         // Keep the old files: the member restarts from them until the WAL records the snapshot.
-        Target::Received(_) => {}
+        WriteTarget::Received(_) => {}
     }
-    Ok(Written {
+    Ok(WrittenCheckpoint {
         id: checkpoint.id(),
         index_bytes,
         lineage: Arc::clone(&checkpoint.lineage),
@@ -151,19 +151,19 @@ pub(super) fn write(
 }
 
 /// The output of a job before its index file is renamed.
-struct Built {
+struct BuildOutput {
     /// The history with the new record locations.
     view: HistoryView,
     moved: Vec<MovedChunk>,
     index_bytes: u64,
 }
 
-struct Job<'a> {
+struct CheckpointJob<'a> {
     fs: &'a dyn FileSystem,
     dir: &'a Path,
     checkpoint: &'a Checkpoint,
     /// Target size of a segment file, in bytes.
-    full: u64,
+    full_segment_bytes: u64,
     pace: &'a mut dyn FnMut(usize),
     /// Numbers of the segment files that existed when the job started.
     present: BTreeSet<u64>,
@@ -175,18 +175,21 @@ struct Job<'a> {
     stranded: BTreeMap<u64, u64>,
 }
 
-impl Job<'_> {
+impl CheckpointJob<'_> {
     /// Writes the segments and the index.
-    fn build(&mut self, unfinished: &Path) -> Result<Built, CheckpointError> {
+    fn build(&mut self, unfinished: &Path) -> Result<BuildOutput, CheckpointError> {
         let (view, moved) = self.move_records()?;
         self.finish_segment()?;
         // The segments' directory entries must be durable before the index's. Otherwise a power
         // loss could leave a checkpoint without its segments.
         files::sync(self.fs, self.dir)?;
-        let index =
-            rows::Source { checkpoint: self.checkpoint, view: &view, segments: &self.segments };
+        let index = rows::IndexSource {
+            checkpoint: self.checkpoint,
+            view: &view,
+            segments: &self.segments,
+        };
         let index_bytes = rows::write(self.fs, unfinished, index, &mut *self.pace)?;
-        Ok(Built { view, moved, index_bytes })
+        Ok(BuildOutput { view, moved, index_bytes })
     }
 
     /// Copies records into new segments. Returns the updated history view and the chunks that
@@ -264,7 +267,8 @@ impl Job<'_> {
         // With few writes, every checkpoint adds a short segment. Each costs a file descriptor and
         // a read at startup.
         let others = listed.iter().filter(|(number, _)| !rewritten.contains(number));
-        let short = others.filter(|(_, listed)| listed.length < self.full / SHORT_PART);
+        let short = others
+            .filter(|(_, listed)| listed.length < self.full_segment_bytes / SHORT_SEGMENT_DIVISOR);
         let short: Vec<u64> = short.map(|(number, _)| *number).collect();
         if short.len() > SHORT_SEGMENTS_MAX {
             rewritten.extend(short);
@@ -363,7 +367,8 @@ impl Job<'_> {
 
     fn append(&mut self, record: &Record) -> Result<Location<'_>, CheckpointError> {
         let size = (segment::RECORD_HEAD_BYTES + record.bytes.len()) as u64;
-        let is_full = |writer: &SegmentWriter| writer.len().saturating_add(size) > self.full;
+        let is_full =
+            |writer: &SegmentWriter| writer.len().saturating_add(size) > self.full_segment_bytes;
         // A record larger than the segment size gets its own segment.
         if self.writer.as_ref().is_some_and(|writer| !writer.is_empty() && is_full(writer)) {
             self.finish_segment()?;
@@ -372,7 +377,7 @@ impl Job<'_> {
             Some(writer) => writer,
             None => {
                 let number = self.segments.next_number;
-                let next = number.checked_add(1).ok_or_else(|| self.no_number())?;
+                let next = number.checked_add(1).ok_or_else(|| self.numbers_exhausted())?;
                 self.segments.next_number = next;
                 SegmentWriter::begin(self.fs, self.dir, number)?
             }
@@ -380,7 +385,7 @@ impl Job<'_> {
         self.writer.insert(writer).append(record, &mut *self.pace)
     }
 
-    fn no_number(&self) -> CheckpointError {
+    fn numbers_exhausted(&self) -> CheckpointError {
         let source =
             io::Error::other("segment numbers are exhausted: a segment has the maximum number");
         CheckpointError::Io { path: self.dir.to_owned(), source }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use quoin_vfs::FileSystem;
 
-use super::decode::{self, Loaded};
+use super::decode::{self, LoadedStore};
 use super::files::{self, CheckpointId};
 use crate::file_error::CheckpointError;
 
@@ -39,7 +39,7 @@ impl ReceivedId {
     ///
     /// # Errors
     /// Fails if the snapshot is corrupt or unreadable.
-    pub fn load(self, fs: &dyn FileSystem, dir: &Path) -> Result<Loaded, CheckpointError> {
+    pub fn load(self, fs: &dyn FileSystem, dir: &Path) -> Result<LoadedStore, CheckpointError> {
         decode::load(fs, &self.path(dir))
     }
 

@@ -7,11 +7,11 @@ use bytes::{BufMut, BytesMut};
 use quoin_api::varint::put_varint;
 use quoin_vfs::{File, FileSystem};
 
-use super::blocks::{block, last_block};
+use super::blocks::{block, trailer_block};
 use super::encode::{put_head, put_leases};
-use super::format::{BLOCK_BYTES, END, INDEX, ROW, put_list};
+use super::format::{BLOCK_BYTES, END, INDEX_VERSION, ROW, put_list};
 use super::state::Checkpoint;
-use super::v2::V2Rows;
+use super::v2::V2Encoder;
 use crate::file_error::CheckpointError;
 use crate::history::segment::Location;
 use crate::history::{HistoryView, Located, SegmentList};
@@ -21,7 +21,7 @@ use crate::tree::Slot;
 
 /// The inputs for writing an index file.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
+pub(super) struct IndexSource<'a> {
     pub(super) checkpoint: &'a Checkpoint,
     /// The history with the final record locations.
     pub(super) view: &'a HistoryView,
@@ -33,21 +33,21 @@ pub(super) struct Source<'a> {
 pub(super) fn write(
     fs: &dyn FileSystem,
     path: &Path,
-    source: Source<'_>,
+    source: IndexSource<'_>,
     pace: &mut dyn FnMut(usize),
 ) -> Result<u64, CheckpointError> {
-    let Source { checkpoint, segments, .. } = source;
+    let IndexSource { checkpoint, segments, .. } = source;
     let io = |source| CheckpointError::Io { path: path.to_owned(), source };
     let file = fs.create(path).map_err(io)?;
-    let mut blocks = Blocks { file, content: BytesMut::new(), offset: 0, pace };
-    put_head(&mut blocks.content, checkpoint, INDEX);
+    let mut blocks = BlockWriter { file, content: BytesMut::new(), offset: 0, pace };
+    put_head(&mut blocks.content, checkpoint, INDEX_VERSION);
     // Flush full blocks as they fill, so that only a few are buffered even for a large store.
     let mut lease = Some(i64::MIN);
     while let Some(from) = lease {
         lease = put_leases(&mut blocks.content, &checkpoint.view.leases, from);
         blocks.flush().map_err(io)?;
     }
-    let mut v2 = V2Rows::Head;
+    let mut v2 = V2Encoder::Head;
     while v2.put(&mut blocks.content, &checkpoint.view.v2) {
         blocks.flush().map_err(io)?;
     }
@@ -58,7 +58,7 @@ pub(super) fn write(
         out.put_u32_le(listed.checksum);
     });
     blocks.content.put_u64_le(segments.next_number);
-    let mut rows = Rows::new(source);
+    let mut rows = KeyRowEncoder::new(source);
     for slot in checkpoint.view.index.iter() {
         blocks.content.put_slice(rows.encode(&slot)?);
         blocks.flush().map_err(io)?;
@@ -68,14 +68,14 @@ pub(super) fn write(
 }
 
 /// Buffers content and writes it to a file as checksummed blocks.
-struct Blocks<'a> {
+struct BlockWriter<'a> {
     file: Box<dyn File>,
     content: BytesMut,
     offset: u64,
     pace: &'a mut dyn FnMut(usize),
 }
 
-impl Blocks<'_> {
+impl BlockWriter<'_> {
     /// Writes all full blocks and keeps the remainder buffered.
     fn flush(&mut self) -> io::Result<()> {
         while self.content.len() >= BLOCK_BYTES {
@@ -91,7 +91,7 @@ impl Blocks<'_> {
         if !payload.is_empty() {
             self.write(&block(self.offset, &payload))?;
         }
-        self.write(&last_block(self.offset))?;
+        self.write(&trailer_block(self.offset))?;
         // The caller renames the file next, so the content must be durable first.
         self.file.sync_all()?;
         Ok(self.offset)
@@ -107,8 +107,8 @@ impl Blocks<'_> {
 
 /// Encodes key rows. Every checkpoint encodes every revision of every key, so the buffers are
 /// reused across rows.
-struct Rows<'a> {
-    source: Source<'a>,
+struct KeyRowEncoder<'a> {
+    source: IndexSource<'a>,
     /// Sorted segment numbers. Rows store a position in this list, which takes one or two bytes,
     /// because segment numbers grow without bound.
     numbers: Vec<u64>,
@@ -121,8 +121,8 @@ struct Rows<'a> {
     row: Vec<u8>,
 }
 
-impl<'a> Rows<'a> {
-    fn new(source: Source<'a>) -> Self {
+impl<'a> KeyRowEncoder<'a> {
+    fn new(source: IndexSource<'a>) -> Self {
         Self {
             source,
             numbers: source.segments.by_number.keys().copied().collect(),

@@ -16,11 +16,11 @@ use quoin_api::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest}
 use quoin_api::raftpb::ConfChange;
 use quoin_vfs::{CrashMode, FaultFs, FileSystem, MemFs, OpKind, OpenMode};
 
-use super::blocks::{block, last_block};
+use super::blocks::{block, trailer_block};
 use super::format::BLOCK_BYTES;
 use crate::{
-    Checkpoint, CheckpointError, CheckpointId, ConfState, EntryData, Loaded, Member, ReceivedId,
-    Store, View, WriteOptions,
+    Checkpoint, CheckpointError, CheckpointId, ConfState, EntryData, LoadedStore, Member,
+    ReceivedId, Store, View, WriteOptions,
 };
 
 const DIR: &str = "/store";
@@ -104,7 +104,7 @@ pub(crate) fn check_same(found: &View, expected: &View) {
     assert_eq!(found.range(&all), expected.range(&all));
 }
 
-fn check_loaded(loaded: &Loaded, expected: &Store) {
+fn check_loaded(loaded: &LoadedStore, expected: &Store) {
     assert_eq!((loaded.index, loaded.term), expected.applied());
     assert_eq!(loaded.conf, conf());
     check_same(&loaded.store.view(), &expected.view());
@@ -155,7 +155,7 @@ fn v2_store_round_trips() {
     }
 }
 
-fn load_newest(fs: &dyn FileSystem) -> Result<Option<Loaded>, CheckpointError> {
+fn load_newest(fs: &dyn FileSystem) -> Result<Option<LoadedStore>, CheckpointError> {
     Checkpoint::load_newest(fs, Path::new(DIR))
 }
 
@@ -166,7 +166,7 @@ fn write(fs: &dyn FileSystem, store: &mut Store) -> Result<CheckpointId, Checkpo
     let checkpoint = store.checkpoint(conf());
     let written = checkpoint.write_paced(fs, Path::new(DIR), &OPTIONS, &mut |_| ())?;
     let id = written.id;
-    store.placed(written);
+    store.install_checkpoint(written);
     while store.place(1) {}
     Ok(id)
 }
@@ -281,7 +281,7 @@ fn format_without_v2_store_is_readable() {
 }
 
 /// Loads a checkpoint whose content is the hexadecimal string `content`.
-fn load_content(content: &str) -> Loaded {
+fn load_content(content: &str) -> LoadedStore {
     let digits: Vec<char> = content.chars().collect();
     let bytes = digits
         .chunks(2)
@@ -290,7 +290,7 @@ fn load_content(content: &str) -> Loaded {
     let first = block(0, &payload);
     let fs = new_fs();
     let path = CheckpointId { index: 2 }.path(Path::new(DIR));
-    replace(&fs, &path, &[first.clone(), last_block(first.len() as u64)].concat());
+    replace(&fs, &path, &[first.clone(), trailer_block(first.len() as u64)].concat());
     load_newest(&fs).unwrap().unwrap()
 }
 
@@ -369,7 +369,7 @@ fn whole_state_corruption_is_always_detected() {
     assert!(bytes.len() < 3000);
     let fs = new_fs();
     let path = CheckpointId { index: 99 }.path(Path::new(DIR));
-    let check_damaged = |bytes: &[u8], what: &str| {
+    let assert_corrupt = |bytes: &[u8], what: &str| {
         replace(&fs, &path, bytes);
         match load_newest(&fs) {
             Err(CheckpointError::Damaged { path: found, .. }) => assert_eq!(found, path),
@@ -378,12 +378,12 @@ fn whole_state_corruption_is_always_detected() {
         }
     };
     for at in 0..bytes.len() {
-        let mut damaged = bytes.clone();
-        damaged[at] ^= 1 << (at % 8);
-        check_damaged(&damaged, &format!("a bit flip at {at}"));
-        check_damaged(&bytes[..at], &format!("truncation at {at}"));
+        let mut corrupt = bytes.clone();
+        corrupt[at] ^= 1 << (at % 8);
+        assert_corrupt(&corrupt, &format!("a bit flip at {at}"));
+        assert_corrupt(&bytes[..at], &format!("truncation at {at}"));
     }
-    check_damaged(&[&bytes[..], b"\0"].concat(), "an extra byte");
+    assert_corrupt(&[&bytes[..], b"\0"].concat(), "an extra byte");
     replace(&fs, &path, &bytes);
     assert!(load_newest(&fs).unwrap().is_some());
 }

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::blocks::Content;
+use super::blocks::BlockReader;
 use super::format::{BLOCK_BYTES, END, ROW, put_bytes, put_list};
 use crate::file_error::CheckpointError;
 use crate::v2::{V2Action, V2Event, V2Node, V2Row, V2Stats, V2Store, V2View};
@@ -21,7 +21,7 @@ const ACTIONS: [V2Action; 7] = [
 
 /// The progress of encoding a v2 store.
 #[derive(Clone)]
-pub(super) enum V2Rows {
+pub(super) enum V2Encoder {
     /// The index, counters and events come next.
     Head,
     /// The nodes come next, starting at this path.
@@ -30,7 +30,7 @@ pub(super) enum V2Rows {
     Done,
 }
 
-impl V2Rows {
+impl V2Encoder {
     /// Encodes the next part of the v2 store into `out`. Returns false once nothing is left.
     pub(super) fn put(&mut self, out: &mut BytesMut, view: &V2View) -> bool {
         match self {
@@ -103,7 +103,7 @@ fn put_option<T>(out: &mut BytesMut, value: Option<&T>, put: impl FnOnce(&mut By
 }
 
 /// Decodes a v2 store. Rejects the entire store if any part is invalid.
-pub(super) fn read(content: &mut Content) -> Result<V2Store, CheckpointError> {
+pub(super) fn read(content: &mut BlockReader) -> Result<V2Store, CheckpointError> {
     let index = content.u64()?;
     let mut stats = V2Stats::default();
     for count in counts(&mut stats) {
@@ -116,35 +116,35 @@ pub(super) fn read(content: &mut Content) -> Result<V2Store, CheckpointError> {
         match content.u8()? {
             END => break,
             ROW => rows.push(row(content)?),
-            _ => return Err(content.damaged("an unknown tag in the v2 node list")),
+            _ => return Err(content.corrupt("an unknown tag in the v2 node list")),
         }
     }
     V2Store::restored(index, stats, rows, history)
-        .map_err(|_| content.damaged("an inconsistent v2 store"))
+        .map_err(|_| content.corrupt("an inconsistent v2 store"))
 }
 
-fn row(content: &mut Content) -> Result<V2Row, CheckpointError> {
+fn row(content: &mut BlockReader) -> Result<V2Row, CheckpointError> {
     Ok(V2Row {
         path: content.bytes()?,
-        value: option(content, Content::bytes)?,
-        expiration_ns: option(content, Content::i64)?,
+        value: option(content, BlockReader::bytes)?,
+        expiration_ns: option(content, BlockReader::i64)?,
         modified_index: content.u64()?,
         created_index: content.u64()?,
     })
 }
 
 fn option<T>(
-    content: &mut Content,
-    read: impl FnOnce(&mut Content) -> Result<T, CheckpointError>,
+    content: &mut BlockReader,
+    read: impl FnOnce(&mut BlockReader) -> Result<T, CheckpointError>,
 ) -> Result<Option<T>, CheckpointError> {
     if content.bool()? { read(content).map(Some) } else { Ok(None) }
 }
 
-fn event(content: &mut Content) -> Result<V2Event, CheckpointError> {
+fn event(content: &mut BlockReader) -> Result<V2Event, CheckpointError> {
     let number = usize::from(content.u8()?);
     let action = number.checked_sub(1).and_then(|at| ACTIONS.get(at).copied());
     let Some(action) = action else {
-        return Err(content.damaged("an unknown v2 action"));
+        return Err(content.corrupt("an unknown v2 action"));
     };
     let refresh = content.bool()?;
     let changed = node(content)?;
@@ -152,12 +152,12 @@ fn event(content: &mut Content) -> Result<V2Event, CheckpointError> {
     Ok(V2Event { action, node: changed, prev_node, refresh })
 }
 
-fn node(content: &mut Content) -> Result<V2Node, CheckpointError> {
+fn node(content: &mut BlockReader) -> Result<V2Node, CheckpointError> {
     Ok(V2Node {
         key: content.bytes()?,
         dir: content.bool()?,
-        value: option(content, Content::bytes)?,
-        expiration_ns: option(content, Content::i64)?,
+        value: option(content, BlockReader::bytes)?,
+        expiration_ns: option(content, BlockReader::i64)?,
         modified_index: content.u64()?,
         created_index: content.u64()?,
     })

@@ -11,7 +11,7 @@ use quoin_api::raftpb;
 use quoin_node::wire;
 use quoin_raft::{Body, Message, NodeId};
 use quoin_store::{
-    AnnouncedSnapshot, Checkpoint, ExportError, Loaded, ReceiveError, ReceivedDatabase,
+    AnnouncedSnapshot, Checkpoint, ExportError, LoadedStore, ReceiveError, ReceivedDatabase,
 };
 use quoin_vfs::FileSystem;
 
@@ -218,7 +218,7 @@ fn store(
     disk: Arc<dyn FileSystem>,
     chunks: &[Bytes],
     announced: &AnnouncedSnapshot,
-) -> Result<Loaded, ReceiveError> {
+) -> Result<LoadedStore, ReceiveError> {
     let mut received = ReceivedDatabase::begin(disk, &data_dir().store())?;
     chunks.iter().try_for_each(|chunk| received.push(chunk))?;
     received.finish(announced)

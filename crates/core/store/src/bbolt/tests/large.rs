@@ -160,7 +160,7 @@ fn import_keeps_values_on_disk_until_checkpointed() {
     let longest = fs.longest();
     assert!(longest <= BUDGET, "{longest} bytes were read at once");
     fs.remove(path()).unwrap();
-    loaded.store.placed(written);
+    loaded.store.install_checkpoint(written);
     while loaded.store.place(1) {}
     assert!(resident_bytes(&loaded.store) <= BUDGET);
     assert!(loaded.store.segments().files > 10);
@@ -232,7 +232,7 @@ fn receive_on(
     fs: Arc<dyn FileSystem>,
     bytes: &[u8],
     announced: &AnnouncedSnapshot,
-) -> Result<Loaded, ReceiveError> {
+) -> Result<LoadedStore, ReceiveError> {
     let mut received = ReceivedDatabase::begin(fs, dir())?;
     received.push(bytes)?;
     received.finish(announced)

@@ -116,7 +116,7 @@ fn chunks_compacted_during_a_write_are_cached() {
         }
         compact_all(&mut store);
         let expected = store.view();
-        store.placed(checkpoint.write(&fs, Path::new(DIR)).unwrap());
+        store.install_checkpoint(checkpoint.write(&fs, Path::new(DIR)).unwrap());
         while store.place(1) {}
         let chunks = chunks(&store);
         assert!(chunks.len() >= 2 && chunks.iter().all(|(_, packed)| packed.is_some() == hot));

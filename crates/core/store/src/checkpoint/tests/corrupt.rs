@@ -14,7 +14,7 @@ const VALUE: &[u8] = b"the value of the victim";
 /// Writes a checkpoint and installs it.
 fn flush(fs: &MemFs, store: &mut Store) {
     let written = store.checkpoint(conf()).write(fs, Path::new(DIR)).unwrap();
-    store.placed(written);
+    store.install_checkpoint(written);
     while store.place(1) {}
 }
 

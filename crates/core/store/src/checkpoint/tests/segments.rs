@@ -172,7 +172,7 @@ fn mostly_dead_segments_are_removed() {
         let options = WriteOptions { segment_bytes: 4096 };
         let checkpoint = store.checkpoint(conf());
         let written = checkpoint.write_paced(&fs, Path::new(DIR), &options, &mut |_| ());
-        store.placed(written.unwrap());
+        store.install_checkpoint(written.unwrap());
         while store.place(1) {}
     };
     put(&mut store, "long", b"", 0);
@@ -212,7 +212,7 @@ fn rewritten_segments_are_closed() {
     let fs = new_fs();
     let mut store = store_with_overwritten_keys(&fs);
     let first = segments(&fs)[0];
-    write_unplaced(&fs, &mut store);
+    write_and_start_install(&fs, &mut store);
     while store.place(1) {}
     assert!(!segments(&fs).contains(&first), "the segment was rewritten");
     assert_eq!(open_segments(&store), segments(&fs), "no unlinked segment is open");
@@ -224,7 +224,7 @@ fn rewritten_segments_are_closed() {
 fn checkpoint_can_be_taken_during_an_install() {
     let fs = new_fs();
     let mut store = store_with_overwritten_keys(&fs);
-    write_unplaced(&fs, &mut store);
+    write_and_start_install(&fs, &mut store);
     assert!(store.place(1), "chunks are left");
     write(&fs, &mut store).unwrap();
     check_same(&load_newest(&fs).unwrap().unwrap().store.view(), &store.view());
@@ -236,7 +236,7 @@ fn checkpoint_can_be_taken_during_an_install() {
 fn store_with_overwritten_keys(fs: &MemFs) -> Store {
     let mut store = Store::new();
     (0..3000).for_each(|n| put(&mut store, &format!("key{n}"), b"v", 0));
-    write_unplaced(fs, &mut store);
+    write_and_start_install(fs, &mut store);
     while store.place(1) {}
     (0..3000).filter(|n| n % 9 < 2).for_each(|n| put(&mut store, &format!("key{n}"), b"w", 0));
     let revision = store.view().revision();
@@ -245,10 +245,10 @@ fn store_with_overwritten_keys(fs: &MemFs) -> Store {
 }
 
 /// Writes a checkpoint and starts, but does not finish, installing it.
-fn write_unplaced(fs: &MemFs, store: &mut Store) {
+fn write_and_start_install(fs: &MemFs, store: &mut Store) {
     let options = WriteOptions { segment_bytes: 16 * 1024 };
     let written = store.checkpoint(conf()).write_paced(fs, Path::new(DIR), &options, &mut |_| ());
-    store.placed(written.unwrap());
+    store.install_checkpoint(written.unwrap());
 }
 
 fn open_segments(store: &Store) -> Vec<u64> {
@@ -263,7 +263,7 @@ fn short_segments_are_merged() {
     for n in 0..100 {
         put(&mut store, &format!("key{n}"), b"v", 0);
         let written = store.checkpoint(conf()).write(&fs, Path::new(DIR)).unwrap();
-        store.placed(written);
+        store.install_checkpoint(written);
         while store.place(1) {}
         assert!(segments(&fs).len() <= 10, "{:?}", segments(&fs));
     }
@@ -285,10 +285,10 @@ fn checkpoint_installs_after_later_writes_and_compaction() {
     }
     compact(&mut store, revision - 50);
     let written = checkpoint.write(&fs, Path::new(DIR)).unwrap();
-    let unplaced = store.unflushed_bytes();
-    store.placed(written);
+    let unflushed = store.unflushed_bytes();
+    store.install_checkpoint(written);
     while store.place(1) {}
-    assert!(store.unflushed_bytes() < unplaced);
+    assert!(store.unflushed_bytes() < unflushed);
     store.set_memory_budget(0);
     let expected = store.view();
     write(&fs, &mut store).unwrap();
@@ -303,10 +303,10 @@ fn checkpoint_of_a_replaced_store_is_ignored() {
     let mut store = full_store();
     let written = store.checkpoint(conf()).write(&fs, Path::new(DIR)).unwrap();
     let mut other = full_store();
-    let unplaced = other.unflushed_bytes();
-    other.placed(written);
+    let unflushed = other.unflushed_bytes();
+    other.install_checkpoint(written);
     assert!(!other.place(1));
-    assert_eq!(other.unflushed_bytes(), unplaced);
+    assert_eq!(other.unflushed_bytes(), unflushed);
 }
 
 /// Raft can still reject a received snapshot, so staging it must not supersede the member's
@@ -356,9 +356,11 @@ fn everything() -> RangeRequest {
 
 /// Asserts that loading or scrubbing reports the corrupt file by name, and that any read that
 /// succeeds returns correct data.
-fn check_damaged(fs: &MemFs, damaged: &Path, expected: &View, what: &str) {
+fn assert_corruption_reported(fs: &MemFs, corrupt_path: &Path, expected: &View, what: &str) {
     let is_named = |error: &CheckpointError| match error {
-        CheckpointError::Damaged { path, .. } | CheckpointError::Io { path, .. } => path == damaged,
+        CheckpointError::Damaged { path, .. } | CheckpointError::Io { path, .. } => {
+            path == corrupt_path
+        }
         CheckpointError::Version { .. } => false,
     };
     let mut loaded = match load_newest(fs) {
@@ -399,7 +401,7 @@ fn index_and_segment_corruption_is_always_detected() {
                 let fs = fs.crash(CrashMode::KeepAll);
                 replace(&fs, &path, bytes);
                 let what = format!("{what} at {at} of {name}");
-                check_damaged(&fs, &path, &store.view(), &what);
+                assert_corruption_reported(&fs, &path, &store.view(), &what);
             }
         }
     }
@@ -457,7 +459,7 @@ fn forged_index_does_not_panic() {
             forged[4..8].copy_from_slice(&checksum.to_le_bytes());
             let fs = fs.crash(CrashMode::KeepAll);
             replace(&fs, &path, &forged);
-            let Ok(Some(Loaded { mut store, .. })) = load_newest(&fs) else { continue };
+            let Ok(Some(LoadedStore { mut store, .. })) = load_newest(&fs) else { continue };
             loaded += 1;
             let view = store.view();
             drop((view.range(&everything()), view.hash_kv(0)));
@@ -485,7 +487,7 @@ fn adjacent_records_are_read_together() {
     }
     let counting = FaultFs::new(Arc::new(fs));
     let written = store.checkpoint(conf()).write(&counting, Path::new(DIR)).unwrap();
-    store.placed(written);
+    store.install_checkpoint(written);
     while store.place(1) {}
     store.set_memory_budget(0);
     let reads = |store: &Store, range: &RangeRequest| {
@@ -514,7 +516,7 @@ fn range_reads_only_the_returned_values() {
     }
     let counting = FaultFs::new(Arc::new(new_fs()));
     let written = store.checkpoint(conf()).write(&counting, Path::new(DIR)).unwrap();
-    store.placed(written);
+    store.install_checkpoint(written);
     while store.place(1) {}
     store.set_memory_budget(0);
     let view = store.view();
@@ -561,7 +563,7 @@ fn apply_reads_no_records_for_a_reply() {
     }
     let counting = FaultFs::new(Arc::new(new_fs()));
     let written = store.checkpoint(conf()).write(&counting, Path::new(DIR)).unwrap();
-    store.placed(written);
+    store.install_checkpoint(written);
     while store.place(1) {}
     store.set_memory_budget(0);
     let before = store.view().range(&everything()).unwrap();
@@ -659,7 +661,7 @@ fn compaction_reads_no_records() {
     }
     let counting = FaultFs::new(Arc::new(new_fs()));
     let written = store.checkpoint(conf()).write(&counting, Path::new(DIR)).unwrap();
-    store.placed(written);
+    store.install_checkpoint(written);
     while store.place(1) {}
     store.set_memory_budget(0);
     counting.count_only(&[OpKind::Read]);

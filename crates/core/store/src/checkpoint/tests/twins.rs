@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::checkpoint::{WriteOptions, Written};
+use crate::checkpoint::{WriteOptions, WrittenCheckpoint};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -18,7 +18,7 @@ enum Step {
     Collect(usize),
     Take,
     Write,
-    Place(usize),
+    Install(usize),
     Budget(usize),
     Keep,
     Reload,
@@ -32,7 +32,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (1_usize..3000).prop_map(Step::Collect),
         3 => Just(Step::Take),
         3 => Just(Step::Write),
-        3 => (1_usize..4).prop_map(Step::Place),
+        3 => (1_usize..4).prop_map(Step::Install),
         2 => prop::sample::select(&[0, 20_000, 150_000, 1 << 20][..]).prop_map(Step::Budget),
         1 => Just(Step::Keep),
         1 => Just(Step::Reload),
@@ -40,14 +40,14 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// The disk-backed store under test, with its pending checkpoint.
-struct Filed {
+struct DiskBackedStore {
     fs: MemFs,
     store: Store,
     taken: Option<Checkpoint>,
-    written: Option<Written>,
+    written: Option<WrittenCheckpoint>,
 }
 
-impl Filed {
+impl DiskBackedStore {
     fn write(&mut self) {
         let Some(checkpoint) = self.taken.take() else { return };
         let options = WriteOptions { segment_bytes: 8 * 1024 };
@@ -55,9 +55,9 @@ impl Filed {
         self.written = Some(written.unwrap());
     }
 
-    fn place(&mut self, chunks: usize) {
+    fn install(&mut self, chunks: usize) {
         if let Some(written) = self.written.take() {
-            self.store.placed(written);
+            self.store.install_checkpoint(written);
         }
         self.store.place(chunks);
     }
@@ -70,10 +70,10 @@ impl Filed {
 
     fn reload(&mut self) {
         self.write();
-        self.place(usize::MAX);
+        self.install(usize::MAX);
         self.take();
         self.write();
-        self.place(usize::MAX);
+        self.install(usize::MAX);
         let before =
             std::mem::replace(&mut self.store, load_newest(&self.fs).unwrap().unwrap().store);
         if !before.kv.has_garbage() {
@@ -112,18 +112,18 @@ fn everything() -> RangeRequest {
     RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() }
 }
 
-fn both(twin: &mut Store, filed: &mut Filed, request: &InternalRaftRequest) {
+fn both(twin: &mut Store, on_disk: &mut DiskBackedStore, request: &InternalRaftRequest) {
     let entry = Bytes::from(request.encode_to_vec());
     let index = twin.applied().0 + 1;
     let expected = twin.apply_for(index, 2, EntryData::Normal(&entry), |_| true).unwrap();
-    let found = filed.store.apply_for(index, 2, EntryData::Normal(&entry), |_| true).unwrap();
+    let found = on_disk.store.apply_for(index, 2, EntryData::Normal(&entry), |_| true).unwrap();
     assert_eq!(found.reply(), expected.reply());
 }
 
 fn run(steps: &[Step]) {
     let (mut twin, mut kept) = (Store::new(), Vec::new());
     let (taken, written) = (None, None);
-    let mut filed = Filed { fs: new_fs(), store: Store::new(), taken, written };
+    let mut on_disk = DiskBackedStore { fs: new_fs(), store: Store::new(), taken, written };
     for step in steps {
         match *step {
             Step::Put(count, keys) => {
@@ -133,7 +133,7 @@ fn run(steps: &[Step]) {
                     let prev_kv = nth % 3 == 0;
                     let put = Some(PutRequest { key, value, prev_kv, ..PutRequest::default() });
                     let request = InternalRaftRequest { put, ..Default::default() };
-                    both(&mut twin, &mut filed, &request);
+                    both(&mut twin, &mut on_disk, &request);
                 }
             }
             Step::Delete(key) => {
@@ -141,30 +141,30 @@ fn run(steps: &[Step]) {
                 let delete = DeleteRangeRequest { key, prev_kv: true, ..Default::default() };
                 let request =
                     InternalRaftRequest { delete_range: Some(delete), ..Default::default() };
-                both(&mut twin, &mut filed, &request);
+                both(&mut twin, &mut on_disk, &request);
             }
             Step::Compact(back) => {
                 let revision = twin.view().revision() - back;
                 let compaction = Some(CompactionRequest { revision, physical: false });
                 let request = InternalRaftRequest { compaction, ..Default::default() };
-                both(&mut twin, &mut filed, &request);
+                both(&mut twin, &mut on_disk, &request);
             }
-            Step::Collect(limit) => drop(filed.store.collect(limit)),
-            Step::Take => filed.take(),
-            Step::Write => filed.write(),
-            Step::Place(chunks) => filed.place(chunks),
-            Step::Budget(bytes) => filed.store.set_memory_budget(bytes),
-            Step::Keep => kept.push((filed.store.view(), twin.view())),
-            Step::Reload => filed.reload(),
+            Step::Collect(limit) => drop(on_disk.store.collect(limit)),
+            Step::Take => on_disk.take(),
+            Step::Write => on_disk.write(),
+            Step::Install(chunks) => on_disk.install(chunks),
+            Step::Budget(bytes) => on_disk.store.set_memory_budget(bytes),
+            Step::Keep => kept.push((on_disk.store.view(), twin.view())),
+            Step::Reload => on_disk.reload(),
         }
     }
     while twin.collect(1000) {}
-    while filed.store.collect(1000) {}
-    assert_eq!(filed.store.view().size(), twin.view().size());
-    kept.push((filed.store.view(), twin.view()));
-    filed.reload();
-    kept.push((filed.store.view(), twin.view()));
-    assert_eq!(filed.store.unflushed_bytes(), 0);
+    while on_disk.store.collect(1000) {}
+    assert_eq!(on_disk.store.view().size(), twin.view().size());
+    kept.push((on_disk.store.view(), twin.view()));
+    on_disk.reload();
+    kept.push((on_disk.store.view(), twin.view()));
+    assert_eq!(on_disk.store.unflushed_bytes(), 0);
     kept.iter().for_each(|(found, expected)| check_twins(found, expected));
 }
 
@@ -185,32 +185,32 @@ proptest! {
 #[test]
 fn chunks_are_not_merged_across_an_installation() {
     let (taken, written) = (None, None);
-    let mut filed = Filed { fs: new_fs(), store: Store::new(), taken, written };
+    let mut on_disk = DiskBackedStore { fs: new_fs(), store: Store::new(), taken, written };
     let mut twin = Store::new();
-    let mut put = |filed: &mut Filed, is_put: fn(usize) -> bool| {
+    let mut put = |on_disk: &mut DiskBackedStore, is_put: fn(usize) -> bool| {
         for key in (0..2040).filter(|key| is_put(*key)) {
             let key = Bytes::from(format!("key{key:04}"));
             let put = Some(PutRequest { key, value: vec![b'v'; 9].into(), ..Default::default() });
-            both(&mut twin, filed, &InternalRaftRequest { put, ..Default::default() });
+            both(&mut twin, on_disk, &InternalRaftRequest { put, ..Default::default() });
         }
         let revision = twin.view().revision();
         let compaction = Some(CompactionRequest { revision, physical: false });
-        both(&mut twin, filed, &InternalRaftRequest { compaction, ..Default::default() });
-        while filed.store.collect(1000) {}
+        both(&mut twin, on_disk, &InternalRaftRequest { compaction, ..Default::default() });
+        while on_disk.store.collect(1000) {}
     };
-    let checkpoint = |filed: &mut Filed, chunks: usize| {
-        filed.take();
-        filed.write();
-        filed.place(chunks);
+    let checkpoint = |on_disk: &mut DiskBackedStore, chunks: usize| {
+        on_disk.take();
+        on_disk.write();
+        on_disk.install(chunks);
     };
-    put(&mut filed, |_| true);
-    checkpoint(&mut filed, usize::MAX);
+    put(&mut on_disk, |_| true);
+    checkpoint(&mut on_disk, usize::MAX);
     // A third of each segment becomes dead, so the next checkpoint copies the rest.
-    put(&mut filed, |key| key % 3 == 1);
-    checkpoint(&mut filed, 1);
+    put(&mut on_disk, |key| key % 3 == 1);
+    checkpoint(&mut on_disk, 1);
     // Keep the first record of the first chunk, and few enough others to fit in one chunk.
-    put(&mut filed, |key| key % 12 != 0);
-    filed.place(usize::MAX);
-    checkpoint(&mut filed, usize::MAX);
-    check_twins(&filed.store.view(), &twin.view());
+    put(&mut on_disk, |key| key % 12 != 0);
+    on_disk.install(usize::MAX);
+    checkpoint(&mut on_disk, usize::MAX);
+    check_twins(&on_disk.store.view(), &twin.view());
 }

@@ -12,7 +12,7 @@ use quoin_vfs::{FileSystem, MemFs};
 use super::model::Model;
 use super::*;
 use crate::bbolt::DbImport;
-use crate::checkpoint::{Checkpoint, WriteOptions, Written};
+use crate::checkpoint::{Checkpoint, WriteOptions, WrittenCheckpoint};
 use crate::membership::ConfState;
 use crate::view::View;
 use crate::{Bound, PendingReply, RangeRead};
@@ -221,7 +221,7 @@ fn reload_database(store: &mut Store) -> Store {
 pub(super) struct Files {
     fs: MemFs,
     taken: Option<Checkpoint>,
-    written: Option<Written>,
+    written: Option<WrittenCheckpoint>,
     /// Deferred responses not yet built, each with its expected value.
     replies: Vec<(PendingReply, EntryReply)>,
 }
@@ -246,7 +246,7 @@ impl Files {
 
     fn place(&mut self, store: &mut Store, chunks: usize) -> bool {
         if let Some(written) = self.written.take() {
-            store.placed(written);
+            store.install_checkpoint(written);
         }
         store.place(chunks)
     }

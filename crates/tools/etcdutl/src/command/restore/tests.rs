@@ -6,7 +6,7 @@ use prost::Message as _;
 use quoin_api::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest};
 use quoin_cli::flags;
 use quoin_raft::{ConfState, Index, NodeId, SnapshotMeta, Term};
-use quoin_store::{Checkpoint, DbExport, EntryData, Loaded, Member};
+use quoin_store::{Checkpoint, DbExport, EntryData, LoadedStore, Member};
 use quoin_vfs::{Fault, FaultFs, MemFs, OpenMode};
 use quoin_wal::Replay;
 use quoin_wal::{Options, Wal};
@@ -57,7 +57,7 @@ fn restore(fs: &MemFs, line: &str) -> Result<(), Exit> {
     restore.run(&fs).map_err(Exit::failure)
 }
 
-fn read_back(fs: &MemFs, data_dir: &str, wal_dir: &str) -> (Loaded, Replay) {
+fn read_back(fs: &MemFs, data_dir: &str, wal_dir: &str) -> (LoadedStore, Replay) {
     let fs: Arc<dyn FileSystem> = Arc::new(fs.clone());
     let store = Path::new(data_dir).join("member/store");
     let loaded = Checkpoint::load_newest(fs.as_ref(), &store).unwrap().unwrap();
