@@ -407,7 +407,7 @@ impl<'a> SalvageSource<'a> {
         read: Result<T, CheckpointError>,
     ) -> Result<Option<T>, CheckpointError> {
         match read {
-            Err(error) if error.is_damage() => {
+            Err(error) if error.is_corruption() => {
                 self.notes.push(error.to_string());
                 Ok(None)
             }

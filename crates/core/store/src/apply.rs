@@ -14,7 +14,7 @@ use quoin_api::etcdserverpb::{
 use quoin_api::raftpb::ConfChange;
 
 use crate::auth::{Access, Auth, AuthRequest, RequestUser};
-use crate::cluster::Cluster;
+use crate::cluster::ClusterMetadata;
 use crate::kv::{Failure, Pending, Stored, Write, run_txn};
 use crate::lease::LeaseChange;
 use crate::membership::{Change, ClusterVersion, Downgrade};
@@ -124,7 +124,7 @@ impl Store {
     /// Applies only the membership and v2 store effects of a non-empty entry, ignoring all other
     /// requests.
     pub(crate) fn apply_to_cluster(
-        cluster: &mut Cluster,
+        cluster: &mut ClusterMetadata,
         index: u64,
         entry: &Bytes,
     ) -> Result<(), Fatal> {
@@ -428,7 +428,11 @@ impl Store {
 
 /// Executes a cluster version, member attribute, downgrade or v2 request. Ignores all other
 /// requests.
-fn change_cluster(cluster: &mut Cluster, index: u64, request: Request) -> Result<(), Fatal> {
+fn change_cluster(
+    cluster: &mut ClusterMetadata,
+    index: u64,
+    request: Request,
+) -> Result<(), Fatal> {
     match request {
         Request::ClusterVersion(request) => {
             let version = request.ver.parse().map_err(|()| {

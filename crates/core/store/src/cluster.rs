@@ -30,7 +30,7 @@ const WITHOUT_V2_SINCE: ClusterVersion = ClusterVersion { major: 3, minor: 6, pa
 
 /// The membership, the cluster version and the v2 store, kept consistent with each other.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Cluster {
+pub(crate) struct ClusterMetadata {
     membership: Arc<Membership>,
     v2: V2Store,
     /// A copy of the v2 store as of its reset, until `take_v2_changes` collects it.
@@ -46,15 +46,15 @@ pub struct V2Changes {
     pub notices: Vec<V2Notice>,
 }
 
-impl Cluster {
+impl ClusterMetadata {
     /// Creates the state from `membership`, with a v2 store that contains only the member entries.
-    pub(crate) fn of_members(membership: Membership) -> Self {
+    pub(crate) fn from_membership(membership: Membership) -> Self {
         let v2 = paths::tree_of(&membership);
         Self { membership: Arc::new(membership), v2, replaced: None }
     }
 
     /// Creates the state from a stored membership and v2 store.
-    pub(crate) fn of_both(membership: Membership, v2: V2Store) -> Self {
+    pub(crate) fn from_parts(membership: Membership, v2: V2Store) -> Self {
         Self { membership: Arc::new(membership), v2, replaced: None }
     }
 
@@ -65,10 +65,10 @@ impl Cluster {
 
     /// Parses the v2 store JSON of an etcd `.snap` file or snapshot message, and derives the
     /// membership from it. The error describes the invalid part.
-    pub(crate) fn of_v2_json(json: &[u8]) -> Result<Self, String> {
+    pub(crate) fn from_v2_json(json: &[u8]) -> Result<Self, String> {
         let v2 = V2Store::from_json(json)?;
         let membership = paths::members_of(&v2.view())?;
-        Ok(Self::of_both(membership, v2))
+        Ok(Self::from_parts(membership, v2))
     }
 
     pub(crate) fn membership(&self) -> &Arc<Membership> {
@@ -92,12 +92,12 @@ impl Cluster {
         let writes = matches!(request.method.as_str(), "PUT" | "POST" | "DELETE");
         let version = self.membership.version();
         if writes && version >= Some(WITHOUT_V2_SINCE) && !self.v2.is_used() {
-            self.begin_again();
+            self.reset_v2();
         }
         self.v2.run(request)
     }
 
-    fn begin_again(&mut self) {
+    fn reset_v2(&mut self) {
         self.v2 = paths::tree_of(&self.membership);
         // Discard the events for the member entries, which clients cannot watch.
         drop(self.v2.take_notices());
@@ -107,7 +107,7 @@ impl Cluster {
     /// Sets the cluster version.
     pub(crate) fn set_version(&mut self, version: ClusterVersion) {
         Arc::make_mut(&mut self.membership).version = Some(version);
-        paths::show_version(&mut self.v2, version);
+        paths::write_version(&mut self.v2, version);
     }
 
     /// Lowers the cluster version without advancing the v2 index, for an export to an older etcd.
@@ -126,7 +126,7 @@ impl Cluster {
         // The member may have been removed since it proposed this entry. Writing its attributes
         // would recreate its v2 directory.
         if let Some(member) = membership.member(id) {
-            paths::show_attributes(&mut self.v2, member);
+            paths::write_attributes(&mut self.v2, member);
         }
     }
 
@@ -144,8 +144,8 @@ impl Cluster {
         let read = Change::read(change)?;
         let membership = Arc::make_mut(&mut self.membership);
         if let Some((learner, evicted)) = membership.admit_deferred(&read) {
-            paths::show_new_member(&mut self.v2, &learner);
-            evicted.into_iter().for_each(|id| paths::show_removed(&mut self.v2, id));
+            paths::write_new_member(&mut self.v2, &learner);
+            evicted.into_iter().for_each(|id| paths::write_removed(&mut self.v2, id));
         }
         // Validate against the membership first. A rejected change must not touch the v2 store,
         // because every write there advances the client-visible index.
@@ -153,13 +153,13 @@ impl Cluster {
             return Ok(Err(refused));
         }
         match read {
-            Change::Add { member, .. } => paths::show_new_member(&mut self.v2, &member),
+            Change::Add { member, .. } => paths::write_new_member(&mut self.v2, &member),
             Change::Promote { id } | Change::Update { id, .. } => {
                 if let Some(member) = membership.member(id) {
-                    paths::show_changed_member(&mut self.v2, member);
+                    paths::write_changed_member(&mut self.v2, member);
                 }
             }
-            Change::Remove { id } => paths::show_removed(&mut self.v2, id),
+            Change::Remove { id } => paths::write_removed(&mut self.v2, id),
         }
         Ok(Ok(()))
     }
@@ -167,7 +167,7 @@ impl Cluster {
     /// Reinitializes the state for a restored cluster with `members`. Keeps the cluster version and
     /// the downgrade state. Drops the removed IDs and the v2 keys, which an etcd backup does not
     /// contain.
-    pub(crate) fn refound(&mut self, members: Vec<Member>) {
+    pub(crate) fn restore(&mut self, members: Vec<Member>) {
         let version = self.membership.version();
         let downgrade = self.membership.downgrade().clone();
         let members = members.into_iter().map(|member| (member.id, member)).collect();
@@ -176,15 +176,15 @@ impl Cluster {
         // matches that of an etcd member in the same restored cluster.
         let mut v2 = V2Store::new();
         for member in membership.members() {
-            paths::show_new_member(&mut v2, member);
+            paths::write_new_member(&mut v2, member);
         }
-        *self = Self::of_both(membership, v2);
+        *self = Self::from_parts(membership, v2);
     }
 
     /// Like [`Self::refound`], but keeps the v2 keys, users and roles.
-    pub(crate) fn refound_with_v2(&mut self, members: Vec<Member>) {
+    pub(crate) fn restore_with_v2(&mut self, members: Vec<Member>) {
         let mut v2 = self.v2.clone();
-        self.refound(members);
+        self.restore(members);
         if v2.is_used() {
             paths::replace_members(&mut v2, &self.membership);
             self.v2 = v2;

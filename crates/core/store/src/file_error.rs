@@ -19,7 +19,7 @@ pub enum CheckpointError {
     },
     /// The file is corrupt.
     #[error("{} is corrupt at byte {offset}: {what}", path.display())]
-    Damaged {
+    Corrupt {
         /// Path of the corrupt file.
         path: PathBuf,
         /// Byte offset at which the corruption was detected.
@@ -40,9 +40,9 @@ pub enum CheckpointError {
 impl CheckpointError {
     /// Returns true if the error indicates data loss: a corrupt file, a missing file or `EIO`.
     #[must_use]
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
-            Self::Damaged { .. } => true,
+            Self::Corrupt { .. } => true,
             Self::Io { source, .. } => {
                 source.kind() == io::ErrorKind::NotFound || source.raw_os_error() == Some(EIO)
             }

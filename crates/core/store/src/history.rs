@@ -56,12 +56,12 @@ mod view;
 pub(crate) use cached::CachedRecords;
 pub(crate) use chunk::{CHUNK_SLOTS, Chunk, Records, filled};
 pub(crate) use flushed::{FlushedSegments, MovedChunk};
-pub(crate) use gather::Gathered;
+pub(crate) use gather::ChunkSorter;
 pub(crate) use locations::{Locations, LocationsBuilder};
 pub(crate) use read::read_locations;
 pub(crate) use segments::{ListedSegment, SegmentList};
 use sweep::DroppedSlots;
-pub(crate) use view::{HistoryView, Located};
+pub(crate) use view::{HistoryView, RecordPosition};
 
 /// Default size limit, in bytes, of the in-memory cache of flushed records.
 const DEFAULT_CACHE_BUDGET: usize = 32 << 20;
@@ -140,13 +140,13 @@ impl History {
 
     fn tail_is_finished(&self) -> bool {
         let Some(tail) = self.view.chunks.last() else { return true };
-        let has_room = match &tail.records {
+        let has_free_slot = match &tail.records {
             Records::Unflushed(slots) => slots.len() > self.view.tail_len,
             Records::Flushed { .. } => false,
         };
         // A checkpoint may be copying the chunks before the flush boundary concurrently. A record
         // appended to such a chunk would be lost when the copy is installed.
-        !has_room || tail.first < self.flush_boundary || self.tail_bytes >= chunk::CHUNK_BYTES
+        !has_free_slot || tail.first < self.flush_boundary || self.tail_bytes >= chunk::CHUNK_BYTES
     }
 
     fn begin_chunk(&mut self, first: Revision) {
@@ -167,7 +167,7 @@ impl History {
             // while records are still being appended after them.
             self.sweep(sealed);
         }
-        self.make_room_for_unflushed();
+        self.reserve_cache_for_unflushed();
         let slots = (0..CHUNK_SLOTS).map(|_| OnceLock::new()).collect();
         let chunk = Chunk { first, len: 0, records: Records::Unflushed(slots) };
         Arc::make_mut(&mut self.view.chunks).push(chunk);
@@ -179,13 +179,13 @@ impl History {
     /// records go into a new chunk. Returns the segments that the latest checkpoint references.
     pub(crate) fn seal(&mut self) -> SegmentList {
         self.flush_boundary = self.view.next_revision();
-        self.make_room_for_unflushed();
+        self.reserve_cache_for_unflushed();
         self.segments.clone()
     }
 
     /// Evicts cached records to reserve cache budget for the unflushed records, which enter the
     /// cache once flushed. Otherwise memory would hold a full cache plus all unflushed records.
-    fn make_room_for_unflushed(&mut self) {
+    fn reserve_cache_for_unflushed(&mut self) {
         self.evict(self.cache_budget.saturating_sub(self.unflushed_bytes));
     }
 

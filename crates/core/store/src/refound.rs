@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quoin_api::error::Error;
 
-use crate::cluster::Cluster;
+use crate::cluster::ClusterMetadata;
 use crate::index::Change;
 use crate::membership::Member;
 use crate::revision::Revision;
@@ -19,7 +19,7 @@ impl Store {
     #[must_use]
     pub fn refound(mut self, members: Vec<Member>) -> Self {
         self.restart_log(members.len());
-        self.cluster.refound(members);
+        self.cluster.restore(members);
         self
     }
 
@@ -27,7 +27,7 @@ impl Store {
     #[must_use]
     pub fn refound_with_v2(mut self, members: Vec<Member>) -> Self {
         self.restart_log(members.len());
-        self.cluster.refound_with_v2(members);
+        self.cluster.restore_with_v2(members);
         self
     }
 
@@ -44,7 +44,7 @@ impl Store {
 
     /// Drops the v2 keys, users and roles.
     pub fn forget_v2(&mut self) {
-        self.cluster = Cluster::of_members(self.membership().clone());
+        self.cluster = ClusterMetadata::from_membership(self.membership().clone());
     }
 
     /// Advances the revision by `count` and compacts everything before it, so that clients that saw

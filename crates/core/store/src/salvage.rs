@@ -16,7 +16,7 @@ use quoin_api::etcdserverpb::AlarmType;
 use quoin_vfs::FileSystem;
 
 use crate::checkpoint;
-use crate::cluster::Cluster;
+use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
 use crate::kv::{Span, Write};
 use crate::revision::Revision;
@@ -149,7 +149,7 @@ impl Salvage {
     /// Restores the v2 keys from `json`, the v2 store as of log entry `index`. Returns false if the
     /// JSON is malformed.
     pub fn restore_v2(&mut self, json: &Bytes, index: u64) -> bool {
-        let Ok(cluster) = Cluster::of_v2_json(json) else { return false };
+        let Ok(cluster) = ClusterMetadata::from_v2_json(json) else { return false };
         if cluster.v2().is_used() {
             self.store.cluster = cluster;
             if index != self.store.applied.0 {
@@ -242,9 +242,11 @@ impl Salvage {
             unreadable.extend(kept.contains(revision).then_some(revision));
             false
         };
-        view.history.iter_from(Revision::first_of(0)).needing(collect).for_each(drop);
+        view.history.iter_from(Revision::first_of(0)).skip_unneeded_errors(collect).for_each(drop);
         let listed = self.store.kv.history.segments().by_number.values();
-        self.report.notes.extend(listed.filter_map(|it| it.segment.damage()).map(str::to_owned));
+        self.report
+            .notes
+            .extend(listed.filter_map(|it| it.segment.first_error()).map(str::to_owned));
         unreadable
     }
 

@@ -19,7 +19,7 @@ use quoin_api::raftpb::ConfChange;
 
 use crate::alarm::Alarms;
 use crate::auth::{Auth, AuthChange, AuthReply};
-use crate::cluster::{Cluster, V2Changes};
+use crate::cluster::{ClusterMetadata, V2Changes};
 use crate::kv::Kv;
 use crate::lease::{Lease, LeaseChange, Leases};
 use crate::membership::{BadChange, ClusterVersion, Member, Membership};
@@ -47,7 +47,7 @@ pub struct Store {
     pub(crate) leases: Leases,
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) auth: Arc<Auth>,
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: ClusterMetadata,
     pub(crate) applied: (u64, u64),
     /// Identity token that distinguishes this store from one that replaces it.
     pub(crate) lineage: Arc<()>,
@@ -205,7 +205,7 @@ impl Store {
             leases: Leases::default(),
             alarms: Arc::default(),
             auth: Arc::default(),
-            cluster: Cluster::default(),
+            cluster: ClusterMetadata::default(),
             applied: (0, 0),
             lineage: Arc::default(),
             compaction: None,
@@ -223,7 +223,7 @@ impl Store {
         leases: Leases,
         alarms: Alarms,
         auth: Auth,
-        cluster: Cluster,
+        cluster: ClusterMetadata,
     ) -> Self {
         let (applied, alarms, auth) = ((index, term), Arc::new(alarms), Arc::new(auth));
         Self { kv, leases, alarms, auth, cluster, applied, ..Self::new() }
@@ -361,7 +361,7 @@ impl Store {
     /// never served; other members still have intact copies.
     pub fn damage(&self) -> Option<String> {
         let listed = &self.kv.history.segments().by_number;
-        listed.values().find_map(|listed| listed.segment.damage()).map(str::to_owned)
+        listed.values().find_map(|listed| listed.segment.first_error()).map(str::to_owned)
     }
 
     /// Returns whether the result of a checkpoint is still being installed.

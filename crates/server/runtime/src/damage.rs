@@ -146,7 +146,7 @@ impl ScrubError {
 
 /// Verifies the newest checkpoint, its segments and the WAL. Returns the number of segments.
 fn scrub_once(fs: &dyn FileSystem, dir: &DataDir) -> Result<usize, ScrubError> {
-    let failed = |error: CheckpointError| ScrubError::new(&error, error.is_damage());
+    let failed = |error: CheckpointError| ScrubError::new(&error, error.is_corruption());
     let newest = || Checkpoint::list(fs, &dir.store()).map(|ids| ids.last().copied());
     while let Some(id) = newest().map_err(failed)? {
         let pace = &mut |bytes: usize| {

@@ -85,7 +85,7 @@ impl RecoverError {
     pub fn is_corruption(&self) -> bool {
         match self {
             Self::Wal(error) => error.is_damage(),
-            Self::Checkpoint(error) => error.is_damage(),
+            Self::Checkpoint(error) => error.is_corruption(),
             Self::Restore(error) => !matches!(error, RestoreError::Config(_)),
             // A rebuild would run under the other member's ID.
             Self::Mismatch(error) => !matches!(error, MismatchError::ForeignLog { .. }),

@@ -21,7 +21,7 @@ use super::{
 use crate::alarm::Alarms;
 use crate::auth::Auth;
 use crate::checkpoint::LoadedStore;
-use crate::cluster::Cluster;
+use crate::cluster::ClusterMetadata;
 use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
 use crate::membership::{ClusterVersion, ConfState, Downgrade, Member, Membership, read_member};
@@ -151,14 +151,14 @@ impl DbImport {
     /// Builds the store using the file's membership and a v2 store without user keys. `term` is the
     /// term of the file's last applied entry.
     pub fn into_loaded(self, term: u64) -> LoadedStore {
-        let cluster = Cluster::of_members(self.members(term));
+        let cluster = ClusterMetadata::from_membership(self.members(term));
         self.load(term, cluster)
     }
 
     /// Like [`Self::into_loaded`], but uses `membership` instead of the file's members.
     pub fn into_loaded_with_members(self, term: u64, membership: Membership) -> LoadedStore {
         let downgrade = self.membership.downgrade.clone();
-        let cluster = Cluster::of_members(Membership { downgrade, ..membership });
+        let cluster = ClusterMetadata::from_membership(Membership { downgrade, ..membership });
         self.load(term, cluster)
     }
 
@@ -172,10 +172,11 @@ impl DbImport {
     pub fn into_loaded_with_v2(self, term: u64) -> Result<LoadedStore, String> {
         let membership = self.membership.clone();
         let cluster = match &self.v2_store {
-            Some(row) => {
-                Cluster::of_both(membership, v2_row::decode(row.clone(), &V2Store::new())?)
-            }
-            None => Cluster::of_members(membership),
+            Some(row) => ClusterMetadata::from_parts(
+                membership,
+                v2_row::decode(row.clone(), &V2Store::new())?,
+            ),
+            None => ClusterMetadata::from_membership(membership),
         };
         Ok(self.load(term, cluster))
     }
@@ -193,7 +194,7 @@ impl DbImport {
         let mut cluster = replayed.finish();
         if let Some(row) = &self.v2_store {
             let v2 = v2_row::decode(row.clone(), cluster.v2())?;
-            cluster = Cluster::of_both(cluster.membership().as_ref().clone(), v2);
+            cluster = ClusterMetadata::from_parts(cluster.membership().as_ref().clone(), v2);
         }
         Ok(self.into_loaded_with_cluster(term, cluster))
     }
@@ -206,7 +207,11 @@ impl DbImport {
 
     /// Like [`Self::into_loaded_with`]. The file's members override those of `cluster` if they are
     /// authoritative. The downgrade state always comes from the file.
-    pub(super) fn into_loaded_with_cluster(self, term: u64, cluster: Cluster) -> LoadedStore {
+    pub(super) fn into_loaded_with_cluster(
+        self,
+        term: u64,
+        cluster: ClusterMetadata,
+    ) -> LoadedStore {
         let downgrade = self.membership.downgrade.clone();
         // Before etcd 3.6 the member rows can be newer than the file's index, and in a restored
         // backup they belong to another cluster.
@@ -257,7 +262,7 @@ impl DbImport {
         replayed
     }
 
-    fn load(self, term: u64, cluster: Cluster) -> LoadedStore {
+    fn load(self, term: u64, cluster: ClusterMetadata) -> LoadedStore {
         let Self { kv, leases, alarms, auth, index, .. } = self;
         let conf = cluster.membership().conf();
         let store = Store::restored(index, term, kv, leases, alarms, auth, cluster);

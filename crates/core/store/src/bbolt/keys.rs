@@ -130,7 +130,7 @@ impl DatabaseRecords {
         at: u64,
         length: usize,
     ) -> Result<(), &'static str> {
-        let length = u32::try_from(length).ok().filter(|length| Location::is_length(*length));
+        let length = u32::try_from(length).ok().filter(|length| Location::is_valid_length(*length));
         let length = length.ok_or("a record that is too long")?;
         if self.chunk.len() == CHUNK_SLOTS {
             self.end_chunk();

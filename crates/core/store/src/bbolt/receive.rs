@@ -10,7 +10,7 @@ use quoin_vfs::{File, FileSystem};
 
 use super::import::{DbImport, ImportError};
 use crate::checkpoint::{LoadedStore, ReceivedId};
-use crate::cluster::Cluster;
+use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
 use crate::membership::ConfState;
 
@@ -135,7 +135,7 @@ fn import_and_stage(
     let mut loaded = if v2_store.is_empty() {
         import.into_loaded(*term)
     } else {
-        let cluster = Cluster::of_v2_json(v2_store).map_err(ReceiveError::Members)?;
+        let cluster = ClusterMetadata::from_v2_json(v2_store).map_err(ReceiveError::Members)?;
         import.into_loaded_with_cluster(*term, cluster)
     };
     // This copies the records from the database into new segments.

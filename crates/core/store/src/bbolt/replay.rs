@@ -8,19 +8,19 @@ use prost::Message as _;
 use quoin_api::raftpb::ConfChange;
 
 use super::v2::SnapFile;
-use crate::cluster::Cluster;
+use crate::cluster::ClusterMetadata;
 use crate::store::{EntryData, Fatal, Store};
 
 /// Replays log entries onto the membership and the v2 store, ignoring all their other effects.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterReplay {
-    cluster: Cluster,
+    cluster: ClusterMetadata,
 }
 
 impl ClusterReplay {
     /// Starts from the state in a `.snap` file. The error describes the malformed part.
     pub fn new(file: &SnapFile) -> Result<Self, String> {
-        Ok(Self { cluster: Cluster::of_v2_json(&file.v2_store)? })
+        Ok(Self { cluster: ClusterMetadata::from_v2_json(&file.v2_store)? })
     }
 
     /// Returns whether clients have used the v2 store.
@@ -56,7 +56,7 @@ impl ClusterReplay {
     }
 
     /// Returns the state after the last applied entry.
-    pub(super) fn finish(self) -> Cluster {
+    pub(super) fn finish(self) -> ClusterMetadata {
         self.cluster
     }
 }

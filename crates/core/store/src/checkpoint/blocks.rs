@@ -59,7 +59,7 @@ impl BlockReader {
 
     /// Returns a corruption error located at the current block.
     pub(super) fn corrupt(&self, what: &'static str) -> CheckpointError {
-        CheckpointError::Damaged { path: self.path.clone(), offset: self.offset, what }
+        CheckpointError::Corrupt { path: self.path.clone(), offset: self.offset, what }
     }
 
     pub(super) fn path(&self) -> &Path {

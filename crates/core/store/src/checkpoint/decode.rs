@@ -13,7 +13,7 @@ use super::format::{
 use super::{auth, decode_rows, v2};
 use crate::alarm::Alarms;
 use crate::auth::Auth;
-use crate::cluster::Cluster;
+use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
 use crate::history::History;
 use crate::history::segment::{Segment, SegmentEntry};
@@ -52,7 +52,8 @@ pub(crate) fn load_unchecked(
         // Record the validation error in the segment, so that it can be reported later.
         let checked = Segment::open(fs, dir, entry);
         checked.or_else(|error| {
-            Segment::open_unchecked(fs, dir, entry.number).inspect(|it| drop(it.noted(error)))
+            Segment::open_unchecked(fs, dir, entry.number)
+                .inspect(|it| drop(it.record_error(error)))
         })
     })
 }
@@ -124,9 +125,9 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     // The v2 store also lists the members, for v2 API clients. Both copies must exist before any
     // membership entry is applied.
     let cluster = if version >= V2_SINCE {
-        Cluster::of_both(membership, v2::read(content)?)
+        ClusterMetadata::from_parts(membership, v2::read(content)?)
     } else {
-        Cluster::of_members(membership)
+        ClusterMetadata::from_membership(membership)
     };
     let kv = Kv::restored(Indexed::default(), History::default(), revision, compacted);
     let store = Store::restored(index, term, kv, leases, alarms, auth, cluster);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::blocks::BlockReader;
 use super::format::{END, ROW};
 use crate::file_error::CheckpointError;
-use crate::history::segment::{Location, Segment, SegmentEntry, has_room};
-use crate::history::{Gathered, History, ListedSegment, SegmentList};
+use crate::history::segment::{Location, Segment, SegmentEntry, record_fits};
+use crate::history::{ChunkSorter, History, ListedSegment, SegmentList};
 use crate::index::{Change, IndexBuilder, Indexed, KeyState};
 use crate::lease::Leases;
 use crate::revision::Revision;
@@ -36,7 +36,7 @@ pub(super) fn read(
     };
     let mut builder = IndexBuilder::new();
     // Rows are in key order, but the history needs the locations in revision order.
-    let mut locations = Gathered::default();
+    let mut locations = ChunkSorter::default();
     while let Some(state) = reader.row(&mut locations)? {
         if state.is_live() && state.latest.lease != 0 {
             leases.attach(state.latest.lease, &reader.key);
@@ -75,7 +75,7 @@ struct KeyRowDecoder<'a> {
 impl KeyRowDecoder<'_> {
     /// Reads one key's row and adds its record locations to `locations`. Returns `None` after the
     /// last row.
-    fn row(&mut self, locations: &mut Gathered) -> Result<Option<KeyState>, CheckpointError> {
+    fn row(&mut self, locations: &mut ChunkSorter) -> Result<Option<KeyState>, CheckpointError> {
         match self.content.u8()? {
             END => return Ok(None),
             ROW => {}
@@ -130,7 +130,7 @@ impl KeyRowDecoder<'_> {
     fn change(
         &mut self,
         last: Revision,
-        locations: &mut Gathered,
+        locations: &mut ChunkSorter,
     ) -> Result<Change, CheckpointError> {
         let main = last.main.checked_add(self.number()?);
         let sub = self.content.varint()?;
@@ -150,8 +150,9 @@ impl KeyRowDecoder<'_> {
         // The record itself is verified when it is read. Check its bounds now, so that no read
         // allocates more than the segment's size.
         let listed = self.segments.get(segment as usize);
-        let listed = listed.filter(|listed| has_room(listed.length, offset, length));
-        let Some(ListedSegment { segment, .. }) = listed.filter(|_| Location::is_length(length))
+        let listed = listed.filter(|listed| record_fits(listed.length, offset, length));
+        let Some(ListedSegment { segment, .. }) =
+            listed.filter(|_| Location::is_valid_length(length))
         else {
             return Err(self.content.corrupt("an invalid record location"));
         };

@@ -355,7 +355,7 @@ impl CheckpointJob<'_> {
                 let number = location.segment.number();
                 let can_stay =
                     self.present.contains(&number) && self.segments.by_number.contains_key(&number);
-                if !can_stay || !error.is_damage() {
+                if !can_stay || !error.is_corruption() {
                     return Err(error);
                 }
                 *self.stranded.entry(number).or_default() += location.stored_bytes();
@@ -366,7 +366,7 @@ impl CheckpointJob<'_> {
     }
 
     fn append(&mut self, record: &Record) -> Result<Location<'_>, CheckpointError> {
-        let size = (segment::RECORD_HEAD_BYTES + record.bytes.len()) as u64;
+        let size = (segment::RECORD_HEADER_BYTES + record.bytes.len()) as u64;
         let is_full =
             |writer: &SegmentWriter| writer.len().saturating_add(size) > self.full_segment_bytes;
         // A record larger than the segment size gets its own segment.

@@ -14,7 +14,7 @@ use super::state::Checkpoint;
 use super::v2::V2Encoder;
 use crate::file_error::CheckpointError;
 use crate::history::segment::Location;
-use crate::history::{HistoryView, Located, SegmentList};
+use crate::history::{HistoryView, RecordPosition, SegmentList};
 use crate::index::KeyState;
 use crate::revision::Revision;
 use crate::tree::Slot;
@@ -114,7 +114,7 @@ struct KeyRowEncoder<'a> {
     numbers: Vec<u64>,
     /// The previous row's key and last record.
     last_key: Vec<u8>,
-    last_record: Option<Located>,
+    last_record: Option<RecordPosition>,
     key: Vec<u8>,
     revisions: Vec<Revision>,
     locations: Vec<Location<'a>>,
@@ -170,9 +170,8 @@ impl<'a> KeyRowEncoder<'a> {
                 // The record was not copied out of its dropped segment because its stored key is
                 // not live, yet the index lists this revision under a live key. The record must be
                 // corrupt.
-                return Err(
-                    segment.damaged(offset.into(), "a record that belongs to a different key")
-                );
+                return Err(segment
+                    .corruption_error(offset.into(), "a record that belongs to a different key"));
             };
             put_varint(out, (revision.main - before) as u64);
             put_varint(out, revision.sub.into());

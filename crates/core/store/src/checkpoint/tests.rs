@@ -372,7 +372,7 @@ fn whole_state_corruption_is_always_detected() {
     let assert_corrupt = |bytes: &[u8], what: &str| {
         replace(&fs, &path, bytes);
         match load_newest(&fs) {
-            Err(CheckpointError::Damaged { path: found, .. }) => assert_eq!(found, path),
+            Err(CheckpointError::Corrupt { path: found, .. }) => assert_eq!(found, path),
             Err(error) => panic!("{what}: {error}"),
             Ok(_) => panic!("{what} was not detected"),
         }
@@ -397,7 +397,7 @@ fn swapped_blocks_are_detected() {
     first[block..].swap_with_slice(&mut rest[..block]);
     let fs = new_fs();
     replace(&fs, &CheckpointId { index: 1 }.path(Path::new(DIR)), &bytes);
-    assert!(matches!(load_newest(&fs), Err(CheckpointError::Damaged { .. })));
+    assert!(matches!(load_newest(&fs), Err(CheckpointError::Corrupt { .. })));
 }
 
 #[test]

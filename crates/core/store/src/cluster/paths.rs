@@ -51,16 +51,16 @@ pub(super) fn tree_of(membership: &Membership) -> V2Store {
     // The order must be deterministic: each file takes a v2 index, and members build this tree
     // independently.
     for member in membership.members() {
-        show_new_member(&mut v2, member);
+        write_new_member(&mut v2, member);
         if !member.name.is_empty() || !member.client_urls.is_empty() {
-            show_attributes(&mut v2, member);
+            write_attributes(&mut v2, member);
         }
     }
     for id in membership.removed() {
-        note(v2.create_file(&format!("{REMOVED}/{id:x}"), ""));
+        ignore_result(v2.create_file(&format!("{REMOVED}/{id:x}"), ""));
     }
     if let Some(version) = membership.version() {
-        show_version(&mut v2, version);
+        write_version(&mut v2, version);
     }
     drop(v2.take_notices());
     v2
@@ -68,42 +68,42 @@ pub(super) fn tree_of(membership: &Membership) -> V2Store {
 
 /// Replaces all current and removed member entries in `v2` with the members of `membership`.
 pub(super) fn replace_members(v2: &mut V2Store, membership: &Membership) {
-    note(v2.remove(MEMBERS));
-    note(v2.remove(REMOVED));
-    membership.members().for_each(|member| show_new_member(v2, member));
+    ignore_result(v2.remove(MEMBERS));
+    ignore_result(v2.remove(REMOVED));
+    membership.members().for_each(|member| write_new_member(v2, member));
 }
 
-pub(super) fn show_version(v2: &mut V2Store, version: ClusterVersion) {
-    note(v2.set_file(CLUSTER_VERSION_PATH, &version.to_string()));
+pub(super) fn write_version(v2: &mut V2Store, version: ClusterVersion) {
+    ignore_result(v2.set_file(CLUSTER_VERSION_PATH, &version.to_string()));
 }
 
-pub(super) fn show_new_member(v2: &mut V2Store, member: &Member) {
+pub(super) fn write_new_member(v2: &mut V2Store, member: &Member) {
     let path = format!("{MEMBERS}/{:x}/{RAFT_ATTRIBUTES}", member.id);
-    note(v2.create_file(&path, &raft_attributes(member)));
+    ignore_result(v2.create_file(&path, &raft_attributes(member)));
 }
 
-pub(super) fn show_changed_member(v2: &mut V2Store, member: &Member) {
+pub(super) fn write_changed_member(v2: &mut V2Store, member: &Member) {
     let path = format!("{MEMBERS}/{:x}/{RAFT_ATTRIBUTES}", member.id);
-    note(v2.update_file(&path, &raft_attributes(member)));
+    ignore_result(v2.update_file(&path, &raft_attributes(member)));
 }
 
-pub(super) fn show_attributes(v2: &mut V2Store, member: &Member) {
+pub(super) fn write_attributes(v2: &mut V2Store, member: &Member) {
     let Member { id, name, client_urls, .. } = member;
-    note(v2.set_file(
+    ignore_result(v2.set_file(
         &format!("{MEMBERS}/{id:x}/{ATTRIBUTES}"),
         &json(&Attributes { name, client_urls }),
     ));
 }
 
-pub(super) fn show_removed(v2: &mut V2Store, id: u64) {
-    note(v2.remove(&format!("{MEMBERS}/{id:x}")));
-    note(v2.create_file(&format!("{REMOVED}/{id:x}"), ""));
+pub(super) fn write_removed(v2: &mut V2Store, id: u64) {
+    ignore_result(v2.remove(&format!("{MEMBERS}/{id:x}")));
+    ignore_result(v2.create_file(&format!("{REMOVED}/{id:x}"), ""));
 }
 
 /// Ignores the result of a v2 write, because only the membership decides whether a change is valid.
 /// An imported v2 store may have conflicting entries under `/0`, and the write then fails
 /// identically on every member.
-fn note<E>(_outcome: Result<(), E>) {}
+fn ignore_result<E>(_outcome: Result<(), E>) {}
 
 fn raft_attributes(member: &Member) -> String {
     json(&RaftAttributes { peer_urls: &member.peer_urls, is_learner: member.is_learner })
@@ -137,8 +137,8 @@ pub(super) fn members_of(view: &V2View) -> Result<Membership, String> {
         }
     }
     // A member without peer URLs is unreachable. Fail the import instead of counting it as a voter.
-    if let Some(lost) = membership.members().find(|member| member.peer_urls.is_empty()) {
-        return Err(format!("member \"{:x}\" is not readable", lost.id));
+    if let Some(unreachable) = membership.members().find(|member| member.peer_urls.is_empty()) {
+        return Err(format!("member \"{:x}\" is not readable", unreachable.id));
     }
     Ok(membership)
 }

@@ -15,7 +15,7 @@ fn change(kind: ConfChangeType, id: u64, member: Option<&Member>) -> ConfChange 
     ConfChange { r#type: kind as i32, node_id: id, context, ..ConfChange::default() }
 }
 
-fn add(cluster: &mut Cluster, member: &Member) {
+fn add(cluster: &mut ClusterMetadata, member: &Member) {
     let change = change(ConfChangeType::ConfChangeAddNode, member.id, Some(member));
     assert_eq!(cluster.apply_conf_change(&change), Ok(Ok(())));
 }
@@ -24,14 +24,14 @@ fn version(minor: u64) -> ClusterVersion {
     ClusterVersion { major: 3, minor, patch: 0 }
 }
 
-fn put(cluster: &mut Cluster, path: &str) -> V2Outcome {
+fn put(cluster: &mut ClusterMetadata, path: &str) -> V2Outcome {
     let path = Bytes::copy_from_slice(path.as_bytes());
     let request = V2Request { method: "PUT".to_owned(), path, ..V2Request::default() };
     cluster.apply_v2(&request).unwrap()
 }
 
 /// Returns the files under `/0` as `path=value` strings.
-fn shown(cluster: &Cluster) -> Vec<String> {
+fn member_files(cluster: &ClusterMetadata) -> Vec<String> {
     let below = cluster.v2().view().get(b"/0", true).unwrap().below;
     let files = below.into_iter().filter(|node| !node.dir);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -40,7 +40,7 @@ fn shown(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn v2_store_mirrors_the_membership() {
-    let mut cluster = Cluster::default();
+    let mut cluster = ClusterMetadata::default();
     add(&mut cluster, &member(10));
     add(&mut cluster, &member(11));
     cluster.set_attributes(10, "m1".to_owned(), vec!["http://c:1".to_owned()]);
@@ -50,7 +50,7 @@ fn v2_store_mirrors_the_membership() {
     let update = change(ConfChangeType::ConfChangeUpdateNode, 11, Some(&changed));
     assert_eq!(cluster.apply_conf_change(&update), Ok(Ok(())));
     assert_eq!(
-        shown(&cluster),
+        member_files(&cluster),
         [
             r#"/0/members/a/attributes={"name":"m1","clientURLs":["http://c:1"]}"#,
             r#"/0/members/a/raftAttributes={"peerURLs":["http://h:10"]}"#,
@@ -66,10 +66,10 @@ fn v2_store_mirrors_the_membership() {
     let remove = change(ConfChangeType::ConfChangeRemoveNode, 11, None);
     assert_eq!(cluster.apply_conf_change(&remove), Ok(Ok(())));
     assert_eq!(cluster.v2().index(), 7);
-    assert_eq!(shown(&cluster)[2..], ["/0/removed_members/b=", "/0/version=3.4.0"]);
+    assert_eq!(member_files(&cluster)[2..], ["/0/removed_members/b=", "/0/version=3.4.0"]);
 
     let json = cluster.v2().view().to_json();
-    let read = Cluster::of_v2_json(&json).unwrap();
+    let read = ClusterMetadata::from_v2_json(&json).unwrap();
     assert_eq!(read.membership(), cluster.membership());
     assert_eq!(read.v2().index(), 7);
 }
@@ -78,18 +78,18 @@ fn v2_store_mirrors_the_membership() {
 /// They must still return identical responses to v2 clients.
 #[test]
 fn first_v2_write_makes_indexes_agree() {
-    let mut counted = Cluster::default();
+    let mut counted = ClusterMetadata::default();
     add(&mut counted, &member(1));
     for _ in 0..5 {
         counted.set_attributes(1, "m1".to_owned(), Vec::new());
     }
     counted.set_version(version(7));
-    let mut taken_over = Cluster::of_members(counted.membership().as_ref().clone());
-    assert_ne!(counted.v2().index(), taken_over.v2().index());
+    let mut imported = ClusterMetadata::from_membership(counted.membership().as_ref().clone());
+    assert_ne!(counted.v2().index(), imported.v2().index());
     drop(counted.take_v2_changes());
 
-    assert_eq!(put(&mut counted, "/1/a"), put(&mut taken_over, "/1/a"));
-    assert_eq!((counted.v2().index(), taken_over.v2().index()), (4, 4));
+    assert_eq!(put(&mut counted, "/1/a"), put(&mut imported, "/1/a"));
+    assert_eq!((counted.v2().index(), imported.v2().index()), (4, 4));
     let changes = counted.take_v2_changes();
     assert_eq!(changes.replaced.map(|v2| v2.index()), Some(3));
     assert_eq!(changes.notices.len(), 1);
@@ -103,7 +103,7 @@ fn first_v2_write_makes_indexes_agree() {
 /// In a mixed cluster with etcd 3.4, the v2 index must continue to match etcd's.
 #[test]
 fn v2_store_is_not_reset_below_version_3_6() {
-    let mut cluster = Cluster::default();
+    let mut cluster = ClusterMetadata::default();
     add(&mut cluster, &member(1));
     for _ in 0..5 {
         cluster.set_attributes(1, "m1".to_owned(), Vec::new());
@@ -115,12 +115,12 @@ fn v2_store_is_not_reset_below_version_3_6() {
 
 #[test]
 fn lowering_the_version_keeps_the_v2_index() {
-    let mut cluster = Cluster::default();
+    let mut cluster = ClusterMetadata::default();
     add(&mut cluster, &member(1));
     cluster.set_version(version(7));
     cluster.lower_version(version(4));
     assert_eq!(cluster.v2().index(), 2);
-    assert_eq!(shown(&cluster)[1], "/0/version=3.4.0");
+    assert_eq!(member_files(&cluster)[1], "/0/version=3.4.0");
     cluster.lower_version(version(5));
     assert_eq!(cluster.membership().version(), Some(version(4)));
 }

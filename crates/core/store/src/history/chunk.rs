@@ -40,7 +40,7 @@ pub(crate) enum Records {
 pub(crate) type Slots = Arc<[OnceLock<Record>]>;
 
 /// The result of looking up a slot: the record if it is in memory, or else its file location.
-pub(crate) enum Found<'a> {
+pub(crate) enum RecordOrLocation<'a> {
     Record(Record),
     Location(Location<'a>),
 }
@@ -114,16 +114,16 @@ impl Chunk {
         }
     }
 
-    pub(super) fn find(&self, slot: usize) -> Found<'_> {
+    pub(super) fn find(&self, slot: usize) -> RecordOrLocation<'_> {
         match &self.records {
-            Records::Unflushed(slots) => Found::Record(filled(slots, slot).clone()),
+            Records::Unflushed(slots) => RecordOrLocation::Record(filled(slots, slot).clone()),
             Records::Flushed { locations, cached } => {
                 // The cache holds only the bytes. The revision and tombstone flag always come from
                 // the location.
                 let location = locations.location(slot);
                 match cached {
-                    Some(cached) => Found::Record(location.record(cached.bytes(slot))),
-                    None => Found::Location(location),
+                    Some(cached) => RecordOrLocation::Record(location.record(cached.bytes(slot))),
+                    None => RecordOrLocation::Location(location),
                 }
             }
         }

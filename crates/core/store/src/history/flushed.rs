@@ -93,7 +93,7 @@ impl History {
             let Some(first) = first.filter(|first| last.is_some_and(|last| *first <= last)) else {
                 // The checkpoint chose which chunks to cache when it started. Evict again to
                 // account for the records appended since then.
-                self.make_room_for_unflushed();
+                self.reserve_cache_for_unflushed();
                 return false;
             };
             self.install_chunk(at, &flushed);

@@ -17,13 +17,13 @@ mod tests;
 /// Chunks under construction, keyed by the lower bound of their revision range. Locations within a
 /// chunk are unsorted.
 #[derive(Debug, Default)]
-pub(crate) struct Gathered {
+pub(crate) struct ChunkSorter {
     chunks: BTreeMap<Revision, LocationsBuilder>,
     /// Whether two records with the same revision were found.
     has_duplicates: bool,
 }
 
-impl Gathered {
+impl ChunkSorter {
     pub(crate) fn push(&mut self, location: &Location<'_>) {
         let revision = location.revision;
         let chunk = match self.chunks.range_mut(..=revision).next_back() {

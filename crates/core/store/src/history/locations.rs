@@ -27,18 +27,18 @@ const TOMBSTONE: u32 = 1 << 31;
 /// The file locations of a chunk's records. Never empty.
 #[derive(Debug)]
 pub(crate) struct Locations {
-    mains: Mains,
+    mains: MainRevisions,
     columns: Columns,
     bytes: usize,
 }
 
 /// The column of main revisions, in its most compact encoding.
 #[derive(Debug)]
-enum Mains {
+enum MainRevisions {
     /// Consecutive revisions, starting at this value.
     Dense(i64),
     /// Each revision is `first` plus its 32-bit delta in `above`.
-    Near { first: i64, above: Box<[u32]> },
+    Near { first: i64, deltas: Box<[u32]> },
     /// Full revisions, used when a delta does not fit in 32 bits.
     Far(Box<[i64]>),
 }
@@ -52,7 +52,7 @@ struct Columns {
     /// Record lengths, with the [`TOMBSTONE`] bit set for deletions.
     lengths: Vec<u32>,
     /// Each record's index into `segments`. Trailing zeros are omitted.
-    owners: Vec<u16>,
+    segment_indexes: Vec<u16>,
     segments: Vec<Arc<Segment>>,
 }
 
@@ -90,25 +90,25 @@ impl Locations {
     }
 }
 
-impl Mains {
+impl MainRevisions {
     /// Chooses the most compact encoding for `mains`, which must be in ascending order.
     fn of(mains: &[i64]) -> Self {
         let first = mains.first().copied().unwrap_or_default();
-        let above =
-            |main: &i64| main.checked_sub(first).and_then(|above| u32::try_from(above).ok());
-        let Some(above): Option<Box<[u32]>> = mains.iter().map(above).collect() else {
+        let deltas =
+            |main: &i64| main.checked_sub(first).and_then(|deltas| u32::try_from(deltas).ok());
+        let Some(deltas): Option<Box<[u32]>> = mains.iter().map(deltas).collect() else {
             return Self::Far(mains.into());
         };
         // Without compaction or multi-key writes, revisions are consecutive and the column reduces
         // to one number.
-        let is_dense = above.iter().zip(0_u32..).all(|(above, slot)| *above == slot);
-        if is_dense { Self::Dense(first) } else { Self::Near { first, above } }
+        let is_dense = deltas.iter().zip(0_u32..).all(|(deltas, slot)| *deltas == slot);
+        if is_dense { Self::Dense(first) } else { Self::Near { first, deltas } }
     }
 
     fn at(&self, slot: usize) -> i64 {
         match self {
             Self::Dense(first) => first + slot as i64,
-            Self::Near { first, above } => first + i64::from(above[slot]),
+            Self::Near { first, deltas } => first + i64::from(deltas[slot]),
             Self::Far(mains) => mains[slot],
         }
     }
@@ -119,13 +119,14 @@ impl Columns {
         let slot = self.offsets.len();
         // Search backward: adjacent records are usually in the most recently added segment.
         let known = self.segments.iter().rposition(|known| Arc::ptr_eq(known, location.segment));
-        let owner = known.unwrap_or_else(|| {
+        let segment_index = known.unwrap_or_else(|| {
             self.segments.push(Arc::clone(location.segment));
             self.segments.len() - 1
         });
-        let owner = u16::try_from(owner).expect("a chunk has fewer than 2^16 records");
+        let segment_index =
+            u16::try_from(segment_index).expect("a chunk has fewer than 2^16 records");
         put(&mut self.subs, slot, location.revision.sub);
-        put(&mut self.owners, slot, owner);
+        put(&mut self.segment_indexes, slot, segment_index);
         self.offsets.push(location.offset);
         self.lengths.push(location.length | if location.tombstone { TOMBSTONE } else { 0 });
     }
@@ -133,7 +134,7 @@ impl Columns {
     fn location(&self, slot: usize, main: i64) -> Location<'_> {
         let length = self.lengths[slot];
         Location {
-            segment: &self.segments[usize::from(at(&self.owners, slot))],
+            segment: &self.segments[usize::from(at(&self.segment_indexes, slot))],
             offset: self.offsets[slot],
             revision: Revision { main, sub: at(&self.subs, slot) },
             tombstone: length & TOMBSTONE != 0,
@@ -145,7 +146,7 @@ impl Columns {
         self.subs.shrink_to_fit();
         self.offsets.shrink_to_fit();
         self.lengths.shrink_to_fit();
-        self.owners.shrink_to_fit();
+        self.segment_indexes.shrink_to_fit();
         self.segments.shrink_to_fit();
     }
 }
@@ -224,6 +225,6 @@ impl LocationsBuilder {
         // These columns cover every record in the store, including uncached ones, so spare capacity
         // would dominate an idle member's memory usage.
         columns.shrink();
-        Some(Locations { mains: Mains::of(&mains), columns, bytes })
+        Some(Locations { mains: MainRevisions::of(&mains), columns, bytes })
     }
 }

@@ -5,9 +5,9 @@ use std::vec;
 
 use bytes::Bytes;
 
-use super::chunk::{CHUNK_SLOTS, Found};
+use super::chunk::{CHUNK_SLOTS, RecordOrLocation};
 use super::segment::{Location, check_record};
-use super::view::{HistoryView, Located};
+use super::view::{HistoryView, RecordPosition};
 use crate::file_error::CheckpointError;
 use crate::record::Record;
 use crate::revision::Revision;
@@ -21,9 +21,9 @@ const GAP_BYTES: u64 = 2048;
 /// is likely to continue.
 const FIRST_BATCH: usize = 8;
 /// Maximum bytes that `show` reads from disk in one batch, unless a single record is larger.
-const SHOWN_BYTES: usize = 4 << 20;
+const VISIT_BATCH_BYTES: usize = 4 << 20;
 /// Size in bytes at which an iterator's batch is complete. The last record may exceed the limit.
-const WALK_BYTES: usize = 256 * 1024;
+const ITER_BATCH_BYTES: usize = 256 * 1024;
 
 impl HistoryView {
     /// Reads the record at `revision`, or returns `None` if there is no such record.
@@ -35,9 +35,9 @@ impl HistoryView {
     }
 
     /// Reads the records at the given positions, preserving their order.
-    pub(crate) fn read(&self, located: &[Located]) -> Result<Vec<Record>, CheckpointError> {
-        let mut wanted = Wanted::with_capacity(located.len());
-        for &Located { chunk, slot, .. } in located {
+    pub(crate) fn read(&self, located: &[RecordPosition]) -> Result<Vec<Record>, CheckpointError> {
+        let mut wanted = ReadBatch::with_capacity(located.len());
+        for &RecordPosition { chunk, slot, .. } in located {
             wanted.push(self.chunks[chunk].find(slot));
         }
         wanted.read()
@@ -45,26 +45,26 @@ impl HistoryView {
 
     /// Calls `show` with the bytes of each record in `located`, in order. In-memory records are not
     /// copied; on-disk records are read in batches.
-    pub(crate) fn show(
+    pub(crate) fn visit(
         &self,
-        located: &[Located],
-        mut show: impl FnMut(&[u8]),
+        located: &[RecordPosition],
+        mut visit: impl FnMut(&[u8]),
     ) -> Result<(), CheckpointError> {
         let mut rest = located;
         while let Some(first) = rest.first() {
             if let Some(bytes) = self.chunks[first.chunk].bytes_in_memory(first.slot) {
-                show(bytes);
+                visit(bytes);
                 rest = &rest[1..];
                 continue;
             }
             let mut bytes = 0;
-            let fits = |at: &&Located| {
+            let fits = |at: &&RecordPosition| {
                 let is_first = bytes == 0;
                 bytes += at.bytes;
-                (is_first || bytes <= SHOWN_BYTES) && !self.chunks[at.chunk].is_in_memory()
+                (is_first || bytes <= VISIT_BATCH_BYTES) && !self.chunks[at.chunk].is_in_memory()
             };
             let (batch, later) = rest.split_at(rest.iter().take_while(fits).count());
-            self.read(batch)?.iter().for_each(|record| show(&record.bytes));
+            self.read(batch)?.iter().for_each(|record| visit(&record.bytes));
             rest = later;
         }
         Ok(())
@@ -73,7 +73,7 @@ impl HistoryView {
     /// Returns an iterator over the records at or after `revision`, which stops after the first
     /// error. It may also yield compacted records that have not been swept; use the index to
     /// identify those.
-    pub(crate) fn iter_from(&self, revision: Revision) -> Walk<'_> {
+    pub(crate) fn iter_from(&self, revision: Revision) -> RecordIter<'_> {
         // If `revision` has no record, start at the next record, which is either in the same chunk
         // or first in the following chunk.
         let chunk = self.chunks.partition_point(|chunk| chunk.first <= revision).saturating_sub(1);
@@ -82,12 +82,12 @@ impl HistoryView {
             None => 0,
         };
         let ready = Vec::new().into_iter();
-        Walk { view: self, chunk, slot, batch: FIRST_BATCH, ready, singles: 0, failed: None }
+        RecordIter { view: self, chunk, slot, batch: FIRST_BATCH, ready, singles: 0, failed: None }
     }
 }
 
 /// A batch of records, some of which must still be read from disk.
-struct Wanted<'a> {
+struct ReadBatch<'a> {
     /// The records in request order. Those not yet read have empty bytes.
     records: Vec<Record>,
     missing: Vec<usize>,
@@ -95,15 +95,15 @@ struct Wanted<'a> {
     locations: Vec<Location<'a>>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> ReadBatch<'a> {
     fn with_capacity(count: usize) -> Self {
         Self { records: Vec::with_capacity(count), missing: Vec::new(), locations: Vec::new() }
     }
 
-    fn push(&mut self, found: Found<'a>) {
+    fn push(&mut self, found: RecordOrLocation<'a>) {
         match found {
-            Found::Record(record) => self.records.push(record),
-            Found::Location(location) => {
+            RecordOrLocation::Record(record) => self.records.push(record),
+            RecordOrLocation::Location(location) => {
                 self.missing.push(self.records.len());
                 self.records.push(location.record(Bytes::new()));
                 self.locations.push(location);
@@ -120,7 +120,7 @@ impl<'a> Wanted<'a> {
 }
 
 /// An iterator over history records in revision order.
-pub(crate) struct Walk<'a> {
+pub(crate) struct RecordIter<'a> {
     view: &'a HistoryView,
     /// Chunk index of the next record to fetch into `ready`.
     chunk: usize,
@@ -135,10 +135,10 @@ pub(crate) struct Walk<'a> {
     failed: Option<Revision>,
 }
 
-impl Walk<'_> {
+impl RecordIter<'_> {
     /// Adapts the iterator to skip, instead of failing on, unreadable records for which `is_needed`
     /// returns `false`.
-    pub(crate) fn needing(
+    pub(crate) fn skip_unneeded_errors(
         mut self,
         mut is_needed: impl FnMut(Revision) -> bool,
     ) -> impl Iterator<Item = Result<Record, CheckpointError>> {
@@ -158,9 +158,9 @@ impl Walk<'_> {
         let filled = self.view.filled_len(self.chunk);
         let chunk = &self.view.chunks[self.chunk];
         let limit = if self.singles > 0 { 1 } else { self.batch };
-        let (mut bytes, mut wanted) = (0, Wanted::with_capacity(limit));
+        let (mut bytes, mut wanted) = (0, ReadBatch::with_capacity(limit));
         let first = self.slot;
-        while self.slot < filled && wanted.records.len() < limit && bytes < WALK_BYTES {
+        while self.slot < filled && wanted.records.len() < limit && bytes < ITER_BATCH_BYTES {
             bytes += chunk.length(self.slot);
             wanted.push(chunk.find(self.slot));
             self.slot += 1;
@@ -184,7 +184,7 @@ impl Walk<'_> {
     }
 }
 
-impl Iterator for Walk<'_> {
+impl Iterator for RecordIter<'_> {
     type Item = Result<Record, CheckpointError>;
 
     fn next(&mut self) -> Option<Self::Item> {

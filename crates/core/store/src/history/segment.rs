@@ -54,10 +54,10 @@ pub(crate) use writer::SegmentWriter;
 
 const MAGIC: &[u8; 8] = b"QUOINSEG";
 const VERSION: u32 = 1;
-const HEAD_BYTES: usize = 24;
-const FOOT_BYTES: usize = 24;
+const HEADER_BYTES: usize = 24;
+const FOOTER_BYTES: usize = 24;
 /// Size in bytes of the header that precedes each record's payload.
-pub(crate) const RECORD_HEAD_BYTES: usize = 20;
+pub(crate) const RECORD_HEADER_BYTES: usize = 20;
 /// The bit of a record's length field that marks a tombstone.
 const TOMBSTONE: u32 = 1 << 31;
 /// The segment number shared by all regions of an imported database. A real segment never has this
@@ -69,9 +69,9 @@ pub(crate) struct Segment {
     number: u64,
     path: PathBuf,
     file: Arc<dyn File>,
-    form: Form,
+    format: SegmentFormat,
     /// The message of the first read error, if one occurred.
-    damage: OnceLock<String>,
+    first_error: OnceLock<String>,
     /// Bytes of live records that the last rewrite could not read and therefore left in this
     /// segment.
     stranded_bytes: AtomicU64,
@@ -99,9 +99,9 @@ pub(crate) struct Location<'a> {
 
 /// The format of the file that backs a segment.
 #[derive(Clone, Copy)]
-enum Form {
+enum SegmentFormat {
     /// A segment file in the format that this module describes.
-    Own,
+    Native,
     /// A region of a bbolt database. Record offsets are relative to `start`.
     Database { start: u64 },
 }
@@ -128,17 +128,17 @@ pub(crate) fn parse(name: &str) -> Option<u64> {
 
 impl Segment {
     fn own(number: u64, path: PathBuf, file: Box<dyn File>) -> Self {
-        Self::new(number, path, Arc::from(file), Form::Own)
+        Self::new(number, path, Arc::from(file), SegmentFormat::Native)
     }
 
-    fn new(number: u64, path: PathBuf, file: Arc<dyn File>, form: Form) -> Self {
-        Self { number, path, file, form, damage: OnceLock::new(), stranded_bytes: 0.into() }
+    fn new(number: u64, path: PathBuf, file: Arc<dyn File>, format: SegmentFormat) -> Self {
+        Self { number, path, file, format, first_error: OnceLock::new(), stranded_bytes: 0.into() }
     }
 
     /// Creates a segment backed by the region of a bbolt database file that starts at offset
     /// `start`.
     pub(crate) fn of_database(path: &Path, file: Arc<dyn File>, start: u64) -> Self {
-        Self::new(DATABASE, path.to_owned(), file, Form::Database { start })
+        Self::new(DATABASE, path.to_owned(), file, SegmentFormat::Database { start })
     }
 
     /// Opens a segment and verifies its length, header and footer against the checkpoint's `entry`.
@@ -154,23 +154,28 @@ impl Segment {
         let file = fs.open(&path, OpenMode::Read).map_err(io)?;
         let found = file.len().map_err(io)?;
         let segment = Self::own(number, path.clone(), file);
-        if found != length || length < (HEAD_BYTES + FOOT_BYTES) as u64 {
-            return Err(segment.damaged(found, "the file length does not match the checkpoint"));
+        if found != length || length < (HEADER_BYTES + FOOTER_BYTES) as u64 {
+            return Err(
+                segment.corruption_error(found, "the file length does not match the checkpoint")
+            );
         }
         // Checking the header and footer detects a misplaced or swapped file with two small reads.
         // Verifying the whole file would make startup time proportional to the data size.
-        if segment.read(0, HEAD_BYTES as u64)? != head(number)[..] {
-            return Err(segment.damaged(0, "the header is invalid or belongs to another segment"));
+        if segment.read(0, HEADER_BYTES as u64)? != header(number)[..] {
+            return Err(
+                segment.corruption_error(0, "the header is invalid or belongs to another segment")
+            );
         }
-        let foot_at = length - FOOT_BYTES as u64;
-        let foot = segment.read(foot_at, length)?;
+        let footer_offset = length - FOOTER_BYTES as u64;
+        let footer = segment.read(footer_offset, length)?;
         // The checkpoint does not store the record count, so take it from the footer, whose
         // checksum covers it.
-        let count = foot.first_chunk().map_or(0, |count| u64::from_le_bytes(*count));
-        if foot != foot_of(count, length, checksum)[..] {
-            return Err(
-                segment.damaged(foot_at, "the footer is invalid or belongs to another segment")
-            );
+        let count = footer.first_chunk().map_or(0, |count| u64::from_le_bytes(*count));
+        if footer != encode_footer(count, length, checksum)[..] {
+            return Err(segment.corruption_error(
+                footer_offset,
+                "the footer is invalid or belongs to another segment",
+            ));
         }
         Ok(segment)
     }
@@ -181,11 +186,11 @@ impl Segment {
 
     /// Returns the start and end file offsets of a record, including its header.
     pub(crate) fn span(&self, offset: u32, length: u32) -> (u64, u64) {
-        let (begin, head) = match self.form {
-            Form::Own => (u64::from(offset), RECORD_HEAD_BYTES as u64),
-            Form::Database { start } => (start.saturating_add(offset.into()), 0),
+        let (begin, header) = match self.format {
+            SegmentFormat::Native => (u64::from(offset), RECORD_HEADER_BYTES as u64),
+            SegmentFormat::Database { start } => (start.saturating_add(offset.into()), 0),
         };
-        (begin, begin.saturating_add(head).saturating_add(length.into()))
+        (begin, begin.saturating_add(header).saturating_add(length.into()))
     }
 
     /// Reads the byte range `begin..end` of the file.
@@ -195,20 +200,22 @@ impl Segment {
         match self.file.read_exact_at(&mut bytes, begin) {
             Ok(()) => Ok(bytes.into()),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.damaged(begin, "unexpected end of file"))
+                Err(self.corruption_error(begin, "unexpected end of file"))
             }
-            Err(source) => Err(self.noted(CheckpointError::Io { path: self.path.clone(), source })),
+            Err(source) => {
+                Err(self.record_error(CheckpointError::Io { path: self.path.clone(), source }))
+            }
         }
     }
 
-    pub(crate) fn damaged(&self, offset: u64, what: &'static str) -> CheckpointError {
-        self.noted(CheckpointError::Damaged { path: self.path.clone(), offset, what })
+    pub(crate) fn corruption_error(&self, offset: u64, what: &'static str) -> CheckpointError {
+        self.record_error(CheckpointError::Corrupt { path: self.path.clone(), offset, what })
     }
 
     /// Returns the message of the first read error, if any. Clients receive only a generic error,
     /// without these details.
-    pub(crate) fn damage(&self) -> Option<&str> {
-        self.damage.get().map(String::as_str)
+    pub(crate) fn first_error(&self) -> Option<&str> {
+        self.first_error.get().map(String::as_str)
     }
 
     pub(crate) fn stranded_bytes(&self) -> u64 {
@@ -219,8 +226,8 @@ impl Segment {
         self.stranded_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn noted(&self, error: CheckpointError) -> CheckpointError {
-        self.damage.get_or_init(|| error.to_string());
+    pub(crate) fn record_error(&self, error: CheckpointError) -> CheckpointError {
+        self.first_error.get_or_init(|| error.to_string());
         error
     }
 }
@@ -228,7 +235,7 @@ impl Segment {
 impl Location<'_> {
     /// Returns whether `length` is a valid record length. The highest bit is reserved for the
     /// tombstone flag, both in memory and on disk.
-    pub(crate) fn is_length(length: u32) -> bool {
+    pub(crate) fn is_valid_length(length: u32) -> bool {
         length & TOMBSTONE == 0
     }
 
@@ -240,10 +247,10 @@ impl Location<'_> {
     /// Returns whether the checksum stored at this location matches a record with payload `bytes`.
     pub(crate) fn has_checksum_of(&self, bytes: &[u8]) -> bool {
         let (begin, _) = self.span();
-        let is_stored = |head: Bytes| head[4..8] == record_head(self, bytes)[4..8];
-        matches!(self.segment.form, Form::Own)
+        let is_stored = |header: Bytes| header[4..8] == record_header(self, bytes)[4..8];
+        matches!(self.segment.format, SegmentFormat::Native)
             && bytes.len() == self.length as usize
-            && self.segment.read(begin, begin + RECORD_HEAD_BYTES as u64).is_ok_and(is_stored)
+            && self.segment.read(begin, begin + RECORD_HEADER_BYTES as u64).is_ok_and(is_stored)
     }
 
     /// Returns the start and end file offsets of the record, including its header.
@@ -253,15 +260,15 @@ impl Location<'_> {
 
     /// Returns the size of the record on disk, including its header.
     pub(crate) fn stored_bytes(&self) -> u64 {
-        u64::from(self.length) + RECORD_HEAD_BYTES as u64
+        u64::from(self.length) + RECORD_HEADER_BYTES as u64
     }
 }
 
 /// Returns whether a record of `length` bytes at `offset` lies between the header and the footer of
 /// a segment of `segment_length` bytes.
-pub(crate) fn has_room(segment_length: u64, offset: u32, length: u32) -> bool {
-    let end = u64::from(offset) + RECORD_HEAD_BYTES as u64 + u64::from(length);
-    offset as usize >= HEAD_BYTES && end <= segment_length.saturating_sub(FOOT_BYTES as u64)
+pub(crate) fn record_fits(segment_length: u64, offset: u32, length: u32) -> bool {
+    let end = u64::from(offset) + RECORD_HEADER_BYTES as u64 + u64::from(length);
+    offset as usize >= HEADER_BYTES && end <= segment_length.saturating_sub(FOOTER_BYTES as u64)
 }
 
 /// Verifies the bytes read from `location`, and returns the record's payload as a slice of
@@ -271,47 +278,52 @@ pub(crate) fn check_record(
     stored: &Bytes,
 ) -> Result<Bytes, CheckpointError> {
     let Location { segment, revision, tombstone, .. } = *location;
-    let (bytes, fits) = match segment.form {
-        Form::Own => {
-            let head: [u8; RECORD_HEAD_BYTES] =
+    let (bytes, fits) = match segment.format {
+        SegmentFormat::Native => {
+            let header: [u8; RECORD_HEADER_BYTES] =
                 *stored.first_chunk().expect("the caller read the whole record");
-            let bytes = stored.slice(RECORD_HEAD_BYTES..);
+            let bytes = stored.slice(RECORD_HEADER_BYTES..);
             // The checksum proves only that the bytes are unchanged. Also check that they decode,
             // so that callers never have to handle a decoding failure.
-            let fits = head == record_head(location, &bytes) && record::decode(&bytes).is_some();
+            let fits =
+                header == record_header(location, &bytes) && record::decode(&bytes).is_some();
             (bytes, fits)
         }
-        Form::Database { .. } => {
+        SegmentFormat::Database { .. } => {
             let fits = |pair| record::is_of(stored, &pair, revision.main, tombstone);
             (stored.clone(), record::decode(stored).is_some_and(fits))
         }
     };
     let (begin, _) = location.span();
-    if fits { Ok(bytes) } else { Err(segment.damaged(begin, "not the record that should be here")) }
+    if fits {
+        Ok(bytes)
+    } else {
+        Err(segment.corruption_error(begin, "not the record that should be here"))
+    }
 }
 
-fn head(number: u64) -> [u8; HEAD_BYTES] {
-    let mut head = [0; HEAD_BYTES];
-    head[..8].copy_from_slice(MAGIC);
-    head[8..12].copy_from_slice(&VERSION.to_le_bytes());
-    head[12..20].copy_from_slice(&number.to_le_bytes());
-    let checksum = crc32c::crc32c(&head[..20]);
-    head[20..].copy_from_slice(&checksum.to_le_bytes());
-    head
+fn header(number: u64) -> [u8; HEADER_BYTES] {
+    let mut header = [0; HEADER_BYTES];
+    header[..8].copy_from_slice(MAGIC);
+    header[8..12].copy_from_slice(&VERSION.to_le_bytes());
+    header[12..20].copy_from_slice(&number.to_le_bytes());
+    let checksum = crc32c::crc32c(&header[..20]);
+    header[20..].copy_from_slice(&checksum.to_le_bytes());
+    header
 }
 
-fn foot_of(count: u64, length: u64, checksum: u32) -> [u8; FOOT_BYTES] {
-    let mut foot = [0; FOOT_BYTES];
-    foot[..8].copy_from_slice(&count.to_le_bytes());
-    foot[8..16].copy_from_slice(&length.to_le_bytes());
-    foot[16..20].copy_from_slice(&checksum.to_le_bytes());
-    let own = crc32c::crc32c(&foot[..20]);
-    foot[20..].copy_from_slice(&own.to_le_bytes());
-    foot
+fn encode_footer(count: u64, length: u64, checksum: u32) -> [u8; FOOTER_BYTES] {
+    let mut footer = [0; FOOTER_BYTES];
+    footer[..8].copy_from_slice(&count.to_le_bytes());
+    footer[8..16].copy_from_slice(&length.to_le_bytes());
+    footer[16..20].copy_from_slice(&checksum.to_le_bytes());
+    let own = crc32c::crc32c(&footer[..20]);
+    footer[20..].copy_from_slice(&own.to_le_bytes());
+    footer
 }
 
 /// Builds the on-disk header for a record with payload `bytes` at `location`.
-fn record_head(location: &Location<'_>, bytes: &[u8]) -> [u8; RECORD_HEAD_BYTES] {
+fn record_header(location: &Location<'_>, bytes: &[u8]) -> [u8; RECORD_HEADER_BYTES] {
     let Location { segment, offset, revision, tombstone, .. } = *location;
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     let length = if tombstone { length | TOMBSTONE } else { length };
@@ -324,9 +336,9 @@ fn record_head(location: &Location<'_>, bytes: &[u8]) -> [u8; RECORD_HEAD_BYTES]
     covered[20..28].copy_from_slice(&revision.main.to_le_bytes());
     covered[28..].copy_from_slice(&revision.sub.to_le_bytes());
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&covered), bytes);
-    let mut head = [0; RECORD_HEAD_BYTES];
-    head[..4].copy_from_slice(&covered[16..20]);
-    head[4..8].copy_from_slice(&checksum.to_le_bytes());
-    head[8..].copy_from_slice(&covered[20..]);
-    head
+    let mut header = [0; RECORD_HEADER_BYTES];
+    header[..4].copy_from_slice(&covered[16..20]);
+    header[4..8].copy_from_slice(&checksum.to_le_bytes());
+    header[8..].copy_from_slice(&covered[20..]);
+    header
 }

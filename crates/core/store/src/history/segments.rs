@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::segment::{Location, Segment};
 
 /// A segment is rewritten when its live fraction falls below `LIVE_PART` / `LIVE_WHOLE`.
-const LIVE_PART: u64 = 4;
-const LIVE_WHOLE: u64 = 5;
+const MIN_LIVE_NUMERATOR: u64 = 4;
+const MIN_LIVE_DENOMINATOR: u64 = 5;
 
 /// A segment that a checkpoint references.
 #[derive(Clone, Debug)]
@@ -39,7 +39,8 @@ impl ListedSegment {
         // nothing.
         let is_stranded = self.live_bytes > 0 && self.live_bytes == self.segment.stranded_bytes();
         !is_stranded
-            && self.live_bytes.saturating_mul(LIVE_WHOLE) < self.length.saturating_mul(LIVE_PART)
+            && self.live_bytes.saturating_mul(MIN_LIVE_DENOMINATOR)
+                < self.length.saturating_mul(MIN_LIVE_NUMERATOR)
     }
 }
 

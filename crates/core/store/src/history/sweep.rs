@@ -70,7 +70,7 @@ impl History {
         let count = |at: usize| self.view.filled_len(at) - self.dropped[at].count;
         // Two full chunks shrink to half a chunk only after three quarters of their records are
         // dropped, which keeps the copying cost per dropped record low.
-        if count(before) + count(at) > CHUNK_SLOTS / 2 || !self.is_alike(before, at) {
+        if count(before) + count(at) > CHUNK_SLOTS / 2 || !self.is_compatible(before, at) {
             return false;
         }
         let slots =
@@ -86,7 +86,7 @@ impl History {
 
     /// Returns whether two chunks are compatible for merging: they have the same storage state and
     /// are on the same side of both the flush boundary and the installation cursor.
-    fn is_alike(&self, before: usize, at: usize) -> bool {
+    fn is_compatible(&self, before: usize, at: usize) -> bool {
         let (left, right) = (&self.view.chunks[before], &self.view.chunks[at]);
         // Installation never revisits a chunk. Merging across its cursor would leave some records
         // in obsolete segments, which no checkpoint can reference.

@@ -17,7 +17,7 @@ pub(crate) struct HistoryView {
 
 /// The position and size of a record within a `HistoryView`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Located {
+pub(crate) struct RecordPosition {
     pub(super) chunk: usize,
     pub(super) slot: usize,
     /// Size of the record in bytes.
@@ -62,14 +62,17 @@ impl HistoryView {
 
     /// Returns the position of the record at `revision`, without any I/O. Panics if the record does
     /// not exist.
-    pub(crate) fn locate(&self, revision: Revision) -> Located {
+    pub(crate) fn locate(&self, revision: Revision) -> RecordPosition {
         let (chunk, slot) = self.find(revision).expect("the requested revision has a record");
-        Located { chunk, slot, bytes: self.chunks[chunk].length(slot) }
+        RecordPosition { chunk, slot, bytes: self.chunks[chunk].length(slot) }
     }
 
     /// Returns the positions of the records at `revisions`, without any I/O. Panics if a record
     /// does not exist.
-    pub(crate) fn locate_all(&self, revisions: impl Iterator<Item = Revision>) -> Vec<Located> {
+    pub(crate) fn locate_all(
+        &self,
+        revisions: impl Iterator<Item = Revision>,
+    ) -> Vec<RecordPosition> {
         let mut previous = None;
         let located = revisions.map(|revision| {
             let located = self.locate_near(previous, revision);
@@ -81,8 +84,14 @@ impl HistoryView {
 
     /// Like [`Self::locate`], but faster if the record is in the same chunk as `previous`.
     #[inline]
-    pub(crate) fn locate_near(&self, previous: Option<Located>, revision: Revision) -> Located {
-        let Some(Located { chunk: at, slot, .. }) = previous else { return self.locate(revision) };
+    pub(crate) fn locate_near(
+        &self,
+        previous: Option<RecordPosition>,
+        revision: Revision,
+    ) -> RecordPosition {
+        let Some(RecordPosition { chunk: at, slot, .. }) = previous else {
+            return self.locate(revision);
+        };
         // Adjacent keys were often written consecutively, so their records share a chunk. Checking
         // that chunk is cheaper than searching all chunks.
         let (chunk, next) = (&self.chunks[at], self.chunks.get(at + 1));
@@ -92,7 +101,7 @@ impl HistoryView {
         let is_next = slot + 1 < self.filled_len(at) && chunk.revision(slot + 1) == revision;
         let slot = if is_next { Ok(slot + 1) } else { self.search(at, revision) };
         let slot = slot.expect("the requested revision has a record");
-        Located { chunk: at, slot, bytes: chunk.length(slot) }
+        RecordPosition { chunk: at, slot, bytes: chunk.length(slot) }
     }
 
     /// Returns the file location of the record at `revision`, or `None` if the record is missing or
@@ -104,7 +113,7 @@ impl HistoryView {
 
     /// Returns the file location of `record`, or `None` if it is unflushed.
     #[inline]
-    pub(crate) fn location_of(&self, record: Located) -> Option<Location<'_>> {
+    pub(crate) fn location_of(&self, record: RecordPosition) -> Option<Location<'_>> {
         self.chunks[record.chunk].locations().map(|locations| locations.location(record.slot))
     }
 

@@ -11,7 +11,7 @@ use quoin_api::etcdserverpb::RangeResponse;
 
 use super::Failure;
 use super::pick::pair_bytes;
-use crate::history::{HistoryView, Located};
+use crate::history::{HistoryView, RecordPosition};
 
 /// Protobuf field number of `RangeResponse.kvs`.
 const PAIRS: u32 = 2;
@@ -36,7 +36,7 @@ pub enum RangeRead {
 #[derive(Debug)]
 pub struct ChosenRange {
     pub(super) history: HistoryView,
-    pub(super) located: Vec<Located>,
+    pub(super) located: Vec<RecordPosition>,
     pub(super) bytes: usize,
     pub(super) response: RangeResponse,
 }
@@ -69,7 +69,7 @@ impl ChosenRange {
             }
             pieces.push(Bytes::from(piece));
         };
-        let shown = self.history.show(&self.located, |record| {
+        let shown = self.history.visit(&self.located, |record| {
             let length = pair_bytes(record.len());
             if piece.capacity() - piece.len() < length {
                 // Allocate the exact size for a large pair, so that it is not copied again.

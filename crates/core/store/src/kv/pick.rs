@@ -20,7 +20,7 @@ use quoin_api::mvccpb::KeyValue;
 use super::bound::{Bound, Halt};
 use super::reader::{Found, Reader};
 use super::{BATCH_BYTES, BATCH_KEYS};
-use crate::history::Located;
+use crate::history::RecordPosition;
 use crate::revision::Revision;
 
 /// Number of candidates, in addition to twice the limit, to accumulate before sorting and
@@ -103,7 +103,7 @@ pub(super) enum Picked {
     Pairs(Vec<KeyValue>),
     /// Positions of records to return unmodified. Their bytes have not yet been charged to the
     /// budget.
-    Located(Vec<Located>),
+    Located(Vec<RecordPosition>),
 }
 
 /// Filters, sorts and limits the keys of a range as they are scanned.

@@ -16,7 +16,7 @@ use super::pick::{Order, Picked, Picks, limit_of, pair_bytes};
 use super::reader::{Found, Reader, Span};
 use super::{Failure, Pending};
 use crate::check::{has_key_order, has_revision_filters};
-use crate::history::Located;
+use crate::history::RecordPosition;
 
 impl<'a> Reader<'a> {
     /// Executes a range request. Only the revision is set in the response header.
@@ -209,7 +209,7 @@ impl<'a> Reader<'a> {
 
 /// Returns the encoded size of the records in a response. Callers charge this before reading any
 /// record, because an over-budget read restarts on a worker thread and would waste the I/O.
-fn located_bytes(located: &[Located]) -> usize {
+fn located_bytes(located: &[RecordPosition]) -> usize {
     located.iter().map(|at| pair_bytes(at.bytes)).sum()
 }
 

@@ -5,7 +5,7 @@ use quoin_api::error::Error;
 use quoin_api::mvccpb::KeyValue;
 
 use crate::file_error::CheckpointError;
-use crate::history::{HistoryView, Located};
+use crate::history::{HistoryView, RecordPosition};
 use crate::index::{Index, KeyState, Latest};
 use crate::record;
 use crate::revision::Revision;
@@ -175,7 +175,7 @@ impl<'a> Reader<'a> {
     /// Reads the key-value pairs of records that have already been located.
     pub(crate) fn located_pairs(
         &self,
-        located: &[Located],
+        located: &[RecordPosition],
     ) -> Result<Vec<KeyValue>, CheckpointError> {
         let records = self.history.read(located)?;
         let pairs = records.iter().map(|record| record::decode(&record.bytes));

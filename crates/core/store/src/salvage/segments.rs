@@ -14,7 +14,7 @@ use super::{KeyLoss, Salvage};
 use crate::checkpoint;
 use crate::file_error::CheckpointError;
 use crate::history::segment::{self, Location, Segment};
-use crate::history::{Gathered, History, SegmentList};
+use crate::history::{ChunkSorter, History, SegmentList};
 use crate::index::{Change, IndexBuilder, KeyState, Latest};
 use crate::kv::{FIRST_REVISION, Kv};
 use crate::store::Store;
@@ -86,7 +86,7 @@ impl Salvage {
         for lease in leases.iter_from(i64::MIN) {
             self.store.leases.restore(lease.id, lease.ttl_s, lease.remaining_ttl_s);
         }
-        let (mut index, mut locations) = (IndexBuilder::new(), Gathered::default());
+        let (mut index, mut locations) = (IndexBuilder::new(), ChunkSorter::default());
         // Segments from a different history could assign one revision to two keys.
         let mut taken = std::collections::BTreeSet::new();
         for (key, Newest { state, segment, offset, length }) in records.newest {

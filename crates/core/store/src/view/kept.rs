@@ -44,6 +44,6 @@ impl View {
         from: Revision,
     ) -> impl Iterator<Item = Result<Record, CheckpointError>> + '_ {
         let kept = KeptRevisions::of(self);
-        self.history.iter_from(from).needing(move |revision| kept.contains(revision))
+        self.history.iter_from(from).skip_unneeded_errors(move |revision| kept.contains(revision))
     }
 }

@@ -358,7 +358,7 @@ fn everything() -> RangeRequest {
 /// succeeds returns correct data.
 fn assert_corruption_reported(fs: &MemFs, corrupt_path: &Path, expected: &View, what: &str) {
     let is_named = |error: &CheckpointError| match error {
-        CheckpointError::Damaged { path, .. } | CheckpointError::Io { path, .. } => {
+        CheckpointError::Corrupt { path, .. } | CheckpointError::Io { path, .. } => {
             path == corrupt_path
         }
         CheckpointError::Version { .. } => false,

@@ -13,17 +13,17 @@ fn check(revisions: &[(i64, u32)]) -> Vec<Chunk> {
         let (length, tombstone) = (offset % 7, nth.is_multiple_of(5));
         Location { segment, offset, revision: Revision { main, sub }, tombstone, length }
     };
-    let mut gathered = Gathered::default();
+    let mut gathered = ChunkSorter::default();
     revisions.iter().enumerate().for_each(|row| gathered.push(&location(row)));
     let chunks = gathered.finish().expect("the revisions are unique");
     let mut expected: Vec<_> = revisions.iter().enumerate().map(location).collect();
     expected.sort_by_key(|location| location.revision);
     let found = chunks.iter().flat_map(|chunk| chunk.locations().unwrap().iter());
-    let tell = |location: &Location<'_>| {
+    let fields = |location: &Location<'_>| {
         let Location { segment, offset, revision, tombstone, length } = *location;
         (segment.number(), offset, revision, tombstone, length)
     };
-    assert!(found.map(|location| tell(&location)).eq(expected.iter().map(tell)));
+    assert!(found.map(|location| fields(&location)).eq(expected.iter().map(fields)));
     for chunk in &chunks {
         let locations = chunk.locations().unwrap();
         assert_eq!((chunk.first, chunk.len), (locations.revision(0), locations.len()));
@@ -59,16 +59,16 @@ fn duplicate_revision_is_detected() {
         let revision = Revision { main, sub };
         Location { segment: &segments[0], offset: 24, revision, tombstone: false, length: 1 }
     };
-    for twin in [1, 511, 512, 513, 1023, 1024, 1025, 3000] {
+    for duplicate in [1, 511, 512, 513, 1023, 1024, 1025, 3000] {
         for then in [0, 1, 5000] {
-            let mut gathered = Gathered::default();
-            (1..=then).for_each(|sub| gathered.push(&location(twin, sub)));
+            let mut gathered = ChunkSorter::default();
+            (1..=then).for_each(|sub| gathered.push(&location(duplicate, sub)));
             (1..=3000).rev().for_each(|main| gathered.push(&location(main, 0)));
-            gathered.push(&location(twin, 0));
-            assert!(gathered.finish().is_none(), "{twin}, {then}");
+            gathered.push(&location(duplicate, 0));
+            assert!(gathered.finish().is_none(), "{duplicate}, {then}");
         }
     }
-    let mut gathered = Gathered::default();
+    let mut gathered = ChunkSorter::default();
     (0..5000).for_each(|_| gathered.push(&location(7, 7)));
     (0..5000).for_each(|main| gathered.push(&location(8 + main, 7)));
     assert!(gathered.finish().is_none());

@@ -30,12 +30,12 @@ fn check(segments: &[Arc<Segment>], rows: &[Row]) -> usize {
     let locations = builder.finish().unwrap();
     assert_eq!(locations.len(), rows.len());
     assert_eq!(locations.bytes(), rows.iter().map(|row| row.4 as usize).sum::<usize>());
-    let tell = |location: &Location<'_>| {
+    let fields = |location: &Location<'_>| {
         let Location { segment, offset, revision, tombstone, length } = *location;
         (segment.number(), offset, revision, tombstone, length)
     };
-    let expected: Vec<_> = rows.iter().map(|row| tell(&location(segments, row))).collect();
-    assert_eq!(locations.iter().map(|location| tell(&location)).collect::<Vec<_>>(), expected);
+    let expected: Vec<_> = rows.iter().map(|row| fields(&location(segments, row))).collect();
+    assert_eq!(locations.iter().map(|location| fields(&location)).collect::<Vec<_>>(), expected);
     for (slot, row) in rows.iter().enumerate() {
         assert_eq!(locations.revision(slot), Revision { main: row.0, sub: row.1 });
         assert_eq!(locations.length(slot), row.4 as usize);
@@ -44,11 +44,12 @@ fn check(segments: &[Arc<Segment>], rows: &[Row]) -> usize {
         locations.segments().iter().all(|segment| expected.iter().any(|e| e.0 == segment.number()))
     );
     let mains = match &locations.mains {
-        Mains::Dense(_) => 0,
-        Mains::Near { above, .. } => size_of_val(&**above),
-        Mains::Far(mains) => size_of_val(&**mains),
+        MainRevisions::Dense(_) => 0,
+        MainRevisions::Near { deltas: above, .. } => size_of_val(&**above),
+        MainRevisions::Far(mains) => size_of_val(&**mains),
     };
-    let Columns { subs, offsets, lengths, owners, segments: _ } = &locations.columns;
+    let Columns { subs, offsets, lengths, segment_indexes: owners, segments: _ } =
+        &locations.columns;
     let words = subs.capacity() + offsets.capacity() + lengths.capacity();
     mains + words * size_of::<u32>() + owners.capacity() * size_of::<u16>()
 }

@@ -8,7 +8,8 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_vfs::{FileSystem, MemFs, OpenMode};
 
 use super::{
-    FOOT_BYTES, HEAD_BYTES, Location, RECORD_HEAD_BYTES, Segment, TOMBSTONE, path, record_head,
+    FOOTER_BYTES, HEADER_BYTES, Location, RECORD_HEADER_BYTES, Segment, TOMBSTONE, path,
+    record_header,
 };
 use crate::file_error::CheckpointError;
 use crate::record;
@@ -28,7 +29,9 @@ impl Segment {
         let path = path(dir, number);
         let io = |source| CheckpointError::Io { path: path.clone(), source };
         let file = match fs.open(&path, OpenMode::Read).map_err(io) {
-            Err(error) if error.is_damage() => MemFs::new().create(Path::new("empty")).map_err(io),
+            Err(error) if error.is_corruption() => {
+                MemFs::new().create(Path::new("empty")).map_err(io)
+            }
             opened => opened,
         };
         Ok(Self::own(number, path.clone(), file?))
@@ -37,18 +40,18 @@ impl Segment {
     /// Calls `visit` for every intact record. Returns `true` if no corrupt bytes had to be skipped.
     pub(crate) fn scan(self: &Arc<Self>, mut visit: impl FnMut(Location<'_>, KeyValue)) -> bool {
         let bytes = self.read_sectors();
-        let (mut at, mut skipped) = (HEAD_BYTES, 0);
+        let (mut at, mut skipped) = (HEADER_BYTES, 0);
         while at < bytes.len() {
             match self.record_at(&bytes, at) {
                 Some((location, pair)) => {
-                    at += RECORD_HEAD_BYTES + location.length as usize;
+                    at += RECORD_HEADER_BYTES + location.length as usize;
                     visit(location, pair);
                 }
                 // The length field may be corrupt, so try every following byte offset.
                 None => (at, skipped) = (at + 1, skipped + 1),
             }
         }
-        skipped == FOOT_BYTES
+        skipped == FOOTER_BYTES
     }
 
     /// Reads the whole file, substituting zeros for unreadable sectors.
@@ -64,16 +67,16 @@ impl Segment {
     }
 
     fn record_at(self: &Arc<Self>, bytes: &Bytes, at: usize) -> Option<(Location<'_>, KeyValue)> {
-        let head: &[u8; RECORD_HEAD_BYTES] = bytes[at..].first_chunk()?;
+        let head: &[u8; RECORD_HEADER_BYTES] = bytes[at..].first_chunk()?;
         let word = u32::from_le_bytes(*head.first_chunk()?);
         let main = i64::from_le_bytes(*head[8..].first_chunk()?);
         let revision = Revision { main, sub: u32::from_le_bytes(*head.last_chunk()?) };
         let (length, tombstone) = (word & !TOMBSTONE, word & TOMBSTONE != 0);
-        let begin = at + RECORD_HEAD_BYTES;
+        let begin = at + RECORD_HEADER_BYTES;
         let body = bytes.slice_ref(bytes[begin..].get(..length as usize)?);
         // Decode first: that rejects almost every wrong offset and is cheaper than the checksum.
         let pair = record::decode(&body).filter(|it| record::is_of(&body, it, main, tombstone))?;
         let location = Location { segment: self, offset: at as u32, revision, tombstone, length };
-        (*head == record_head(&location, &body)).then_some((location, pair))
+        (*head == record_header(&location, &body)).then_some((location, pair))
     }
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use quoin_vfs::FileSystem;
 
 use super::{
-    FOOT_BYTES, HEAD_BYTES, Location, RECORD_HEAD_BYTES, Segment, foot_of, head, path, record_head,
+    FOOTER_BYTES, HEADER_BYTES, Location, RECORD_HEADER_BYTES, Segment, encode_footer, header,
+    path, record_header,
 };
 use crate::file_error::CheckpointError;
 use crate::history::segments::ListedSegment;
@@ -46,13 +47,13 @@ impl SegmentWriter {
         let created = fs.create(&path);
         let file = created.map_err(|source| CheckpointError::Io { path: path.clone(), source })?;
         let segment = Arc::new(Segment::own(number, path, file));
-        let buffer = head(number).to_vec();
+        let buffer = header(number).to_vec();
         Ok(Self { segment, buffer, written: 0, unsynced: 0, checksum: 0, count: 0 })
     }
 
     /// Returns the size in bytes that the file would have if it were finished now.
     pub(crate) fn len(&self) -> u64 {
-        self.written + (self.buffer.len() + FOOT_BYTES) as u64
+        self.written + (self.buffer.len() + FOOTER_BYTES) as u64
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -67,13 +68,14 @@ impl SegmentWriter {
     ) -> Result<Location<'_>, CheckpointError> {
         let &Record { revision, tombstone, ref bytes } = record;
         let offset = u32::try_from(self.written + self.buffer.len() as u64).ok();
-        let length = u32::try_from(bytes.len()).ok().filter(|length| Location::is_length(*length));
+        let length =
+            u32::try_from(bytes.len()).ok().filter(|length| Location::is_valid_length(*length));
         let (Some(offset), Some(length)) = (offset, length) else {
             return Err(self.failed(io::ErrorKind::FileTooLarge.into()));
         };
         let location = Location { segment: &self.segment, offset, revision, tombstone, length };
-        let head = record_head(&location, bytes);
-        self.buffer.reserve(RECORD_HEAD_BYTES + bytes.len());
+        let head = record_header(&location, bytes);
+        self.buffer.reserve(RECORD_HEADER_BYTES + bytes.len());
         self.buffer.extend_from_slice(&head);
         self.buffer.extend_from_slice(bytes);
         self.count += 1;
@@ -89,10 +91,10 @@ impl SegmentWriter {
         mut self,
         pace: &mut dyn FnMut(usize),
     ) -> Result<ListedSegment, CheckpointError> {
-        debug_assert!(self.len() >= (HEAD_BYTES + FOOT_BYTES) as u64);
+        debug_assert!(self.len() >= (HEADER_BYTES + FOOTER_BYTES) as u64);
         let length = self.len();
         let checksum = crc32c::crc32c_append(self.checksum, &self.buffer);
-        self.buffer.extend_from_slice(&foot_of(self.count, length, checksum));
+        self.buffer.extend_from_slice(&encode_footer(self.count, length, checksum));
         self.flush(pace)?;
         // The segment must survive a power failure before any checkpoint references it.
         self.segment.file.sync_all().map_err(|source| self.failed(source))?;
