@@ -15,7 +15,7 @@ use quoin_api::raftpb::ConfChange;
 
 use crate::auth::{Access, Auth, AuthRequest, RequestUser};
 use crate::cluster::ClusterMetadata;
-use crate::kv::{Failure, Pending, Stored, Write, run_txn};
+use crate::kv::{KvError, Pending, Stored, Write, run_txn};
 use crate::lease::LeaseChange;
 use crate::membership::{Change, ClusterVersion, Downgrade};
 use crate::pending::{Done, Found, PendingReply};
@@ -93,7 +93,7 @@ impl Store {
             request => {
                 match self.check_alarms(&request).and_then(|()| self.authorize(&user, &request)) {
                     Ok(()) => self.run(request, needs_response),
-                    Err(refused) => Err(Failure::from(refused)),
+                    Err(refused) => Err(KvError::from(refused)),
                 }
                 .map_or_else(
                     |failure| error_or_fatal(failure, index).map(Err),
@@ -283,7 +283,7 @@ impl Store {
     }
 
     /// Executes a request. Saves the state needed for the response only if `is_wanted` is set.
-    fn run(&mut self, request: Request, needs_response: bool) -> Result<Found, Failure> {
+    fn run(&mut self, request: Request, needs_response: bool) -> Result<Found, KvError> {
         let pending = match request {
             Request::Range(request) => {
                 let reader = self.kv.reader();
@@ -334,7 +334,7 @@ impl Store {
     }
 
     /// Executes a compaction, lease or alarm request.
-    fn run_other(&mut self, request: Request) -> Result<Found, Failure> {
+    fn run_other(&mut self, request: Request) -> Result<Found, KvError> {
         let done = match request {
             Request::Compaction(request) => {
                 // Keep the view from before the compaction: lagging watchers and the compaction
@@ -515,10 +515,10 @@ fn lease_change(request: &Request) -> Option<LeaseChange> {
 
 /// Converts a failure to the client's error if it is deterministic, or to `Fatal` if it is local to
 /// this member.
-fn error_or_fatal(failure: Failure, index: u64) -> Result<Error, Fatal> {
+fn error_or_fatal(failure: KvError, index: u64) -> Result<Error, Fatal> {
     match failure {
-        Failure::Refused(error) => Ok(error),
-        Failure::Unreadable(error) => Err(Fatal::Unreadable { index, reason: error.to_string() }),
+        KvError::Rejected(error) => Ok(error),
+        KvError::Unreadable(error) => Err(Fatal::Unreadable { index, reason: error.to_string() }),
     }
 }
 

@@ -17,22 +17,22 @@ mod states;
 #[cfg(test)]
 mod tests;
 
-use past::Past;
-use states::States;
+use past::PastChanges;
+use states::PackedStates;
 
 /// The key index. Cloning is cheap and yields an immutable point-in-time copy.
 pub(crate) type Index = Tree<KeyState>;
 
 /// A put or deletion of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Change {
+pub(crate) struct KeyChange {
     pub(crate) revision: Revision,
     pub(crate) tombstone: bool,
 }
 
 /// The metadata of a key at the current revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Latest {
+pub(crate) struct KeyMetadata {
     /// Revision of the latest change. Zero only if the key has never been written.
     pub(crate) modified: Revision,
     /// Whether the latest change is a deletion.
@@ -48,33 +48,33 @@ pub(crate) struct Latest {
 /// The unpacked, mutable form of a key's index entry. The index stores entries in packed form.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyState {
-    pub(crate) latest: Latest,
-    past: Past,
+    pub(crate) latest: KeyMetadata,
+    past: PastChanges,
 }
 
 impl Entry for KeyState {
-    type Column = States;
+    type Column = PackedStates;
 
     fn is_live(&self) -> bool {
         self.latest.is_live()
     }
 }
 
-impl Latest {
+impl KeyMetadata {
     fn is_live(&self) -> bool {
         !self.tombstone && self.modified.main > 0
     }
 
     /// Returns the key's input to the state hash that members compare. Returns `None` for a deleted
     /// key, because some members may already have removed its tombstone.
-    pub(crate) fn compared(&self) -> Option<[u64; 5]> {
+    pub(crate) fn hash_input(&self) -> Option<[u64; 5]> {
         let Self { modified, created, version, lease, .. } = *self;
         let numbers = [modified.main, modified.sub.into(), created, version, lease];
         self.is_live().then(|| numbers.map(|number| number as u64))
     }
 
-    fn change(&self) -> Change {
-        Change { revision: self.modified, tombstone: self.tombstone }
+    fn change(&self) -> KeyChange {
+        KeyChange { revision: self.modified, tombstone: self.tombstone }
     }
 
     /// Returns the key's metadata after a put at `revision`.
@@ -97,17 +97,17 @@ impl KeyState {
 
     /// Records a deletion.
     pub(crate) fn delete(&mut self, revision: Revision) {
-        self.push(Latest { modified: revision, tombstone: true, ..Latest::default() });
+        self.push(KeyMetadata { modified: revision, tombstone: true, ..KeyMetadata::default() });
     }
 
     /// Appends a change loaded from a checkpoint, with its stored metadata.
-    pub(crate) fn restore(&mut self, change: Change, created: i64, version: i64, lease: i64) {
-        let Change { revision, tombstone } = change;
-        self.push(Latest { modified: revision, tombstone, created, version, lease });
+    pub(crate) fn restore(&mut self, change: KeyChange, created: i64, version: i64, lease: i64) {
+        let KeyChange { revision, tombstone } = change;
+        self.push(KeyMetadata { modified: revision, tombstone, created, version, lease });
     }
 
     /// Returns all changes of the key in ascending revision order.
-    pub(crate) fn changes(&self) -> Vec<Change> {
+    pub(crate) fn changes(&self) -> Vec<KeyChange> {
         let mut changes = self.past.to_vec();
         changes.extend((self.latest.modified.main > 0).then(|| self.latest.change()));
         changes
@@ -127,14 +127,14 @@ impl KeyState {
         }
         // The key has not changed since the compaction revision, so its latest change is still
         // visible. Remove that change only if it is a deletion.
-        let gone = is_spent(self.latest.change(), at);
+        let gone = is_obsolete_tombstone(self.latest.change(), at);
         if gone {
             dead(self.latest.modified);
         }
         !gone
     }
 
-    fn push(&mut self, latest: Latest) {
+    fn push(&mut self, latest: KeyMetadata) {
         debug_assert!(latest.modified > self.latest.modified, "changes are in ascending order");
         // A new key has no previous change to keep.
         if self.latest.modified.main > 0 {
@@ -146,7 +146,7 @@ impl KeyState {
 
 /// An index loaded from storage, with the state hash sums of its keys.
 #[derive(Default)]
-pub(crate) struct Indexed {
+pub(crate) struct LoadedIndex {
     pub(crate) index: Index,
     pub(crate) sums: KeySums,
 }
@@ -164,19 +164,24 @@ impl IndexBuilder {
 
     /// Adds a key, which must be greater than all keys added so far.
     pub(crate) fn push(&mut self, key: Vec<u8>, state: KeyState) {
-        self.sums.restore(state.latest.compared());
+        self.sums.restore(state.latest.hash_input());
         self.keys.push(key, state);
     }
 
-    pub(crate) fn finish(self) -> Indexed {
-        Indexed { index: self.keys.finish(), sums: self.sums }
+    pub(crate) fn finish(self) -> LoadedIndex {
+        LoadedIndex { index: self.keys.finish(), sums: self.sums }
     }
 }
 
 impl Index {
     /// Records a put like [`KeyState::put`], but directly on the packed entry. Returns the key's
     /// metadata before and after the put.
-    pub(crate) fn put(&mut self, key: &[u8], revision: Revision, lease: i64) -> (Latest, Latest) {
+    pub(crate) fn put(
+        &mut self,
+        key: &[u8],
+        revision: Revision,
+        lease: i64,
+    ) -> (KeyMetadata, KeyMetadata) {
         self.edit(key, |states, at| states.put(at, revision, lease))
     }
 }
@@ -184,20 +189,20 @@ impl Index {
 /// Read-only queries that work directly on a key's packed entry.
 impl Slot<'_, KeyState> {
     /// Returns the key's metadata at the current revision.
-    pub(crate) fn latest(&self) -> Latest {
+    pub(crate) fn latest(&self) -> KeyMetadata {
         let (states, at) = self.column();
         states.latest(at)
     }
 
     /// Calls `visit` for each earlier change in ascending order, then returns the key's current
     /// metadata.
-    pub(crate) fn visit_earlier(&self, visit: impl FnMut(Change)) -> Latest {
+    pub(crate) fn visit_earlier(&self, visit: impl FnMut(KeyChange)) -> KeyMetadata {
         let (states, at) = self.column();
         states.visit_earlier(at, visit)
     }
 
     /// Returns the key's newest change at or before main revision `at`.
-    pub(crate) fn newest_at(&self, at: i64) -> Option<Change> {
+    pub(crate) fn newest_at(&self, at: i64) -> Option<KeyChange> {
         let (states, slot) = self.column();
         states.newest_at(slot, at)
     }
@@ -211,7 +216,7 @@ impl Slot<'_, KeyState> {
     /// Returns whether the key was deleted at main revision `at`, even if the same transaction
     /// recreated it.
     pub(crate) fn was_deleted_at(&self, at: i64) -> bool {
-        let is_there = |change: &Change| change.revision.main == at;
+        let is_there = |change: &KeyChange| change.revision.main == at;
         // Do the cheap check first. Very few keys changed at exactly this revision, and only those
         // need to be unpacked.
         self.newest_at(at).as_ref().is_some_and(is_there)
@@ -221,7 +226,9 @@ impl Slot<'_, KeyState> {
     /// Returns the revision of the one change at or before `at` that a compaction at `at` keeps, if
     /// any.
     pub(crate) fn survivor(&self, at: i64) -> Option<Revision> {
-        self.newest_at(at).filter(|change| !is_spent(*change, at)).map(|change| change.revision)
+        self.newest_at(at)
+            .filter(|change| !is_obsolete_tombstone(*change, at))
+            .map(|change| change.revision)
     }
 
     /// Returns whether a compaction at main revision `at` would remove no changes of this key.
@@ -235,6 +242,6 @@ impl Slot<'_, KeyState> {
 
 /// Returns whether a compaction at `at` removes `change` even if it is the key's newest change. A
 /// deletion exactly at `at` is kept, because a watch may start at that revision.
-fn is_spent(change: Change, at: i64) -> bool {
+fn is_obsolete_tombstone(change: KeyChange, at: i64) -> bool {
     change.tombstone && change.revision.main < at
 }

@@ -11,7 +11,7 @@ use quoin_api::error::Error;
 
 use crate::file_error::CheckpointError;
 use crate::history::History;
-use crate::index::{Index, Indexed};
+use crate::index::{Index, LoadedIndex};
 use crate::record::RecordEncoder;
 use crate::state_hash::KeySums;
 use crate::tally::Tally;
@@ -28,9 +28,9 @@ mod reader;
 mod txn;
 mod write;
 
-pub use bound::Bound;
-pub(crate) use bound::Halt;
-pub use chosen::{ChosenRange, RangeRead};
+pub(crate) use bound::BudgetedReadError;
+pub use bound::ReadBudget;
+pub use chosen::{RangeRead, SelectedRange};
 use collect::Garbage;
 pub(crate) use pending::{Pending, Stored};
 pub(crate) use reader::{Reader, Span};
@@ -49,31 +49,31 @@ const BATCH_BYTES: usize = 256 << 10;
 
 /// The reason that a KV request failed.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum KvError {
     /// The request is invalid. This result is deterministic across members.
-    Refused(Error),
+    Rejected(Error),
     /// This member's stored data is unreadable or corrupt.
     Unreadable(CheckpointError),
 }
 
-impl From<Error> for Failure {
+impl From<Error> for KvError {
     fn from(error: Error) -> Self {
-        Self::Refused(error)
+        Self::Rejected(error)
     }
 }
 
-impl From<CheckpointError> for Failure {
+impl From<CheckpointError> for KvError {
     fn from(error: CheckpointError) -> Self {
         Self::Unreadable(error)
     }
 }
 
-impl Failure {
+impl KvError {
     /// Converts to the error returned to the client. Unreadable data becomes `Error::Corrupt` (data
     /// loss).
     pub(crate) fn into_error(self) -> Error {
         match self {
-            Self::Refused(error) => error,
+            Self::Rejected(error) => error,
             Self::Unreadable(_) => Error::Corrupt,
         }
     }
@@ -96,18 +96,18 @@ pub(crate) struct Kv {
 
 impl Kv {
     pub(crate) fn new() -> Self {
-        let (index, history) = (Indexed::default(), History::default());
+        let (index, history) = (LoadedIndex::default(), History::default());
         Self::restored(index, history, FIRST_REVISION, NEVER_COMPACTED)
     }
 
     /// Creates the key space from the index and history loaded from a checkpoint.
     pub(crate) fn restored(
-        indexed: Indexed,
+        indexed: LoadedIndex,
         history: History,
         revision: i64,
         compacted: i64,
     ) -> Self {
-        let Indexed { index, sums } = indexed;
+        let LoadedIndex { index, sums } = indexed;
         let (records, tally) = (RecordEncoder::default(), Tally::default());
         Self { index, history, records, revision, compacted, tally, garbage: None, sums, work: 0 }
     }

@@ -69,7 +69,7 @@ pub use checkpoint::{
 };
 pub use cluster::V2Changes;
 pub use file_error::CheckpointError;
-pub use kv::{Bound, ChosenRange, RangeRead};
+pub use kv::{RangeRead, ReadBudget, SelectedRange};
 pub use lease::{Lease, LeaseChange, MAX_LEASE_TTL_S};
 pub use membership::{
     BadChange, ClusterVersion, ConfState, DEFAULT_MAX_LEARNERS, Downgrade, Member, Membership,

@@ -12,7 +12,7 @@ use quoin_api::etcdserverpb::{
 
 use crate::alarm::Alarms;
 use crate::auth::AuthReply;
-use crate::kv::{Bound, Failure, Halt, Pending, Stored};
+use crate::kv::{BudgetedReadError, KvError, Pending, ReadBudget, Stored};
 use crate::membership::Membership;
 use crate::store::EntryReply;
 use crate::v2::{Refusal, V2Outcome};
@@ -121,12 +121,12 @@ impl PendingReply {
     /// Builds the response from the state that the entry saw, regardless of later writes. An error
     /// means that stored data is unreadable or corrupt; the entry still took effect.
     pub fn make(&self) -> Result<EntryReply, Error> {
-        let mut bound = Bound::NONE;
+        let mut bound = ReadBudget::UNLIMITED;
         self.make_within(&mut bound).map(Option::unwrap_or_default)
     }
 
     /// Builds the response, or returns `None` if that would exceed `bound`.
-    pub fn make_within(&self, bound: &mut Bound) -> Result<Option<EntryReply>, Error> {
+    pub fn make_within(&self, bound: &mut ReadBudget) -> Result<Option<EntryReply>, Error> {
         let (pending, stored) = match &self.0 {
             Found::Nothing => return Ok(Some(EntryReply::None)),
             Found::Keys(keys) => &**keys,
@@ -143,8 +143,8 @@ impl PendingReply {
         };
         match pending.response(stored, bound) {
             Ok(response) => Ok(Some(response.map_or(EntryReply::None, EntryReply::from))),
-            Err(Halt::OverBound) => Ok(None),
-            Err(Halt::Failed(failure)) => Err(failure.into_error()),
+            Err(BudgetedReadError::OverBudget) => Ok(None),
+            Err(BudgetedReadError::Failed(failure)) => Err(failure.into_error()),
         }
     }
 
@@ -152,7 +152,7 @@ impl PendingReply {
     /// lengths, and takes time proportional to the number of keys.
     pub fn bytes(&self) -> Result<usize, Error> {
         match &self.0 {
-            Found::Keys(keys) => keys.0.bytes(&keys.1).map_err(Failure::into_error),
+            Found::Keys(keys) => keys.0.bytes(&keys.1).map_err(KvError::into_error),
             // Other responses are about as small as a request. Only KV responses can need a permit
             // from the large-response budget.
             Found::Nothing | Found::Done(..) | Found::Members(_) | Found::V2(_) => Ok(0),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quoin_api::error::Error;
 
 use crate::cluster::ClusterMetadata;
-use crate::index::Change;
+use crate::index::KeyChange;
 use crate::membership::Member;
 use crate::revision::Revision;
 use crate::store::Store;
@@ -62,7 +62,7 @@ impl Store {
         let main = Revision::first_of(revision);
         // etcd loads this row as a put of a key with no create revision, so do the same.
         self.kv.index.upsert(b"", |state| {
-            state.restore(Change { revision: main, tombstone: false }, 0, 0, 0)
+            state.restore(KeyChange { revision: main, tombstone: false }, 0, 0, 0)
         });
         self.kv.history.append(main, false, Bytes::new());
         // Without the compaction, a client that remembers a lost revision could get different

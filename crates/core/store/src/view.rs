@@ -14,7 +14,7 @@ use crate::alarm::Alarms;
 use crate::auth::{Access, Auth, RequestUser};
 use crate::history::HistoryView;
 use crate::index::Index;
-use crate::kv::{self, Bound, Failure, Halt, RangeRead, Reader, Span, Stored};
+use crate::kv::{self, BudgetedReadError, KvError, RangeRead, ReadBudget, Reader, Span, Stored};
 use crate::lease::{Lease, Leases};
 use crate::membership::Membership;
 use crate::record;
@@ -111,14 +111,14 @@ impl View {
 
     /// Executes a validated range request. Only the revision is set in the response header.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        self.reader().range(request).map_err(Failure::into_error)
+        self.reader().range(request).map_err(KvError::into_error)
     }
 
     /// Executes a range request, or returns `None` if that would exceed `bound`.
     pub fn range_within(
         &self,
         request: &RangeRequest,
-        bound: &mut Bound,
+        bound: &mut ReadBudget,
     ) -> Result<Option<RangeResponse>, Error> {
         unless_over(self.reader().range_within(request, bound))
     }
@@ -129,7 +129,7 @@ impl View {
     pub fn range_or_chosen(
         &self,
         request: &RangeRequest,
-        bound: &mut Bound,
+        bound: &mut ReadBudget,
     ) -> Result<Option<RangeRead>, Error> {
         const DECODED_MAX: usize = 64;
         unless_over(self.reader().range_or_chosen(request, DECODED_MAX, bound))
@@ -142,7 +142,7 @@ impl View {
         &self,
         request: &RangeRequest,
         bytes_max: usize,
-        bound: &mut Bound,
+        bound: &mut ReadBudget,
     ) -> Result<Option<RangeResponse>, Error> {
         unless_over(self.reader().page_within(request, bytes_max, bound))
     }
@@ -150,13 +150,13 @@ impl View {
     /// Estimates the memory, in bytes, needed to build a range response. Uses the index and record
     /// lengths, and takes time proportional to the number of keys.
     pub fn range_bytes(&self, request: &RangeRequest) -> Result<usize, Error> {
-        self.reader().range_bytes(request).map_err(Failure::into_error)
+        self.reader().range_bytes(request).map_err(KvError::into_error)
     }
 
     /// Executes a read-only transaction (see [`is_txn_readonly`](crate::is_txn_readonly)) and
     /// rejects one that writes. Only the revision is set in the response header.
     pub fn txn_readonly(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let mut bound = Bound::NONE;
+        let mut bound = ReadBudget::UNLIMITED;
         // With an unlimited budget, the response is always `Some`.
         let response = self.txn_within(request, &mut bound)?;
         Ok(response.map(|(response, _)| response).unwrap_or_default())
@@ -167,7 +167,7 @@ impl View {
     pub fn txn_within(
         &self,
         request: &TxnRequest,
-        bound: &mut Bound,
+        bound: &mut ReadBudget,
     ) -> Result<Option<(TxnResponse, u64)>, Error> {
         // Comparisons and ranges share one budget. Otherwise a transaction could read twice as much
         // as a range.
@@ -182,10 +182,10 @@ impl View {
 
     /// Estimates the memory, in bytes, needed to build the response to a read-only transaction.
     pub fn txn_bytes(&self, request: &TxnRequest) -> Result<usize, Error> {
-        let mut bound = Bound::NONE;
+        let mut bound = ReadBudget::UNLIMITED;
         let planned = unless_over(kv::plan_readonly(self.reader(), request, &mut bound))?;
         let Some((pending, _)) = planned else { return Ok(0) };
-        pending.bytes(&self.stored()).map_err(Failure::into_error)
+        pending.bytes(&self.stored()).map_err(KvError::into_error)
     }
 
     /// Returns the key-value pair of `key` at main revision `at`, which must not precede the
@@ -278,11 +278,11 @@ impl View {
 }
 
 /// Maps an exceeded read budget to `Ok(None)`, and other failures to client errors.
-fn unless_over<T>(read: Result<T, Halt>) -> Result<Option<T>, Error> {
+fn unless_over<T>(read: Result<T, BudgetedReadError>) -> Result<Option<T>, Error> {
     match read {
         Ok(read) => Ok(Some(read)),
-        Err(Halt::OverBound) => Ok(None),
-        Err(Halt::Failed(failure)) => Err(failure.into_error()),
+        Err(BudgetedReadError::OverBudget) => Ok(None),
+        Err(BudgetedReadError::Failed(failure)) => Err(failure.into_error()),
     }
 }
 

@@ -28,7 +28,7 @@ use http::Response;
 use hyper::body::{Body as HttpBody, Frame};
 use quoin_api::error::Error;
 use quoin_log as log;
-use quoin_store::Bound;
+use quoin_store::ReadBudget;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior};
 use tonic::Status;
@@ -39,7 +39,7 @@ mod tests;
 
 /// The key and byte budget of a read on a network thread, about one millisecond of work. Larger
 /// reads move to a worker thread.
-pub const INLINE: Bound = Bound { keys: 16 << 10, bytes: 1 << 20 };
+pub const INLINE: ReadBudget = ReadBudget { keys: 16 << 10, bytes: 1 << 20 };
 /// The budget for all large responses in flight, whether or not they are encoded yet.
 const ROOM_BYTES: usize = 256 << 20;
 /// The maximum size of one response, including the memory needed to build it. It is chosen to fit

@@ -13,7 +13,7 @@ use quoin_vfs::File;
 
 use crate::history::segment::{Location, Segment};
 use crate::history::{CHUNK_SLOTS, Chunk, History, LocationsBuilder, SegmentList};
-use crate::index::{Change, Index, Indexed, KeyState};
+use crate::index::{Index, KeyChange, KeyState, LoadedIndex};
 use crate::lease::Leases;
 use crate::record;
 use crate::revision::Revision;
@@ -44,7 +44,7 @@ impl KeyImporter {
 
     /// Validates and adds the next row. The error describes why the row is invalid.
     pub(super) fn push(&mut self, row: &Pair) -> Result<(), &'static str> {
-        let Change { revision, tombstone } = read_row_key(&row.key).ok_or("not a revision")?;
+        let KeyChange { revision, tombstone } = read_row_key(&row.key).ok_or("not a revision")?;
         let bytes = &row.value;
         // Store hashes cover these bytes, so they are never re-encoded. etcd only writes the
         // canonical encoding, and all later reads rely on it.
@@ -58,7 +58,7 @@ impl KeyImporter {
         self.last = revision;
         self.records.push(revision, tombstone, row.value_at, bytes.len())?;
         self.index.upsert(&pair.key, |state| {
-            let change = Change { revision, tombstone };
+            let change = KeyChange { revision, tombstone };
             state.restore(change, pair.create_revision, pair.version, pair.lease);
         });
         Ok(())
@@ -66,7 +66,7 @@ impl KeyImporter {
 
     /// Compacts the keys at main revision `compacted`, attaches them to their leases and returns
     /// the result. This also finishes an interrupted compaction.
-    pub(super) fn finish(self, compacted: i64, leases: &mut Leases) -> (Indexed, History) {
+    pub(super) fn finish(self, compacted: i64, leases: &mut Leases) -> (LoadedIndex, History) {
         let Self { mut index, records, .. } = self;
         let mut history = records.finish();
         let mut from = Some(Vec::new());
@@ -96,12 +96,12 @@ impl KeyImporter {
         let mut sums = KeySums::default();
         for slot in index.iter().live_only() {
             let latest = slot.latest();
-            sums.restore(latest.compared());
+            sums.restore(latest.hash_input());
             if latest.lease != 0 {
                 leases.attach(latest.lease, &slot.key());
             }
         }
-        (Indexed { index, sums }, history)
+        (LoadedIndex { index, sums }, history)
     }
 }
 
@@ -162,7 +162,7 @@ impl DatabaseRecords {
 }
 
 /// Parses a key of the `key` bucket. See [`Revision::row_key`].
-pub(super) fn read_row_key(key: &[u8]) -> Option<Change> {
+pub(super) fn read_row_key(key: &[u8]) -> Option<KeyChange> {
     let tombstone = match key.len() {
         17 => false,
         18 if key[17] == b't' => true,
@@ -175,7 +175,7 @@ pub(super) fn read_row_key(key: &[u8]) -> Option<Change> {
         return None;
     }
     let revision = Revision { main, sub: u32::try_from(sub).ok()? };
-    Some(Change { revision, tombstone })
+    Some(KeyChange { revision, tombstone })
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
 use crate::history::History;
 use crate::history::segment::{Segment, SegmentEntry};
-use crate::index::{Change, IndexBuilder, Indexed, KeyState};
+use crate::index::{IndexBuilder, KeyChange, KeyState, LoadedIndex};
 use crate::kv::{FIRST_REVISION, Kv, NEVER_COMPACTED};
 use crate::lease::Leases;
 use crate::membership::{ClusterVersion, ConfState, Downgrade, Member, Membership};
@@ -129,7 +129,7 @@ fn head(content: &mut BlockReader) -> Result<(LoadedStore, u32), CheckpointError
     } else {
         ClusterMetadata::from_membership(membership)
     };
-    let kv = Kv::restored(Indexed::default(), History::default(), revision, compacted);
+    let kv = Kv::restored(LoadedIndex::default(), History::default(), revision, compacted);
     let store = Store::restored(index, term, kv, leases, alarms, auth, cluster);
     Ok((LoadedStore { store, index, term, conf }, version))
 }
@@ -178,7 +178,7 @@ fn leases(content: &mut BlockReader) -> Result<Leases, CheckpointError> {
 /// The fields of a record that are needed to build the key index.
 struct RecordRow {
     key: Bytes,
-    change: Change,
+    change: KeyChange,
     created: i64,
     version: i64,
     lease: i64,
@@ -212,14 +212,14 @@ fn records(
             return Err(content.corrupt("a record that does not match its revision"));
         }
         let (created, version, lease) = (pair.create_revision, pair.version, pair.lease);
-        let change = Change { revision, tombstone };
+        let change = KeyChange { revision, tombstone };
         rows.push(RecordRow { key: pair.key, change, created, version, lease });
         history.append(revision, tombstone, bytes);
     }
 }
 
 /// Builds the key index from `rows`, which are in revision order, and attaches keys to leases.
-fn build_index(mut rows: Vec<RecordRow>, leases: &mut Leases) -> Indexed {
+fn build_index(mut rows: Vec<RecordRow>, leases: &mut Leases) -> LoadedIndex {
     // The stable sort keeps each key's changes in revision order.
     rows.sort_by(|left, right| left.key.cmp(&right.key));
     let mut builder = IndexBuilder::new();

@@ -7,7 +7,7 @@ use super::format::{END, ROW};
 use crate::file_error::CheckpointError;
 use crate::history::segment::{Location, Segment, SegmentEntry, record_fits};
 use crate::history::{ChunkSorter, History, ListedSegment, SegmentList};
-use crate::index::{Change, IndexBuilder, Indexed, KeyState};
+use crate::index::{IndexBuilder, KeyChange, KeyState, LoadedIndex};
 use crate::lease::Leases;
 use crate::revision::Revision;
 use crate::tree::Entry;
@@ -18,7 +18,7 @@ pub(super) fn read(
     newest: i64,
     leases: &mut Leases,
     open: impl Fn(SegmentEntry) -> Result<Segment, CheckpointError>,
-) -> Result<(Indexed, History), CheckpointError> {
+) -> Result<(LoadedIndex, History), CheckpointError> {
     let segments = content.list(|content| listed(content, &open))?;
     if segments.windows(2).any(|pair| pair[0].segment.number() >= pair[1].segment.number()) {
         return Err(content.corrupt("segments out of order"));
@@ -131,7 +131,7 @@ impl KeyRowDecoder<'_> {
         &mut self,
         last: Revision,
         locations: &mut ChunkSorter,
-    ) -> Result<Change, CheckpointError> {
+    ) -> Result<KeyChange, CheckpointError> {
         let main = last.main.checked_add(self.number()?);
         let sub = self.content.varint()?;
         let word = self.content.varint()?;
@@ -157,7 +157,7 @@ impl KeyRowDecoder<'_> {
             return Err(self.content.corrupt("an invalid record location"));
         };
         locations.push(&Location { segment, offset, revision, tombstone, length });
-        Ok(Change { revision, tombstone })
+        Ok(KeyChange { revision, tombstone })
     }
 
     /// Reads a varint that must fit in a non-negative `i64`.

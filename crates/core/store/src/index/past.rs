@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use super::{Change, is_spent};
+use super::{KeyChange, is_obsolete_tombstone};
 
 /// Maximum number of earlier changes stored inline with the key.
 pub(super) const RECENT_MAX: usize = 8;
@@ -16,27 +16,27 @@ const WIDTH: usize = 32;
 
 /// All changes of one key except the latest.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Past {
+pub(super) struct PastChanges {
     /// The changes older than those in `recent`, if any.
-    pub(super) older: Option<Many>,
+    pub(super) older: Option<ChangeTree>,
     /// The most recent changes, in ascending order.
-    pub(super) recent: Vec<Change>,
+    pub(super) recent: Vec<KeyChange>,
 }
 
 /// A long, append-only list of changes, stored as a copy-on-write tree.
 #[derive(Clone, Debug)]
-pub(super) struct Many {
+pub(super) struct ChangeTree {
     root: Arc<Node>,
 }
 
 #[derive(Clone, Debug)]
 enum Node {
-    Leaf(Vec<Change>),
+    Leaf(Vec<KeyChange>),
     Inner(Vec<Arc<Self>>),
 }
 
-impl Past {
-    pub(super) fn push(&mut self, change: Change) {
+impl PastChanges {
+    pub(super) fn push(&mut self, change: KeyChange) {
         if self.recent.len() == RECENT_MAX {
             // Move all recent changes at once. If a view shares the tree, they then need only one
             // copy of the path.
@@ -54,41 +54,41 @@ impl Past {
         let changes = self.to_vec();
         let newer = changes.partition_point(|change| change.revision.main <= at);
         let Some(newest) = newer.checked_sub(1) else { return };
-        let first = if is_spent(changes[newest], at) { newer } else { newest };
+        let first = if is_obsolete_tombstone(changes[newest], at) { newer } else { newest };
         changes[..first].iter().for_each(|change| dead(change.revision));
         *self = changes[first..].iter().copied().collect();
     }
 
     /// Removes all changes and returns them.
-    pub(super) fn drain(&mut self) -> Vec<Change> {
+    pub(super) fn drain(&mut self) -> Vec<KeyChange> {
         let all = self.to_vec();
         *self = Self::default();
         all
     }
 
     /// Returns all changes in ascending order.
-    pub(super) fn to_vec(&self) -> Vec<Change> {
-        let older = self.older.iter().flat_map(Many::iter);
+    pub(super) fn to_vec(&self) -> Vec<KeyChange> {
+        let older = self.older.iter().flat_map(ChangeTree::iter);
         older.chain(self.recent.iter().copied()).collect()
     }
 }
 
-impl FromIterator<Change> for Past {
-    fn from_iter<I: IntoIterator<Item = Change>>(changes: I) -> Self {
+impl FromIterator<KeyChange> for PastChanges {
+    fn from_iter<I: IntoIterator<Item = KeyChange>>(changes: I) -> Self {
         let mut past = Self::default();
         changes.into_iter().for_each(|change| past.push(change));
         past
     }
 }
 
-impl Default for Many {
+impl Default for ChangeTree {
     fn default() -> Self {
         Self { root: Arc::new(Node::Leaf(Vec::new())) }
     }
 }
 
-impl Many {
-    fn push(&mut self, change: Change) {
+impl ChangeTree {
+    fn push(&mut self, change: KeyChange) {
         if let Some(next) = Arc::make_mut(&mut self.root).push(change) {
             // The root is full. Add a new root above it, which keeps all leaves at the same depth.
             self.root = Arc::new(Node::Inner(vec![self.root.clone(), next]));
@@ -96,7 +96,7 @@ impl Many {
     }
 
     /// Returns the newest change at or before main revision `at`.
-    pub(super) fn newest_at(&self, at: i64) -> Option<Change> {
+    pub(super) fn newest_at(&self, at: i64) -> Option<KeyChange> {
         let mut node = &*self.root;
         loop {
             match node {
@@ -112,13 +112,13 @@ impl Many {
         }
     }
 
-    pub(super) fn oldest(&self) -> Change {
+    pub(super) fn oldest(&self) -> KeyChange {
         self.root.first()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = Change> + '_ {
+    pub(super) fn iter(&self) -> impl Iterator<Item = KeyChange> + '_ {
         let mut open: Vec<&Node> = vec![&self.root];
-        let mut leaf: std::slice::Iter<'_, Change> = [].iter();
+        let mut leaf: std::slice::Iter<'_, KeyChange> = [].iter();
         std::iter::from_fn(move || {
             loop {
                 if let Some(change) = leaf.next() {
@@ -138,7 +138,7 @@ impl Many {
 
 impl Node {
     /// Appends a change. If this node is full, returns a new right sibling that holds the change.
-    fn push(&mut self, change: Change) -> Option<Arc<Self>> {
+    fn push(&mut self, change: KeyChange) -> Option<Arc<Self>> {
         match self {
             Self::Leaf(changes) if changes.len() < WIDTH => {
                 // Grow manually, because `Vec`'s own growth could allocate more than `WIDTH`
@@ -164,7 +164,7 @@ impl Node {
         }
     }
 
-    fn first(&self) -> Change {
+    fn first(&self) -> KeyChange {
         let mut node = self;
         loop {
             match node {

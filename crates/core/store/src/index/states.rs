@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 use quoin_api::varint;
 
-use super::past::{Many, Past, RECENT_MAX};
-use super::{Change, KeyState, Latest};
+use super::past::{ChangeTree, PastChanges, RECENT_MAX};
+use super::{KeyChange, KeyMetadata, KeyState};
 use crate::revision::Revision;
 use crate::tree::Column;
 
@@ -46,15 +46,15 @@ const GROW: usize = 64;
 
 /// The packed states of a leaf's keys, in key order.
 #[derive(Debug, Default)]
-pub(crate) struct States {
+pub(crate) struct PackedStates {
     bytes: Vec<u8>,
     count: usize,
     /// The overflow change lists of keys with many changes, sorted by key position. Behind an `Arc`
     /// because the lists rarely change, while most puts copy the leaf.
-    older: Option<Arc<Vec<(u8, Many)>>>,
+    older: Option<Arc<Vec<(u8, ChangeTree)>>>,
 }
 
-impl Clone for States {
+impl Clone for PackedStates {
     fn clone(&self) -> Self {
         // A leaf is cloned in order to be modified, and usually grows by a few bytes. Reserve spare
         // capacity to avoid a second copy.
@@ -64,7 +64,7 @@ impl Clone for States {
     }
 }
 
-impl States {
+impl PackedStates {
     fn range(&self, at: usize) -> Range<usize> {
         // A leaf has fewer than 256 keys, so the sum fits in 16 bits. Wrapping addition has no
         // overflow check, which lets the compiler vectorize the loop.
@@ -73,7 +73,7 @@ impl States {
         start..start + usize::from(self.bytes[at])
     }
 
-    fn all_older(&self) -> &[(u8, Many)] {
+    fn all_older(&self) -> &[(u8, ChangeTree)] {
         self.older.as_deref().map_or(&[], Vec::as_slice)
     }
 
@@ -95,7 +95,12 @@ impl States {
 
     /// Records a put of the key at position `at`. Returns the key's metadata before and after the
     /// put.
-    pub(super) fn put(&mut self, at: usize, revision: Revision, lease: i64) -> (Latest, Latest) {
+    pub(super) fn put(
+        &mut self,
+        at: usize,
+        revision: Revision,
+        lease: i64,
+    ) -> (KeyMetadata, KeyMetadata) {
         let range = self.range(at);
         let before = unpack(&self.bytes[range.clone()]);
         let (old, latest) = (before.latest, before.latest.after_put(revision, lease));
@@ -109,7 +114,7 @@ impl States {
         // A new key has no previous change to keep.
         let is_new = old.modified.main == 0;
         let mut packed =
-            Packed::latest(&latest, before.flags & OLDER | if is_new { 0 } else { RECENT });
+            StateEncoder::latest(&latest, before.flags & OLDER | if is_new { 0 } else { RECENT });
         if !is_new {
             packed.push(&[recent + 1]);
             packed.change(latest.modified.main, old.change());
@@ -120,7 +125,7 @@ impl States {
     }
 
     /// Replaces the state at position `at`, which occupies `range` of the buffer, with `packed`.
-    fn replace(&mut self, at: usize, range: Range<usize>, packed: &Packed) {
+    fn replace(&mut self, at: usize, range: Range<usize>, packed: &StateEncoder) {
         let (new, end) = (range.start + packed.length, self.bytes.len());
         // Overwrite in place and reserve only the extra bytes, because there can be millions of
         // these buffers.
@@ -142,13 +147,13 @@ impl States {
     }
 
     /// Returns the current metadata of the key at position `at`.
-    pub(super) fn latest(&self, at: usize) -> Latest {
+    pub(super) fn latest(&self, at: usize) -> KeyMetadata {
         self.state(at).latest
     }
 
     /// Returns the newest change, at or before main revision `revision`, of the key at position
     /// `at`.
-    pub(super) fn newest_at(&self, at: usize, revision: i64) -> Option<Change> {
+    pub(super) fn newest_at(&self, at: usize, revision: i64) -> Option<KeyChange> {
         let state = self.state(at);
         // Fast path: nearly all reads want the latest change, which is the first field.
         if state.latest.modified.main <= revision {
@@ -160,7 +165,7 @@ impl States {
 
     /// Calls `visit` for each earlier change of the key at position `at`, in ascending order.
     /// Returns the key's current metadata.
-    pub(super) fn visit_earlier(&self, at: usize, mut visit: impl FnMut(Change)) -> Latest {
+    pub(super) fn visit_earlier(&self, at: usize, mut visit: impl FnMut(KeyChange)) -> KeyMetadata {
         let state = self.state(at);
         if let Some(older) = self.older(&state, at) {
             older.iter().for_each(&mut visit);
@@ -175,15 +180,15 @@ impl States {
     }
 
     /// Returns the oldest change of the key at position `at`.
-    pub(super) fn oldest(&self, at: usize) -> Change {
+    pub(super) fn oldest(&self, at: usize) -> KeyChange {
         let state = self.state(at);
-        let older = self.older(&state, at).map(Many::oldest);
+        let older = self.older(&state, at).map(ChangeTree::oldest);
         older.or_else(|| state.recent().last()).unwrap_or(state.latest.change())
     }
 
     /// Returns the overflow change list of the key at position `at`, whose unpacked state is
     /// `state`.
-    fn older(&self, state: &Unpacked<'_>, at: usize) -> Option<&Many> {
+    fn older(&self, state: &Unpacked<'_>, at: usize) -> Option<&ChangeTree> {
         // Most keys have no overflow list, and the flag avoids the search.
         let found = if state.flags & OLDER == 0 { None } else { self.find_older(at).ok() };
         found.map(|index| &self.all_older()[index].1)
@@ -202,7 +207,7 @@ impl States {
     }
 
     /// Stores the overflow change list, if any, of the key at position `at`.
-    fn keep_older(&mut self, at: usize, older: Option<Many>) {
+    fn keep_older(&mut self, at: usize, older: Option<ChangeTree>) {
         let Some(many) = older else { return };
         if let Err(index) = self.find_older(at) {
             let position = u8::try_from(at).expect("a leaf has fewer than 256 keys");
@@ -221,7 +226,7 @@ impl States {
     }
 }
 
-impl Column<KeyState> for States {
+impl Column<KeyState> for PackedStates {
     fn len(&self) -> usize {
         self.count
     }
@@ -238,7 +243,7 @@ impl Column<KeyState> for States {
     fn insert(&mut self, at: usize, value: KeyState) {
         // Insert the state before its length byte, because `start` is computed from the current
         // lengths.
-        let packed = Packed::new(&value);
+        let packed = StateEncoder::new(&value);
         self.reserve(packed.length + 1);
         let start = if at == self.count { self.bytes.len() } else { self.range(at).start };
         self.bytes.splice(start..start, packed.bytes().iter().copied());
@@ -251,7 +256,7 @@ impl Column<KeyState> for States {
     fn change<R>(&mut self, at: usize, change: impl FnOnce(&mut KeyState) -> R) -> R {
         let mut state = self.take(at);
         let result = change(&mut state);
-        self.replace(at, self.range(at), &Packed::new(&state));
+        self.replace(at, self.range(at), &StateEncoder::new(&state));
         self.keep_older(at, state.past.older);
         result
     }
@@ -334,14 +339,14 @@ fn is_live(packed: &[u8]) -> bool {
 }
 
 /// A stack buffer for encoding one key state.
-struct Packed {
-    room: [u8; STATE_MAX],
+struct StateEncoder {
+    buffer: [u8; STATE_MAX],
     length: usize,
 }
 
-impl Packed {
+impl StateEncoder {
     fn new(state: &KeyState) -> Self {
-        let Past { older, recent } = &state.past;
+        let PastChanges { older, recent } = &state.past;
         let flag = |bit, set| if set { bit } else { 0 };
         let past = flag(RECENT, !recent.is_empty()) | flag(OLDER, older.is_some());
         let mut packed = Self::latest(&state.latest, past);
@@ -362,8 +367,8 @@ impl Packed {
 
     /// Encodes the flags and the latest change. `past` holds the flag bits for the earlier changes,
     /// which the caller appends.
-    fn latest(latest: &Latest, past: u8) -> Self {
-        let mut packed = Self { room: [0; STATE_MAX], length: 0 };
+    fn latest(latest: &KeyMetadata, past: u8) -> Self {
+        let mut packed = Self { buffer: [0; STATE_MAX], length: 0 };
         let main = latest.modified.main;
         // Omit fields that have their default values, since most keys are written only once.
         let (created, version) = implied(latest.tombstone, main);
@@ -395,13 +400,13 @@ impl Packed {
 
     /// Encodes an earlier change as a delta from `after`, the main revision of the next newer
     /// change.
-    fn change(&mut self, after: i64, change: Change) {
+    fn change(&mut self, after: i64, change: KeyChange) {
         self.varint(after.wrapping_sub(change.revision.main) as u64);
         self.varint((u64::from(change.revision.sub) << 1) | u64::from(change.tombstone));
     }
 
     fn push(&mut self, bytes: &[u8]) {
-        self.room[self.length..self.length + bytes.len()].copy_from_slice(bytes);
+        self.buffer[self.length..self.length + bytes.len()].copy_from_slice(bytes);
         self.length += bytes.len();
     }
 
@@ -410,7 +415,7 @@ impl Packed {
     }
 
     fn bytes(&self) -> &[u8] {
-        &self.room[..self.length]
+        &self.buffer[..self.length]
     }
 
     fn length_byte(&self) -> u8 {
@@ -427,12 +432,12 @@ fn implied(tombstone: bool, main: i64) -> (i64, i64) {
 /// A partly decoded state: the latest change, and a reader positioned at the earlier changes.
 struct Unpacked<'a> {
     flags: u8,
-    latest: Latest,
-    past: Reader<'a>,
+    latest: KeyMetadata,
+    past: StateDecoder<'a>,
 }
 
 fn unpack(packed: &[u8]) -> Unpacked<'_> {
-    let mut reader = Reader { rest: &packed[1..] };
+    let mut reader = StateDecoder { rest: &packed[1..] };
     let flags = packed[0];
     let has = |bit| flags & bit != 0;
     let main = reader.varint() as i64;
@@ -442,7 +447,7 @@ fn unpack(packed: &[u8]) -> Unpacked<'_> {
     let version = if has(VERSION) { reader.varint() as i64 } else { version };
     let lease = if has(LEASE) { reader.fixed() } else { 0 };
     let modified = Revision { main, sub };
-    let latest = Latest { modified, tombstone: has(DELETED), created, version, lease };
+    let latest = KeyMetadata { modified, tombstone: has(DELETED), created, version, lease };
     Unpacked { flags, latest, past: reader }
 }
 
@@ -452,37 +457,37 @@ impl<'a> Unpacked<'a> {
         if self.flags & RECENT == 0 {
             return (0, &[]);
         }
-        let mut reader = Reader { rest: self.past.rest };
+        let mut reader = StateDecoder { rest: self.past.rest };
         (reader.byte(), reader.rest)
     }
 
     /// Decodes the recent earlier changes, newest first.
-    fn recent(&self) -> impl Iterator<Item = Change> + use<'a> {
+    fn recent(&self) -> impl Iterator<Item = KeyChange> + use<'a> {
         let (count, rest) = self.recent_bytes();
-        let mut reader = Reader { rest };
+        let mut reader = StateDecoder { rest };
         let mut main = self.latest.modified.main;
         (0..count).map(move |_| {
             main = main.wrapping_sub(reader.varint() as i64);
             let word = reader.varint();
             let revision = Revision { main, sub: (word >> 1) as u32 };
-            Change { revision, tombstone: word & 1 == 1 }
+            KeyChange { revision, tombstone: word & 1 == 1 }
         })
     }
 
     /// Converts to a `KeyState`, using `older` as its overflow change list.
-    fn to_key_state(&self, older: Option<Many>) -> KeyState {
+    fn to_key_state(&self, older: Option<ChangeTree>) -> KeyState {
         let mut recent: Vec<_> = self.recent().collect();
         recent.reverse();
-        KeyState { latest: self.latest, past: Past { older, recent } }
+        KeyState { latest: self.latest, past: PastChanges { older, recent } }
     }
 }
 
 /// Decodes the fields that [`Packed`] encodes.
-struct Reader<'a> {
+struct StateDecoder<'a> {
     rest: &'a [u8],
 }
 
-impl Reader<'_> {
+impl StateDecoder<'_> {
     fn byte(&mut self) -> u8 {
         let (byte, rest) = self.rest.split_first().expect("every flagged field is present");
         self.rest = rest;

@@ -1,25 +1,25 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::states::States;
-use super::{Change, Index, KeyState, Latest};
+use super::states::PackedStates;
+use super::{Index, KeyChange, KeyMetadata, KeyState};
 use crate::revision::Revision;
 use crate::tree::{Column, Entry};
 
 /// A reference model that stores a key's changes in a plain list.
 #[derive(Clone, Default)]
 struct Model {
-    changes: Vec<Change>,
+    changes: Vec<KeyChange>,
 }
 
 impl Model {
-    fn newest_at(&self, at: i64) -> Option<Change> {
+    fn newest_at(&self, at: i64) -> Option<KeyChange> {
         self.changes.iter().rev().find(|change| change.revision.main <= at).copied()
     }
 
     fn compact(&mut self, at: i64) -> Vec<Revision> {
         let newest = self.newest_at(at);
-        let keeps = |change: &Change| {
+        let keeps = |change: &KeyChange| {
             change.revision.main > at
                 || (Some(*change) == newest && !(change.tombstone && change.revision.main < at))
         };
@@ -72,7 +72,7 @@ proptest! {
             revision.sub = sub;
             let tombstone = delete && state.is_live();
             if tombstone { state.delete(revision) } else { state.put(revision, 7) }
-            model.changes.push(Change { revision, tombstone });
+            model.changes.push(KeyChange { revision, tombstone });
             let at = compacted + compact;
             if compact < 8 && at <= revision.main {
                 compacted = at;
@@ -142,7 +142,7 @@ fn state() -> impl Strategy<Value = KeyState> {
             let mut state = KeyState::default();
             for main in 1..=past {
                 let sub = u32::try_from(main % 3).unwrap();
-                state.restore(Change { revision: Revision { main, sub }, tombstone }, 1, 1, 0);
+                state.restore(KeyChange { revision: Revision { main, sub }, tombstone }, 1, 1, 0);
             }
             let latest = &mut state.latest;
             latest.modified = Revision { main: main.max(past), sub };
@@ -158,16 +158,16 @@ fn state() -> impl Strategy<Value = KeyState> {
     )
 }
 
-type Told = (Vec<Change>, Latest);
+type StateSummary = (Vec<KeyChange>, KeyMetadata);
 
-fn told(state: &KeyState) -> Told {
+fn summary(state: &KeyState) -> StateSummary {
     (state.changes(), state.latest)
 }
 
-fn check_column(states: &States, model: &[KeyState]) {
+fn check_column(states: &PackedStates, model: &[KeyState]) {
     assert_eq!(states.len(), model.len());
     for (at, expected) in model.iter().enumerate() {
-        assert_eq!(told(&states.get(at)), told(expected), "at {at}");
+        assert_eq!(summary(&states.get(at)), summary(expected), "at {at}");
         assert_eq!(states.latest(at), expected.latest, "at {at}");
         let oldest = expected.changes().first().copied().unwrap_or(expected.latest.change());
         assert_eq!(states.oldest(at), oldest, "at {at}");
@@ -187,7 +187,7 @@ enum Step {
 }
 
 /// Applies the same put to `states` and `model`, unless the version or revision would overflow.
-fn put_in_both(states: &mut States, model: &mut KeyState, at: usize, sub: u32, lease: i64) {
+fn put_in_both(states: &mut PackedStates, model: &mut KeyState, at: usize, sub: u32, lease: i64) {
     let before = model.latest;
     if before.version == i64::MAX || before.modified.main == i64::MAX {
         return;
@@ -201,7 +201,7 @@ fn put_in_both(states: &mut States, model: &mut KeyState, at: usize, sub: u32, l
 /// state.
 #[test]
 fn cloned_states_are_unaffected_by_later_puts() {
-    let (mut states, mut model) = (States::default(), vec![KeyState::default(); 3]);
+    let (mut states, mut model) = (PackedStates::default(), vec![KeyState::default(); 3]);
     (0..3).for_each(|at| states.insert(at, KeyState::default()));
     let mut views = Vec::new();
     for round in 0..100 {
@@ -229,7 +229,7 @@ proptest! {
             1 => any::<usize>().prop_map(Step::Split),
         ], 0..60),
     ) {
-        let (mut states, mut model) = (States::default(), Vec::<KeyState>::new());
+        let (mut states, mut model) = (PackedStates::default(), Vec::<KeyState>::new());
         for step in steps {
             match step {
                 Step::Insert(at, state) => {
@@ -241,7 +241,7 @@ proptest! {
                     let at = at % model.len();
                     let before = states.change(at, |slot| std::mem::replace(slot, state.clone()));
                     let expected = std::mem::replace(&mut model[at], state);
-                    prop_assert_eq!(told(&before), told(&expected));
+                    prop_assert_eq!(summary(&before), summary(&expected));
                 }
                 Step::Put(at, sub, lease) if !model.is_empty() => {
                     let at = at % model.len();
@@ -249,7 +249,7 @@ proptest! {
                 }
                 Step::Remove(at) if !model.is_empty() => {
                     let at = at % model.len();
-                    prop_assert_eq!(told(&states.remove(at)), told(&model.remove(at)));
+                    prop_assert_eq!(summary(&states.remove(at)), summary(&model.remove(at)));
                 }
                 Step::Split(at) => {
                     let at = at % (model.len() + 1);

@@ -6,12 +6,12 @@
 
 use quoin_api::error::Error;
 
-use super::Failure;
+use super::KvError;
 use crate::file_error::CheckpointError;
 
 /// The remaining key and byte budget of a read. All operations of a request share one budget.
 #[derive(Clone, Copy, Debug)]
-pub struct Bound {
+pub struct ReadBudget {
     /// Number of keys that the read may still scan.
     pub keys: usize,
     /// Bytes that the read may still load or return.
@@ -20,53 +20,53 @@ pub struct Bound {
 
 /// The reason that a budgeted read produced no response.
 #[derive(Debug)]
-pub(crate) enum Halt {
+pub(crate) enum BudgetedReadError {
     /// The read failed.
-    Failed(Failure),
+    Failed(KvError),
     /// The read would exceed its budget.
-    OverBound,
+    OverBudget,
 }
 
-impl Bound {
+impl ReadBudget {
     /// An unlimited budget.
-    pub const NONE: Self = Self { keys: usize::MAX, bytes: usize::MAX };
+    pub const UNLIMITED: Self = Self { keys: usize::MAX, bytes: usize::MAX };
 
     /// Charges `keys` scanned keys to the budget.
-    pub(super) fn look(&mut self, keys: usize) -> Result<(), Halt> {
-        self.keys = self.keys.checked_sub(keys).ok_or(Halt::OverBound)?;
+    pub(super) fn charge_keys(&mut self, keys: usize) -> Result<(), BudgetedReadError> {
+        self.keys = self.keys.checked_sub(keys).ok_or(BudgetedReadError::OverBudget)?;
         Ok(())
     }
 
     /// Charges `bytes` bytes to the budget.
-    pub(super) fn take(&mut self, bytes: usize) -> Result<(), Halt> {
-        self.bytes = self.bytes.checked_sub(bytes).ok_or(Halt::OverBound)?;
+    pub(super) fn charge_bytes(&mut self, bytes: usize) -> Result<(), BudgetedReadError> {
+        self.bytes = self.bytes.checked_sub(bytes).ok_or(BudgetedReadError::OverBudget)?;
         Ok(())
     }
 }
 
-impl Halt {
+impl BudgetedReadError {
     /// Unwraps the failure of a read with an unlimited budget, which cannot have been exceeded.
-    pub(super) fn unbounded(self) -> Failure {
+    pub(super) fn unwrap_failure(self) -> KvError {
         match self {
             Self::Failed(failure) => failure,
-            Self::OverBound => unreachable!("an unlimited budget cannot be exceeded"),
+            Self::OverBudget => unreachable!("an unlimited budget cannot be exceeded"),
         }
     }
 }
 
-impl From<Failure> for Halt {
-    fn from(failure: Failure) -> Self {
+impl From<KvError> for BudgetedReadError {
+    fn from(failure: KvError) -> Self {
         Self::Failed(failure)
     }
 }
 
-impl From<Error> for Halt {
+impl From<Error> for BudgetedReadError {
     fn from(error: Error) -> Self {
         Self::Failed(error.into())
     }
 }
 
-impl From<CheckpointError> for Halt {
+impl From<CheckpointError> for BudgetedReadError {
     fn from(error: CheckpointError) -> Self {
         Self::Failed(error.into())
     }

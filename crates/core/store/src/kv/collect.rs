@@ -14,7 +14,7 @@ use crate::index::KeyState;
 use crate::revision::Revision;
 
 /// Number of dead revisions (4 MB) to buffer before dropping their records.
-const GATHERED_MAX: usize = 256 << 10;
+const DEAD_BUFFER_MAX: usize = 256 << 10;
 
 /// The state of an in-progress garbage collection.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub(super) struct Garbage {
     /// The compaction revision to which keys are trimmed.
     target: i64,
     /// The keys that remain to be scanned, or `None` if the scan is complete.
-    round: Option<Round>,
+    round: Option<ScanPass>,
     /// Revisions whose records must be dropped. Sorted newest first while `is_dropping` is set.
     dead: Vec<Revision>,
     is_dropping: bool,
@@ -30,13 +30,13 @@ pub(super) struct Garbage {
 
 /// One pass of the collector over a range of index keys.
 #[derive(Clone, Debug, Default)]
-struct Round {
+struct ScanPass {
     /// The first key not yet scanned.
     next: Vec<u8>,
     /// Exclusive end of this pass, or `None` to scan through the last key.
     end: Option<Vec<u8>>,
     /// Exclusive end of a follow-up pass that starts at the first key, if one is needed.
-    again: Option<Vec<u8>>,
+    next_pass_end: Option<Vec<u8>>,
 }
 
 impl Kv {
@@ -48,8 +48,8 @@ impl Kv {
         // Keys before `next` were trimmed only to the previous target, so they need a second pass.
         // Restarting instead would never reach the last keys if compactions are frequent.
         let next = garbage.round.take().map_or_else(Vec::new, |round| round.next);
-        let again = Some(next.clone()).filter(|next| !next.is_empty());
-        garbage.round = Some(Round { next, end: None, again });
+        let next_pass_end = Some(next.clone()).filter(|next| !next.is_empty());
+        garbage.round = Some(ScanPass { next, end: None, next_pass_end });
     }
 
     /// Runs one step of garbage collection, scanning keys and dropping records up to a combined
@@ -70,10 +70,10 @@ impl Kv {
             }
             let Some(round) = garbage.round.take() else { return false };
             let target = garbage.target;
-            let (looked, round) = self.look_at_keys(round, target, left, &mut garbage.dead);
-            left -= looked;
+            let (scanned, round) = self.scan_keys(round, target, left, &mut garbage.dead);
+            left -= scanned;
             garbage.round = round;
-            if garbage.round.is_none() || garbage.dead.len() >= GATHERED_MAX {
+            if garbage.round.is_none() || garbage.dead.len() >= DEAD_BUFFER_MAX {
                 // Sort newest first, because `pop` takes from the end. Dropping in revision order
                 // means that each chunk is rewritten only once.
                 garbage.dead.sort_unstable_by(|left, right| right.cmp(left));
@@ -87,17 +87,17 @@ impl Kv {
 
     /// Scans and trims up to `limit` keys, appending their dead revisions to `dead`. Returns the
     /// number of keys scanned and the remaining pass, if any.
-    fn look_at_keys(
+    fn scan_keys(
         &mut self,
-        mut round: Round,
+        mut round: ScanPass,
         target: i64,
         limit: usize,
         dead: &mut Vec<Revision>,
-    ) -> (usize, Option<Round>) {
-        let (mut looked, mut last, mut trimmed) = (0, None, Vec::new());
+    ) -> (usize, Option<ScanPass>) {
+        let (mut scanned, mut last, mut trimmed) = (0, None, Vec::new());
         // The iterator borrows the index, so collect the keys first and trim them afterward.
         for slot in self.index.range(&round.next, round.end.as_deref()).take(limit) {
-            looked += 1;
+            scanned += 1;
             if !slot.is_compact(target) {
                 trimmed.push(slot.key());
             }
@@ -112,12 +112,13 @@ impl Kv {
                 self.index.remove(&key);
             }
         }
-        if looked < limit {
-            let again = round.again.map(|end| Round { end: Some(end), ..Round::default() });
-            return (looked, again);
+        if scanned < limit {
+            let next_pass_end =
+                round.next_pass_end.map(|end| ScanPass { end: Some(end), ..ScanPass::default() });
+            return (scanned, next_pass_end);
         }
         round.next = next.unwrap_or(round.next);
-        (looked, Some(round))
+        (scanned, Some(round))
     }
 
     fn drop_record(&mut self, revision: Revision) {

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use quoin_api::etcdserverpb::Compare;
 use quoin_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
-use super::bound::{Bound, Halt};
+use super::bound::{BudgetedReadError, ReadBudget};
 use super::reader::{Reader, Span};
 use super::{BATCH_BYTES, BATCH_KEYS};
 use crate::file_error::CheckpointError;
-use crate::index::{KeyState, Latest};
+use crate::index::{KeyMetadata, KeyState};
 use crate::record::{self, RecordEncoder};
 use crate::revision::Revision;
 use crate::tree::Slot;
@@ -45,8 +45,8 @@ enum Verdict {
 pub(super) fn compare_all(
     reader: Reader<'_>,
     compares: &[Compare],
-    bound: &mut Bound,
-) -> Result<Compared, Halt> {
+    bound: &mut ReadBudget,
+) -> Result<Compared, BudgetedReadError> {
     let fails = |position: usize| Ok(Compared { hold: false, looked_at: position + 1 });
     let mut numbered: Vec<Numbered<'_>> = compares.iter().enumerate().collect();
     // Group comparisons by key range, so that each key is looked up and read once per group.
@@ -81,13 +81,13 @@ fn span_of<'a>(group: &[Numbered<'a>]) -> Span<'a> {
 fn by_index(
     reader: Reader<'_>,
     group: &[Numbered<'_>],
-    bound: &mut Bound,
-) -> Result<Verdict, Halt> {
+    bound: &mut ReadBudget,
+) -> Result<Verdict, BudgetedReadError> {
     let mut keys = reader.live(span_of(group)).peekable();
     if keys.peek().is_none() {
         // As in etcd, the numeric fields of a missing key compare as 0, and every value comparison
         // on a missing key fails.
-        let none = Latest::default();
+        let none = KeyMetadata::default();
         let fails =
             |compare: &Compare| is_by_value(compare) || !holds(compare, order_of(compare, &none));
         let failed = group.iter().find(|(_, compare)| fails(compare));
@@ -96,7 +96,7 @@ fn by_index(
     let reads_values = group.iter().any(|(_, compare)| is_by_value(compare));
     let mut verdict = Verdict::Holds;
     for key in keys {
-        bound.look(1)?;
+        bound.charge_keys(1)?;
         let latest = key.latest();
         let lengths = reads_values.then(|| Lengths::of(reader, &key, &latest));
         for (position, compare) in group {
@@ -119,8 +119,8 @@ fn by_index(
 fn by_value(
     reader: Reader<'_>,
     group: &[Numbered<'_>],
-    bound: &mut Bound,
-) -> Result<Option<usize>, Halt> {
+    bound: &mut ReadBudget,
+) -> Result<Option<usize>, BudgetedReadError> {
     // Scan the keys again instead of keeping them from the first phase, because there may be
     // millions.
     let mut keys = reader.live(span_of(group)).peekable();
@@ -154,7 +154,7 @@ pub(super) fn check_compared(
     let mut numbered: Vec<Numbered<'_>> =
         compares.iter().filter(|compare| is_by_value(compare)).enumerate().collect();
     numbered.sort_by_key(|&(_, compare)| (&compare.key, &compare.range_end));
-    let mut bound = Bound::NONE;
+    let mut bound = ReadBudget::UNLIMITED;
     for group in numbered.chunk_by(|(_, left), (_, right)| has_same_keys(left, right)) {
         let mut keys = reader.live(span_of(group)).peekable();
         while keys.peek().is_some() {
@@ -171,16 +171,16 @@ fn next_batch<'a>(
     reader: Reader<'_>,
     group: &[Numbered<'_>],
     keys: &mut impl Iterator<Item = Slot<'a, KeyState>>,
-    bound: &mut Bound,
-) -> Result<Vec<Slot<'a, KeyState>>, Halt> {
+    bound: &mut ReadBudget,
+) -> Result<Vec<Slot<'a, KeyState>>, BudgetedReadError> {
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
     while batch.len() < BATCH_KEYS && batch_bytes < BATCH_BYTES {
         let Some(key) = keys.next() else { break };
-        bound.look(1)?;
+        bound.charge_keys(1)?;
         let lengths = Lengths::of(reader, &key, &key.latest());
         let is_open = |compare: &Compare| is_by_value(compare) && lengths.decide(compare).is_none();
         if group.iter().any(|(_, compare)| is_open(compare)) {
-            bound.take(lengths.record)?;
+            bound.charge_bytes(lengths.record)?;
             batch_bytes += lengths.record;
             batch.push(key);
         }
@@ -201,7 +201,7 @@ fn stored_or_proven(
     group: &[Numbered<'_>],
     key: &Slot<'_, KeyState>,
 ) -> Result<Bytes, CheckpointError> {
-    let Latest { created, modified, version, lease, .. } = key.latest();
+    let KeyMetadata { created, modified, version, lease, .. } = key.latest();
     reader.pair(modified).map(|pair| pair.value).or_else(|error| {
         let (name, mut encoder) = (key.key(), RecordEncoder::default());
         let location = reader.history.location(modified);
@@ -233,8 +233,8 @@ struct Lengths {
 }
 
 impl Lengths {
-    fn of(reader: Reader<'_>, key: &Slot<'_, KeyState>, latest: &Latest) -> Self {
-        let &Latest { created, modified, version, lease, .. } = latest;
+    fn of(reader: Reader<'_>, key: &Slot<'_, KeyState>, latest: &KeyMetadata) -> Self {
+        let &KeyMetadata { created, modified, version, lease, .. } = latest;
         let record = reader.history.locate(modified).bytes;
         Self { record, key: key.key_len(), numbers: [created, modified.main, version, lease] }
     }
@@ -260,7 +260,7 @@ impl Lengths {
 
 /// Compares a numeric field of `key` with the operand, which defaults to 0. An unknown target
 /// compares as equal.
-fn order_of(compare: &Compare, key: &Latest) -> Ordering {
+fn order_of(compare: &Compare, key: &KeyMetadata) -> Ordering {
     let operand = compare.target_union.as_ref();
     let number = |pick: fn(&TargetUnion) -> Option<i64>| operand.and_then(pick).unwrap_or(0);
     match CompareTarget::try_from(compare.target) {

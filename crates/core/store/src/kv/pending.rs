@@ -16,9 +16,9 @@ use quoin_api::etcdserverpb::{
 };
 use quoin_api::mvccpb::KeyValue;
 
-use super::bound::{Bound, Halt};
+use super::bound::{BudgetedReadError, ReadBudget};
 use super::pick::pair_bytes;
-use super::{Failure, Reader, Span};
+use super::{KvError, Reader, Span};
 use crate::history::HistoryView;
 use crate::index::Index;
 use crate::revision::Revision;
@@ -73,8 +73,8 @@ impl Pending {
     pub(crate) fn response(
         &self,
         stored: &Stored,
-        bound: &mut Bound,
-    ) -> Result<Option<Response>, Halt> {
+        bound: &mut ReadBudget,
+    ) -> Result<Option<Response>, BudgetedReadError> {
         Ok(Some(match self {
             Self::Nothing => return Ok(None),
             Self::Range(range) => {
@@ -107,7 +107,7 @@ impl Pending {
 
     /// Estimates the memory, in bytes, needed to build the response, from the stored record
     /// lengths.
-    pub(crate) fn bytes(&self, stored: &Stored) -> Result<usize, Failure> {
+    pub(crate) fn bytes(&self, stored: &Stored) -> Result<usize, KvError> {
         let bytes_of = |revision| held_bytes(stored, revision);
         Ok(match self {
             Self::Nothing => 0,
@@ -147,15 +147,15 @@ impl PendingDelete {
 fn pairs(
     stored: &Stored,
     revisions: impl Iterator<Item = Revision>,
-    bound: &mut Bound,
-) -> Result<Vec<KeyValue>, Halt> {
+    bound: &mut ReadBudget,
+) -> Result<Vec<KeyValue>, BudgetedReadError> {
     let mut located = Vec::new();
     for revision in revisions {
         // Record lengths are known without I/O, so an oversized response is rejected before any
         // read.
-        bound.look(1)?;
+        bound.charge_keys(1)?;
         let at = stored.history.locate(revision);
-        bound.take(pair_bytes(at.bytes))?;
+        bound.charge_bytes(pair_bytes(at.bytes))?;
         located.push(at);
     }
     // The records are already located, so an empty index is sufficient.

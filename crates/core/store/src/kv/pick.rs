@@ -17,7 +17,7 @@ use quoin_api::etcdserverpb::RangeRequest;
 use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quoin_api::mvccpb::KeyValue;
 
-use super::bound::{Bound, Halt};
+use super::bound::{BudgetedReadError, ReadBudget};
 use super::reader::{Found, Reader};
 use super::{BATCH_BYTES, BATCH_KEYS};
 use crate::history::RecordPosition;
@@ -112,7 +112,7 @@ pub(super) struct Picks<'a, 'b> {
     request: &'a RangeRequest,
     order: Order,
     limit: Option<usize>,
-    bound: &'b mut Bound,
+    bound: &'b mut ReadBudget,
     /// Whether filtering or sorting may require reading records.
     reads: bool,
     /// Keys waiting for the next batched record read, in scan order.
@@ -134,7 +134,7 @@ impl<'a, 'b> Picks<'a, 'b> {
         reader: Reader<'a>,
         request: &'a RangeRequest,
         order: Order,
-        bound: &'b mut Bound,
+        bound: &'b mut ReadBudget,
     ) -> Self {
         // If a key changed after the read revision, the index has the revision of its visible
         // change but not its create revision or version. Those must be read from the record.
@@ -167,7 +167,7 @@ impl<'a, 'b> Picks<'a, 'b> {
         reader: Reader<'a>,
         request: &'a RangeRequest,
         order: Order,
-        bound: &'b mut Bound,
+        bound: &'b mut ReadBudget,
     ) -> Self {
         Self { measured: Some(0), ..Self::new(reader, request, order, bound) }
     }
@@ -177,15 +177,15 @@ impl<'a, 'b> Picks<'a, 'b> {
     }
 
     /// Charges the budget for a key that is counted but not returned.
-    pub(super) fn pass_over(&mut self) -> Result<(), Halt> {
-        self.bound.look(1)
+    pub(super) fn pass_over(&mut self) -> Result<(), BudgetedReadError> {
+        self.bound.charge_keys(1)
     }
 
     /// Adds the next scanned key as a candidate. `found` is `None` if the key is not visible at the
     /// read revision.
-    pub(super) fn offer(&mut self, found: Option<Found<'a>>) -> Result<(), Halt> {
+    pub(super) fn offer(&mut self, found: Option<Found<'a>>) -> Result<(), BudgetedReadError> {
         // Charge invisible keys too, since they cost as much to scan.
-        self.bound.look(1)?;
+        self.bound.charge_keys(1)?;
         let Some(found) = found else { return Ok(()) };
         if !self.reads {
             self.settle(found, None);
@@ -194,7 +194,7 @@ impl<'a, 'b> Picks<'a, 'b> {
         // Keys that need no record read also go through the batch, to preserve scan order.
         if self.needs_record(&found) {
             let bytes = self.reader.history.locate(found.revision).bytes;
-            self.bound.take(pair_bytes(bytes))?;
+            self.bound.charge_bytes(pair_bytes(bytes))?;
             self.batch_bytes += bytes;
         }
         self.batch.push(found);
@@ -209,7 +209,7 @@ impl<'a, 'b> Picks<'a, 'b> {
         sorts_by_value || found.latest().is_none()
     }
 
-    fn settle_batch(&mut self) -> Result<(), Halt> {
+    fn settle_batch(&mut self) -> Result<(), BudgetedReadError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
         let needed = batch.iter().filter(|found| self.needs_record(found));
@@ -285,7 +285,7 @@ impl<'a, 'b> Picks<'a, 'b> {
     }
 
     /// Returns the estimated memory, in bytes, needed to build the response.
-    pub(super) fn measured(mut self) -> Result<usize, Halt> {
+    pub(super) fn measured(mut self) -> Result<usize, BudgetedReadError> {
         self.settle_batch()?;
         self.cut();
         let kept = self.kept.iter().map(|pick| self.bytes_of(&pick.found));
@@ -303,7 +303,7 @@ impl<'a, 'b> Picks<'a, 'b> {
     }
 
     /// Returns the selected keys in response order, and whether the limit excluded any.
-    pub(super) fn finish(mut self) -> Result<(Picked, bool), Halt> {
+    pub(super) fn finish(mut self) -> Result<(Picked, bool), BudgetedReadError> {
         self.settle_batch()?;
         self.cut();
         let more = self.limit.is_some_and(|limit| self.passed > limit);
@@ -325,16 +325,16 @@ impl<'a, 'b> Picks<'a, 'b> {
 
     /// Builds the pairs of a keys-only response. The lease is always 0, as in etcd 3.7, whose index
     /// does not store leases.
-    fn bare_pairs(&mut self, picks: &[Pick<'a>]) -> Result<Vec<KeyValue>, Halt> {
+    fn bare_pairs(&mut self, picks: &[Pick<'a>]) -> Result<Vec<KeyValue>, BudgetedReadError> {
         let mut pairs = Vec::with_capacity(picks.len());
         let (mut missing, mut bytes) = (Vec::new(), 0);
         for (at, pick) in picks.iter().enumerate() {
-            self.bound.take(pick.found.key_bytes() + NUMBERS_BYTES)?;
+            self.bound.charge_bytes(pick.found.key_bytes() + NUMBERS_BYTES)?;
             // The index has only a key's current metadata. For an older revision, the whole record
             // must be read, including its value.
             if pick.found.latest().is_none() {
                 let located = self.reader.history.locate(pick.found.revision);
-                self.bound.take(located.bytes)?;
+                self.bound.charge_bytes(located.bytes)?;
                 bytes += located.bytes;
                 missing.push((at, located));
                 pairs.push(KeyValue::default());

@@ -9,31 +9,31 @@
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::bound::{Bound, Halt};
-use super::chosen::{ChosenRange, RangeRead};
+use super::bound::{BudgetedReadError, ReadBudget};
+use super::chosen::{RangeRead, SelectedRange};
 use super::pending::{PendingRange, header};
 use super::pick::{Order, Picked, Picks, limit_of, pair_bytes};
 use super::reader::{Found, Reader, Span};
-use super::{Failure, Pending};
+use super::{KvError, Pending};
 use crate::check::{has_key_order, has_revision_filters};
 use crate::history::RecordPosition;
 
 impl<'a> Reader<'a> {
     /// Executes a range request. Only the revision is set in the response header.
-    pub(crate) fn range(&self, request: &'a RangeRequest) -> Result<RangeResponse, Failure> {
-        let mut bound = Bound::NONE;
-        self.range_within(request, &mut bound).map_err(Halt::unbounded)
+    pub(crate) fn range(&self, request: &'a RangeRequest) -> Result<RangeResponse, KvError> {
+        let mut bound = ReadBudget::UNLIMITED;
+        self.range_within(request, &mut bound).map_err(BudgetedReadError::unwrap_failure)
     }
 
     /// Executes a range request. Fails with `Halt::OverBound` if that would exceed `bound`.
     pub(crate) fn range_within(
         &self,
         request: &'a RangeRequest,
-        bound: &mut Bound,
-    ) -> Result<RangeResponse, Halt> {
+        bound: &mut ReadBudget,
+    ) -> Result<RangeResponse, BudgetedReadError> {
         match self.range_or_chosen(request, usize::MAX, bound)? {
             RangeRead::Response(response) => Ok(response),
-            RangeRead::Chosen(_) => Err(Halt::OverBound),
+            RangeRead::Selected(_) => Err(BudgetedReadError::OverBudget),
         }
     }
 
@@ -43,8 +43,8 @@ impl<'a> Reader<'a> {
         &self,
         request: &'a RangeRequest,
         decoded_max: usize,
-        bound: &mut Bound,
-    ) -> Result<RangeRead, Halt> {
+        bound: &mut ReadBudget,
+    ) -> Result<RangeRead, BudgetedReadError> {
         let at = self.resolve(request.revision)?;
         let mut response =
             RangeResponse { header: header(self.revision), ..RangeResponse::default() };
@@ -61,9 +61,9 @@ impl<'a> Reader<'a> {
             Picked::Pairs(pairs) => pairs,
             Picked::Located(located) => {
                 let bytes = located_bytes(&located);
-                if located.len() > decoded_max || bound.take(bytes).is_err() {
+                if located.len() > decoded_max || bound.charge_bytes(bytes).is_err() {
                     let history = self.history.clone();
-                    return Ok(RangeRead::Chosen(ChosenRange {
+                    return Ok(RangeRead::Selected(SelectedRange {
                         history,
                         located,
                         bytes,
@@ -82,8 +82,8 @@ impl<'a> Reader<'a> {
         &self,
         request: &'a RangeRequest,
         bytes_max: usize,
-        bound: &mut Bound,
-    ) -> Result<RangeResponse, Halt> {
+        bound: &mut ReadBudget,
+    ) -> Result<RangeResponse, BudgetedReadError> {
         let at = self.resolve(request.revision)?;
         let limit = limit_of(request).unwrap_or(usize::MAX);
         let mut picks = Picks::new(*self, request, Order::of(request)?, bound);
@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
         let kvs = match picks.finish()?.0 {
             Picked::Pairs(pairs) => pairs,
             Picked::Located(located) => {
-                bound.take(located_bytes(&located))?;
+                bound.charge_bytes(located_bytes(&located))?;
                 self.located_pairs(&located)?
             }
         };
@@ -113,15 +113,15 @@ impl<'a> Reader<'a> {
 
     /// Estimates the memory, in bytes, needed to build a range response, including values held only
     /// for sorting. Uses the stored record lengths.
-    pub(crate) fn range_bytes(&self, request: &'a RangeRequest) -> Result<usize, Failure> {
+    pub(crate) fn range_bytes(&self, request: &'a RangeRequest) -> Result<usize, KvError> {
         let at = self.resolve(request.revision)?;
         if request.count_only {
             return Ok(0);
         }
-        let (order, mut bound) = (Order::of(request)?, Bound::NONE);
+        let (order, mut bound) = (Order::of(request)?, ReadBudget::UNLIMITED);
         let mut picks = Picks::measuring(*self, request, order, &mut bound);
-        self.offer(request, at, &mut picks).map_err(Halt::unbounded)?;
-        picks.measured().map_err(Halt::unbounded)
+        self.offer(request, at, &mut picks).map_err(BudgetedReadError::unwrap_failure)?;
+        picks.measured().map_err(BudgetedReadError::unwrap_failure)
     }
 
     /// Returns the validation error that [`Self::range`] would return, without scanning any keys.
@@ -147,7 +147,7 @@ impl<'a> Reader<'a> {
         request: &'a RangeRequest,
         at: i64,
         picks: &mut Picks<'a, '_>,
-    ) -> Result<usize, Halt> {
+    ) -> Result<usize, BudgetedReadError> {
         let span = Span::new(&request.key, &request.range_end);
         // Fetch one key past the limit in order to compute `more`.
         let first = limit_of(request).map(|limit| limit.saturating_add(1));
@@ -192,7 +192,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Counts the keys in `span` that exist at main revision `at`.
-    fn count_within(&self, span: Span<'a>, at: i64, bound: &mut Bound) -> Result<usize, Halt> {
+    fn count_within(
+        &self,
+        span: Span<'a>,
+        at: i64,
+        bound: &mut ReadBudget,
+    ) -> Result<usize, BudgetedReadError> {
         if let Span::Range(from, end) = span
             && at == self.revision
         {
@@ -200,7 +205,7 @@ impl<'a> Reader<'a> {
         }
         let mut total = 0;
         for looked in self.looked(span, at) {
-            bound.look(1)?;
+            bound.charge_keys(1)?;
             total += usize::from(looked.is_some());
         }
         Ok(total)

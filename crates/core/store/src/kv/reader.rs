@@ -6,7 +6,7 @@ use quoin_api::mvccpb::KeyValue;
 
 use crate::file_error::CheckpointError;
 use crate::history::{HistoryView, RecordPosition};
-use crate::index::{Index, KeyState, Latest};
+use crate::index::{Index, KeyMetadata, KeyState};
 use crate::record;
 use crate::revision::Revision;
 use crate::tree::Slot;
@@ -45,7 +45,7 @@ impl<'a> Span<'a> {
 /// A key that exists at the read revision, with the revision of its visible record.
 pub(crate) struct Found<'a> {
     key: Key<'a>,
-    latest: Latest,
+    latest: KeyMetadata,
     pub(crate) revision: Revision,
 }
 
@@ -66,7 +66,7 @@ impl<'a> Found<'a> {
 
     /// Returns the key's metadata from the index, or `None` if the key changed after the read
     /// revision.
-    pub(crate) fn latest(&self) -> Option<&Latest> {
+    pub(crate) fn latest(&self) -> Option<&KeyMetadata> {
         (self.latest.modified == self.revision).then_some(&self.latest)
     }
 

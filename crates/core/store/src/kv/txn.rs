@@ -9,9 +9,9 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 
-use super::bound::{Bound, Halt};
+use super::bound::{BudgetedReadError, ReadBudget};
 use super::compare::compare_all;
-use super::{Failure, Pending, Reader, Write};
+use super::{KvError, Pending, Reader, Write};
 
 /// The branch selected for a transaction and, in order, for each transaction nested in that branch.
 struct Path {
@@ -34,13 +34,17 @@ pub(crate) fn run_txn(
     write: &mut Write<'_>,
     request: &TxnRequest,
     is_wanted: bool,
-) -> Result<Pending, Failure> {
-    let mut bound = Bound::NONE;
-    let path = decide(write.reader(), request, &mut bound).map_err(Halt::unbounded)?;
+) -> Result<Pending, KvError> {
+    let mut bound = ReadBudget::UNLIMITED;
+    let path =
+        decide(write.reader(), request, &mut bound).map_err(BudgetedReadError::unwrap_failure)?;
     // Metrics count the comparisons as a separate read, because etcd evaluates them in a read
     // transaction that closes before the operations run.
     write.note_compared(path.compared());
-    write.note_work(Bound::NONE.keys - bound.keys, Bound::NONE.bytes - bound.bytes);
+    write.note_work(
+        ReadBudget::UNLIMITED.keys - bound.keys,
+        ReadBudget::UNLIMITED.bytes - bound.bytes,
+    );
     // Validate everything before the first change, to keep the transaction atomic. (In etcd 3.5 and
     // 3.6, the proposing member rejects a transaction with an invalid range while the others apply
     // its writes, and the members diverge.)
@@ -61,8 +65,8 @@ pub(crate) fn run_txn(
 pub(crate) fn plan_readonly(
     reader: Reader<'_>,
     request: &TxnRequest,
-    bound: &mut Bound,
-) -> Result<(Pending, u64), Halt> {
+    bound: &mut ReadBudget,
+) -> Result<(Pending, u64), BudgetedReadError> {
     let path = decide(reader, request, bound)?;
     let mut ranges = path.compared();
     // Validate in the same order as for a write transaction, so that the same invalid request gets
@@ -91,7 +95,11 @@ fn branch<'a>(request: &'a TxnRequest, path: &Path) -> &'a [RequestOp] {
     if path.succeeded { &request.success } else { &request.failure }
 }
 
-fn decide(reader: Reader<'_>, request: &TxnRequest, bound: &mut Bound) -> Result<Path, Halt> {
+fn decide(
+    reader: Reader<'_>,
+    request: &TxnRequest,
+    bound: &mut ReadBudget,
+) -> Result<Path, BudgetedReadError> {
     let compared = compare_all(reader, &request.compare, bound)?;
     let (succeeded, compared) = (compared.hold, compared.looked_at as u64);
     let mut path = Path { succeeded, inner: Vec::new(), compared };
@@ -105,7 +113,7 @@ fn decide(reader: Reader<'_>, request: &TxnRequest, bound: &mut Bound) -> Result
 }
 
 /// Validates the operations of the selected branches, in order.
-fn check(write: &Write<'_>, request: &TxnRequest, path: &Path) -> Result<(), Failure> {
+fn check(write: &Write<'_>, request: &TxnRequest, path: &Path) -> Result<(), KvError> {
     let mut paths = path.inner.iter();
     for operation in branch(request, path) {
         match &operation.request {
@@ -158,8 +166,8 @@ fn execute(
     request: &TxnRequest,
     path: &Path,
     mut kept: Option<&mut Vec<Pending>>,
-    run: &mut impl FnMut(Operation<'_>) -> Result<Pending, Failure>,
-) -> Result<(), Failure> {
+    run: &mut impl FnMut(Operation<'_>) -> Result<Pending, KvError>,
+) -> Result<(), KvError> {
     let mut paths = path.inner.iter();
     for operation in branch(request, path) {
         let pending = match &operation.request {

@@ -6,7 +6,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
 use super::pending::PendingDelete;
-use super::{Failure, Kv, Pending, Reader, Span};
+use super::{Kv, KvError, Pending, Reader, Span};
 use crate::lease::Leases;
 use crate::revision::Revision;
 use crate::tally::Operations;
@@ -82,7 +82,7 @@ impl<'a> Write<'a> {
         &mut self,
         request: &RangeRequest,
         is_wanted: bool,
-    ) -> Result<Pending, Failure> {
+    ) -> Result<Pending, KvError> {
         self.note_ranges(1);
         self.reader().check_range(request)?;
         Ok(if is_wanted { self.reader().pending_range(request) } else { Pending::Nothing })
@@ -93,7 +93,7 @@ impl<'a> Write<'a> {
         &mut self,
         request: &PutRequest,
         is_wanted: bool,
-    ) -> Result<Pending, Failure> {
+    ) -> Result<Pending, KvError> {
         let reads = request.prev_kv || request.ignore_value || request.ignore_lease;
         self.note_ranges(u64::from(reads));
         // A plain put does not need the previous key-value pair: the index has the create revision
@@ -159,7 +159,7 @@ impl<'a> Write<'a> {
         // Update the index first, because it computes the create revision and version for the
         // record.
         let (old, latest) = self.kv.index.put(key, revision, lease);
-        self.kv.sums.replace(old.compared(), latest.compared());
+        self.kv.sums.replace(old.hash_input(), latest.hash_input());
         let numbers = [latest.created, revision.main, latest.version, lease];
         let record = self.kv.records.put(key, numbers, value);
         self.kv.history.append(revision, false, record);
@@ -182,7 +182,7 @@ impl<'a> Write<'a> {
             state.delete(revision);
             (old, state.latest)
         });
-        self.kv.sums.replace(old.compared(), latest.compared());
+        self.kv.sums.replace(old.hash_input(), latest.hash_input());
         let record = self.kv.records.tombstone(key);
         self.kv.history.append(revision, true, record);
         // The lease may no longer exist, because a revoke removes the lease before deleting its

@@ -15,7 +15,7 @@ use crate::checkpoint;
 use crate::file_error::CheckpointError;
 use crate::history::segment::{self, Location, Segment};
 use crate::history::{ChunkSorter, History, SegmentList};
-use crate::index::{Change, IndexBuilder, KeyState, Latest};
+use crate::index::{IndexBuilder, KeyChange, KeyMetadata, KeyState};
 use crate::kv::{FIRST_REVISION, Kv};
 use crate::store::Store;
 
@@ -31,7 +31,7 @@ struct Records {
 
 /// The metadata and location of a key's newest intact record.
 struct Newest {
-    state: Latest,
+    state: KeyMetadata,
     segment: Arc<Segment>,
     offset: u32,
     length: u32,
@@ -90,7 +90,7 @@ impl Salvage {
         // Segments from a different history could assign one revision to two keys.
         let mut taken = std::collections::BTreeSet::new();
         for (key, Newest { state, segment, offset, length }) in records.newest {
-            let Latest { modified: revision, tombstone, created, version, lease } = state;
+            let KeyMetadata { modified: revision, tombstone, created, version, lease } = state;
             if tombstone {
                 continue;
             }
@@ -104,7 +104,7 @@ impl Salvage {
             self.assume_lease(lease);
             self.store.leases.attach(lease, &key);
             let mut state = KeyState::default();
-            state.restore(Change { revision, tombstone }, created, version, lease);
+            state.restore(KeyChange { revision, tombstone }, created, version, lease);
             index.push(key, state);
             locations.push(&Location { segment: &segment, offset, revision, tombstone, length });
         }
@@ -132,7 +132,7 @@ impl Records {
                 if !pair.key.is_empty() && known.is_none_or(|it| it.state.modified < modified) {
                     let (created, version, lease) =
                         (pair.create_revision, pair.version, pair.lease);
-                    let state = Latest { modified, tombstone, created, version, lease };
+                    let state = KeyMetadata { modified, tombstone, created, version, lease };
                     let newest = Newest { state, segment: Arc::clone(&segment), offset, length };
                     records.newest.insert(pair.key.to_vec(), newest);
                 }

@@ -18,7 +18,7 @@ use quoin_api::membershippb::{
 use quoin_api::raftpb::ConfChange;
 
 use super::{Applied, EntryData, EntryReply, Fatal, Store};
-use crate::{Bound, Member, RequestKind, Tally};
+use crate::{Member, ReadBudget, RequestKind, Tally};
 
 mod compares;
 mod exhaustive;
@@ -111,7 +111,7 @@ fn range_page_stops_at_the_byte_limit() {
     }
     let view = store.view();
     let page = |request: &RangeRequest| {
-        let mut bound = Bound::NONE;
+        let mut bound = ReadBudget::UNLIMITED;
         let page = view.range_page_within(request, 20_000, &mut bound).unwrap().unwrap();
         (page.kvs.len(), page.more, page.count)
     };
@@ -132,10 +132,10 @@ fn range_page_stops_at_the_byte_limit() {
     assert_eq!(page(&range), (40, true, 0));
     (range.key, range.limit) = (Bytes::from(vec![48]), 1);
     assert_eq!(page(&range), (1, true, 0), "the key limit also applies");
-    let mut bound = Bound { keys: 5, bytes: 1 << 20 };
+    let mut bound = ReadBudget { keys: 5, bytes: 1 << 20 };
     assert_eq!(view.range_page_within(&range, 20_000, &mut bound).unwrap().unwrap().kvs.len(), 1);
     (range.key, range.limit) = (Bytes::from(vec![0]), 0);
-    let mut bound = Bound { keys: 5, bytes: 1 << 20 };
+    let mut bound = ReadBudget { keys: 5, bytes: 1 << 20 };
     assert_eq!(view.range_page_within(&range, 20_000, &mut bound), Ok(None));
 }
 

@@ -9,7 +9,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quoin_response_budget::LargeRead;
 use quoin_runtime::Member;
-use quoin_store::{Bound, ChosenRange, EntryReply, PendingReply, View};
+use quoin_store::{EntryReply, PendingReply, ReadBudget, SelectedRange, View};
 
 use crate::encoded::{Answered, EncodedPairs};
 
@@ -34,7 +34,7 @@ pub(super) fn look(
 }
 
 /// Reads and encodes the pairs of a range whose keys are already selected, and records its metrics.
-pub(super) fn read_chosen(member: &Member, chosen: &ChosenRange) -> Result<EncodedPairs, Error> {
+pub(super) fn read_chosen(member: &Member, chosen: &SelectedRange) -> Result<EncodedPairs, Error> {
     let began = Instant::now();
     let pieces = chosen.encoded_pairs();
     note_range(member, began, pieces.is_ok());
@@ -83,7 +83,7 @@ impl LargeRead for LargeTxn {
     }
 
     fn make(&self) -> Result<(Self::Answer, usize), Error> {
-        let mut bound = Bound::NONE;
+        let mut bound = ReadBudget::UNLIMITED;
         let (response, ranges) =
             self.view.txn_within(&self.request, &mut bound)?.unwrap_or_default();
         let bytes = response.encoded_len();

@@ -13,7 +13,7 @@ use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use quoin_runtime::Member;
-use quoin_store::{Bound, View};
+use quoin_store::{ReadBudget, View};
 use tonic::Status;
 
 use super::large::look;
@@ -59,11 +59,11 @@ impl Chunks {
             return None;
         }
         // A chunk already limits its bytes, but not the number of keys that it skips or counts.
-        let mut bound = Bound { bytes: usize::MAX, ..INLINE };
+        let mut bound = ReadBudget { bytes: usize::MAX, ..INLINE };
         let mut chunk = self.chunk(&mut bound);
         if matches!(chunk, Ok(None)) {
             let made = room.off_thread(move || {
-                let mut bound = Bound::NONE;
+                let mut bound = ReadBudget::UNLIMITED;
                 let chunk = self.chunk(&mut bound);
                 (self, chunk)
             });
@@ -82,7 +82,7 @@ impl Chunks {
 
     /// Reads the next chunk, or returns `None` if that would exceed `bound`. The read can then be
     /// retried with a larger bound.
-    fn chunk(&mut self, bound: &mut Bound) -> Result<Option<RangeResponse>, Error> {
+    fn chunk(&mut self, bound: &mut ReadBudget) -> Result<Option<RangeResponse>, Error> {
         let Self { view, request, .. } = self;
         if request.count_only {
             let counted = look(&self.member, || view.range_within(request, bound))?;

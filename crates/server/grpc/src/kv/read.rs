@@ -14,7 +14,7 @@ use quoin_api::etcdserverpb::{RangeRequest, TxnRequest};
 use quoin_metrics::Histogram;
 use quoin_response_budget::INLINE;
 use quoin_runtime::Member;
-use quoin_store::{ChosenRange, RangeRead, View, is_txn_serializable};
+use quoin_store::{RangeRead, SelectedRange, View, is_txn_serializable};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
@@ -78,7 +78,7 @@ impl Read {
                     let response = look(member, || {
                         Ok(match view.range_or_chosen(range, &mut bound)? {
                             Some(RangeRead::Response(response)) => Some(response),
-                            Some(RangeRead::Chosen(range)) => {
+                            Some(RangeRead::Selected(range)) => {
                                 chosen = Some(range);
                                 None
                             }
@@ -128,7 +128,7 @@ impl Read {
     async fn read_selected(
         self,
         services: Arc<Services>,
-        chosen: ChosenRange,
+        chosen: SelectedRange,
         permit: OwnedSemaphorePermit,
     ) -> Answered {
         let member = Arc::clone(&services.member);

@@ -8,7 +8,7 @@ use quoin_api::etcdserverpb::{RequestOp, TxnRequest};
 
 use super::*;
 use crate::history::segment;
-use crate::{Bound, EntryReply};
+use crate::{EntryReply, ReadBudget};
 
 fn names(fs: &dyn FileSystem) -> Vec<String> {
     fs.list(Path::new(DIR)).unwrap()
@@ -611,7 +611,7 @@ fn apply_reads_no_records_for_a_reply() {
     assert_eq!(store.view().keys(), 0);
     let bytes = pending[0].result.as_ref().unwrap().bytes().unwrap();
     assert!(bytes > 13 * 500 * 200, "all parts of a reply are counted together: {bytes}");
-    let mut bound = Bound { keys: 100_000, bytes: 1 << 20 };
+    let mut bound = ReadBudget { keys: 100_000, bytes: 1 << 20 };
     let made = pending[0].result.as_ref().unwrap().make_within(&mut bound);
     assert_eq!(made, Ok(None), "thirteen ranges of a hundred kilobytes are over a megabyte");
 }

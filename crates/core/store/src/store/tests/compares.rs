@@ -31,7 +31,7 @@ fn compare(key: &str, result: CompareResult, value: impl Into<Bytes>) -> Compare
 /// Evaluates the comparisons and returns (succeeded, keys scanned, record bytes read).
 fn cost(store: &Store, compare: Vec<Compare>) -> (bool, usize, usize) {
     let request = TxnRequest { compare, ..TxnRequest::default() };
-    let mut bound = Bound::NONE;
+    let mut bound = ReadBudget::UNLIMITED;
     let (response, _) = store.view().txn_within(&request, &mut bound).unwrap().unwrap();
     (response.succeeded, usize::MAX - bound.keys, usize::MAX - bound.bytes)
 }

@@ -15,7 +15,7 @@ use crate::bbolt::DbImport;
 use crate::checkpoint::{Checkpoint, WriteOptions, WrittenCheckpoint};
 use crate::membership::ConfState;
 use crate::view::View;
-use crate::{Bound, PendingReply, RangeRead};
+use crate::{PendingReply, RangeRead, ReadBudget};
 use quoin_api::etcdserverpb::range_request::SortTarget;
 use quoin_api::etcdserverpb::{Compare, RangeResponse};
 use quoin_api::mvccpb::KeyValue;
@@ -356,7 +356,7 @@ fn check_bytes(view: &View, range: &RangeRequest, expected: Result<&RangeRespons
     let holds_more = range.keys_only || range.sort_target == SortTarget::Value as i32;
     assert!(measured == encoded + held || (holds_more && measured > encoded + held));
     let bytes_max = |bytes| {
-        let mut bound = Bound { keys: 1000, bytes };
+        let mut bound = ReadBudget { keys: 1000, bytes };
         view.range_within(range, &mut bound)
     };
     assert_eq!(bytes_max(1 << 20).unwrap().as_ref(), Some(response));
@@ -368,9 +368,9 @@ fn check_bytes(view: &View, range: &RangeRequest, expected: Result<&RangeRespons
 
 /// Checks that a range whose records are copied without decoding matches the decoded response.
 fn check_chosen(view: &View, range: &RangeRequest, response: &RangeResponse, bytes: usize) {
-    let mut bound = Bound { keys: 1000, bytes };
+    let mut bound = ReadBudget { keys: 1000, bytes };
     match view.range_or_chosen(range, &mut bound).unwrap() {
-        Some(RangeRead::Chosen(chosen)) => {
+        Some(RangeRead::Selected(chosen)) => {
             let kvs = RangeResponse { kvs: response.kvs.clone(), ..RangeResponse::default() };
             let pieces = chosen.encoded_pairs().unwrap();
             assert_eq!(pieces.concat(), kvs.encode_to_vec());
