@@ -15,7 +15,7 @@ use quoin_api::raftpb::ConfChange;
 
 use crate::auth::{Access, Auth, AuthRequest, RequestUser};
 use crate::cluster::ClusterMetadata;
-use crate::kv::{KvError, Pending, Stored, Write, run_txn};
+use crate::kv::{KvError, PendingOp, RecordSource, WriteTxn, run_txn};
 use crate::lease::LeaseChange;
 use crate::membership::{Change, ClusterVersion, Downgrade};
 use crate::pending::{Done, Found, PendingReply};
@@ -288,10 +288,10 @@ impl Store {
             Request::Range(request) => {
                 let reader = self.kv.reader();
                 reader.check_range(&request)?;
-                if needs_response { reader.pending_range(&request) } else { Pending::Nothing }
+                if needs_response { reader.pending_range(&request) } else { PendingOp::Nothing }
             }
             Request::Put(request) => {
-                let mut write = Write::begin(&mut self.kv, &mut self.leases);
+                let mut write = WriteTxn::begin(&mut self.kv, &mut self.leases);
                 // Validate before the first change, because a rejected request must have no effect.
                 write.check_put(&request)?;
                 let pending = write.put(&request, needs_response)?;
@@ -299,13 +299,13 @@ impl Store {
                 pending
             }
             Request::DeleteRange(request) => {
-                let mut write = Write::begin(&mut self.kv, &mut self.leases);
+                let mut write = WriteTxn::begin(&mut self.kv, &mut self.leases);
                 let pending = write.delete_range(&request, needs_response);
                 write.finish();
                 pending
             }
             Request::Txn(request) => {
-                let mut write = Write::begin(&mut self.kv, &mut self.leases);
+                let mut write = WriteTxn::begin(&mut self.kv, &mut self.leases);
                 // Finish the write even on error, so that metrics count the comparisons of a
                 // rejected transaction.
                 let pending = run_txn(&mut write, &request, needs_response);
@@ -318,18 +318,18 @@ impl Store {
             return Ok(Found::Nothing);
         }
         // Fast path: most responses are for plain puts and need no reference to the history.
-        let is_plain_put = |it: &Pending| matches!(it, Pending::Put { previous: None, .. });
-        if let Pending::Put { revision, previous: None } = pending {
+        let is_plain_put = |it: &PendingOp| matches!(it, PendingOp::Put { previous: None, .. });
+        if let PendingOp::Put { revision, previous: None } = pending {
             return Ok(Found::Done(revision, Done::Put));
         }
-        if let Pending::Txn { revision, succeeded, ref operations } = pending
+        if let PendingOp::Txn { revision, succeeded, ref operations } = pending
             && operations.iter().all(is_plain_put)
         {
             return Ok(Found::Done(revision, Done::Txn { succeeded, puts: operations.len() }));
         }
         // Capture the history now, because garbage collection runs right after each entry.
         let history = self.kv.history.view().clone();
-        let stored = Stored { history, compacted: self.kv.compacted };
+        let stored = RecordSource { history, compacted: self.kv.compacted };
         Ok(Found::Keys(Box::new((pending, stored))))
     }
 
@@ -353,7 +353,7 @@ impl Store {
                 // Remove the lease first, so that its keys need not be detached one by one. All
                 // keys are deleted atomically, in one revision.
                 let keys = self.leases.revoke(request.id)?;
-                let mut write = Write::begin(&mut self.kv, &mut self.leases);
+                let mut write = WriteTxn::begin(&mut self.kv, &mut self.leases);
                 keys.iter().for_each(|key| write.delete_key(key));
                 write.finish();
                 Done::LeaseRevoke

@@ -32,10 +32,10 @@ pub(crate) use bound::BudgetedReadError;
 pub use bound::ReadBudget;
 pub use chosen::{RangeRead, SelectedRange};
 use collect::Garbage;
-pub(crate) use pending::{Pending, Stored};
-pub(crate) use reader::{Reader, Span};
+pub(crate) use pending::{PendingOp, RecordSource};
+pub(crate) use reader::{KeySpan, KvReader};
 pub(crate) use txn::{plan_readonly, run_txn};
-pub(crate) use write::Write;
+pub(crate) use write::WriteTxn;
 
 /// The revision of a new store that has never been written to.
 pub(crate) const FIRST_REVISION: i64 = 1;
@@ -113,8 +113,8 @@ impl Kv {
     }
 
     /// Returns a reader for the state after the last completed request.
-    pub(crate) fn reader(&self) -> Reader<'_> {
-        Reader {
+    pub(crate) fn reader(&self) -> KvReader<'_> {
+        KvReader {
             index: &self.index,
             history: self.history.view(),
             revision: self.revision,

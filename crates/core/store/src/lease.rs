@@ -18,20 +18,20 @@ pub const MAX_LEASE_TTL_S: i64 = 9_000_000_000;
 /// All leases by ID. Cloning is cheap and yields an immutable point-in-time copy.
 #[derive(Clone, Default)]
 pub(crate) struct Leases {
-    by_id: Tree<Row>,
+    by_id: Tree<LeaseEntry>,
     /// Wrapping sum of the hashes of all lease IDs, used in the state hash.
     sum: u64,
 }
 
 /// The stored fields of a lease. The ID is the tree key.
 #[derive(Clone, Default)]
-struct Row {
+struct LeaseEntry {
     ttl_s: i64,
     remaining_ttl_s: i64,
     keys: Tree<()>,
 }
 
-impl Entry for Row {
+impl Entry for LeaseEntry {
     type Column = Vec<Self>;
 
     fn is_live(&self) -> bool {
@@ -100,7 +100,7 @@ impl Leases {
 
     /// Adds a lease without validation, as when loading stored state.
     pub(crate) fn restore(&mut self, id: i64, ttl_s: i64, remaining_ttl_s: i64) {
-        let row = Row { ttl_s, remaining_ttl_s, keys: Tree::default() };
+        let row = LeaseEntry { ttl_s, remaining_ttl_s, keys: Tree::default() };
         self.by_id.upsert(&ordered(id), |slot| *slot = row);
         self.sum = self.sum.wrapping_add(lease_number(id));
     }
@@ -163,7 +163,7 @@ impl Leases {
     }
 }
 
-impl Row {
+impl LeaseEntry {
     fn with_id(&self, id: i64) -> Lease {
         let Self { ttl_s, remaining_ttl_s, keys } = self;
         Lease { id, ttl_s: *ttl_s, remaining_ttl_s: *remaining_ttl_s, keys: keys.clone() }

@@ -12,7 +12,7 @@ use quoin_api::etcdserverpb::{
 
 use crate::alarm::Alarms;
 use crate::auth::AuthReply;
-use crate::kv::{BudgetedReadError, KvError, Pending, ReadBudget, Stored};
+use crate::kv::{BudgetedReadError, KvError, PendingOp, ReadBudget, RecordSource};
 use crate::membership::Membership;
 use crate::store::EntryReply;
 use crate::v2::{Refusal, V2Outcome};
@@ -28,7 +28,7 @@ pub(crate) enum Found {
     #[default]
     Nothing,
     /// A KV operation whose response must still be read from the saved index and history.
-    Keys(Box<(Pending, Stored)>),
+    Keys(Box<(PendingOp, RecordSource)>),
     /// The revision after the request, and a result that needs no stored records.
     Done(i64, Done),
     /// The membership after a membership change.
@@ -92,13 +92,13 @@ impl PendingReply {
             }
             Found::Done(revision, _) => at(*revision),
             Found::Keys(keys) => match &keys.0 {
-                Pending::Nothing => Effect::default(),
-                Pending::Range(range) => at(range.revision),
-                Pending::Put { revision, .. } => at(*revision),
-                Pending::Delete(delete) => {
+                PendingOp::Nothing => Effect::default(),
+                PendingOp::Range(range) => at(range.revision),
+                PendingOp::Put { revision, .. } => at(*revision),
+                PendingOp::Delete(delete) => {
                     Effect { deleted: delete.deleted, ..at(delete.revision) }
                 }
-                Pending::Txn { revision, succeeded, .. } => {
+                PendingOp::Txn { revision, succeeded, .. } => {
                     let deleted = deleted_by(&keys.0);
                     Effect { succeeded: Some(*succeeded), deleted, ..at(*revision) }
                 }
@@ -160,16 +160,16 @@ impl PendingReply {
     }
 }
 
-fn deleted_by(pending: &Pending) -> i64 {
+fn deleted_by(pending: &PendingOp) -> i64 {
     match pending {
-        Pending::Delete(delete) => delete.deleted,
-        Pending::Txn { operations, .. } => operations.iter().map(deleted_by).sum(),
-        Pending::Nothing | Pending::Range(_) | Pending::Put { .. } => 0,
+        PendingOp::Delete(delete) => delete.deleted,
+        PendingOp::Txn { operations, .. } => operations.iter().map(deleted_by).sum(),
+        PendingOp::Nothing | PendingOp::Range(_) | PendingOp::Put { .. } => 0,
     }
 }
 
-fn collect_branches(pending: &Pending, branches: &mut Vec<bool>) {
-    if let Pending::Txn { succeeded, operations, .. } = pending {
+fn collect_branches(pending: &PendingOp, branches: &mut Vec<bool>) {
+    if let PendingOp::Txn { succeeded, operations, .. } = pending {
         branches.push(*succeeded);
         operations.iter().for_each(|operation| collect_branches(operation, branches));
     }

@@ -18,7 +18,7 @@ use quoin_vfs::FileSystem;
 use crate::checkpoint;
 use crate::cluster::ClusterMetadata;
 use crate::file_error::CheckpointError;
-use crate::kv::{Span, Write};
+use crate::kv::{KeySpan, WriteTxn};
 use crate::revision::Revision;
 use crate::store::{EntryData, Fatal, Store};
 use crate::view::KeptRevisions;
@@ -255,7 +255,7 @@ impl Salvage {
     fn drop_with_history(&mut self, keys: &[Vec<u8>]) {
         let Store { kv, leases, .. } = &mut self.store;
         let revision = kv.revision.saturating_add(1);
-        let mut write = Write::begin(kv, leases);
+        let mut write = WriteTxn::begin(kv, leases);
         keys.iter().for_each(|key| write.delete_key(key));
         write.finish();
         kv.revision = revision;
@@ -269,7 +269,7 @@ impl Salvage {
     fn keys_of(&self, writes: &Writes) -> Vec<Vec<u8>> {
         let reader = self.store.kv.reader();
         let deletes = writes.deletes.iter();
-        let deleted = deletes.flat_map(|it| reader.keys(Span::new(&it.key, &it.range_end)));
+        let deleted = deletes.flat_map(|it| reader.keys(KeySpan::new(&it.key, &it.range_end)));
         let revoked = writes.revoked.and_then(|id| self.store.lease(id));
         let put = writes.puts.iter().map(|put| put.key.to_vec());
         put.chain(deleted).chain(revoked.iter().flat_map(|lease| lease.keys())).collect()

@@ -14,7 +14,9 @@ use crate::alarm::Alarms;
 use crate::auth::{Access, Auth, RequestUser};
 use crate::history::HistoryView;
 use crate::index::Index;
-use crate::kv::{self, BudgetedReadError, KvError, RangeRead, ReadBudget, Reader, Span, Stored};
+use crate::kv::{
+    self, BudgetedReadError, KeySpan, KvError, KvReader, RangeRead, ReadBudget, RecordSource,
+};
 use crate::lease::{Lease, Leases};
 use crate::membership::Membership;
 use crate::record;
@@ -132,7 +134,7 @@ impl View {
         bound: &mut ReadBudget,
     ) -> Result<Option<RangeRead>, Error> {
         const DECODED_MAX: usize = 64;
-        unless_over(self.reader().range_or_chosen(request, DECODED_MAX, bound))
+        unless_over(self.reader().range_or_selected(request, DECODED_MAX, bound))
     }
 
     /// Returns the first page of an unsorted, unfiltered range: as many keys as fit in `bytes_max`
@@ -192,7 +194,7 @@ impl View {
     /// compacted revision. An error means that the stored record is unreadable or corrupt.
     pub fn value_at(&self, key: &[u8], at: i64) -> Result<Option<KeyValue>, Error> {
         let reader = self.reader();
-        let found = reader.found(Span::Key(key), at).next();
+        let found = reader.found(KeySpan::Key(key), at).next();
         found.map(|found| reader.pair(found.revision)).transpose().map_err(|_| Error::Corrupt)
     }
 
@@ -263,12 +265,12 @@ impl View {
         &self.membership
     }
 
-    fn stored(&self) -> Stored {
-        Stored { history: self.history.clone(), compacted: self.compacted }
+    fn stored(&self) -> RecordSource {
+        RecordSource { history: self.history.clone(), compacted: self.compacted }
     }
 
-    pub(crate) fn reader(&self) -> Reader<'_> {
-        Reader {
+    pub(crate) fn reader(&self) -> KvReader<'_> {
+        KvReader {
             index: &self.index,
             history: &self.history,
             revision: self.revision,

@@ -14,7 +14,7 @@ use quoin_api::etcdserverpb::Compare;
 use quoin_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
 use super::bound::{BudgetedReadError, ReadBudget};
-use super::reader::{Reader, Span};
+use super::reader::{KeySpan, KvReader};
 use super::{BATCH_BYTES, BATCH_KEYS};
 use crate::file_error::CheckpointError;
 use crate::index::{KeyMetadata, KeyState};
@@ -23,66 +23,66 @@ use crate::revision::Revision;
 use crate::tree::Slot;
 
 /// The result of evaluating a transaction's comparisons.
-pub(super) struct Compared {
+pub(super) struct CompareOutcome {
     pub(super) hold: bool,
     /// Number of comparisons that etcd would have evaluated; etcd stops at the first failure.
-    pub(super) looked_at: usize,
+    pub(super) evaluated: usize,
 }
 
 /// A comparison with its index in the request.
 type Numbered<'a> = (usize, &'a Compare);
 
 /// The result of evaluating a group of comparisons from the index alone.
-enum Verdict {
+enum IndexVerdict {
     Holds,
     /// The comparison at this index in the request fails.
     Fails(usize),
     /// The result depends on stored values, which must be read.
-    Open,
+    Undecided,
 }
 
 /// Evaluates all comparisons. Fails with `Halt::OverBound` if that would exceed `bound`.
 pub(super) fn compare_all(
-    reader: Reader<'_>,
+    reader: KvReader<'_>,
     compares: &[Compare],
-    bound: &mut ReadBudget,
-) -> Result<Compared, BudgetedReadError> {
-    let fails = |position: usize| Ok(Compared { hold: false, looked_at: position + 1 });
+    budget: &mut ReadBudget,
+) -> Result<CompareOutcome, BudgetedReadError> {
+    let fails = |position: usize| Ok(CompareOutcome { hold: false, evaluated: position + 1 });
     let mut numbered: Vec<Numbered<'_>> = compares.iter().enumerate().collect();
     // Group comparisons by key range, so that each key is looked up and read once per group.
     numbered.sort_by_key(|&(_, compare)| (&compare.key, &compare.range_end));
-    let mut open = Vec::new();
+    let mut undecided = Vec::new();
     for group in numbered.chunk_by(|(_, left), (_, right)| has_same_keys(left, right)) {
-        match by_index(reader, group, bound)? {
-            Verdict::Holds => {}
-            Verdict::Fails(position) => return fails(position),
-            Verdict::Open => open.push(group),
+        match by_index(reader, group, budget)? {
+            IndexVerdict::Holds => {}
+            IndexVerdict::Fails(position) => return fails(position),
+            IndexVerdict::Undecided => undecided.push(group),
         }
     }
     // Read values last, because a failed index-only comparison makes the reads unnecessary.
-    for group in open {
-        if let Some(position) = by_value(reader, group, bound)? {
+    for group in undecided {
+        if let Some(position) = by_value(reader, group, budget)? {
             return fails(position);
         }
     }
-    Ok(Compared { hold: true, looked_at: compares.len() })
+    Ok(CompareOutcome { hold: true, evaluated: compares.len() })
 }
 
 fn has_same_keys(left: &Compare, right: &Compare) -> bool {
     left.key == right.key && left.range_end == right.range_end
 }
 
-fn span_of<'a>(group: &[Numbered<'a>]) -> Span<'a> {
+fn span_of<'a>(group: &[Numbered<'a>]) -> KeySpan<'a> {
     let (_, first) = group[0];
-    Span::new(&first.key, &first.range_end)
+    KeySpan::new(&first.key, &first.range_end)
 }
 
 /// Evaluates a group of comparisons using only the index.
 fn by_index(
-    reader: Reader<'_>,
+    reader: KvReader<'_>,
     group: &[Numbered<'_>],
-    bound: &mut ReadBudget,
-) -> Result<Verdict, BudgetedReadError> {
+    budget: &mut ReadBudget,
+) -> Result<IndexVerdict, BudgetedReadError> {
     let mut keys = reader.live(span_of(group)).peekable();
     if keys.peek().is_none() {
         // As in etcd, the numeric fields of a missing key compare as 0, and every value comparison
@@ -91,12 +91,14 @@ fn by_index(
         let fails =
             |compare: &Compare| is_by_value(compare) || !holds(compare, order_of(compare, &none));
         let failed = group.iter().find(|(_, compare)| fails(compare));
-        return Ok(failed.map_or(Verdict::Holds, |(position, _)| Verdict::Fails(*position)));
+        return Ok(
+            failed.map_or(IndexVerdict::Holds, |(position, _)| IndexVerdict::Fails(*position))
+        );
     }
     let reads_values = group.iter().any(|(_, compare)| is_by_value(compare));
-    let mut verdict = Verdict::Holds;
+    let mut verdict = IndexVerdict::Holds;
     for key in keys {
-        bound.charge_keys(1)?;
+        budget.charge_keys(1)?;
         let latest = key.latest();
         let lengths = reads_values.then(|| Lengths::of(reader, &key, &latest));
         for (position, compare) in group {
@@ -106,8 +108,8 @@ fn by_index(
             };
             match decided {
                 Some(true) => {}
-                Some(false) => return Ok(Verdict::Fails(*position)),
-                None => verdict = Verdict::Open,
+                Some(false) => return Ok(IndexVerdict::Fails(*position)),
+                None => verdict = IndexVerdict::Undecided,
             }
         }
     }
@@ -117,19 +119,19 @@ fn by_index(
 /// Evaluates the value comparisons that the index could not decide. Returns the request index of a
 /// failing comparison, if any.
 fn by_value(
-    reader: Reader<'_>,
+    reader: KvReader<'_>,
     group: &[Numbered<'_>],
-    bound: &mut ReadBudget,
+    budget: &mut ReadBudget,
 ) -> Result<Option<usize>, BudgetedReadError> {
     // Scan the keys again instead of keeping them from the first phase, because there may be
     // millions.
     let mut keys = reader.live(span_of(group)).peekable();
     while keys.peek().is_some() {
-        let batch = next_batch(reader, group, &mut keys, bound)?;
+        let batch = next_batch(reader, group, &mut keys, budget)?;
         let values: Vec<Bytes> = match reader.pairs(&revisions(&batch)) {
             Ok(pairs) => pairs.into_iter().map(|pair| pair.value).collect(),
             Err(_) => {
-                let values = batch.iter().map(|key| stored_or_proven(reader, group, key));
+                let values = batch.iter().map(|key| read_or_recover_value(reader, group, key));
                 values.collect::<Result<_, _>>()?
             }
         };
@@ -148,17 +150,17 @@ fn by_value(
 /// Checks that every value that the comparisons may need is readable, regardless of which
 /// comparison would fail first.
 pub(super) fn check_compared(
-    reader: Reader<'_>,
+    reader: KvReader<'_>,
     compares: &[Compare],
 ) -> Result<(), CheckpointError> {
     let mut numbered: Vec<Numbered<'_>> =
         compares.iter().filter(|compare| is_by_value(compare)).enumerate().collect();
     numbered.sort_by_key(|&(_, compare)| (&compare.key, &compare.range_end));
-    let mut bound = ReadBudget::UNLIMITED;
+    let mut budget = ReadBudget::UNLIMITED;
     for group in numbered.chunk_by(|(_, left), (_, right)| has_same_keys(left, right)) {
         let mut keys = reader.live(span_of(group)).peekable();
         while keys.peek().is_some() {
-            let batch = next_batch(reader, group, &mut keys, &mut bound);
+            let batch = next_batch(reader, group, &mut keys, &mut budget);
             reader.pairs(&revisions(&batch.expect("the budget is unlimited")))?;
         }
     }
@@ -168,19 +170,20 @@ pub(super) fn check_compared(
 /// Returns the next batch of keys whose values must be read. Batching coalesces reads of adjacent
 /// records while bounding memory for any range size.
 fn next_batch<'a>(
-    reader: Reader<'_>,
+    reader: KvReader<'_>,
     group: &[Numbered<'_>],
     keys: &mut impl Iterator<Item = Slot<'a, KeyState>>,
-    bound: &mut ReadBudget,
+    budget: &mut ReadBudget,
 ) -> Result<Vec<Slot<'a, KeyState>>, BudgetedReadError> {
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
     while batch.len() < BATCH_KEYS && batch_bytes < BATCH_BYTES {
         let Some(key) = keys.next() else { break };
-        bound.charge_keys(1)?;
+        budget.charge_keys(1)?;
         let lengths = Lengths::of(reader, &key, &key.latest());
-        let is_open = |compare: &Compare| is_by_value(compare) && lengths.decide(compare).is_none();
-        if group.iter().any(|(_, compare)| is_open(compare)) {
-            bound.charge_bytes(lengths.record)?;
+        let is_undecided =
+            |compare: &Compare| is_by_value(compare) && lengths.decide(compare).is_none();
+        if group.iter().any(|(_, compare)| is_undecided(compare)) {
+            budget.charge_bytes(lengths.record)?;
             batch_bytes += lengths.record;
             batch.push(key);
         }
@@ -196,8 +199,8 @@ fn revisions(keys: &[Slot<'_, KeyState>]) -> Vec<Revision> {
 /// built from one of the comparison operands, returns that operand, which is as trustworthy as a
 /// normal read. This allows replaying a successful compare-and-swap after the value that it
 /// replaced became corrupt.
-fn stored_or_proven(
-    reader: Reader<'_>,
+fn read_or_recover_value(
+    reader: KvReader<'_>,
     group: &[Numbered<'_>],
     key: &Slot<'_, KeyState>,
 ) -> Result<Bytes, CheckpointError> {
@@ -233,7 +236,7 @@ struct Lengths {
 }
 
 impl Lengths {
-    fn of(reader: Reader<'_>, key: &Slot<'_, KeyState>, latest: &KeyMetadata) -> Self {
+    fn of(reader: KvReader<'_>, key: &Slot<'_, KeyState>, latest: &KeyMetadata) -> Self {
         let &KeyMetadata { created, modified, version, lease, .. } = latest;
         let record = reader.history.locate(modified).bytes;
         Self { record, key: key.key_len(), numbers: [created, modified.main, version, lease] }

@@ -18,14 +18,14 @@ use quoin_api::mvccpb::KeyValue;
 
 use super::bound::{BudgetedReadError, ReadBudget};
 use super::pick::pair_bytes;
-use super::{KvError, Reader, Span};
+use super::{KeySpan, KvError, KvReader};
 use crate::history::HistoryView;
 use crate::index::Index;
 use crate::revision::Revision;
 
 /// The state saved from one operation in order to build its response later.
 #[derive(Clone)]
-pub(crate) enum Pending {
+pub(crate) enum PendingOp {
     /// No response: no client is waiting, or the operation was empty.
     Nothing,
     /// A range, evaluated against the state after the preceding operations.
@@ -56,39 +56,39 @@ pub(crate) struct PendingDelete {
 
 /// The history view and compacted revision from which deferred responses read their records.
 #[derive(Clone)]
-pub(crate) struct Stored {
+pub(crate) struct RecordSource {
     pub(crate) history: HistoryView,
     pub(crate) compacted: i64,
 }
 
-impl Stored {
-    fn reader<'a>(&'a self, index: &'a Index, revision: i64) -> Reader<'a> {
-        Reader { index, history: &self.history, revision, compacted: self.compacted }
+impl RecordSource {
+    fn reader<'a>(&'a self, index: &'a Index, revision: i64) -> KvReader<'a> {
+        KvReader { index, history: &self.history, revision, compacted: self.compacted }
     }
 }
 
-impl Pending {
+impl PendingOp {
     /// Builds the response, or returns `None` for `Pending::Nothing`. Fails with `Halt::OverBound`
     /// if that would exceed `bound`.
     pub(crate) fn response(
         &self,
-        stored: &Stored,
-        bound: &mut ReadBudget,
+        stored: &RecordSource,
+        budget: &mut ReadBudget,
     ) -> Result<Option<Response>, BudgetedReadError> {
         Ok(Some(match self {
             Self::Nothing => return Ok(None),
             Self::Range(range) => {
                 let reader = stored.reader(&range.index, range.revision);
-                Response::ResponseRange(reader.range_within(&range.request, bound)?)
+                Response::ResponseRange(reader.range_within(&range.request, budget)?)
             }
             Self::Put { revision, previous } => {
-                let pairs = pairs(stored, previous.iter().copied(), bound)?;
+                let pairs = pairs(stored, previous.iter().copied(), budget)?;
                 let prev_kv = pairs.into_iter().next();
                 Response::ResponsePut(PutResponse { header: header(*revision), prev_kv })
             }
             Self::Delete(delete) => {
                 let (header, deleted) = (header(delete.revision), delete.deleted);
-                let prev_kvs = pairs(stored, delete.previous(stored), bound)?;
+                let prev_kvs = pairs(stored, delete.previous(stored), budget)?;
                 Response::ResponseDeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
             }
             Self::Txn { revision, succeeded, operations } => {
@@ -96,7 +96,7 @@ impl Pending {
                 // All operations share one budget. Otherwise a client could evade the limit by
                 // splitting a large read into many small ones.
                 for operation in operations {
-                    let response = operation.response(stored, bound)?;
+                    let response = operation.response(stored, budget)?;
                     responses.push(ResponseOp { response });
                 }
                 let (header, succeeded) = (header(*revision), *succeeded);
@@ -107,7 +107,7 @@ impl Pending {
 
     /// Estimates the memory, in bytes, needed to build the response, from the stored record
     /// lengths.
-    pub(crate) fn bytes(&self, stored: &Stored) -> Result<usize, KvError> {
+    pub(crate) fn bytes(&self, stored: &RecordSource) -> Result<usize, KvError> {
         let bytes_of = |revision| held_bytes(stored, revision);
         Ok(match self {
             Self::Nothing => 0,
@@ -132,12 +132,12 @@ impl Pending {
 impl PendingDelete {
     /// Returns the revisions of the deleted values if `prev_kv` was requested, and nothing
     /// otherwise.
-    fn previous<'a>(&'a self, stored: &'a Stored) -> impl Iterator<Item = Revision> + 'a {
+    fn previous<'a>(&'a self, stored: &'a RecordSource) -> impl Iterator<Item = Revision> + 'a {
         let before = self.before.iter();
         before.flat_map(|(index, request)| {
             // The saved index still has the keys, and the saved history still has their records,
             // even after a later compaction.
-            let span = Span::new(&request.key, &request.range_end);
+            let span = KeySpan::new(&request.key, &request.range_end);
             stored.reader(index, self.revision).live(span).map(|slot| slot.latest().modified)
         })
     }
@@ -145,17 +145,17 @@ impl PendingDelete {
 
 /// Reads the key-value pairs stored at `revisions`, charging them to `bound`.
 fn pairs(
-    stored: &Stored,
+    stored: &RecordSource,
     revisions: impl Iterator<Item = Revision>,
-    bound: &mut ReadBudget,
+    budget: &mut ReadBudget,
 ) -> Result<Vec<KeyValue>, BudgetedReadError> {
     let mut located = Vec::new();
     for revision in revisions {
         // Record lengths are known without I/O, so an oversized response is rejected before any
         // read.
-        bound.charge_keys(1)?;
+        budget.charge_keys(1)?;
         let at = stored.history.locate(revision);
-        bound.charge_bytes(pair_bytes(at.bytes))?;
+        budget.charge_bytes(pair_bytes(at.bytes))?;
         located.push(at);
     }
     // The records are already located, so an empty index is sufficient.
@@ -163,7 +163,7 @@ fn pairs(
     Ok(stored.reader(&index, 0).located_pairs(&located)?)
 }
 
-fn held_bytes(stored: &Stored, revision: Revision) -> usize {
+fn held_bytes(stored: &RecordSource, revision: Revision) -> usize {
     pair_bytes(stored.history.locate(revision).bytes) + size_of::<KeyValue>()
 }
 

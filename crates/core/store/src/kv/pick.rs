@@ -18,7 +18,7 @@ use quoin_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quoin_api::mvccpb::KeyValue;
 
 use super::bound::{BudgetedReadError, ReadBudget};
-use super::reader::{Found, Reader};
+use super::reader::{KvReader, VisibleKey};
 use super::{BATCH_BYTES, BATCH_KEYS};
 use crate::history::RecordPosition;
 use crate::revision::Revision;
@@ -27,16 +27,16 @@ use crate::revision::Revision;
 /// truncating to the limit.
 const PRUNE_SLACK: usize = 64;
 /// Upper bound on the encoded size of a key's numeric fields in a keys-only response.
-const NUMBERS_BYTES: usize = 48;
+const METADATA_BYTES: usize = 48;
 
 /// The sort target and direction of a range request.
 #[derive(Clone, Copy)]
-pub(super) struct Order {
+pub(super) struct RangeOrder {
     target: SortTarget,
     order: SortOrder,
 }
 
-impl Order {
+impl RangeOrder {
     /// Parses the request's sort options. A target other than the key sorts ascending if no order
     /// is given.
     pub(super) fn of(request: &RangeRequest) -> Result<Self, Error> {
@@ -64,7 +64,7 @@ impl Order {
     }
 
     /// Compares two candidates. Ties keep key order; etcd guarantees no order for them.
-    fn compare(self, left: &Pick<'_>, right: &Pick<'_>) -> Ordering {
+    fn compare(self, left: &RangeCandidate<'_>, right: &RangeCandidate<'_>) -> Ordering {
         let by_target = match self.target {
             SortTarget::Key => left.position.cmp(&right.position),
             SortTarget::Version | SortTarget::Create | SortTarget::Mod => {
@@ -81,8 +81,8 @@ impl Order {
 }
 
 /// A candidate key for the response.
-struct Pick<'a> {
-    found: Found<'a>,
+struct RangeCandidate<'a> {
+    found: VisibleKey<'a>,
     /// The key's position in the scan, which is in ascending key order.
     position: usize,
     /// The sort key when sorting by version, create revision or mod revision; otherwise 0.
@@ -91,14 +91,14 @@ struct Pick<'a> {
     pair: Option<KeyValue>,
 }
 
-impl Pick<'_> {
+impl RangeCandidate<'_> {
     fn value(&self) -> &[u8] {
         self.pair.as_ref().map_or(&[], |pair| &pair.value)
     }
 }
 
 /// The keys selected for a response.
-pub(super) enum Picked {
+pub(super) enum SelectedKeys {
     /// Decoded key-value pairs.
     Pairs(Vec<KeyValue>),
     /// Positions of records to return unmodified. Their bytes have not yet been charged to the
@@ -107,21 +107,21 @@ pub(super) enum Picked {
 }
 
 /// Filters, sorts and limits the keys of a range as they are scanned.
-pub(super) struct Picks<'a, 'b> {
-    reader: Reader<'a>,
+pub(super) struct KeySelector<'a, 'b> {
+    reader: KvReader<'a>,
     request: &'a RangeRequest,
-    order: Order,
+    order: RangeOrder,
     limit: Option<usize>,
-    bound: &'b mut ReadBudget,
+    budget: &'b mut ReadBudget,
     /// Whether filtering or sorting may require reading records.
     reads: bool,
     /// Keys waiting for the next batched record read, in scan order.
-    batch: Vec<Found<'a>>,
+    batch: Vec<VisibleKey<'a>>,
     batch_bytes: usize,
     /// Number of keys checked against the filters; `passed` counts those that matched.
     seen: usize,
     passed: usize,
-    kept: Vec<Pick<'a>>,
+    kept: Vec<RangeCandidate<'a>>,
     /// Used instead of `kept` when the response has full key-value pairs in ascending key order.
     in_order: Vec<Revision>,
     /// `Some` if only the response size is being estimated. Holds the size of the selected keys
@@ -129,12 +129,12 @@ pub(super) struct Picks<'a, 'b> {
     measured: Option<usize>,
 }
 
-impl<'a, 'b> Picks<'a, 'b> {
+impl<'a, 'b> KeySelector<'a, 'b> {
     pub(super) fn new(
-        reader: Reader<'a>,
+        reader: KvReader<'a>,
         request: &'a RangeRequest,
-        order: Order,
-        bound: &'b mut ReadBudget,
+        order: RangeOrder,
+        budget: &'b mut ReadBudget,
     ) -> Self {
         // If a key changed after the read revision, the index has the revision of its visible
         // change but not its create revision or version. Those must be read from the record.
@@ -150,7 +150,7 @@ impl<'a, 'b> Picks<'a, 'b> {
             request,
             order,
             limit: limit_of(request),
-            bound,
+            budget,
             reads,
             batch: Vec::new(),
             batch_bytes: 0,
@@ -164,52 +164,52 @@ impl<'a, 'b> Picks<'a, 'b> {
 
     /// Creates a selector that only estimates the response size.
     pub(super) fn measuring(
-        reader: Reader<'a>,
+        reader: KvReader<'a>,
         request: &'a RangeRequest,
-        order: Order,
-        bound: &'b mut ReadBudget,
+        order: RangeOrder,
+        budget: &'b mut ReadBudget,
     ) -> Self {
-        Self { measured: Some(0), ..Self::new(reader, request, order, bound) }
+        Self { measured: Some(0), ..Self::new(reader, request, order, budget) }
     }
 
-    pub(super) fn order(&self) -> Order {
+    pub(super) fn order(&self) -> RangeOrder {
         self.order
     }
 
     /// Charges the budget for a key that is counted but not returned.
-    pub(super) fn pass_over(&mut self) -> Result<(), BudgetedReadError> {
-        self.bound.charge_keys(1)
+    pub(super) fn charge_skipped_key(&mut self) -> Result<(), BudgetedReadError> {
+        self.budget.charge_keys(1)
     }
 
     /// Adds the next scanned key as a candidate. `found` is `None` if the key is not visible at the
     /// read revision.
-    pub(super) fn offer(&mut self, found: Option<Found<'a>>) -> Result<(), BudgetedReadError> {
+    pub(super) fn offer(&mut self, found: Option<VisibleKey<'a>>) -> Result<(), BudgetedReadError> {
         // Charge invisible keys too, since they cost as much to scan.
-        self.bound.charge_keys(1)?;
+        self.budget.charge_keys(1)?;
         let Some(found) = found else { return Ok(()) };
         if !self.reads {
-            self.settle(found, None);
+            self.filter_key(found, None);
             return Ok(());
         }
         // Keys that need no record read also go through the batch, to preserve scan order.
         if self.needs_record(&found) {
             let bytes = self.reader.history.locate(found.revision).bytes;
-            self.bound.charge_bytes(pair_bytes(bytes))?;
+            self.budget.charge_bytes(pair_bytes(bytes))?;
             self.batch_bytes += bytes;
         }
         self.batch.push(found);
         if self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES {
-            self.settle_batch()?;
+            self.filter_batch()?;
         }
         Ok(())
     }
 
-    fn needs_record(&self, found: &Found<'a>) -> bool {
+    fn needs_record(&self, found: &VisibleKey<'a>) -> bool {
         let sorts_by_value = self.order.is_by_value() && self.measured.is_none();
         sorts_by_value || found.latest().is_none()
     }
 
-    fn settle_batch(&mut self) -> Result<(), BudgetedReadError> {
+    fn filter_batch(&mut self) -> Result<(), BudgetedReadError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
         let needed = batch.iter().filter(|found| self.needs_record(found));
@@ -217,13 +217,13 @@ impl<'a, 'b> Picks<'a, 'b> {
         let mut pairs = self.reader.pairs(&revisions)?.into_iter();
         for found in batch {
             let pair = if self.needs_record(&found) { pairs.next() } else { None };
-            self.settle(found, pair);
+            self.filter_key(found, pair);
         }
         Ok(())
     }
 
     /// Applies the request's filters to a key, and keeps the key if it may appear in the response.
-    fn settle(&mut self, found: Found<'a>, pair: Option<KeyValue>) {
+    fn filter_key(&mut self, found: VisibleKey<'a>, pair: Option<KeyValue>) {
         let position = self.seen;
         self.seen += 1;
         let modified = found.revision.main;
@@ -262,18 +262,18 @@ impl<'a, 'b> Picks<'a, 'b> {
             SortTarget::Key | SortTarget::Value => 0,
         };
         let pair = pair.filter(|_| self.order.is_by_value());
-        self.kept.push(Pick { found, position, number, pair });
+        self.kept.push(RangeCandidate { found, position, number, pair });
         // Pruning periodically keeps the amortized sort cost low and memory proportional to the
         // limit, regardless of the range size.
         if let Some(limit) = self.limit
             && self.kept.len() >= limit.saturating_mul(2).saturating_add(PRUNE_SLACK)
         {
-            self.cut();
+            self.sort_and_truncate();
         }
     }
 
     /// Sorts the candidates and truncates them to the limit.
-    fn cut(&mut self) {
+    fn sort_and_truncate(&mut self) {
         let order = self.order;
         if !order.is_ascending_by_key() {
             // An unstable sort is sufficient, because `position` breaks all ties.
@@ -286,16 +286,16 @@ impl<'a, 'b> Picks<'a, 'b> {
 
     /// Returns the estimated memory, in bytes, needed to build the response.
     pub(super) fn measured(mut self) -> Result<usize, BudgetedReadError> {
-        self.settle_batch()?;
-        self.cut();
+        self.filter_batch()?;
+        self.sort_and_truncate();
         let kept = self.kept.iter().map(|pick| self.bytes_of(&pick.found));
         Ok(kept.fold(self.measured.unwrap_or(0), usize::saturating_add))
     }
 
     /// Returns the memory, in bytes, that one key adds while the response is built.
-    pub(super) fn bytes_of(&self, found: &Found<'a>) -> usize {
+    pub(super) fn bytes_of(&self, found: &VisibleKey<'a>) -> usize {
         let bytes = if self.request.keys_only && !self.order.is_by_value() {
-            found.key_bytes() + NUMBERS_BYTES
+            found.key_bytes() + METADATA_BYTES
         } else {
             self.reader.history.locate(found.revision).bytes
         };
@@ -303,49 +303,52 @@ impl<'a, 'b> Picks<'a, 'b> {
     }
 
     /// Returns the selected keys in response order, and whether the limit excluded any.
-    pub(super) fn finish(mut self) -> Result<(Picked, bool), BudgetedReadError> {
-        self.settle_batch()?;
-        self.cut();
+    pub(super) fn finish(mut self) -> Result<(SelectedKeys, bool), BudgetedReadError> {
+        self.filter_batch()?;
+        self.sort_and_truncate();
         let more = self.limit.is_some_and(|limit| self.passed > limit);
         let kept = std::mem::take(&mut self.kept);
         let picked = if self.order.is_by_value() {
             let pairs = kept.into_iter().filter_map(|pick| pick.pair);
-            let wanted = |pair| if self.request.keys_only { bare(&pair) } else { pair };
-            Picked::Pairs(pairs.map(wanted).collect())
+            let wanted = |pair| if self.request.keys_only { without_value(&pair) } else { pair };
+            SelectedKeys::Pairs(pairs.map(wanted).collect())
         } else if self.request.keys_only {
-            Picked::Pairs(self.bare_pairs(&kept)?)
+            SelectedKeys::Pairs(self.keys_only_pairs(&kept)?)
         } else {
             // A range can have millions of keys, so free the candidates before the records are
             // read.
             let revisions = kept.into_iter().map(|pick| pick.found.revision).chain(self.in_order);
-            Picked::Located(self.reader.history.locate_all(revisions))
+            SelectedKeys::Located(self.reader.history.locate_all(revisions))
         };
         Ok((picked, more))
     }
 
     /// Builds the pairs of a keys-only response. The lease is always 0, as in etcd 3.7, whose index
     /// does not store leases.
-    fn bare_pairs(&mut self, picks: &[Pick<'a>]) -> Result<Vec<KeyValue>, BudgetedReadError> {
+    fn keys_only_pairs(
+        &mut self,
+        picks: &[RangeCandidate<'a>],
+    ) -> Result<Vec<KeyValue>, BudgetedReadError> {
         let mut pairs = Vec::with_capacity(picks.len());
         let (mut missing, mut bytes) = (Vec::new(), 0);
         for (at, pick) in picks.iter().enumerate() {
-            self.bound.charge_bytes(pick.found.key_bytes() + NUMBERS_BYTES)?;
+            self.budget.charge_bytes(pick.found.key_bytes() + METADATA_BYTES)?;
             // The index has only a key's current metadata. For an older revision, the whole record
             // must be read, including its value.
             if pick.found.latest().is_none() {
                 let located = self.reader.history.locate(pick.found.revision);
-                self.bound.charge_bytes(located.bytes)?;
+                self.budget.charge_bytes(located.bytes)?;
                 bytes += located.bytes;
                 missing.push((at, located));
                 pairs.push(KeyValue::default());
             } else {
-                pairs.push(KeyValue { lease: 0, ..pick.found.bare_pair() });
+                pairs.push(KeyValue { lease: 0, ..pick.found.keys_only_pair() });
             }
             if missing.len() >= BATCH_KEYS || bytes >= BATCH_BYTES || at + 1 == picks.len() {
                 let located: Vec<_> = missing.iter().map(|(_, located)| *located).collect();
                 let read = self.reader.located_pairs(&located)?;
                 for ((at, _), pair) in missing.drain(..).zip(read) {
-                    pairs[at] = KeyValue { lease: 0, ..bare(&pair) };
+                    pairs[at] = KeyValue { lease: 0, ..without_value(&pair) };
                 }
                 bytes = 0;
             }
@@ -373,7 +376,7 @@ fn passes(request: &RangeRequest, modified: i64, created: i64) -> bool {
 
 /// Returns `pair` without its value. Copies the key, because a slice would keep the whole record in
 /// memory.
-fn bare(pair: &KeyValue) -> KeyValue {
+fn without_value(pair: &KeyValue) -> KeyValue {
     let key = Bytes::copy_from_slice(&pair.key);
     KeyValue { key, value: Bytes::new(), ..*pair }
 }

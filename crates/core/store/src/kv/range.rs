@@ -12,26 +12,26 @@ use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 use super::bound::{BudgetedReadError, ReadBudget};
 use super::chosen::{RangeRead, SelectedRange};
 use super::pending::{PendingRange, header};
-use super::pick::{Order, Picked, Picks, limit_of, pair_bytes};
-use super::reader::{Found, Reader, Span};
-use super::{KvError, Pending};
+use super::pick::{KeySelector, RangeOrder, SelectedKeys, limit_of, pair_bytes};
+use super::reader::{KeySpan, KvReader, VisibleKey};
+use super::{KvError, PendingOp};
 use crate::check::{has_key_order, has_revision_filters};
 use crate::history::RecordPosition;
 
-impl<'a> Reader<'a> {
+impl<'a> KvReader<'a> {
     /// Executes a range request. Only the revision is set in the response header.
     pub(crate) fn range(&self, request: &'a RangeRequest) -> Result<RangeResponse, KvError> {
-        let mut bound = ReadBudget::UNLIMITED;
-        self.range_within(request, &mut bound).map_err(BudgetedReadError::unwrap_failure)
+        let mut budget = ReadBudget::UNLIMITED;
+        self.range_within(request, &mut budget).map_err(BudgetedReadError::unwrap_failure)
     }
 
     /// Executes a range request. Fails with `Halt::OverBound` if that would exceed `bound`.
     pub(crate) fn range_within(
         &self,
         request: &'a RangeRequest,
-        bound: &mut ReadBudget,
+        budget: &mut ReadBudget,
     ) -> Result<RangeResponse, BudgetedReadError> {
-        match self.range_or_chosen(request, usize::MAX, bound)? {
+        match self.range_or_selected(request, usize::MAX, budget)? {
             RangeRead::Response(response) => Ok(response),
             RangeRead::Selected(_) => Err(BudgetedReadError::OverBudget),
         }
@@ -39,29 +39,29 @@ impl<'a> Reader<'a> {
 
     /// Executes a range request within `bound`. Returns only the selected keys, with values unread,
     /// if the values exceed the byte budget or there are more than `decoded_max` pairs.
-    pub(crate) fn range_or_chosen(
+    pub(crate) fn range_or_selected(
         &self,
         request: &'a RangeRequest,
         decoded_max: usize,
-        bound: &mut ReadBudget,
+        budget: &mut ReadBudget,
     ) -> Result<RangeRead, BudgetedReadError> {
         let at = self.resolve(request.revision)?;
         let mut response =
             RangeResponse { header: header(self.revision), ..RangeResponse::default() };
         if request.count_only {
-            let span = Span::new(&request.key, &request.range_end);
-            response.count = counted(self.count_within(span, at, bound)?);
+            let span = KeySpan::new(&request.key, &request.range_end);
+            response.count = counted(self.count_within(span, at, budget)?);
             return Ok(RangeRead::Response(response));
         }
-        let mut picks = Picks::new(*self, request, Order::of(request)?, bound);
-        response.count = counted(self.offer(request, at, &mut picks)?);
-        let (picked, more) = picks.finish()?;
+        let mut selector = KeySelector::new(*self, request, RangeOrder::of(request)?, budget);
+        response.count = counted(self.offer(request, at, &mut selector)?);
+        let (picked, more) = selector.finish()?;
         response.more = more;
         response.kvs = match picked {
-            Picked::Pairs(pairs) => pairs,
-            Picked::Located(located) => {
+            SelectedKeys::Pairs(pairs) => pairs,
+            SelectedKeys::Located(located) => {
                 let bytes = located_bytes(&located);
-                if located.len() > decoded_max || bound.charge_bytes(bytes).is_err() {
+                if located.len() > decoded_max || budget.charge_bytes(bytes).is_err() {
                     let history = self.history.clone();
                     return Ok(RangeRead::Selected(SelectedRange {
                         history,
@@ -82,15 +82,15 @@ impl<'a> Reader<'a> {
         &self,
         request: &'a RangeRequest,
         bytes_max: usize,
-        bound: &mut ReadBudget,
+        budget: &mut ReadBudget,
     ) -> Result<RangeResponse, BudgetedReadError> {
         let at = self.resolve(request.revision)?;
         let limit = limit_of(request).unwrap_or(usize::MAX);
-        let mut picks = Picks::new(*self, request, Order::of(request)?, bound);
+        let mut selector = KeySelector::new(*self, request, RangeOrder::of(request)?, budget);
         let (mut keys, mut bytes, mut more) = (0, 0_usize, false);
-        for looked in self.looked(Span::new(&request.key, &request.range_end), at) {
-            if let Some(found) = &looked {
-                bytes = bytes.saturating_add(picks.bytes_of(found));
+        for scanned in self.scan(KeySpan::new(&request.key, &request.range_end), at) {
+            if let Some(found) = &scanned {
+                bytes = bytes.saturating_add(selector.bytes_of(found));
                 // Always return the first key, however large, or the client could never advance
                 // past it.
                 more = keys >= limit || (bytes > bytes_max && keys > 0);
@@ -99,12 +99,12 @@ impl<'a> Reader<'a> {
             if more {
                 break;
             }
-            picks.offer(looked)?;
+            selector.offer(scanned)?;
         }
-        let kvs = match picks.finish()?.0 {
-            Picked::Pairs(pairs) => pairs,
-            Picked::Located(located) => {
-                bound.charge_bytes(located_bytes(&located))?;
+        let kvs = match selector.finish()?.0 {
+            SelectedKeys::Pairs(pairs) => pairs,
+            SelectedKeys::Located(located) => {
+                budget.charge_bytes(located_bytes(&located))?;
                 self.located_pairs(&located)?
             }
         };
@@ -118,26 +118,26 @@ impl<'a> Reader<'a> {
         if request.count_only {
             return Ok(0);
         }
-        let (order, mut bound) = (Order::of(request)?, ReadBudget::UNLIMITED);
-        let mut picks = Picks::measuring(*self, request, order, &mut bound);
-        self.offer(request, at, &mut picks).map_err(BudgetedReadError::unwrap_failure)?;
-        picks.measured().map_err(BudgetedReadError::unwrap_failure)
+        let (order, mut budget) = (RangeOrder::of(request)?, ReadBudget::UNLIMITED);
+        let mut selector = KeySelector::measuring(*self, request, order, &mut budget);
+        self.offer(request, at, &mut selector).map_err(BudgetedReadError::unwrap_failure)?;
+        selector.measured().map_err(BudgetedReadError::unwrap_failure)
     }
 
     /// Returns the validation error that [`Self::range`] would return, without scanning any keys.
     pub(crate) fn check_range(&self, request: &RangeRequest) -> Result<(), Error> {
         self.resolve(request.revision)?;
         if !request.count_only {
-            Order::of(request)?;
+            RangeOrder::of(request)?;
         }
         Ok(())
     }
 
     /// Captures the current index so that an already validated range can be executed later against
     /// this state.
-    pub(crate) fn pending_range(&self, request: &RangeRequest) -> Pending {
+    pub(crate) fn pending_range(&self, request: &RangeRequest) -> PendingOp {
         let (index, revision, request) = (self.index.clone(), self.revision, request.clone());
-        Pending::Range(Box::new(PendingRange { index, revision, request }))
+        PendingOp::Range(Box::new(PendingRange { index, revision, request }))
     }
 
     /// Feeds the candidate keys to `picks` in ascending order. Returns the total number of keys in
@@ -146,45 +146,45 @@ impl<'a> Reader<'a> {
         &self,
         request: &'a RangeRequest,
         at: i64,
-        picks: &mut Picks<'a, '_>,
+        selector: &mut KeySelector<'a, '_>,
     ) -> Result<usize, BudgetedReadError> {
-        let span = Span::new(&request.key, &request.range_end);
+        let span = KeySpan::new(&request.key, &request.range_end);
         // Fetch one key past the limit in order to compute `more`.
         let first = limit_of(request).map(|limit| limit.saturating_add(1));
         let cut = first.filter(|_| !has_revision_filters(request));
-        if let (Some(cut), Span::Range(from, end)) = (cut, span)
+        if let (Some(cut), KeySpan::Range(from, end)) = (cut, span)
             && at == self.revision
-            && picks.order().is_descending_by_key()
+            && selector.order().is_descending_by_key()
         {
             // Visit only the last keys of the range. The tree's subtree counts allow skipping the
             // rest.
             let total = self.index.count_range(from, end).live;
             let before = self.index.rank(from).live + total.saturating_sub(cut);
             for slot in self.index.live_from(before, end).take(total.min(cut)) {
-                picks.offer(Found::at(slot, at))?;
+                selector.offer(VisibleKey::at(slot, at))?;
             }
             return Ok(total);
         }
         // With any other sort order, the last key of the range could come first in the response, so
         // scan all keys.
         let cut = cut.filter(|_| has_key_order(request)).unwrap_or(usize::MAX);
-        let (mut keys, mut total) = (self.looked(span, at), 0);
+        let (mut keys, mut total) = (self.scan(span, at), 0);
         while total < cut {
-            let Some(looked) = keys.next() else { return Ok(total) };
-            total += usize::from(looked.is_some());
-            picks.offer(looked)?;
+            let Some(scanned) = keys.next() else { return Ok(total) };
+            total += usize::from(scanned.is_some());
+            selector.offer(scanned)?;
         }
         match span {
             // The tree's subtree counts give the total without a scan.
-            Span::Range(from, end) if at == self.revision => {
+            KeySpan::Range(from, end) if at == self.revision => {
                 Ok(self.index.count_range(from, end).live)
             }
-            Span::Key(_) | Span::Range(..) => {
+            KeySpan::Key(_) | KeySpan::Range(..) => {
                 // Subtree counts are valid only at the current revision. For an older revision,
                 // scan each key and charge it to the budget.
-                for looked in keys {
-                    picks.pass_over()?;
-                    total += usize::from(looked.is_some());
+                for scanned in keys {
+                    selector.charge_skipped_key()?;
+                    total += usize::from(scanned.is_some());
                 }
                 Ok(total)
             }
@@ -194,19 +194,19 @@ impl<'a> Reader<'a> {
     /// Counts the keys in `span` that exist at main revision `at`.
     fn count_within(
         &self,
-        span: Span<'a>,
+        span: KeySpan<'a>,
         at: i64,
-        bound: &mut ReadBudget,
+        budget: &mut ReadBudget,
     ) -> Result<usize, BudgetedReadError> {
-        if let Span::Range(from, end) = span
+        if let KeySpan::Range(from, end) = span
             && at == self.revision
         {
             return Ok(self.index.count_range(from, end).live);
         }
         let mut total = 0;
-        for looked in self.looked(span, at) {
-            bound.charge_keys(1)?;
-            total += usize::from(looked.is_some());
+        for scanned in self.scan(span, at) {
+            budget.charge_keys(1)?;
+            total += usize::from(scanned.is_some());
         }
         Ok(total)
     }

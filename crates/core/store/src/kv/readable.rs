@@ -8,14 +8,14 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::compare::check_compared;
-use super::{Reader, Span};
+use super::{KeySpan, KvReader};
 use crate::file_error::CheckpointError;
 
-impl Reader<'_> {
+impl KvReader<'_> {
     /// Checks that the existing value is readable if the put has `ignore_value` set.
     pub(crate) fn check_put_readable(&self, put: &PutRequest) -> Result<(), CheckpointError> {
         if put.ignore_value
-            && let Some(key) = self.live(Span::Key(&put.key)).next()
+            && let Some(key) = self.live(KeySpan::Key(&put.key)).next()
         {
             self.pair(key.latest().modified)?;
         }

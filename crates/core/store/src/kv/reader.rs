@@ -13,7 +13,7 @@ use crate::tree::Slot;
 
 /// A borrowed, read-only view of the key space at one revision.
 #[derive(Clone, Copy)]
-pub(crate) struct Reader<'a> {
+pub(crate) struct KvReader<'a> {
     pub(crate) index: &'a Index,
     pub(crate) history: &'a HistoryView,
     /// The newest revision visible to this reader.
@@ -23,14 +23,14 @@ pub(crate) struct Reader<'a> {
 
 /// The key or key range that a request addresses.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Span<'a> {
+pub(crate) enum KeySpan<'a> {
     /// A single key.
     Key(&'a [u8]),
     /// A half-open range: an inclusive start, and an exclusive end or `None` if unbounded.
     Range(&'a [u8], Option<&'a [u8]>),
 }
 
-impl<'a> Span<'a> {
+impl<'a> KeySpan<'a> {
     /// Interprets a request's `key` and `range_end`. An empty end means a single key, and a single
     /// zero byte means all keys from `key` on.
     pub(crate) fn new(key: &'a [u8], range_end: &'a [u8]) -> Self {
@@ -43,7 +43,7 @@ impl<'a> Span<'a> {
 }
 
 /// A key that exists at the read revision, with the revision of its visible record.
-pub(crate) struct Found<'a> {
+pub(crate) struct VisibleKey<'a> {
     key: Key<'a>,
     latest: KeyMetadata,
     pub(crate) revision: Revision,
@@ -54,7 +54,7 @@ enum Key<'a> {
     Stored(Slot<'a, KeyState>),
 }
 
-impl<'a> Found<'a> {
+impl<'a> VisibleKey<'a> {
     /// Resolves an index entry at main revision `at`. Returns `None` if the key did not exist then.
     pub(crate) fn at(slot: Slot<'a, KeyState>, at: i64) -> Option<Self> {
         let latest = slot.latest();
@@ -80,7 +80,7 @@ impl<'a> Found<'a> {
 
     /// Builds a `KeyValue` without the value, from the index alone. Valid only if the key has not
     /// changed since the read revision.
-    pub(crate) fn bare_pair(&self) -> KeyValue {
+    pub(crate) fn keys_only_pair(&self) -> KeyValue {
         let key = match &self.key {
             // Copy the key, because a slice would keep the whole request in memory for the lifetime
             // of the response.
@@ -98,7 +98,7 @@ impl<'a> Found<'a> {
     }
 }
 
-impl<'a> Reader<'a> {
+impl<'a> KvReader<'a> {
     /// Validates a requested revision and returns the main revision to read at. Zero or a negative
     /// value means the current revision.
     pub(crate) fn resolve(&self, revision: i64) -> Result<i64, Error> {
@@ -116,23 +116,23 @@ impl<'a> Reader<'a> {
     /// Returns the keys in `span` that exist at main revision `at`, in ascending order.
     pub(crate) fn found(
         &self,
-        span: Span<'a>,
+        span: KeySpan<'a>,
         at: i64,
-    ) -> impl Iterator<Item = Found<'a>> + use<'a> {
-        self.looked(span, at).flatten()
+    ) -> impl Iterator<Item = VisibleKey<'a>> + use<'a> {
+        self.scan(span, at).flatten()
     }
 
     /// Scans `span` at main revision `at`. Yields `None` for each scanned key that did not exist
     /// then, so that callers can charge it to a budget.
-    pub(crate) fn looked(
+    pub(crate) fn scan(
         &self,
-        span: Span<'a>,
+        span: KeySpan<'a>,
         at: i64,
-    ) -> impl Iterator<Item = Option<Found<'a>>> + use<'a> {
+    ) -> impl Iterator<Item = Option<VisibleKey<'a>>> + use<'a> {
         let newest = at == self.revision;
         let (single, range) = match span {
-            Span::Key(key) => (self.index.find(key).map(|slot| (key, slot)), None),
-            Span::Range(from, end) => {
+            KeySpan::Key(key) => (self.index.find(key).map(|slot| (key, slot)), None),
+            KeySpan::Range(from, end) => {
                 // At the current revision, skip subtrees with no live keys. At an older revision,
                 // check every key, since a deleted key may have been live then.
                 let slots = self.index.range(from, end);
@@ -140,20 +140,20 @@ impl<'a> Reader<'a> {
             }
         };
         let single = single.into_iter().map(move |(key, slot)| {
-            let found = Found::at(slot, at)?;
-            Some(Found { key: Key::Given(key), ..found })
+            let found = VisibleKey::at(slot, at)?;
+            Some(VisibleKey { key: Key::Given(key), ..found })
         });
-        single.chain(range.into_iter().flatten().map(move |slot| Found::at(slot, at)))
+        single.chain(range.into_iter().flatten().map(move |slot| VisibleKey::at(slot, at)))
     }
 
     /// Returns the index entries of the live keys in `span` at the current revision.
     pub(crate) fn live(
         &self,
-        span: Span<'a>,
+        span: KeySpan<'a>,
     ) -> impl Iterator<Item = Slot<'a, KeyState>> + use<'a> {
         let (single, range) = match span {
-            Span::Key(key) => (self.index.find(key), None),
-            Span::Range(from, end) => (None, Some(self.index.range(from, end).live_only())),
+            KeySpan::Key(key) => (self.index.find(key), None),
+            KeySpan::Range(from, end) => (None, Some(self.index.range(from, end).live_only())),
         };
         let slots = single.into_iter().chain(range.into_iter().flatten());
         // The range iterator already skips deleted keys, but the single-key lookup does not.
@@ -161,7 +161,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns copies of the live keys in `span` at the current revision.
-    pub(crate) fn keys(&self, span: Span<'a>) -> Vec<Vec<u8>> {
+    pub(crate) fn keys(&self, span: KeySpan<'a>) -> Vec<Vec<u8>> {
         self.live(span).map(|slot| slot.key()).collect()
     }
 

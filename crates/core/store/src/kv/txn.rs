@@ -11,17 +11,17 @@ use quoin_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 
 use super::bound::{BudgetedReadError, ReadBudget};
 use super::compare::compare_all;
-use super::{KvError, Pending, Reader, Write};
+use super::{KvError, KvReader, PendingOp, WriteTxn};
 
 /// The branch selected for a transaction and, in order, for each transaction nested in that branch.
-struct Path {
+struct TxnPath {
     succeeded: bool,
     inner: Vec<Self>,
     /// Number of comparisons evaluated.
     compared: u64,
 }
 
-impl Path {
+impl TxnPath {
     /// Returns the number of comparisons evaluated, including those of nested transactions.
     fn compared(&self) -> u64 {
         self.compared + self.inner.iter().map(Self::compared).sum::<u64>()
@@ -31,43 +31,43 @@ impl Path {
 /// Executes a transaction that may write. Saves the state needed for the response only if
 /// `is_wanted` is set.
 pub(crate) fn run_txn(
-    write: &mut Write<'_>,
+    write: &mut WriteTxn<'_>,
     request: &TxnRequest,
-    is_wanted: bool,
-) -> Result<Pending, KvError> {
-    let mut bound = ReadBudget::UNLIMITED;
+    needs_response: bool,
+) -> Result<PendingOp, KvError> {
+    let mut budget = ReadBudget::UNLIMITED;
     let path =
-        decide(write.reader(), request, &mut bound).map_err(BudgetedReadError::unwrap_failure)?;
+        decide(write.reader(), request, &mut budget).map_err(BudgetedReadError::unwrap_failure)?;
     // Metrics count the comparisons as a separate read, because etcd evaluates them in a read
     // transaction that closes before the operations run.
     write.note_compared(path.compared());
     write.note_work(
-        ReadBudget::UNLIMITED.keys - bound.keys,
-        ReadBudget::UNLIMITED.bytes - bound.bytes,
+        ReadBudget::UNLIMITED.keys - budget.keys,
+        ReadBudget::UNLIMITED.bytes - budget.bytes,
     );
     // Validate everything before the first change, to keep the transaction atomic. (In etcd 3.5 and
     // 3.6, the proposing member rejects a transaction with an invalid range while the others apply
     // its writes, and the members diverge.)
     check(write, request, &path)?;
     let (succeeded, mut operations) = (path.succeeded, Vec::new());
-    let kept = is_wanted.then_some(&mut operations);
+    let kept = needs_response.then_some(&mut operations);
     execute(request, &path, kept, &mut |operation| match operation {
-        Operation::Range(range) => write.range(range, is_wanted),
-        Operation::Put(put) => write.put(put, is_wanted),
-        Operation::Delete(delete) => Ok(write.delete_range(delete, is_wanted)),
+        Operation::Range(range) => write.range(range, needs_response),
+        Operation::Put(put) => write.put(put, needs_response),
+        Operation::Delete(delete) => Ok(write.delete_range(delete, needs_response)),
     })?;
-    Ok(Pending::Txn { revision: write.revision(), succeeded, operations })
+    Ok(PendingOp::Txn { revision: write.revision(), succeeded, operations })
 }
 
 /// Evaluates the comparisons of a read-only transaction within `bound` and captures its ranges for
 /// later execution. Rejects write operations. Returns the deferred response and the number of
 /// reads, for metrics.
 pub(crate) fn plan_readonly(
-    reader: Reader<'_>,
+    reader: KvReader<'_>,
     request: &TxnRequest,
-    bound: &mut ReadBudget,
-) -> Result<(Pending, u64), BudgetedReadError> {
-    let path = decide(reader, request, bound)?;
+    budget: &mut ReadBudget,
+) -> Result<(PendingOp, u64), BudgetedReadError> {
+    let path = decide(reader, request, budget)?;
     let mut ranges = path.compared();
     // Validate in the same order as for a write transaction, so that the same invalid request gets
     // the same error.
@@ -81,7 +81,7 @@ pub(crate) fn plan_readonly(
         }
         Operation::Put(_) | Operation::Delete(_) => Err(Error::UnknownMethod.into()),
     })?;
-    Ok((Pending::Txn { revision: reader.revision, succeeded, operations }, ranges))
+    Ok((PendingOp::Txn { revision: reader.revision, succeeded, operations }, ranges))
 }
 
 /// A single operation of a transaction, other than a nested transaction.
@@ -91,29 +91,29 @@ enum Operation<'a> {
     Delete(&'a quoin_api::etcdserverpb::DeleteRangeRequest),
 }
 
-fn branch<'a>(request: &'a TxnRequest, path: &Path) -> &'a [RequestOp] {
+fn branch<'a>(request: &'a TxnRequest, path: &TxnPath) -> &'a [RequestOp] {
     if path.succeeded { &request.success } else { &request.failure }
 }
 
 fn decide(
-    reader: Reader<'_>,
+    reader: KvReader<'_>,
     request: &TxnRequest,
-    bound: &mut ReadBudget,
-) -> Result<Path, BudgetedReadError> {
-    let compared = compare_all(reader, &request.compare, bound)?;
-    let (succeeded, compared) = (compared.hold, compared.looked_at as u64);
-    let mut path = Path { succeeded, inner: Vec::new(), compared };
+    budget: &mut ReadBudget,
+) -> Result<TxnPath, BudgetedReadError> {
+    let compared = compare_all(reader, &request.compare, budget)?;
+    let (succeeded, compared) = (compared.hold, compared.evaluated as u64);
+    let mut path = TxnPath { succeeded, inner: Vec::new(), compared };
     // Evaluate nested comparisons now, because they must not see the outer transaction's writes.
     for operation in branch(request, &path) {
         if let Some(Request::RequestTxn(inner)) = &operation.request {
-            path.inner.push(decide(reader, inner, bound)?);
+            path.inner.push(decide(reader, inner, budget)?);
         }
     }
     Ok(path)
 }
 
 /// Validates the operations of the selected branches, in order.
-fn check(write: &Write<'_>, request: &TxnRequest, path: &Path) -> Result<(), KvError> {
+fn check(write: &WriteTxn<'_>, request: &TxnRequest, path: &TxnPath) -> Result<(), KvError> {
     let mut paths = path.inner.iter();
     for operation in branch(request, path) {
         match &operation.request {
@@ -134,7 +134,7 @@ fn check(write: &Write<'_>, request: &TxnRequest, path: &Path) -> Result<(), KvE
 }
 
 /// Validates the range revisions of a read-only transaction.
-fn check_ranges(reader: Reader<'_>, request: &TxnRequest, path: &Path) -> Result<(), Error> {
+fn check_ranges(reader: KvReader<'_>, request: &TxnRequest, path: &TxnPath) -> Result<(), Error> {
     let mut paths = path.inner.iter();
     for operation in branch(request, path) {
         match &operation.request {
@@ -151,7 +151,7 @@ fn check_ranges(reader: Reader<'_>, request: &TxnRequest, path: &Path) -> Result
 
 /// Validates the revision of a range inside a transaction. Unlike in a plain range, only 0 means
 /// the current revision: a negative one is compared with the compacted revision.
-fn check_revision(reader: Reader<'_>, range: &RangeRequest) -> Result<(), Error> {
+fn check_revision(reader: KvReader<'_>, range: &RangeRequest) -> Result<(), Error> {
     match range.revision {
         0 => Ok(()),
         revision if revision > reader.revision => Err(Error::FutureRevision),
@@ -164,9 +164,9 @@ fn check_revision(reader: Reader<'_>, range: &RangeRequest) -> Result<(), Error>
 /// operation's deferred response to it.
 fn execute(
     request: &TxnRequest,
-    path: &Path,
-    mut kept: Option<&mut Vec<Pending>>,
-    run: &mut impl FnMut(Operation<'_>) -> Result<Pending, KvError>,
+    path: &TxnPath,
+    mut kept: Option<&mut Vec<PendingOp>>,
+    run: &mut impl FnMut(Operation<'_>) -> Result<PendingOp, KvError>,
 ) -> Result<(), KvError> {
     let mut paths = path.inner.iter();
     for operation in branch(request, path) {
@@ -179,9 +179,9 @@ fn execute(
                 let (succeeded, mut operations) = (path.succeeded, Vec::new());
                 execute(inner, path, kept.is_some().then_some(&mut operations), run)?;
                 // Only the outermost transaction has a revision in its header, as in etcd.
-                Pending::Txn { revision: 0, succeeded, operations }
+                PendingOp::Txn { revision: 0, succeeded, operations }
             }
-            None => Pending::Nothing,
+            None => PendingOp::Nothing,
         };
         if let Some(kept) = &mut kept {
             kept.push(pending);

@@ -6,7 +6,7 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
 use super::pending::PendingDelete;
-use super::{Kv, KvError, Pending, Reader, Span};
+use super::{KeySpan, Kv, KvError, KvReader, PendingOp};
 use crate::lease::Leases;
 use crate::revision::Revision;
 use crate::tally::Operations;
@@ -15,14 +15,14 @@ use crate::tally::Operations;
 const BYTES_PER_WORK: usize = 1024;
 
 /// An in-progress write request on the key space.
-pub(crate) struct Write<'a> {
+pub(crate) struct WriteTxn<'a> {
     kv: &'a mut Kv,
     leases: &'a mut Leases,
     changes: u32,
     operations: Operations,
 }
 
-impl<'a> Write<'a> {
+impl<'a> WriteTxn<'a> {
     pub(crate) fn begin(kv: &'a mut Kv, leases: &'a mut Leases) -> Self {
         Self { kv, leases, changes: 0, operations: Operations::default() }
     }
@@ -54,8 +54,8 @@ impl<'a> Write<'a> {
     }
 
     /// Returns a reader that sees this request's changes so far.
-    pub(crate) fn reader(&self) -> Reader<'_> {
-        Reader { revision: self.revision(), ..self.kv.reader() }
+    pub(crate) fn reader(&self) -> KvReader<'_> {
+        KvReader { revision: self.revision(), ..self.kv.reader() }
     }
 
     /// Returns the revision for the response header of an operation at this point in the request.
@@ -81,25 +81,25 @@ impl<'a> Write<'a> {
     pub(crate) fn range(
         &mut self,
         request: &RangeRequest,
-        is_wanted: bool,
-    ) -> Result<Pending, KvError> {
+        needs_response: bool,
+    ) -> Result<PendingOp, KvError> {
         self.note_ranges(1);
         self.reader().check_range(request)?;
-        Ok(if is_wanted { self.reader().pending_range(request) } else { Pending::Nothing })
+        Ok(if needs_response { self.reader().pending_range(request) } else { PendingOp::Nothing })
     }
 
     /// Executes a put, which must already have been validated.
     pub(crate) fn put(
         &mut self,
         request: &PutRequest,
-        is_wanted: bool,
-    ) -> Result<Pending, KvError> {
+        needs_response: bool,
+    ) -> Result<PendingOp, KvError> {
         let reads = request.prev_kv || request.ignore_value || request.ignore_lease;
         self.note_ranges(u64::from(reads));
         // A plain put does not need the previous key-value pair: the index has the create revision
         // and version.
         let before = match reads {
-            true => self.reader().live(Span::Key(&request.key)).next().map(|slot| slot.latest()),
+            true => self.reader().live(KeySpan::Key(&request.key)).next().map(|slot| slot.latest()),
             false => None,
         };
         // Copy the existing value into the new record. Every revision stores its full key-value
@@ -114,34 +114,34 @@ impl<'a> Write<'a> {
             false => request.lease,
         };
         self.put_pair(&request.key, kept.as_ref().unwrap_or(&request.value), lease);
-        if !is_wanted {
-            return Ok(Pending::Nothing);
+        if !needs_response {
+            return Ok(PendingOp::Nothing);
         }
         let previous = before.filter(|_| request.prev_kv).map(|before| before.modified);
-        Ok(Pending::Put { revision: self.revision(), previous })
+        Ok(PendingOp::Put { revision: self.revision(), previous })
     }
 
     /// Deletes the keys in the request's range, in ascending order.
     pub(crate) fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
-        is_wanted: bool,
-    ) -> Pending {
-        let span = Span::new(&request.key, &request.range_end);
+        needs_response: bool,
+    ) -> PendingOp {
+        let span = KeySpan::new(&request.key, &request.range_end);
         self.note_ranges(u64::from(request.prev_kv));
         self.operations.deletes += 1;
-        let is_previous_wanted = is_wanted && request.prev_kv;
+        let needs_prev_kvs = needs_response && request.prev_kv;
         // Capture the index before the keys are deleted. Cloning it copies only a pointer.
-        let before = is_previous_wanted.then(|| (self.kv.index.clone(), request.clone()));
+        let before = needs_prev_kvs.then(|| (self.kv.index.clone(), request.clone()));
         // Collect the keys first, because deleting modifies the index. Ascending order gives the
         // deletions the same sub revisions on every member.
         let keys = self.reader().keys(span);
         keys.iter().for_each(|key| self.delete(key));
-        if !is_wanted {
-            return Pending::Nothing;
+        if !needs_response {
+            return PendingOp::Nothing;
         }
         let deleted = i64::try_from(keys.len()).expect("the key count fits in an i64");
-        Pending::Delete(Box::new(PendingDelete { revision: self.revision(), deleted, before }))
+        PendingOp::Delete(Box::new(PendingDelete { revision: self.revision(), deleted, before }))
     }
 
     /// Deletes `key` if it exists.

@@ -7,7 +7,7 @@
 use super::View;
 use crate::history::HistoryView;
 use crate::index::KeyState;
-use crate::kv::Span;
+use crate::kv::KeySpan;
 use crate::record;
 use crate::revision::Revision;
 use crate::tree::Slot;
@@ -42,9 +42,9 @@ impl View {
         let mut counter =
             Counter { history: &self.history, batch: Vec::new(), usage: Usage::default() };
         let add = |slot| counter.add(&slot, self.compacted);
-        match Span::new(key, range_end) {
-            Span::Key(key) => self.index.find(key).into_iter().for_each(add),
-            Span::Range(from, end) => self.index.range(from, end).for_each(add),
+        match KeySpan::new(key, range_end) {
+            KeySpan::Key(key) => self.index.find(key).into_iter().for_each(add),
+            KeySpan::Range(from, end) => self.index.range(from, end).for_each(add),
         }
         counter.flush();
         counter.usage
